@@ -12,7 +12,7 @@ advertise-client-urls: http://localhost:2379
 listen-peer-urls: http://localhost:2380
 initial-advertise-peer-urls: http://localhost:2380
 
-# A cluster of three: the same on each member, but for its own name and addresses above.
+# `quorate init` writes this file for each member of a cluster. By hand, these lines are the same on all members:
 # initial-cluster: m1=http://10.0.0.1:2380,m2=http://10.0.0.2:2380,m3=http://10.0.0.3:2380
 # initial-cluster-state: auto
 # initial-cluster-token: A-SECRET

@@ -22,6 +22,8 @@ Usage:
   quorate server [flags]       run a member (all of etcd's flags; see quorate server --help)
   quorate ctl COMMAND          talk to a cluster, as etcdctl does (see quorate ctl --help)
   quorate utl COMMAND          work on snapshots and data folders, as etcdutl does (see quorate utl --help)
+  quorate init FOLDER m1=HOST  write the settings and certificates of a new cluster (see quorate init --help)
+  quorate cert COMMAND         issue, renew and list its certificates (see quorate cert --help)
   quorate backup COMMAND       restore any moment of a continuous backup (see quorate backup --help)
   quorate bench COMMAND        measure a cluster (see quorate bench --help)
   quorate demo                 run three members on this machine, and say what to try
@@ -65,13 +67,15 @@ fn main() -> ExitCode {
 }
 
 /// The tools, for a shell that completes their names.
-const TOOLS: [(&str, &str); 9] = [
+const TOOLS: [(&str, &str); 11] = [
     ("backup", "Restores any moment of a continuous backup"),
     ("bench", "Measures a cluster"),
+    ("cert", "Issues, renews and lists certificates"),
     ("ctl", "Talks to a running cluster, as etcdctl does"),
     ("demo", "Runs three members on this machine"),
     ("gateway", "Passes connections on to members"),
     ("grpc-proxy", "Serves many clients as one"),
+    ("init", "Writes the settings and certificates of a new cluster"),
     ("man", "Writes the manual pages"),
     ("server", "Runs a member"),
     ("utl", "Works on snapshots and data folders, as etcdutl does"),
@@ -145,6 +149,8 @@ fn run(command: &str, mut arguments: Vec<String>) -> i32 {
         "ctl" => quorate_cli::ctl::main(arguments, Called::AsQuorate),
         "utl" => quorate_cli::utl::main(arguments, Called::AsQuorate),
         "backup" => quorate_cli::utl::backup_main(arguments),
+        "init" => quorate_cli::utl::init_main(&arguments),
+        "cert" => quorate_cli::utl::cert_main(&arguments),
         "bench" => quorate_cli::bench::main(arguments),
         "demo" => quorate_cli::demo::main(&called_as(), &arguments),
         "gateway" | "grpc-proxy" => {
@@ -167,7 +173,7 @@ fn run(command: &str, mut arguments: Vec<String>) -> i32 {
         }
         unknown => {
             eprintln!(
-                "quorate: unknown command {unknown:?}: use server, ctl, utl, backup, bench, demo or man (quorate --help tells more)"
+                "quorate: unknown command {unknown:?}: use server, ctl, utl, init, cert, backup, bench, demo or man (quorate --help tells more)"
             );
             2
         }

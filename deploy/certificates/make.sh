@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Makes the certificates of a cluster with TLS.
+# Makes the certificates of a cluster with TLS. One authority signs for clients and members, so give the members
+# --peer-cert-allowed-cn with their names. `quorate init` makes two authorities, and the settings, too.
 #
 #   make.sh FOLDER [MEMBER=HOST[,HOST...]]...
 #
@@ -16,6 +17,7 @@
 # An authority and a client certificate that are there are used again, so a later run can add members. The script
 # overwrites nothing: to renew certificates, move the folder of the member (or `client`) away and run it again.
 # DAYS is how long certificates are valid (365); the authority is valid for ten years.
+# If `quorate cert authority add` has put peer-ca.crt into the folder, that authority signs peer.crt.
 set -euo pipefail
 umask 077
 
@@ -24,9 +26,9 @@ fail() {
   exit 1
 }
 
-# issue FILE COMMON-NAME USAGES [ALTERNATIVE-NAMES]: a key and a certificate that the authority signs.
+# issue FILE COMMON-NAME USAGES [ALTERNATIVE-NAMES [AUTHORITY]]: a key and a certificate that the authority signs.
 issue() {
-  local file=$1 name=$2 usages=$3 names=${4:-}
+  local file=$1 name=$2 usages=$3 names=${4:-} authority=$folder/${5:-ca}
   openssl ecparam -name prime256v1 -genkey -noout -out "$file.key"
   openssl req -new -key "$file.key" -subj "/CN=$name" -out "$file.csr"
   {
@@ -36,7 +38,7 @@ issue() {
     echo "authorityKeyIdentifier = keyid"
     if [ -n "$names" ]; then echo "subjectAltName = $names"; fi
   } >"$file.ext"
-  openssl x509 -req -in "$file.csr" -CA "$folder/ca.crt" -CAkey "$folder/ca.key" -days "$days" -sha256 \
+  openssl x509 -req -in "$file.csr" -CA "$authority.crt" -CAkey "$authority.key" -days "$days" -sha256 \
     -set_serial "0x$(openssl rand -hex 16)" -extfile "$file.ext" -out "$file.crt" 2>"$file.log" ||
     fail "$(cat "$file.log")"
   rm "$file.csr" "$file.ext" "$file.log"
@@ -100,13 +102,17 @@ END
   mv "$work/ca.key" "$work/ca.crt" "$folder"
 fi
 
+peer_authority=ca
+if [ -e "$folder/peer-ca.crt" ]; then peer_authority=peer-ca; fi
+
 for member in "$@"; do
   name=${member%%=*}
   names=$(alternative_names "${member#*=}")
   mkdir "$work/$name"
   cp -p "$folder/ca.crt" "$work/$name/ca.crt"
+  cp -p "$folder/$peer_authority.crt" "$work/$name"
   issue "$work/$name/server" "$name" "serverAuth, clientAuth" "$names,DNS:localhost,IP:127.0.0.1"
-  issue "$work/$name/peer" "$name" "serverAuth, clientAuth" "$names"
+  issue "$work/$name/peer" "$name" "serverAuth, clientAuth" "$names" "$peer_authority"
   mv -T "$work/$name" "$folder/$name"
 done
 

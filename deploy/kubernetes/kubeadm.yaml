@@ -2,7 +2,7 @@
 #   kubeadm init --config kubeadm.yaml
 #
 # Replace the addresses with those of your members, which run outside this Kubernetes cluster. The three files are those
-# that certificates/make.sh writes to its folder `client`: copy them to /etc/quorate/pki on each control plane node.
+# that `quorate cert user` writes: copy them to /etc/quorate/pki on each control plane node.
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration
 etcd:

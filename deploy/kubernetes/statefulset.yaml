@@ -9,7 +9,8 @@
 # Traffic is not encrypted here, and every pod that reaches the client port may read and write. For TLS:
 #   1. Make a certificate for each pod:
 #      certificates/make.sh pki quorate-0=quorate-0.quorate-peers.NAMESPACE.svc,quorate.NAMESPACE.svc ...
-#   2. Mount the files from a Secret, and name them by the flags that docs/security.md lists.
+#   2. Mount the files from a Secret, and name them by the flags that docs/security.md lists. Also set
+#      --peer-cert-allowed-cn=quorate-0,quorate-1,quorate-2, because the token below is no secret.
 #   3. Change the URLs of ports 2379 and 2380 to `https`. The probes need no certificate: they use port 2381.
 #
 # The members are fixed by `--initial-cluster`: do not change `replicas` alone. A member that has lost its volume

@@ -21,6 +21,8 @@ from collections.abc import Callable, Iterator
 from types import TracebackType
 from typing import Any, Self
 
+import etcd3
+import etcd3gw
 import pytest
 import yaml
 
@@ -294,6 +296,35 @@ def test_certificates_are_not_overwritten(tmp_path: pathlib.Path) -> None:
         assert files() == first, members
     assert make_certificates(tmp_path / "pki", "m1=10.0.0.2").returncode == 0
     assert files().items() > first.items()
+
+
+def test_clients_accept_the_certificates_of_init(tmp_path: pathlib.Path, programs: pathlib.Path) -> None:
+    """A gRPC client is the user of its certificate, and a client of the JSON API is let in without a name."""
+    address, folder = host(free_address()), tmp_path / "prod"
+    quorate = str(programs / "quorate")
+    paths = [f"--config-dir={folder}/m1", f"--data-dir={tmp_path}/data"]
+    assert run([quorate, "init", str(folder), f"m1={address}", *paths]).returncode == 0
+    assert run([quorate, "cert", "user", str(folder), "json", "--password-login"]).returncode == 0
+
+    def files(user: str) -> dict[str, str]:
+        names = {"ca_cert": "ca.crt", "cert_cert": "client.crt", "cert_key": "client.key"}
+        return {setting: str(folder / user / name) for setting, name in names.items()}
+
+    def ctl(line: str) -> bool:
+        return run(["bash", "-c", f". {folder}/env && {quorate} ctl {line}"]).returncode == 0
+
+    with Daemon([quorate, "server", f"--config-file={folder}/m1/quorate.yaml"], tmp_path / "log", programs) as member:
+        member.wait_until("a member", lambda: ctl("health"))
+        assert ctl(f"auth apply {folder}/users.json")
+        with etcd3.client(address, 2379, timeout=CALL_LIMIT, **files("root")) as client:
+            client.put("key", "value")
+
+        gateway = etcd3gw.client(address, 2379, protocol="https", api_path="/v3/", **files("json"))
+        gateway.session.trust_env = False
+        login = {"name": "root", "password": (folder / "root/password").read_text().strip()}
+        token = gateway.post(gateway.get_url("/auth/authenticate"), json=login)["token"]
+        gateway.session.headers["Authorization"] = token
+        assert gateway.get("key") == [b"value"]
 
 
 def backup_command(folder: pathlib.Path, keep: int) -> list[str]:

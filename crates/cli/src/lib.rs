@@ -26,7 +26,7 @@ pub use command_line::complete::{BRIEF_QUESTION, Offer, QUESTION};
 pub use command_line::manual::{Page, write as write_manual};
 pub use quorate_go_compat::word::argument;
 
-/// The manual's pages of `quorate ctl` and `quorate utl`, one for each command; and those of `quorate backup`.
+/// The manual's pages of `quorate ctl` and `quorate utl`, one for each command; and those of `backup`, `init` and `cert`.
 pub fn manual_pages() -> Vec<Page> {
-    [ctl::manual_pages(), utl::manual_pages(), utl::backup_manual_pages()].concat()
+    [ctl::manual_pages(), utl::manual_pages(), utl::backup_manual_pages(), utl::setup_manual_pages()].concat()
 }

@@ -16,7 +16,6 @@ pub use ready::Greeting;
 use crate::activity::Activity;
 use crate::audit::AuditLog;
 use crate::auth::Authenticator;
-use crate::auto::Token;
 use crate::backup::{self, Backup};
 use crate::config::Config;
 use crate::dns::DnsServer;
@@ -28,6 +27,7 @@ use ports::{Claims, Clients, Tls};
 use quorate_backup::key::Key;
 use quorate_backup::ship;
 use quorate_member::RunningMember;
+use quorate_member::peer::Token;
 use quorate_member::shutdown::{StopSignals, reason};
 use quorate_net::client_threads::{self, ClientThreads};
 use quorate_net::listen::ensure_files;
@@ -163,6 +163,7 @@ impl Server {
             &settings::of_member(&config),
             storage,
             tls.dialer.clone(),
+            tls.trust.clone(),
             metrics.clone(),
             &threads,
         )?;
@@ -202,6 +203,7 @@ impl Server {
             loads,
             threads,
             certificates: tls.certificates(),
+            trust: tls.trust.clone(),
         });
 
         let (ready, readiness) = watch::channel(false);

@@ -6,6 +6,7 @@
 use crate::config::Features;
 use crate::request::Gate;
 use quorate_member::MemberHandle;
+use quorate_member::peer::Trust;
 use quorate_net::access::{DebugPages, HttpSettings};
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::connection::ConnectionSettings;
@@ -35,4 +36,6 @@ pub(crate) struct ServerState {
     pub(crate) threads: ClientThreads,
     /// The member's TLS acceptors, each labelled with the side that sees its certificate: `client` or `peer`.
     pub(crate) certificates: Vec<(&'static str, Arc<TlsAcceptor>)>,
+    /// The settings of the peer port, whose dangers the metrics show.
+    pub(crate) trust: Arc<Trust>,
 }

@@ -31,7 +31,7 @@ extraArgs: []
 # Members always use TLS among each other.
 peerTls:
   # A Secret with ca.crt, tls.crt and tls.key, valid for *.NAME-peers.NAMESPACE.svc as server and client. Every certificate of
-  # this authority may join the cluster, so use it for nothing else. Empty: the chart makes one for ten years.
+  # this authority with such a name may join the cluster. Empty: the chart makes one for ten years.
   secretName: ""
 
 # TLS for clients.

@@ -229,7 +229,10 @@ func (s *shell) run(command string) string {
 }
 
 // tell runs a page.
-func tell(t *testing.T, page string, control string) {
+func tell(t *testing.T, page string, control string) { withPrograms(t, control).follow(page) }
+
+// withPrograms starts a shell that has our programs, and `control` as etcdctl.
+func withPrograms(t *testing.T, control string) *shell {
 	programs := t.TempDir()
 	binaries := Programs(t)
 	names := map[string]string{"etcd": binaries.Server, "etcdctl": control, "etcdutl": binaries.Utility, "quorate": binaries.Server}
@@ -238,7 +241,12 @@ func tell(t *testing.T, page string, control string) {
 		Must(t, err)
 		Must(t, os.Symlink(absolute, filepath.Join(programs, name)))
 	}
-	s := start(t, programs)
+	return start(t, programs)
+}
+
+// follow types the commands of a page, and wants its answers.
+func (s *shell) follow(page string) {
+	t := s.t
 	for _, step := range steps(t, filepath.Join(docs, page)) {
 		repeats := strings.Contains(step.command, "health") || len(step.expected) > 0 && !strings.Contains(step.command, " add ") &&
 			!strings.Contains(step.command, "move-leader")
@@ -282,7 +290,8 @@ func TestManual(t *testing.T) {
 	for _, page := range pages {
 		text, err := os.ReadFile(page)
 		Must(t, err)
-		if !strings.Contains(string(text), "\n```console\n") {
+		// TestInstalledCluster has the machines that install.md needs.
+		if !strings.Contains(string(text), "\n```console\n") || filepath.Base(page) == "install.md" {
 			continue
 		}
 		told++

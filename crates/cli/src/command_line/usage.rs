@@ -47,7 +47,7 @@ pub(crate) fn usage<Action>(path: &[&'static Command<Action>], program: &str) ->
     let full_name = words(path, program);
     let mut text = String::from("Usage:\n");
     if command.action.is_some() {
-        let line = format!("{} {}", words(&path[..path.len() - 1], program), command.usage);
+        let line = format!("{full_name}{}", &command.usage[command.name().len()..]);
         let flags = if command.usage_names_all { "" } else { " [flags]" };
         text.push_str(&format!("  {line}{flags}\n"));
     } else {

@@ -3,8 +3,8 @@
 //! Not here: how words are read (`command_line`), the tree of commands (`tree`), what they do.
 
 use super::action::{Action, OWN_PROGRAM};
-use super::backup;
 use super::tree::ROOT;
+use super::{backup, setup};
 use crate::command_line::select::{Refusal, Selection, UnknownTopic, help_topic, select, usage_for};
 use crate::command_line::tree::Command;
 use crate::command_line::{Called, complete, manual, shell};
@@ -18,6 +18,20 @@ pub(crate) fn manual_pages() -> Vec<manual::Page> {
 
 pub(crate) fn backup_manual_pages() -> Vec<manual::Page> {
     manual::pages(&backup::ROOT, backup::PROGRAM)
+}
+
+pub(crate) fn setup_manual_pages() -> Vec<manual::Page> {
+    [manual::pages(&setup::INIT, setup::INIT_PROGRAM), manual::pages(&setup::CERT, setup::CERT_PROGRAM)].concat()
+}
+
+/// Runs `quorate init`; as [`main`].
+pub fn init_main(arguments: &[String]) -> i32 {
+    choose(&setup::INIT, setup::INIT_PROGRAM, arguments)
+}
+
+/// Runs the commands of `quorate cert`; as [`main`].
+pub fn cert_main(arguments: &[String]) -> i32 {
+    choose(&setup::CERT, setup::CERT_PROGRAM, arguments)
 }
 
 /// Runs the commands of `quorate backup`; as [`main`].

@@ -16,8 +16,9 @@ mod import;
 mod log;
 mod output;
 mod recover;
+mod setup;
 mod snapshot;
 mod tree;
 
-pub use entry::{backup_main, main};
-pub(crate) use entry::{backup_manual_pages, manual_pages};
+pub use entry::{backup_main, cert_main, init_main, main};
+pub(crate) use entry::{backup_manual_pages, manual_pages, setup_manual_pages};

@@ -8,10 +8,11 @@ use super::questions::{Questions, Services};
 use super::release::{Release, TOO_OLD};
 use super::snapshot::Compared;
 use super::transport::{Task, Transport};
+use super::trust::{Caller, Claim};
 use super::{
-    CLUSTER_HEADER, CLUSTER_LEVEL_HEADER, CONTROL_PATH, ETCD_CLUSTER_HEADER, FROM_HEADER, HEARD_HEADER, LEVEL_HEADER,
-    PROCESS_HEADER, PROTOCOL, REVERSE_PATH, RUNS_DIGEST, SEED_HEADER, SNAPSHOT_PATH, STREAM_PATH, TO_HEADER,
-    URLS_HEADER, VERSION_HEADER, dial, snapshot,
+    CERTIFICATE_HEADER, CLUSTER_HEADER, CLUSTER_LEVEL_HEADER, CONTROL_PATH, ETCD_CLUSTER_HEADER, FROM_HEADER,
+    HEARD_HEADER, JOIN_PATH, LEVEL_HEADER, PROCESS_HEADER, PROTOCOL, REVERSE_PATH, RUNS_DIGEST, SEED_HEADER,
+    SNAPSHOT_PATH, STREAM_PATH, TO_HEADER, URLS_HEADER, VERSION_HEADER, dial, snapshot,
 };
 use crate::membership::{DOUBLED, REMOVED};
 use bytes::Bytes;
@@ -42,6 +43,9 @@ const FULL_PAUSE: Duration = Duration::from_millis(1);
 /// Pause after a failed accept (out of file descriptors).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
+/// The paths that tell nothing of the data. Every other path is for members, and so is any path that is added later.
+const PUBLIC_PATHS: [&str; 5] = ["/members", "/version", "/raft", "/raft/probing", "/downgrade/enabled"];
+
 /// Serves a peer listener. Runs until it is aborted.
 pub(super) async fn serve(listener: Listener, transport: Transport, services: Services) {
     let questions = Arc::new(Questions::new(services));
@@ -62,14 +66,10 @@ pub(super) async fn serve(listener: Listener, transport: Transport, services: Se
         let (security, newcomers) = (listener.security.clone(), newcomers.clone());
         tokio::spawn(async move {
             let Some(accepted) = security.accept(connection, remote).await else { return };
-            let has_certificate = accepted.stream.has_certificate();
-            let (transport, questions) = (&transport, &*questions);
+            let caller = transport.config().trust.caller(&accepted.stream);
+            let (caller, transport, questions) = (&caller, &transport, &*questions);
             let service = service_fn(move |request: Request<Body>| async move {
-                Ok::<_, Infallible>(if Questions::are_at(request.uri().path()) {
-                    presented(questions.answer(request, has_certificate, transport).await, transport)
-                } else {
-                    answer(request, transport, Origin::Peer { has_certificate })
-                })
+                Ok::<_, Infallible>(presented(respond(request, caller, transport, questions).await, transport))
             });
             let serving = hyper::server::conn::http1::Builder::new()
                 .timer(TokioTimer::new())
@@ -82,17 +82,49 @@ pub(super) async fn serve(listener: Listener, transport: Transport, services: Se
     }
 }
 
+/// Answers a request of a connection that this member has accepted, if its caller may ask it.
+async fn respond(
+    request: Request<Body>,
+    caller: &Caller,
+    transport: &Transport,
+    questions: &Questions,
+) -> PeerResponse {
+    let (config, path) = (transport.config(), request.uri().path());
+    if path == JOIN_PATH {
+        // Its claim is in its body.
+        return questions.answer_join(request, caller, transport).await;
+    }
+
+    let from = hex_header(request.headers(), FROM_HEADER).unwrap_or(0);
+    let claim = match path {
+        REVERSE_PATH => Claim::Reverse(from),
+        _ if PUBLIC_PATHS.contains(&path) => Claim::Public,
+        _ => Claim::Member(from),
+    };
+    match config.trust.permit(caller, claim, &config.reader.members()) {
+        Ok(()) if Questions::are_at(path) => questions.answer(request, transport).await,
+        Ok(()) => answer_to(request, transport, Origin::Peer),
+        // The table no longer lists the host of a removed member, which must still learn that it is to end.
+        Err(_) if config.reader.is_removed(from) => refused(REMOVED, request.headers(), transport),
+        Err(reason) => {
+            log_refusal("refused a caller of the peer port that is no member", reason, request.headers(), transport);
+            text(StatusCode::FORBIDDEN, format!("{reason}\n"))
+        }
+    }
+}
+
 /// Who opened the connection over which a request comes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
     /// Whoever sends the request.
-    Peer { has_certificate: bool },
+    Peer,
     /// This member, for the peer of this id.
     Reverse { peer: u64 },
 }
 
-pub(super) fn answer(request: Request<Body>, transport: &Transport, origin: Origin) -> PeerResponse {
-    presented(answer_to(request, transport, origin), transport)
+/// Answers a request of a connection that this member has opened for `peer`. It has checked that peer's certificate at its URL.
+pub(super) fn answer_reversed(request: Request<Body>, transport: &Transport, peer: u64) -> PeerResponse {
+    presented(answer_to(request, transport, Origin::Reverse { peer }), transport)
 }
 
 /// With the headers that say who answers.
@@ -101,6 +133,10 @@ fn presented(answer: PeerResponse, transport: &Transport) -> PeerResponse {
     let answer = with_header(answer, CLUSTER_LEVEL_HEADER, &transport.config().reader.feature_level().0.to_string());
     let answer = with_header(answer, LEVEL_HEADER, &FeatureLevel::NEWEST.0.to_string());
     let answer = with_header(answer, SEED_HEADER, &format!("{:x}", transport.seed()));
+    let answer = match transport.config().dialer.separate_certificate() {
+        Some(digest) => with_header(answer, CERTIFICATE_HEADER, &digest),
+        None => answer,
+    };
     with_header(answer, VERSION_HEADER, quorate_net::version::QUORATE)
 }
 
@@ -148,26 +184,8 @@ fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, pu
     let config = transport.config();
     let from = match check(request.headers(), transport, origin) {
         Ok(from) => from,
-        Err(reason) if transport.should_log_refusal() => {
-            // In etcd's words, which people look for.
-            let message = match reason {
-                REMOVED => "rejected stream from remote peer because it was removed",
-                OTHER_CLUSTER => "request cluster ID mismatch",
-                OTHER_SEED => "refused a member that started from other data",
-                _ => "ignored streaming request",
-            };
-            let header =
-                |name: &str| request.headers().get(name).map(|value| value.as_bytes().escape_ascii().to_string());
-            tracing::warn!("remote-peer-id" = header(FROM_HEADER).unwrap_or_default(), reason, "{message}");
-            return refused(reason);
-        }
-        Err(reason) => return refused(reason),
+        Err(reason) => return refused(reason, request.headers(), transport),
     };
-    // At the peer's URLs this member would see a certificate before it says anything.
-    let is_verified = matches!(origin, Origin::Peer { has_certificate: true }) || !config.dialer.verifies_others();
-    if matches!(purpose, Purpose::Reverse) && !is_verified {
-        return text(StatusCode::PRECONDITION_FAILED, "a reverse connection needs a certificate\n");
-    }
     let process = process_of(request.headers());
     let receipts = release_of(request.headers()).receipts();
     let says = |header: &str| request.headers().get(header).is_some_and(|digest| digest == RUNS_DIGEST);
@@ -190,7 +208,7 @@ fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, pu
         match purpose {
             Purpose::Messages => {
                 let incoming = match origin {
-                    Origin::Peer { .. } => Incoming::Direct,
+                    Origin::Peer => Incoming::Direct,
                     Origin::Reverse { .. } => Incoming::Reverse,
                 };
                 let number = link.incoming_opened(incoming);
@@ -216,19 +234,33 @@ fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, pu
     compared.headers().iter().fold(answer, |answer, header| with_header(answer, *header, RUNS_DIGEST))
 }
 
-fn refused(reason: &str) -> PeerResponse {
-    let status = match reason {
-        REMOVED => StatusCode::GONE,
-        DOUBLED => StatusCode::CONFLICT,
-        _ => StatusCode::PRECONDITION_FAILED,
+fn refused(reason: &str, headers: &http::HeaderMap, transport: &Transport) -> PeerResponse {
+    // The messages have etcd's words, which people look for.
+    let (status, message) = match reason {
+        REMOVED => (StatusCode::GONE, "rejected stream from remote peer because it was removed"),
+        DOUBLED => (StatusCode::CONFLICT, "ignored streaming request"),
+        OTHER_CLUSTER => (StatusCode::PRECONDITION_FAILED, "request cluster ID mismatch"),
+        OTHER_SEED => (StatusCode::PRECONDITION_FAILED, "refused a member that started from other data"),
+        _ => (StatusCode::PRECONDITION_FAILED, "ignored streaming request"),
     };
+    log_refusal(message, reason, headers, transport);
     text(status, format!("{reason}\n"))
+}
+
+fn log_refusal(message: &str, reason: &str, headers: &http::HeaderMap, transport: &Transport) {
+    if transport.should_log_refusal() {
+        let from = headers.get(FROM_HEADER).map(|value| value.as_bytes().escape_ascii().to_string());
+        tracing::warn!("remote-peer-id" = from.unwrap_or_default(), reason, "{message}");
+    }
+}
+
+fn hex_header(headers: &http::HeaderMap, name: &str) -> Option<u64> {
+    u64::from_str_radix(headers.get(name)?.to_str().ok()?, 16).ok()
 }
 
 /// The sender's process; 0: an older release does not tell.
 fn process_of(headers: &http::HeaderMap) -> u64 {
-    let text = headers.get(PROCESS_HEADER).and_then(|value| value.to_str().ok());
-    text.and_then(|text| u64::from_str_radix(text, 16).ok()).unwrap_or(0)
+    hex_header(headers, PROCESS_HEADER).unwrap_or(0)
 }
 
 fn release_of(headers: &http::HeaderMap) -> Release {
@@ -249,7 +281,7 @@ const OTHER_SEED: &str = "seed mismatch: the two members were restored or import
 /// Who sends, if everything about it is right.
 fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Result<u64, &'static str> {
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-    let id = |name: &str| header(name).and_then(|text| u64::from_str_radix(text, 16).ok());
+    let id = |name: &str| hex_header(headers, name);
     if header("upgrade") != Some(PROTOCOL) {
         return Err("incompatible version");
     }

@@ -1,5 +1,6 @@
 //! The settings and shared parts that connections between members need.
 
+use super::trust::Trust;
 use crate::cluster_clock::ClusterClock;
 use crate::mailbox::Mailbox;
 use crate::membership::Removal;
@@ -36,6 +37,8 @@ pub struct PeerConfig {
     pub metrics: Arc<Metrics>,
     /// TLS for connections to peers.
     pub dialer: Arc<TlsDialer>,
+    /// Decides who may act as a member.
+    pub trust: Arc<Trust>,
     /// Where connections between members are read and written: the node's own thread, so that a message wakes no other.
     pub runtime: Handle,
     /// Where snapshots are streamed, so that they keep the node from nothing.

@@ -1,8 +1,8 @@
 //! Connecting to a peer: TCP, the upgrade request, the socket's settings.
 
 use super::{
-    CLUSTER_HEADER, FROM_HEADER, LEVEL_HEADER, PROCESS_HEADER, PROTOCOL, SEED_HEADER, TO_HEADER, URLS_HEADER,
-    VERSION_HEADER,
+    CERTIFICATE_HEADER, CLUSTER_HEADER, FROM_HEADER, LEVEL_HEADER, PROCESS_HEADER, PROTOCOL, SEED_HEADER, TO_HEADER,
+    URLS_HEADER, VERSION_HEADER,
 };
 use crate::membership::{DOUBLED, REMOVED};
 use parking_lot::Mutex;
@@ -11,6 +11,7 @@ use quorate_net::socket::Socket;
 use quorate_net::tls::{Stream, TlsDialer, handshake_text};
 use quorate_store::meta::feature_level::FeatureLevel;
 use socket2::{SockRef, TcpKeepalive};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -83,7 +84,14 @@ pub struct Route {
     /// The seed of this member's store. A link outlives the first entry, which gives a new cluster its seed.
     pub seed: Arc<AtomicU64>,
     pub own_urls: OwnUrls,
+    pub named: NamedCertificates,
 }
+
+/// The digests of the certificates with which members connect, by member id.
+///
+/// A member with `--peer-client-cert-file` connects with a certificate that need not name its host. So it names that certificate in
+/// its answers at its peer URL, where TLS has proven the host. It does so in refusals, too, or neither of two members could begin.
+pub(super) type NamedCertificates = Arc<Mutex<BTreeMap<u64, String>>>;
 
 /// Where this member is reached, as it tells those that do not know it yet: what its entry in the table says, and what its
 /// operator did.
@@ -173,7 +181,7 @@ async fn reach<S>(address: &Address, connecting: impl Future<Output = io::Result
 }
 
 /// The name in an address that a certificate must be valid for, and that a request is addressed to.
-fn host_name(address: &Address) -> &str {
+pub(super) fn host_name(address: &Address) -> &str {
     if !address.is_unix() {
         return &address.host;
     }
@@ -246,6 +254,10 @@ pub(super) async fn upgrade(
             }
         };
         let text = String::from_utf8_lossy(&head[..end]);
+        if is_encrypted && let Some(digest) = header_in(&text, CERTIFICATE_HEADER) {
+            route.named.lock().insert(route.to, digest.to_owned());
+        }
+
         let status = text.lines().next().unwrap_or_default();
         let rest = &head[end + 4..];
         match status.strip_prefix("HTTP/1.1 ").and_then(|code| code.get(..3)) {
@@ -260,6 +272,12 @@ pub(super) async fn upgrade(
     };
     let (head, begun) = timeout(ANSWER_TIMEOUT, answer).await.map_err(|_| timed_out())??;
     Ok(Upgraded { stream, head, begun })
+}
+
+/// Finds a header in the head of an answer.
+pub(super) fn header_in<'a>(head: &'a str, wanted: &str) -> Option<&'a str> {
+    let mut headers = head.lines().filter_map(|line| line.split_once(':'));
+    headers.find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value.trim())
 }
 
 fn timed_out() -> DialError {

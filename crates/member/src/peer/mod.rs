@@ -22,7 +22,9 @@ mod release;
 mod reminder;
 mod reverse;
 mod snapshot;
+mod token;
 mod transport;
+mod trust;
 mod writer;
 
 #[cfg(test)]
@@ -31,10 +33,12 @@ mod tests;
 pub(crate) use config::PeerConfig;
 pub use dial::{DialError, connect, open_outside};
 pub use fetch::{Fetched, ask, fetch};
-pub use questions::{Admission, Promotion, Services, read_question};
+pub use questions::{Admission, Promotion, Services, read_join};
 use quorate_net::listen::Listener;
 pub use release::Release;
+pub use token::Token;
 pub use transport::Transport;
+pub use trust::{Caller, Claim, Exposure, Trust};
 
 /// Name of the protocol to which an HTTP connection is upgraded to carry messages.
 pub const PROTOCOL: &str = "quorate-peer/1";
@@ -77,6 +81,8 @@ pub const LEVEL_HEADER: &str = "x-quorate-level";
 /// Header with the member's seed, in hex: the fingerprint of the data that it got from a restore or an import. If the
 /// header is 0 or absent, the seed is unknown.
 pub const SEED_HEADER: &str = "x-quorate-seed";
+/// Response header with the digest of the certificate with which the member connects, if that is not its listener's.
+const CERTIFICATE_HEADER: &str = "x-quorate-certificate";
 /// Response header with the cluster's feature level.
 pub const CLUSTER_LEVEL_HEADER: &str = "x-quorate-cluster-level";
 

@@ -3,14 +3,19 @@
 //! The last two are those of etcd's members; here only tools ask them. Invariants: a question has a bound in bytes and in time, and one hash is made at a time.
 
 use super::answers::{PeerResponse, json, members_json, method_not_allowed, text, with_header};
-use super::{ETCD_CLUSTER_HEADER, JOIN_PATH, Transport};
+use super::trust::{Caller, Claim, Trust};
+use super::{ETCD_CLUSTER_HEADER, Transport};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::header::ALLOW;
 use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming as Body;
+use prost::Message;
+use quorate_go_compat::urls::parse as parse_url;
 use quorate_net::grpc::status::{Code, Status};
+use quorate_proto::etcdserverpb::Member;
+use quorate_proto::quoratepb::{JoinReply, JoinRequest};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -19,8 +24,8 @@ use tokio::time::timeout;
 /// Promotes a learner, if whoever the headers name may do that at the client port.
 pub type Promotion = Arc<dyn Fn(u64, HeaderMap) -> BoxFuture<'static, Result<(), Status>> + Send + Sync>;
 
-/// Answers a member without data. It is given the request's body, and whether the sender showed a trusted certificate.
-pub type Admission = Arc<dyn Fn(Bytes, bool) -> BoxFuture<'static, Result<Bytes, (StatusCode, String)>> + Send + Sync>;
+/// Answers a member without data that may ask for a place. It is given that member and its request.
+pub type Admission = Arc<dyn Fn(Member, JoinRequest) -> BoxFuture<'static, JoinReply> + Send + Sync>;
 
 /// The server's handlers for requests to the peer port.
 #[derive(Clone)]
@@ -36,11 +41,31 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The body of a question, within the bounds.
-pub async fn read_question(request: Request<Body>) -> Result<Bytes, (StatusCode, String)> {
+async fn read_question(request: Request<Body>) -> Result<Bytes, (StatusCode, String)> {
     match timeout(BODY_TIMEOUT, Limited::new(request.into_body(), BODY_BYTES_MAX).collect()).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         _ => Err((StatusCode::BAD_REQUEST, "error reading body".to_owned())),
     }
+}
+
+/// Reads the question of a member without data, if its caller may ask for a place. Returns the sender, too.
+pub async fn read_join(
+    request: Request<Body>,
+    caller: &Caller,
+    trust: &Trust,
+    members: &[Member],
+) -> Result<(Member, JoinRequest), (StatusCode, String)> {
+    let malformed = || (StatusCode::BAD_REQUEST, "a request to join needs a name and peer URLs".to_owned());
+    let request = JoinRequest::decode(read_question(request).await?).map_err(|_| malformed())?;
+    let Member { id, name, peer_ur_ls, .. } = request.member.clone().ok_or_else(malformed)?;
+    if name.is_empty() || peer_ur_ls.is_empty() || peer_ur_ls.iter().any(|url| parse_url(url).is_err()) {
+        return Err(malformed());
+    }
+
+    let sender = Member { id, name, peer_ur_ls, ..Member::default() };
+    let claim = Claim::Place { sender: &sender, proof: &request.proof };
+    trust.permit(caller, claim, members).map_err(|reason| (StatusCode::FORBIDDEN, reason.to_owned()))?;
+    Ok((sender, request))
 }
 
 /// Answers them.
@@ -57,37 +82,46 @@ impl Questions {
 
     /// Whether a path is one of theirs.
     pub(super) fn are_at(path: &str) -> bool {
-        path == HASH_PATH || path == JOIN_PATH || path.starts_with(PROMOTION_FOLDER)
+        path == HASH_PATH || path.starts_with(PROMOTION_FOLDER)
     }
 
-    pub(super) async fn answer(
-        &self,
-        request: Request<Body>,
-        has_certificate: bool,
-        transport: &Transport,
-    ) -> PeerResponse {
+    pub(super) async fn answer(&self, request: Request<Body>, transport: &Transport) -> PeerResponse {
         let wanted = if request.uri().path() == HASH_PATH { Method::GET } else { Method::POST };
         if request.method() != wanted {
             return with_header(method_not_allowed(), ALLOW, wanted.as_str());
         }
         let answer = match request.uri().path().strip_prefix(PROMOTION_FOLDER) {
             Some(id) => self.promote(id, &request, transport).await,
-            None if request.uri().path() == JOIN_PATH => self.answer_join(request, has_certificate, transport).await,
             None => self.hash(request, transport).await,
         };
         answer.unwrap_or_else(|(status, reason)| text(status, format!("{reason}\n")))
     }
 
-    async fn answer_join(
+    pub(super) async fn answer_join(
         &self,
         request: Request<Body>,
-        has_certificate: bool,
+        caller: &Caller,
         transport: &Transport,
-    ) -> Result<PeerResponse, (StatusCode, String)> {
-        let admitting = (self.services.admission)(read_question(request).await?, has_certificate);
+    ) -> PeerResponse {
+        if request.method() != Method::POST {
+            return with_header(method_not_allowed(), ALLOW, "POST");
+        }
+        let config = transport.config();
+        let (sender, request) = match read_join(request, caller, &config.trust, &config.reader.members()).await {
+            Ok(read) => read,
+            Err((status, reason)) => {
+                if transport.should_log_refusal() {
+                    tracing::warn!(reason, "refused a request to join");
+                }
+                return text(status, format!("{reason}\n"));
+            }
+        };
+
         // Not on the thread of the node, which this waits for.
-        let reply = transport.config().bulk_runtime.spawn(admitting).await;
-        Ok(text(StatusCode::OK, reply.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))??))
+        match config.bulk_runtime.spawn((self.services.admission)(sender, request)).await {
+            Ok(reply) => text(StatusCode::OK, reply.encode_to_vec()),
+            Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
+        }
     }
 
     async fn promote(

@@ -1,5 +1,6 @@
 //! The release that a peer names when a connection begins.
 
+use super::dial::header_in;
 use super::lane::Receipts;
 use super::{LEVEL_HEADER, VERSION_HEADER};
 use quorate_store::meta::feature_level::FeatureLevel;
@@ -30,10 +31,7 @@ impl Release {
 
     /// Reads the head of an answer.
     pub(super) fn of_head(head: &str) -> Self {
-        Self::of(|wanted| {
-            let mut headers = head.lines().filter_map(|line| line.split_once(':'));
-            headers.find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value.trim())
-        })
+        Self::of(|wanted| header_in(head, wanted))
     }
 
     pub(super) fn receipts(&self) -> Receipts {

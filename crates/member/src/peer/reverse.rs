@@ -5,7 +5,7 @@
 //! only while it has not connected by itself, and it holds one idle connection of a peer at the most.
 
 use super::REVERSE_PATH;
-use super::accept::{self, Origin};
+use super::accept;
 use super::dial::{DialError, dial};
 use super::link::{Connections, Link};
 use super::offers::{DIRECT_TIMEOUT, READY};
@@ -73,7 +73,7 @@ async fn offer_one(transport: &Transport, link: &Link) -> Result<bool, DialError
         let (transport, used) = (transport.clone(), used.clone());
         move |request| {
             used.notify_one();
-            let response = accept::answer(request, &transport, Origin::Reverse { peer });
+            let response = accept::answer_reversed(request, &transport, peer);
             async move { Ok::<_, Infallible>(response) }
         }
     });

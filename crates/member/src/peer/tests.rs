@@ -5,7 +5,7 @@ use super::accept::serve;
 use super::dial::{DialError, Route, dial};
 use super::frame::frame;
 use super::link::Link;
-use super::{PeerConfig, Promotion, STREAM_PATH, Transport};
+use super::{PeerConfig, Promotion, STREAM_PATH, Transport, Trust};
 use crate::mailbox::{Mailbox, Turn};
 use crate::tasks::snapshots::SnapshotRoom;
 use quorate_go_compat::urls::parse as parse_url;
@@ -90,7 +90,10 @@ async fn peer_given(id: u64, tls: &TlsSettings, given: impl FnOnce(&str) -> Vec<
     let bootstrap = Bootstrap { members: vec![member(id, &url)], conf_state: ConfState::default() };
     let store = Store::open(Arc::new(MemoryDisk::default()), "store", config, bootstrap).expect("store");
     let mailbox = Arc::new(Mailbox::default());
+    let peer_tls = if let Security::Tls(acceptor) = &listener.security { Some(acceptor.clone()) } else { None };
+    let trust = Trust { peer_tls, verifies_peers: tls.verifies_others(), ..Trust::of_plain_port("token") };
     let transport = Transport::new(PeerConfig {
+        trust: Arc::new(trust),
         cluster_id: CLUSTER,
         member_id: id,
         process: PROCESSES.fetch_add(1, Relaxed),
@@ -110,7 +113,7 @@ async fn peer_given(id: u64, tls: &TlsSettings, given: impl FnOnce(&str) -> Vec<
     let serving = tokio::spawn(serve(
         listener,
         transport.clone(),
-        super::Services { promotion: promotion(), admission: Arc::new(|body, _| Box::pin(async { Ok(body) })) },
+        super::Services { promotion: promotion(), admission: Arc::new(|_, _| Box::pin(async { Default::default() })) },
     ));
     Peer { id, url, mailbox, transport, serving }
 }

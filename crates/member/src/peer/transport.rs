@@ -176,6 +176,7 @@ impl Transport {
             }
             stays
         });
+        config.trust.named.lock().retain(|id, _| by_id.contains_key(id));
 
         // Open links to new members, and update the addresses of the others.
         let level = config.reader.feature_level();
@@ -385,6 +386,7 @@ impl Transport {
         let own_urls = self.inner.own_urls.clone();
         let process = config.process;
         let seed = self.inner.seed.clone();
-        Route { cluster_id: config.cluster_id, from: config.member_id, to, process, seed, own_urls }
+        let named = config.trust.named.clone();
+        Route { cluster_id: config.cluster_id, from: config.member_id, to, process, seed, own_urls, named }
     }
 }

@@ -6,7 +6,7 @@ use crate::cluster_clock::ClusterClock;
 use crate::config::{FOUNDING_TERM, FRAME_BYTES_MAX, MemberConfig, Storage};
 use crate::handle::{HandleParts, Identity, MemberHandle};
 use crate::mailbox::Mailbox;
-use crate::peer::{PeerConfig, Transport};
+use crate::peer::{PeerConfig, Transport, Trust};
 use crate::tasks::queue::{self, Sender};
 use crate::tasks::snapshots::SnapshotRoom;
 use crate::tasks::{ApplyTask, TASKS_MAX};
@@ -58,6 +58,7 @@ impl RunningMember {
         config: &MemberConfig,
         storage: Storage,
         dialer: Arc<TlsDialer>,
+        trust: Arc<Trust>,
         metrics: Arc<Metrics>,
         client_threads: &ClientThreads,
     ) -> anyhow::Result<Self> {
@@ -91,7 +92,7 @@ impl RunningMember {
             .enable_all()
             .build()
             .context("cannot start the node's runtime")?;
-        let peers = wiring.transport(dialer, node_runtime.handle().clone());
+        let peers = wiring.transport(dialer, trust, node_runtime.handle().clone());
         if config.initial_check || integrity::was_broken_alone(&wiring.reader) {
             integrity::check_at_start(&wiring.reader);
         }
@@ -117,7 +118,7 @@ impl RunningMember {
 
 impl Wiring<'_> {
     /// Creates the transport, which begins to connect to the members that the store names.
-    fn transport(&self, dialer: Arc<TlsDialer>, runtime: Handle) -> Transport {
+    fn transport(&self, dialer: Arc<TlsDialer>, trust: Arc<Trust>, runtime: Handle) -> Transport {
         let peers = Transport::new(PeerConfig {
             cluster_id: self.identity.cluster_id,
             member_id: self.identity.member_id,
@@ -131,6 +132,7 @@ impl Wiring<'_> {
             snapshots: self.snapshots.clone(),
             metrics: self.metrics.clone(),
             dialer,
+            trust,
             runtime,
             bulk_runtime: Handle::current(),
             removal: Arc::default(),

@@ -1,6 +1,8 @@
 //! The listening side: from a TCP connection to one that may be served.
 
 use super::certificate::CertificateNames;
+use super::chain::Shown;
+use super::credential::{Credential, are_related};
 use super::failure::{FailureLog, Rejected};
 use super::files::{self, Authorities, TlsError};
 use super::handshakes::{Cut, Handshakes};
@@ -9,11 +11,12 @@ use super::remote_address::{self, SystemResolver};
 use super::settings::{GeneratedCertificate, TlsSettings};
 use super::sources::{Own, Sources};
 use super::stream::Stream;
-use super::verify::ClientVerifier;
+use super::verify::{ClientVerifier, verify};
 use super::{generated, suites};
 use crate::socket::{Remote, Socket};
 use parking_lot::Mutex;
 use rustls::ServerConfig;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::SingleCertAndKey;
 use std::sync::Arc;
@@ -90,6 +93,7 @@ impl Accepted {
 pub struct TlsAcceptor {
     sources: Sources<Made>,
     has_names: bool,
+    has_allowed_names: bool,
     checks_addresses: bool,
     handshakes: Handshakes,
     failures: FailureLog,
@@ -125,6 +129,10 @@ struct Made {
     config: Arc<ServerConfig>,
     /// When the server's certificate ends, seconds since 1970.
     not_after: i64,
+    /// The server's certificate, with its chain.
+    own: Vec<CertificateDer<'static>>,
+    /// `None` if the listener asks for no certificate.
+    authorities: Option<Authorities>,
 }
 
 impl TlsAcceptor {
@@ -146,6 +154,7 @@ impl TlsAcceptor {
         Ok(Self {
             sources: Sources::new(settings, own, settings.asks_for_certificate(), build)?,
             has_names: settings.client_cert_auth,
+            has_allowed_names: !settings.allowed_common_names.is_empty() || !settings.allowed_hostnames.is_empty(),
             checks_addresses: endpoint.checks_addresses() && !settings.skip_client_san_verification,
             handshakes: Handshakes::of_process(),
             failures: FailureLog::new(endpoint.rejection()),
@@ -156,6 +165,32 @@ impl TlsAcceptor {
     /// When the server's certificate ends, seconds since 1970.
     pub fn not_after(&self) -> i64 {
         self.sources.config().not_after
+    }
+
+    pub fn asks_for_certificate(&self) -> bool {
+        self.sources.config().authorities.is_some()
+    }
+
+    /// Returns whether a certificate must have one of the names that the operator has listed.
+    pub fn has_allowed_names(&self) -> bool {
+        self.has_allowed_names
+    }
+
+    /// Returns whether an authority of this listener vouches for a certificate, whatever its names are and even if it is revoked.
+    pub fn trusts(&self, credential: &Credential) -> bool {
+        let (made, Credential { leaf, intermediates }) = (self.sources.config(), credential);
+        made.authorities.as_ref().is_some_and(|authorities| {
+            verify(authorities, made.config.crypto_provider(), leaf, intermediates, UnixTime::now(), Shown::ByClient)
+                .is_ok()
+        })
+    }
+
+    /// Returns whether an authority that this listener trusts is related to those of `other`. If `other` asks for no certificate,
+    /// its authority is the one that has signed its own.
+    pub fn shares_authority(&self, other: &Self) -> bool {
+        let (made, other) = (self.sources.config(), other.sources.config());
+        let others = other.authorities.as_ref().map_or(&other.own[..], |authorities| &authorities.signers);
+        made.authorities.as_ref().is_some_and(|authorities| are_related(&authorities.signers, others))
     }
 
     /// Shakes hands. Whoever is not let in is written into the log, and its connection closed.
@@ -250,17 +285,18 @@ fn make(
     let builder = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&suites::versions(settings)?)
         .map_err(broken)?;
-    let builder = if let Some(authorities) = authorities {
+    let builder = if let Some(authorities) = authorities.clone() {
         builder.with_client_cert_verifier(Arc::new(ClientVerifier::new(settings, authorities, provider)?))
     } else {
         builder.with_no_client_auth()
     };
+    let chain = own.cert.clone();
     let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
     config.alpn_protocols = endpoint.protocols();
     // A resumed session skips the checks of the certificate: nobody may outlive a revocation by that.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
-    Ok(Made { config: Arc::new(config), not_after: names.not_after })
+    Ok(Made { config: Arc::new(config), not_after: names.not_after, own: chain, authorities })
 }
 
 impl Security {

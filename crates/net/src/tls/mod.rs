@@ -7,6 +7,7 @@
 mod accept;
 mod certificate;
 mod chain;
+mod credential;
 mod curves;
 mod dial;
 mod failure;
@@ -30,6 +31,7 @@ mod tests;
 
 pub use accept::{Accepted, Endpoint, Security, TlsAcceptor};
 pub use certificate::CertificateNames;
+pub use credential::Credential;
 pub use dial::{Protocol, TlsDialer, client_config};
 pub use failure::handshake_text;
 pub use files::{Authorities, TlsError};

@@ -73,6 +73,10 @@ impl<C> Sources<C> {
         built.config.clone()
     }
 
+    pub(super) fn own(&self) -> Arc<Own> {
+        self.own.current(Instant::now())
+    }
+
     pub(super) fn revoked(&self) -> Arc<RevokedSerials> {
         self.revoked.current(Instant::now())
     }

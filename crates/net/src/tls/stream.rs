@@ -1,5 +1,6 @@
 //! A connection, encrypted or not: an enumeration, so that plain connections pay no more than a branch.
 
+use super::credential::Credential;
 use crate::socket::{Socket, stream_of_variants};
 use std::io;
 use std::pin::Pin;
@@ -15,12 +16,11 @@ pub enum Stream {
 }
 
 impl Stream {
-    /// Whether the other side showed a certificate; it was verified then.
-    pub fn has_certificate(&self) -> bool {
-        match self {
-            Self::Plain(_) => false,
-            Self::Tls(stream) => stream.get_ref().1.peer_certificates().is_some(),
-        }
+    /// The certificate that the other side showed; it was verified then.
+    pub fn credential(&self) -> Option<Credential> {
+        let Self::Tls(stream) = self else { return None };
+        let (leaf, intermediates) = stream.get_ref().1.peer_certificates()?.split_first()?;
+        Some(Credential { leaf: leaf.clone(), intermediates: intermediates.to_vec() })
     }
 }
 

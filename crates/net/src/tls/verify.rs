@@ -52,7 +52,7 @@ impl Allowed {
 }
 
 /// Checks that a certificate is trusted for the side that shows it, and returns its names.
-fn verify(
+pub(super) fn verify(
     authorities: &Authorities,
     provider: &CryptoProvider,
     certificate: &CertificateDer<'_>,

@@ -103,7 +103,9 @@ pub(super) async fn status(call: &Authorized, question: MomentQuestion, _: Statu
     }
     if release {
         let release = version::QUORATE.to_owned();
-        return Ok(framed(&MomentAnswer { release, ..MomentAnswer::default() }));
+        let warnings =
+            Vec::from_iter(call.peers().config().trust.exposure().map(|exposure| exposure.text().to_owned()));
+        return Ok(framed(&MomentAnswer { release, warnings, ..MomentAnswer::default() }));
     }
     let stats = reader.stats();
     // Before the commit index, which must not lie behind it.

@@ -1,8 +1,6 @@
 //! A running member's answer to one without data. Every member describes its cluster, and the leader adds the newcomer.
 
-use super::token::Token;
 use crate::config::{Config, InitialClusterState};
-use prost::Message;
 use quorate_member::MemberHandle;
 use quorate_member::peer::{Admission, Transport};
 use quorate_member::{CallError, FOUNDING_TERM};
@@ -20,8 +18,7 @@ use tokio::sync::Mutex;
 struct Admitter {
     handle: MemberHandle,
     peers: Transport,
-    token: Token,
-    /// Only a member that runs with `auto` itself lets the token change its cluster.
+    /// Only a member that runs with `auto` itself lets a newcomer change its cluster.
     is_open: bool,
     learners_max: u32,
     /// Held while a member is added.
@@ -33,17 +30,15 @@ pub(crate) fn admission(config: &Config, handle: MemberHandle, peers: Transport)
     let admitter = Arc::new(Admitter {
         handle,
         peers,
-        token: Token::new(&config.initial_cluster_token),
         is_open: config.initial_cluster_state == InitialClusterState::Auto,
         learners_max: u32::try_from(config.max_learners).unwrap_or(u32::MAX),
         adding: Mutex::new(()),
     });
-    Arc::new(move |body, has_certificate| {
+    Arc::new(move |sender, request| {
         let admitter = admitter.clone();
         Box::pin(async move {
-            let (sender, request) = admitter.token.check(body, has_certificate)?;
             let state = Some(State::Running(admitter.answer(sender, &request).await));
-            Ok(JoinReply { name: admitter.handle.identity().name.clone(), state }.encode_to_vec().into())
+            JoinReply { name: admitter.handle.identity().name.clone(), state }
         })
     })
 }

@@ -38,7 +38,7 @@ enum Word {
 }
 
 struct Other {
-    /// Only a first member has its id here.
+    /// Only a first member has its id here. The name is empty if it is not known.
     member: Member,
     word: Word,
 }
@@ -111,7 +111,7 @@ impl Census {
             Ok(_) => return *word = Word::None("its answer is not understood".to_owned()),
             Err(failure) => return *word = Word::None(failure),
         };
-        let is_meant = member.id == 0 || member.name == name;
+        let is_meant = member.id == 0 || member.name.is_empty() || member.name == name;
 
         match state {
             State::Running(cluster) if cluster.admitted_id != 0 => self.admission = Some(cluster),
@@ -132,7 +132,10 @@ impl Census {
 
     fn hear_emptiness(&mut self, index: usize, emptiness: Emptiness) {
         let Other { member, word } = &mut self.others[index];
-        *word = if member.id == 0 || emptiness.cluster_id == self.cluster_id {
+        // A member lists only the others. So if it lists the one that was asked, the URL has led elsewhere.
+        *word = if member.id != 0 && emptiness.members.iter().any(|other| other.id == member.id) {
+            Word::None("another member answers at this URL".to_owned())
+        } else if member.id == 0 || emptiness.cluster_id == self.cluster_id {
             Word::Empty
         } else {
             Word::None("it has no data either, but another --initial-cluster or --initial-cluster-token".to_owned())
@@ -208,7 +211,8 @@ impl Census {
                 Word::Empty | Word::Unelected { .. } => "it has no data either",
             };
             let is_shown = !matches!(word, Word::Empty | Word::Unelected { .. }) || self.running().next().is_some();
-            is_shown.then(|| format!("{}={}: {state}", member.name, member.peer_ur_ls.join(",")))
+            let name = if member.name.is_empty() { String::new() } else { format!("{}=", member.name) };
+            is_shown.then(|| format!("{name}{}: {state}", member.peer_ur_ls.join(",")))
         });
 
         let goal = match &self.objection {
@@ -229,7 +233,8 @@ impl Other {
     }
 
     fn is(&self, sender: &Member) -> bool {
-        if self.member.id == 0 { share_url(&self.member, sender) } else { self.member.name == sender.name }
+        let has_name = self.member.id != 0 && !self.member.name.is_empty();
+        if has_name { self.member.name == sender.name } else { share_url(&self.member, sender) }
     }
 }
 

@@ -5,14 +5,12 @@
 
 mod admit;
 mod census;
-mod token;
 mod waiting;
 
 pub(crate) use admit::admission;
-pub(crate) use token::Token;
 
 use crate::backup::holds_cluster;
-use crate::config::Config;
+use crate::config::{Config, Finding};
 use crate::join::Beginning;
 use census::{Census, Verdict};
 use futures::StreamExt;
@@ -22,7 +20,7 @@ use http_body_util::Full;
 use parking_lot::Mutex;
 use prost::Message;
 use quorate_go_compat::urls::parse as parse_url;
-use quorate_member::peer::{JOIN_PATH, ask};
+use quorate_member::peer::{JOIN_PATH, Trust, ask};
 use quorate_net::listen::Listener;
 use quorate_net::thread::spawn_low_priority;
 use quorate_net::tls::TlsDialer;
@@ -60,6 +58,7 @@ pub(crate) enum Place {
 pub(crate) struct Ports {
     pub(crate) peers: Vec<Listener>,
     pub(crate) metrics: Vec<Listener>,
+    pub(crate) trust: Arc<Trust>,
 }
 
 /// Waits for a place, for as long as that takes. `first` are the members of `--initial-cluster`, and `cluster_id` is their cluster's.
@@ -76,7 +75,7 @@ pub(crate) async fn find_place(
         peer_ur_ls: config.initial_advertise_peer_urls.clone(),
         ..Member::default()
     };
-    let token = Token::new(&config.initial_cluster_token);
+    let token = ports.trust.token.clone();
     let request = JoinRequest {
         proof: token.prove(&own),
         member: Some(own.clone()),
@@ -84,9 +83,16 @@ pub(crate) async fn find_place(
         emptiness: None,
         wants_place: false,
     };
-    let census = Arc::new(Mutex::new(Census::new(own, first, cluster_id)));
+    // DNS records have no names, so each member has invented those of the others.
+    let is_invented = |member: &Member| matches!(config.finding, Finding::Dns { .. }) && member.name != own.name;
+    let known = first
+        .iter()
+        .cloned()
+        .map(|member| if is_invented(&member) { Member { name: String::new(), ..member } } else { member });
+    let known = known.collect();
+    let census = Arc::new(Mutex::new(Census::new(own, known, cluster_id)));
 
-    let server = waiting::Server::start(ports, census.clone(), token.clone());
+    let server = waiting::Server::start(ports, census.clone(), first);
     let place = tokio::select! {
         place = ask_all(&census, &request, dialer) => place,
         never = clear_founding(&census, &config.backup.to, cluster_id, token.hash()) => never,

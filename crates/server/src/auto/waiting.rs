@@ -2,14 +2,13 @@
 
 use super::Ports;
 use super::census::Census;
-use super::token::Token;
 use http::header::HeaderValue;
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use prost::Message;
 use quorate_go_compat::urls::parse as parse_url;
-use quorate_member::peer::{JOIN_PATH, URLS_HEADER, read_question};
+use quorate_member::peer::{Caller, Claim, JOIN_PATH, Trust, URLS_HEADER, read_join};
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::connection::{self, ConnectionSettings};
 use quorate_net::grpc::body::ReplyBody;
@@ -17,6 +16,7 @@ use quorate_net::listen::{Listener, accept_all};
 use quorate_net::load::Loads;
 use quorate_net::reply::{content, refusal};
 use quorate_net::tls::Accepted;
+use quorate_proto::etcdserverpb::Member;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -32,7 +32,9 @@ pub(super) struct Server {
 
 struct Shared {
     census: Arc<Mutex<Census>>,
-    token: Token,
+    trust: Arc<Trust>,
+    /// The first members, who stand in for the member table.
+    first: Vec<Member>,
     stopped: watch::Receiver<bool>,
 }
 
@@ -43,9 +45,9 @@ enum Port {
 }
 
 impl Server {
-    pub(super) fn start(ports: Ports, census: Arc<Mutex<Census>>, token: Token) -> Self {
+    pub(super) fn start(ports: Ports, census: Arc<Mutex<Census>>, first: Vec<Member>) -> Self {
         let (stop, stopped) = watch::channel(false);
-        let shared = Arc::new(Shared { census, token, stopped });
+        let shared = Arc::new(Shared { census, trust: ports.trust, first, stopped });
 
         let peers = ports.peers.into_iter().map(|listener| serve(listener, Port::Peer, shared.clone()));
         let metrics = ports.metrics.into_iter().map(|listener| serve(listener, Port::Metrics, shared.clone()));
@@ -64,8 +66,8 @@ async fn serve(listener: Listener, port: Port, shared: Arc<Shared>) {
     let serve = move |accepted: Accepted| {
         let (shared, loads) = (shared.clone(), loads.clone());
         async move {
-            let (stopped, has_certificate) = (shared.stopped.clone(), accepted.stream.has_certificate());
-            let answer = move |request| answer(shared.clone(), port, has_certificate, request);
+            let (stopped, caller) = (shared.stopped.clone(), shared.trust.caller(&accepted.stream));
+            let answer = move |request| answer(shared.clone(), port, caller.clone(), request);
             // A broken connection is its client's own matter.
             let _ = connection::serve(ConnectionSettings::default(), loads, accepted.stream, answer, stopped).await;
         }
@@ -73,20 +75,17 @@ async fn serve(listener: Listener, port: Port, shared: Arc<Shared>) {
     accept_all(listener, Arc::new(Semaphore::new(CONNECTIONS_MAX)), &ClientThreads::only_this(), stopped, serve).await;
 }
 
-async fn answer(
-    shared: Arc<Shared>,
-    port: Port,
-    has_certificate: bool,
-    request: Request<Incoming>,
-) -> Response<ReplyBody> {
+async fn answer(shared: Arc<Shared>, port: Port, caller: Caller, request: Request<Incoming>) -> Response<ReplyBody> {
     let unavailable = |text: String| refusal(StatusCode::SERVICE_UNAVAILABLE, text);
     match (port, request.uri().path()) {
-        (Port::Peer, JOIN_PATH) => match answer_question(&shared, has_certificate, request).await {
+        (Port::Peer, JOIN_PATH) => match answer_question(&shared, &caller, request).await {
             Ok(reply) => content(HeaderValue::from_static("application/x-protobuf"), reply),
             Err((status, reason)) => refusal(status, reason),
         },
         (Port::Peer, _) => {
-            if let Some(urls) = sender_of(request.headers()) {
+            if let Some(urls) = sender_of(request.headers())
+                && shared.trust.permit(&caller, Claim::Existence(&urls), &shared.first).is_ok()
+            {
                 shared.census.lock().hear_connection(urls);
             }
             unavailable("the member at this address has no data, and waits for a place in its cluster\n".to_owned())
@@ -101,10 +100,10 @@ async fn answer(
 
 async fn answer_question(
     shared: &Shared,
-    has_certificate: bool,
+    caller: &Caller,
     request: Request<Incoming>,
 ) -> Result<Vec<u8>, (StatusCode, String)> {
-    let (sender, request) = shared.token.check(read_question(request).await?, has_certificate)?;
+    let (sender, request) = read_join(request, caller, &shared.trust, &shared.first).await?;
 
     // The body may have taken so long that this member has begun meanwhile, and is not empty.
     if *shared.stopped.borrow() {

@@ -10,10 +10,12 @@ use crate::state::ServerState;
 use anyhow::Context;
 use quorate_datadir::layout::REVISION_SEGMENT_BYTES;
 use quorate_go_compat::urls::Address;
+use quorate_member::peer::{Token, Trust};
 use quorate_member::{RunningMember, peer};
 use quorate_net::connection::Traffic;
 use quorate_net::listen::{Claim, Listener, ReusePort, claim_all, client_connections_max, listen_all};
 use quorate_net::tls::{Endpoint, Protocol, TlsAcceptor, TlsDialer};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
@@ -27,6 +29,7 @@ pub(super) struct Tls {
     metrics: Option<Arc<TlsAcceptor>>,
     peers: Option<Arc<TlsAcceptor>>,
     pub(super) dialer: Arc<TlsDialer>,
+    pub(super) trust: Arc<Trust>,
 }
 
 impl Tls {
@@ -54,13 +57,39 @@ impl Tls {
         let metrics = acceptor(Endpoint::Metrics, &config.operability.listen_metrics_urls, &config.client_tls)
             .context("client TLS")?;
 
-        Ok(Self { clients, metrics, peers, dialer })
+        let trust = Arc::new(trust(config, peers.clone(), clients.clone()));
+        if let Some(exposure) = trust.exposure() {
+            tracing::warn!("{}", exposure.text());
+        }
+        Ok(Self { clients, metrics, peers, dialer, trust })
     }
 
     /// Returns the acceptors whose certificates the metrics describe, each with its label.
     pub(super) fn certificates(&self) -> Vec<(&'static str, Arc<TlsAcceptor>)> {
         let acceptors = [("client", &self.clients), ("peer", &self.peers)];
         acceptors.into_iter().filter_map(|(label, acceptor)| Some((label, acceptor.clone()?))).collect()
+    }
+}
+
+fn trust(config: &Config, peer_tls: Option<Arc<TlsAcceptor>>, client_tls: Option<Arc<TlsAcceptor>>) -> Trust {
+    let is_local = |address: &Address| {
+        address.is_unix()
+            || address.host == "localhost"
+            || address.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    };
+    let is_checked = |address: &Address| address.is_encrypted() && config.peer_tls.asks_for_certificate();
+
+    // The default of `--initial-cluster` is http://localhost, a name that many certificates have.
+    let given_urls = config.initial_cluster.values().flatten().filter(|url| !url.starts_with("http:"));
+
+    Trust {
+        token: Token::new(&config.initial_cluster_token),
+        peer_tls,
+        client_tls,
+        given_urls: given_urls.cloned().collect(),
+        verifies_peers: config.peer_tls.verifies_others(),
+        has_open_listener: config.listen_peer_urls.iter().any(|address| !is_local(address) && !is_checked(address)),
+        named: Arc::default(),
     }
 }
 
@@ -85,7 +114,7 @@ impl Claims {
     /// Opens the ports on which a member without data answers while it waits for its place.
     pub(super) fn while_waiting(config: &Config, tls: &Tls) -> anyhow::Result<auto::Ports> {
         let Self { peers, metrics, .. } = Self::each(config, tls)?;
-        Ok(auto::Ports { peers: listen_all(peers)?, metrics: listen_all(metrics)? })
+        Ok(auto::Ports { peers: listen_all(peers)?, metrics: listen_all(metrics)?, trust: tls.trust.clone() })
     }
 
     pub(super) fn listen(self) -> anyhow::Result<Listeners> {

@@ -1,10 +1,10 @@
 //! Turns the server's [`Config`] into the settings of its parts, and logs it at the start.
 
-use crate::auto::Token;
 use crate::config::{Config, InitialClusterState};
 use crate::request;
 use quorate_go_compat::duration_text;
 use quorate_go_compat::urls::Address;
+use quorate_member::peer::Token;
 use quorate_member::{Limits, MemberConfig};
 use quorate_store::meta::quota::Quota;
 use std::time::Duration;
@@ -65,7 +65,7 @@ pub(super) fn log(config: &Config) {
         InitialClusterState::Auto => "auto",
     };
     let is_auto = config.initial_cluster_state == InitialClusterState::Auto;
-    let is_token_secret = is_auto && !Token::new(&config.initial_cluster_token).is_default();
+    let is_token_secret = is_auto && Token::new(&config.initial_cluster_token).is_secret();
     let urls = |list: &[Address]| list.iter().map(Address::to_string).collect::<Vec<_>>().join(",");
 
     tracing::info!(

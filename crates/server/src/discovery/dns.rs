@@ -2,6 +2,7 @@
 //!
 //! Owns the names that members get: the own one by the address that the own URL leads to, the others numbers, as in etcd.
 
+use super::is_auto;
 use crate::config::{Config, parse_cluster};
 use anyhow::{anyhow, ensure};
 use quorate_dns::Srv;
@@ -93,14 +94,16 @@ fn find_service(
     for Srv { port, target, .. } in records {
         let host = target.trim_end_matches('.');
         let address = match names.resolve(host, port) {
-            Ok(address) => address,
+            Ok(address) => Some(address),
+            // A member whose name has no address just now may still have data, so `auto` must wait for its word.
+            Err(_) if is_auto(config) => None,
             Err(reason) => {
                 failure = reason;
                 continue;
             }
         };
         let place = quorate_dns::authority(host, port);
-        let name = match own.iter().find(|(own, _, _)| *own == address) {
+        let name = match own.iter().find(|(own, _, _)| Some(*own) == address) {
             Some((_, own_scheme, url)) if own_scheme != scheme => {
                 failure = format!(
                     "bootstrap at {scheme}://{place} from DNS for {service} has scheme mismatch with expected \
@@ -110,7 +113,8 @@ fn find_service(
             }
             Some(_) => config.name.clone(),
             None => {
-                unnamed += 1;
+                // The own name may be a number, too.
+                unnamed += if unnamed.to_string() == config.name { 2 } else { 1 };
                 (unnamed - 1).to_string()
             }
         };
@@ -155,6 +159,16 @@ mod tests {
         let Ok(Parsed::Run(config)) = parse(&arguments, &[]) else { panic!("good settings") };
         let members = find_members(&config, "example.com", "", zone).map_err(|error| error.to_string())?;
         Ok(members.iter().map(|(name, urls)| format!("{name}={}", urls.join("|"))).collect::<Vec<_>>().join(","))
+    }
+
+    #[test]
+    fn auto_counts_a_member_whose_name_has_no_address() {
+        const PLAIN: &str = "_etcd-server._tcp.example.com";
+        let zone = Zone(&[(PLAIN, "gone", 2380), (PLAIN, "m2", 2380)]);
+        let own = "--initial-advertise-peer-urls=http://m2:2380";
+        assert_eq!(find(&zone, &[own]).as_deref(), Ok("me=http://m2:2380"));
+        let found = find(&zone, &[own, "--name=0", "--initial-cluster-state=auto"]);
+        assert_eq!(found.as_deref(), Ok("0=http://m2:2380,1=http://gone:2380"));
     }
 
     #[test]

@@ -6,7 +6,7 @@ mod dns;
 mod registry;
 mod service;
 
-use crate::config::{Config, Finding, member_text, parse_cluster};
+use crate::config::{Config, Finding, InitialClusterState, member_text, parse_cluster};
 use anyhow::{anyhow, ensure};
 use quorate_datadir::member_ids::member_id;
 use quorate_net::tls::{Protocol, TlsDialer, TlsSettings};
@@ -23,7 +23,8 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Members at the most.
 const SIZE_MAX: usize = 1_000;
 
-/// The settings with the first members in them.
+/// The settings with the first members in them. With a discovery service they have its token, from which the ids are made as in
+/// etcd. The token that members prove to each other stays that of `--initial-cluster-token`.
 pub(crate) fn find_members<'a>(config: &'a Config, runtime: &Runtime) -> anyhow::Result<Cow<'a, Config>> {
     let mut found = config.clone();
     match &config.finding {
@@ -59,6 +60,11 @@ struct Registered<Position> {
     members: Vec<String>,
     /// The revision, or the v2 tree's index, behind which the next member comes.
     position: Position,
+}
+
+/// With `auto`, a member may be registered already, or not be among the first ones. The other members then decide on its place.
+fn is_auto(config: &Config) -> bool {
+    config.initial_cluster_state == InitialClusterState::Auto
 }
 
 /// The number of members that a service's `_config/size` holds.

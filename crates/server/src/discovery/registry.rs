@@ -3,7 +3,7 @@
 //! Owns the protocol, which is that of etcd's members: `_config/size` below the token's place says how many there are;
 //! each puts a key of its id, with its name and URLs as value; the first of them by creation are the cluster.
 
-use super::{Pauses, Registered, SIZE_MAX, WAIT_TIMEOUT, own_entry, parse_size, settled};
+use super::{Pauses, Registered, SIZE_MAX, WAIT_TIMEOUT, is_auto, own_entry, parse_size, settled};
 use crate::config::{Config, RegistrySettings};
 use crate::remote::{Remote, RemoteSettings};
 use anyhow::{Context, anyhow, bail, ensure};
@@ -65,12 +65,16 @@ impl Registry<'_> {
         self.log_in().await?;
         let (id, own) = own_entry(config, &self.settings.token);
         let own_key = format!("{}/members/{id}", self.place);
-        self.check(&own_key).await?;
+        let found = self.check(&own_key, is_auto(config)).await?;
+        if is_auto(config) && found.members.len() >= found.size {
+            return settled(found.members, found.size);
+        }
+
         let put = PutRequest { key: own_key.clone().into(), value: own.clone().into(), ..PutRequest::default() };
         let _: PutResponse = self.ask(Method::Put, &put).await?;
         tracing::info!("memberKey" = own_key, "memberInfo" = own, "register member itself successfully");
         loop {
-            let Registered { size, members, position } = self.check(&own_key).await?;
+            let Registered { size, members, position } = self.check(&own_key, is_auto(config)).await?;
             if members.len() >= size {
                 return settled(members, size);
             }
@@ -115,8 +119,8 @@ impl Registry<'_> {
         }
     }
 
-    /// Who is registered; an error when all places are taken by others.
-    async fn check(&self, own_key: &str) -> anyhow::Result<Registered<i64>> {
+    /// Who is registered; an error when all places are taken by others, unless this member `may_join_later`.
+    async fn check(&self, own_key: &str, may_join_later: bool) -> anyhow::Result<Registered<i64>> {
         let size_key = format!("{}/_config/size", self.place);
         let request = RangeRequest { key: size_key.clone().into(), ..RangeRequest::default() };
         let answer: RangeResponse = self.ask(Method::Range, &request).await?;
@@ -133,7 +137,7 @@ impl Registry<'_> {
         members.sort_by_key(|member| member.create_revision);
         let is_among_first = members.iter().take(size).any(|member| member.key == own_key.as_bytes());
         ensure!(
-            members.len() < size || is_among_first,
+            members.len() < size || is_among_first || may_join_later,
             "discovery: cluster is full: {size} others are registered. To join them, add this member with `member add`"
         );
         let members = members.iter().map(|member| String::from_utf8_lossy(&member.value).trim().to_owned()).collect();

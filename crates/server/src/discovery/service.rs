@@ -3,7 +3,7 @@
 //! Owns the protocol: `_config/size` below the URL says how many there are; each puts a key of its id, with its name and
 //! URLs as value; the first of them by creation are the cluster. Invariant: a member's key is made once, and never changed.
 
-use super::{Pauses, RETRY_PAUSE, Registered, WAIT_TIMEOUT, own_entry, parse_size, settled};
+use super::{Pauses, RETRY_PAUSE, Registered, WAIT_TIMEOUT, is_auto, own_entry, parse_size, settled};
 use crate::config::Config;
 use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
@@ -27,11 +27,17 @@ pub(super) async fn join(
 ) -> anyhow::Result<BTreeMap<String, Vec<String>>> {
     let service = Service { at: parse_service(url)?, dialer };
     let (id, own) = own_entry(config, url);
-    service.check(&id).await?;
-    service.register(&id, &own).await?;
+    let found = service.check(&id, is_auto(config)).await?;
+    if is_auto(config) && found.members.len() >= found.size {
+        return settled(found.members, found.size);
+    }
+
+    if !(is_auto(config) && found.members.contains(&own)) {
+        service.register(&id, &own).await?;
+    }
     tracing::info!("discovery-url" = url, "member-id" = id, "registered with the discovery service");
     loop {
-        let Registered { size, members, position } = service.check(&id).await?;
+        let Registered { size, members, position } = service.check(&id, is_auto(config)).await?;
         if members.len() >= size {
             return settled(members, size);
         }
@@ -82,8 +88,8 @@ struct Service<'a> {
 }
 
 impl Service<'_> {
-    /// Who is registered; an error when all places are taken by others.
-    async fn check(&self, id: &str) -> anyhow::Result<Registered<u64>> {
+    /// Who is registered; an error when all places are taken by others, unless this member `may_join_later`.
+    async fn check(&self, id: &str, may_join_later: bool) -> anyhow::Result<Registered<u64>> {
         let config = self.ask(Method::GET, "/_config/size", None).await;
         ensure!(
             config.status != StatusCode::NOT_FOUND,
@@ -105,7 +111,7 @@ impl Service<'_> {
             .collect();
         nodes.sort();
         let is_among_first = nodes.iter().take(size).any(|(_, key, _)| key == id);
-        ensure!(nodes.len() < size || is_among_first, "discovery: cluster is full");
+        ensure!(nodes.len() < size || is_among_first || may_join_later, "discovery: cluster is full");
         let members = nodes.into_iter().map(|(_, _, value)| value).collect();
         Ok(Registered { size, members, position: listing.index })
     }

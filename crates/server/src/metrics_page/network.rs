@@ -1,6 +1,7 @@
 //! Traffic with the other members.
 
 use crate::state::ServerState;
+use quorate_member::peer::Exposure;
 use quorate_telemetry::metrics::exposition::{Exposition, label};
 use quorate_telemetry::metrics::{Counter, PeerCounters, Transfers};
 use std::sync::Arc;
@@ -36,6 +37,16 @@ pub(super) fn network(out: &mut Exposition, server: &ServerState) {
         "How far a peer's clock is ahead of this member's; below zero: behind.",
     )
     .show_each(peers.iter().map(|(id, peer)| (label("To", id), peer.clock_ahead_microseconds.get() as f64 / 1e6)));
+
+    let exposure = server.trust.exposure();
+    out.gauge(
+        "quorate_peer_authority_shared",
+        "1 if one authority signs for clients and members, and no names are allowed.",
+    )
+    .show(u64::from(exposure == Some(Exposure::SharedAuthority)));
+    out.gauge("quorate_peer_port_open", "1 if clients need a certificate, but callers of the peer port do not.")
+        .show(u64::from(exposure == Some(Exposure::NoCertificates)));
+
     snapshots(out, &peers, "send", "To", "sends", |peer| &peer.snapshots_sent);
     snapshots(out, &peers, "receive", "From", "receives", |peer| &peer.snapshots_received);
 }

@@ -60,6 +60,8 @@ spec:
             - --peer-key-file=/etc/quorate/peer-tls/tls.key
             - --peer-trusted-ca-file=/etc/quorate/peer-tls/ca.crt
             - --peer-client-cert-auth
+            # All pods share one certificate. Its name keeps out clients that have the same authority.
+            - --peer-cert-allowed-hostname={{ $name }}-0.{{ include "quorate.domain" . }}
             # A new pod's address has no name yet when it first connects.
             - --peer-skip-client-san-verification
             - --quota-backend-bytes={{ int64 .Values.quotaBytes }}

@@ -13,6 +13,7 @@ use crate::ctl::failure::Failure;
 use crate::ctl::invocation::Invocation;
 use crate::ctl::print::write_out;
 use crate::ctl::settings::{Identity, Settings};
+use crate::new_member::path;
 
 const ROOT: &str = "root";
 const WRONG_PASSWORD: &str = "etcdserver: authentication failed";
@@ -36,7 +37,7 @@ pub(crate) async fn apply(mut run: Invocation) -> Result<(), Failure> {
         return write_out(b"Authentication is on already\n");
     }
 
-    let accounts = read_text(&path).and_then(|text| parse(&text, read_text));
+    let accounts = read_text(&path).and_then(|text| parse(&text, |file| read_text(&password_path(&path, file))));
     let accounts = accounts.map_err(|reason| Failure::input(format!("{path}: {reason}")))?;
     if let Identity::Login { name, password } = &settings.identity
         && accounts.iter().any(|account| account.name == *name && account.password == without_line_end(password))
@@ -135,6 +136,14 @@ async fn set_permissions(client: &mut Client, account: &Account) -> Result<(), F
 
 fn without_line_end(text: &str) -> &str {
     text.trim_end_matches(['\r', '\n'])
+}
+
+/// A relative path counts from the working folder. If no such file is there, it counts from the folder of the users' file.
+fn password_path(users: &str, file: &str) -> String {
+    match users.rsplit_once('/') {
+        Some((folder, _)) if !file.starts_with('/') && !path(file).exists() => format!("{folder}/{file}"),
+        _ => file.to_owned(),
+    }
 }
 
 fn read_text(path: &str) -> Result<String, String> {

@@ -3,6 +3,7 @@
 //! Not here: commands for which any member will do. The invariant: one endpoint that fails keeps no other from being
 //! asked.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -113,6 +114,7 @@ pub(crate) async fn cluster_health(mut run: Invocation) -> Result<(), Failure> {
         let news: Vec<bool> = state.iter().map(Option::is_none).collect();
         if shown.as_ref() != Some(&news) {
             printer.print(Printable::EndpointHealth(&healths))?;
+            print_warnings(&quiet, &healths).await;
             if settings.format == Format::Simple {
                 write_out(format!("cluster is {word}\n").as_bytes())?;
             }
@@ -126,6 +128,23 @@ pub(crate) async fn cluster_health(mut run: Invocation) -> Result<(), Failure> {
             () = tokio::time::sleep(run.values.duration("interval").max(INTERVAL_MIN)) => {}
             () = interrupt.wait() => return Ok(()),
         }
+    }
+}
+
+/// Prints the dangers that healthy members see in their settings, each once. They do not make a cluster unhealthy.
+async fn print_warnings(settings: &Arc<Settings>, healths: &[EndpointHealth]) {
+    let endpoints = || healths.iter().filter(|health| health.error.is_none()).map(|health| health.endpoint.as_str());
+    let questions =
+        endpoints().map(|endpoint| ask(settings, endpoint, MomentQuestion { release: true, ..Default::default() }));
+
+    let mut warned: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for (endpoint, answer) in endpoints().zip(futures::future::join_all(questions).await) {
+        for warning in answer.map(|answer| answer.warnings).unwrap_or_default() {
+            warned.entry(warning).or_default().push(endpoint);
+        }
+    }
+    for (warning, endpoints) in warned {
+        eprintln!("Warning for {}: {warning}", endpoints.join(", "));
     }
 }
 

@@ -62,7 +62,7 @@ fn a_reverse_connection_needs_a_certificate_where_members_show_one() {
         assert_eq!(attempt_at(REVERSE_PATH, &one, &asking).await, Ok(()));
         assert_eq!(attempt_at(STREAM_PATH, &one, &trusting).await, Ok(()));
         let refused = attempt_at(REVERSE_PATH, &one, &trusting).await.expect_err("refused");
-        assert!(refused.contains("412") && refused.contains("needs a certificate"), "{refused}");
+        assert!(refused.contains("403") && refused.contains("needs a certificate"), "{refused}");
     });
 }
 

@@ -48,6 +48,28 @@ fn all_must_be_empty_and_a_member_that_only_answers_founds_too() {
 }
 
 #[test]
+fn members_without_names_are_known_by_their_urls() {
+    let unnamed = |id| {
+        let first =
+            (1..=3).map(|other| if other == id { member(id) } else { Member { name: String::new(), ..member(other) } });
+        let mut census = Census::new(Member { id: 0, ..member(id) }, first.collect(), CLUSTER);
+        census.object(None);
+        census
+    };
+    let [mut one, mut two, mut three] = [1, 2, 3].map(unnamed);
+    exchange(&mut one, &mut two);
+
+    // The third member's record leads to the second.
+    one.hear_reply(1, true, Ok(two.hear_question(&one.own, one.emptiness())));
+    assert_eq!(one.verdict(), Verdict::Wait);
+    assert!(one.reason().ends_with("; http://m3:2380: another member answers at this URL"), "{}", one.reason());
+
+    exchange(&mut one, &mut three);
+    exchange(&mut two, &mut three);
+    assert_eq!([one, two, three].map(|census| census.verdict()), [FOUNDS; 3]);
+}
+
+#[test]
 fn a_member_that_has_fallen_silent_no_longer_counts_as_empty() {
     let [mut one, mut two, mut three] = [1, 2, 3].map(census);
     exchange(&mut one, &mut two);

@@ -16,6 +16,14 @@ const ALARMS = {
   CORRUPT: "The member's data differs from the data of other members.",
 };
 
+/** These metrics are 1 while a member's peer port is less protected than its client port. */
+const EXPOSURES = {
+  quorate_peer_authority_shared:
+    "One authority signs for clients and members, so a client whose certificate names a member's host can act as a member. Set --peer-cert-allowed-cn to the members' common names, or give the members an authority of their own.",
+  quorate_peer_port_open:
+    "Clients need a certificate but members do not, so any program that reaches the peer port can act as a member. Use https peer URLs with --peer-trusted-ca-file.",
+};
+
 /** @typedef {Seen & { status: StatusReply, last: Look }} Answering */
 
 let isTicking = false;
@@ -114,6 +122,10 @@ function showCluster() {
     if (share >= QUOTA_WARNING && share < Infinity) {
       warnings.push(`Member ${seen.member.name} uses ${Math.floor(share * 100)}% of its storage quota.`);
     }
+  }
+  for (const [metric, text] of Object.entries(EXPOSURES)) {
+    const names = known.filter(({ last }) => last.metrics.sums[metric]).map(({ member }) => nameOf(member.ID));
+    if (names.length) warnings.push(`At ${names.join(", ")}: ${text} See "Who may act as a member" in docs/security.md.`);
   }
   say("warnings", warnings.join("\n"));
 

@@ -1,0 +1,156 @@
+//! Makes and reads certificates. It knows no files.
+//!
+//! Keys are P-256 in PKCS #8, the one form that the gRPC libraries of Go, Python and Java all read.
+
+use anyhow::{Context, anyhow, ensure};
+use p256::pkcs8::EncodePrivateKey;
+use quorate_net::tls::CertificateNames;
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    KeyUsagePurpose,
+};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
+const AUTHORITY_DAYS: u32 = 3_650;
+/// A certificate begins this much in the past, so that a machine whose clock is behind accepts it.
+const BACKDATING: Duration = DAY;
+
+/// What a certificate says about its holder. A renewal keeps all of it.
+pub(super) struct Holder {
+    /// At the client port this is the user. It is empty for a client that logs in with a password.
+    pub(super) name: String,
+    pub(super) hosts: Vec<String>,
+    pub(super) usages: Vec<ExtendedKeyUsagePurpose>,
+}
+
+/// A certificate and its key, as PEM.
+pub(super) struct Pair {
+    pub(super) certificate: String,
+    pub(super) key: String,
+}
+
+/// A certificate that was read.
+pub(super) struct Certificate {
+    der: CertificateDer<'static>,
+    pub(super) names: CertificateNames,
+}
+
+/// An authority with its key.
+pub(super) struct Signer {
+    issuer: Issuer<'static, KeyPair>,
+    not_after: SystemTime,
+}
+
+impl Certificate {
+    /// Reads the certificates of a PEM text. There must be at least one.
+    pub(super) fn read_all(pem: &str) -> anyhow::Result<Vec<Self>> {
+        let read = |der: Result<CertificateDer<'static>, _>| {
+            let der = der.ok()?;
+            Some(Self { names: CertificateNames::read(&der)?, der })
+        };
+        let all: Option<Vec<Self>> = CertificateDer::pem_slice_iter(pem.as_bytes()).map(read).collect();
+        all.filter(|all| !all.is_empty()).context("it holds no certificate, or a damaged one")
+    }
+
+    fn parsed(&self) -> X509Certificate<'_> {
+        X509Certificate::from_der(&self.der).expect("its names were read").1
+    }
+
+    pub(super) fn pem(&self) -> String {
+        pem::encode_config(
+            &pem::Pem::new("CERTIFICATE", self.der.to_vec()),
+            pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF),
+        )
+    }
+
+    pub(super) fn is_signed_by(&self, authority: &Self) -> bool {
+        self.parsed().verify_signature(Some(authority.parsed().public_key())).is_ok()
+    }
+
+    pub(super) fn not_after(&self) -> SystemTime {
+        UNIX_EPOCH + Duration::from_secs(self.names.not_after.try_into().unwrap_or(0))
+    }
+
+    pub(super) fn holder(&self) -> Holder {
+        let addresses = self.names.ip_addresses.iter().map(ToString::to_string);
+        let hosts = self.names.dns_names.iter().cloned().chain(addresses).collect();
+
+        let parsed = self.parsed();
+        let given = parsed.extended_key_usage().ok().flatten().map(|usages| usages.value).filter(|usages| !usages.any);
+        let (serves, connects) = given.map_or((true, true), |usages| (usages.server_auth, usages.client_auth));
+        let usages = [serves.then_some(ServerAuth), connects.then_some(ClientAuth)].into_iter().flatten().collect();
+
+        Holder { name: self.names.common_name.clone(), hosts, usages }
+    }
+}
+
+/// Makes an authority. Its name ends in a random number, because clients choose a certificate by the name of its authority.
+pub(super) fn new_authority(purpose: &str) -> anyhow::Result<Pair> {
+    let name = format!("Quorate {purpose} {:08x}", rand::random::<u32>());
+    let mut parameters = parameters(&name, Vec::new(), SystemTime::now() + DAY * AUTHORITY_DAYS)?;
+    parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+
+    let key = KeyPair::generate()?;
+    Ok(Pair { certificate: parameters.self_signed(&key)?.pem(), key: key.serialize_pem() })
+}
+
+impl Signer {
+    /// Finds the key of `authority` among those of a PEM text.
+    pub(super) fn new(authority: &Certificate, keys: &str) -> anyhow::Result<Self> {
+        let public = authority.parsed().public_key().subject_public_key.data.to_vec();
+        let mut keys = PrivateKeyDer::pem_slice_iter(keys.as_bytes()).filter_map(|der| key_pair(&der.ok()?));
+        let key = keys.find(|key| key.public_key_raw() == public).ok_or_else(|| {
+            anyhow!(
+                "it holds no key of the authority {:?} in PKCS #8 without a passphrase",
+                authority.names.common_name
+            )
+        })?;
+        Ok(Self { issuer: Issuer::from_ca_cert_der(&authority.der, key)?, not_after: authority.not_after() })
+    }
+
+    pub(super) fn key(&self) -> String {
+        self.issuer.key().serialize_pem()
+    }
+
+    /// Signs a certificate with a new key. It ends with the authority at the latest, since nobody would accept it afterwards.
+    pub(super) fn issue(&self, holder: &Holder, days: u32) -> anyhow::Result<Pair> {
+        let now = SystemTime::now();
+        ensure!(now < self.not_after, "the authority has expired: replace it with `quorate cert authority add`");
+
+        let mut parameters = parameters(&holder.name, holder.hosts.clone(), self.not_after.min(now + DAY * days))?;
+        parameters.is_ca = IsCa::ExplicitNoCa;
+        parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        parameters.extended_key_usages.clone_from(&holder.usages);
+        parameters.use_authority_key_identifier_extension = true;
+
+        let key = KeyPair::generate()?;
+        Ok(Pair { certificate: parameters.signed_by(&key, &self.issuer)?.pem(), key: key.serialize_pem() })
+    }
+}
+
+fn parameters(name: &str, hosts: Vec<String>, not_after: SystemTime) -> anyhow::Result<CertificateParams> {
+    let mut parameters = CertificateParams::new(hosts)?;
+    parameters.not_before = (SystemTime::now() - BACKDATING).into();
+    parameters.not_after = not_after.into();
+
+    parameters.distinguished_name = DistinguishedName::new();
+    match name {
+        // Java refuses a certificate with an empty subject.
+        "" => parameters.distinguished_name.push(DnType::OrganizationName, "Quorate client"),
+        name => parameters.distinguished_name.push(DnType::CommonName, name),
+    }
+    Ok(parameters)
+}
+
+/// `make.sh` writes its keys in SEC 1, which rcgen does not read.
+fn key_pair(der: &PrivateKeyDer<'_>) -> Option<KeyPair> {
+    let PrivateKeyDer::Sec1(sec1) = der else { return KeyPair::try_from(der).ok() };
+    let pkcs8 = p256::SecretKey::from_sec1_der(sec1.secret_sec1_der()).ok()?.to_pkcs8_der().ok()?;
+    KeyPair::try_from(pkcs8.as_bytes()).ok()
+}

@@ -1,0 +1,205 @@
+//! The files of a cluster's folder: their names, and how they are read, created and replaced.
+//!
+//! Only certificates are readable by others. A command holds the folder's lock until it ends.
+
+use super::certificate::{Certificate, Pair, Signer};
+use anyhow::{Context, anyhow, bail, ensure};
+use quorate_go_compat::io_text;
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+/// The port for which an authority signs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Port {
+    Client,
+    Peer,
+}
+
+/// The certificates that a subfolder may hold, without the ending, and their ports.
+pub(super) const LEAVES: [(&str, Port); 3] = [("server", Port::Client), ("peer", Port::Peer), ("client", Port::Client)];
+
+impl Port {
+    /// The file with the port's authorities. The first one signs, and the others are being replaced.
+    pub(super) fn authorities_file(self) -> &'static str {
+        match self {
+            Self::Client => "ca.crt",
+            Self::Peer => "peer-ca.crt",
+        }
+    }
+
+    pub(super) fn key_file(self) -> &'static str {
+        match self {
+            Self::Client => "ca.key",
+            Self::Peer => "peer-ca.key",
+        }
+    }
+
+    /// The operator's word for those whom the port's authority lets in.
+    pub(super) fn word(self) -> &'static str {
+        match self {
+            Self::Client => "clients",
+            Self::Peer => "members",
+        }
+    }
+}
+
+/// Files to be written, each with its path below the folder.
+#[derive(Default)]
+pub(super) struct Files(Vec<(String, String)>);
+
+impl Files {
+    pub(super) fn add(&mut self, path: impl Into<String>, text: impl Into<String>) {
+        self.0.push((path.into(), text.into()));
+    }
+
+    pub(super) fn add_pair(&mut self, stem: &str, pair: Pair) {
+        self.add(format!("{stem}.key"), pair.key);
+        self.add(format!("{stem}.crt"), pair.certificate);
+    }
+}
+
+/// The authorities of one port.
+pub(super) struct Authorities {
+    pub(super) all: Vec<Certificate>,
+    pub(super) signer: Signer,
+}
+
+impl Authorities {
+    pub(super) fn of_new(pair: &Pair) -> anyhow::Result<Self> {
+        let all = Certificate::read_all(&pair.certificate)?;
+        Ok(Self { signer: Signer::new(&all[0], &pair.key)?, all })
+    }
+
+    pub(super) fn pem(&self) -> String {
+        self.all.iter().map(Certificate::pem).collect()
+    }
+}
+
+/// A cluster's folder, locked.
+pub(super) struct Folder {
+    path: PathBuf,
+    lock: File,
+}
+
+impl Folder {
+    pub(super) fn open(path: PathBuf) -> anyhow::Result<Self> {
+        ensure!(path.is_dir(), "{} is no folder: name the one that `quorate init` wrote", path.display());
+        let lock = File::open(&path).and_then(|lock| lock.lock().map(|()| lock));
+        Ok(Self { lock: lock.map_err(failed("open", &path))?, path })
+    }
+
+    pub(super) fn create(path: PathBuf) -> anyhow::Result<Self> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&path).map_err(failed("create", &path))?;
+        Self::open(path)
+    }
+
+    /// The path of a file, as the operator would type it.
+    pub(super) fn show(&self, file: &str) -> String {
+        self.path.join(file).display().to_string()
+    }
+
+    pub(super) fn has(&self, file: &str) -> bool {
+        self.path.join(file).symlink_metadata().is_ok()
+    }
+
+    pub(super) fn read(&self, file: &str) -> anyhow::Result<String> {
+        let path = self.path.join(file);
+        let text = fs::read_to_string(&path).map_err(failed("read", &path))?;
+        Ok(text.trim_start_matches('\u{feff}').to_owned())
+    }
+
+    pub(super) fn certificates(&self, file: &str) -> anyhow::Result<Vec<Certificate>> {
+        Certificate::read_all(&self.read(file)?).with_context(|| self.show(file))
+    }
+
+    /// The names in a subfolder, or in the folder itself for "", in their order.
+    pub(super) fn names(&self, subfolder: &str) -> anyhow::Result<Vec<String>> {
+        let path = self.path.join(subfolder);
+        let entries = fs::read_dir(&path).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+        let names = entries.map_err(failed("read", &path))?.into_iter().map(|entry| entry.file_name().into_string());
+        Ok(names.flatten().collect::<BTreeSet<_>>().into_iter().collect())
+    }
+
+    /// The subfolders of members and users.
+    pub(super) fn holders(&self) -> anyhow::Result<Vec<String>> {
+        let mut names = self.names("")?;
+        names.retain(|name| LEAVES.iter().any(|(leaf, _)| self.has(&format!("{name}/{leaf}.crt"))));
+        Ok(names)
+    }
+
+    /// Whether the peer port has an authority of its own.
+    pub(super) fn has_peer_authority(&self) -> bool {
+        self.has(Port::Peer.authorities_file())
+    }
+
+    /// The port whose authority signs for `port`.
+    pub(super) fn signing_port(&self, port: Port) -> Port {
+        if self.has_peer_authority() { port } else { Port::Client }
+    }
+
+    pub(super) fn authorities(&self, port: Port) -> anyhow::Result<Authorities> {
+        let port = self.signing_port(port);
+        ensure!(
+            self.has(port.key_file()),
+            "{} is missing: name the folder that `quorate init` wrote, with the keys of its authorities",
+            self.show(port.key_file())
+        );
+
+        let all = self.certificates(port.authorities_file())?;
+        let signer = Signer::new(&all[0], &self.read(port.key_file())?).with_context(|| self.show(port.key_file()))?;
+        Ok(Authorities { all, signer })
+    }
+
+    /// Writes new files and subfolders: all of them, or none.
+    pub(super) fn write_new(&self, files: &Files) -> anyhow::Result<()> {
+        let tops: BTreeSet<&str> = files.0.iter().filter_map(|(path, _)| path.split('/').next()).collect();
+        if let Some(taken) = tops.iter().find(|top| self.has(top)) {
+            bail!("{} exists, and nothing is overwritten", self.show(taken));
+        }
+
+        let written = self.replace(files);
+        if written.is_err() {
+            for path in tops.iter().map(|top| self.path.join(top)) {
+                let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
+            }
+        }
+        written
+    }
+
+    /// Writes files in their order. Each one appears whole, so a member may read it at any time.
+    pub(super) fn replace(&self, files: &Files) -> anyhow::Result<()> {
+        for (file, text) in &files.0 {
+            let path = self.path.join(file);
+            write_whole(&path, text).map_err(failed("write", &path))?;
+        }
+        self.lock.sync_all().map_err(failed("write", &self.path))
+    }
+}
+
+fn write_whole(path: &Path, text: &str) -> io::Result<()> {
+    let parent = path.parent().expect("it lies below the folder");
+    DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
+
+    let aside = parent.join(".quorate-new");
+    let _ = fs::remove_file(&aside);
+    let mode = if path.extension().is_some_and(|ending| ending == "crt") { 0o644 } else { 0o600 };
+    let mut file = File::options().write(true).create_new(true).mode(mode).open(&aside)?;
+
+    // A member that runs as another user must still be able to read its renewed key.
+    if let Ok(old) = fs::metadata(path) {
+        fchown(&file, Some(old.uid()), Some(old.gid()))?;
+        file.set_permissions(old.permissions())?;
+    }
+
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&aside, path)?;
+    File::open(parent)?.sync_all()
+}
+
+fn failed(verb: &'static str, path: &Path) -> impl FnOnce(io::Error) -> anyhow::Error {
+    move |error| anyhow!("cannot {verb} {}: {}", path.display(), io_text::reason(&error))
+}

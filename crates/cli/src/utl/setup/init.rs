@@ -1,0 +1,108 @@
+//! `quorate init`: writes the folder of a new cluster.
+
+use super::certificate::new_authority;
+use super::folder::{Authorities, Files, Folder, Port};
+use super::issue::{add_member, add_user, days};
+use super::member::{CONFIG_FILE, Listed, Member, ensure_distinct, template};
+use crate::ctl::failure::Failure;
+use crate::new_member::path;
+use quorate_go_compat::flags::Values;
+use quorate_go_compat::hex;
+
+const ROOT: &str = "root";
+const ENVIRONMENT_FILE: &str = "env";
+const USERS_FILE: &str = "users.json";
+const PASSWORD_FILE: &str = "root/password";
+
+pub(super) fn init(values: &Values) -> Result<(), Failure> {
+    let (folder, members) = match &values.words[..] {
+        [folder, members @ ..] if !members.is_empty() && !folder.contains('=') => (folder, members),
+        _ => {
+            return Err(Failure::arguments(
+                "name a folder and the members: quorate init FOLDER m1=HOST m2=HOST m3=HOST",
+            ));
+        }
+    };
+    let members = members.iter().map(|word| Member::parse(word)).collect::<Result<Vec<_>, _>>();
+    let members = members.map_err(Failure::arguments)?;
+    if let Some(flag) = ["config-dir", "data-dir"].into_iter().find(|flag| values.text(flag).is_empty()) {
+        return Err(Failure::arguments(format!("--{flag} is empty")));
+    }
+
+    let files = files_of(&members, values)?;
+    let folder = Folder::create(path(folder))?;
+    folder.write_new(&files)?;
+
+    let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
+    let config_dir = values.text("config-dir");
+    print!(
+        "Wrote a folder for each member: {names}. The next steps:\n\
+         1. Copy the files of each member's folder to {config_dir} on its machine, and start the member there.\n\
+         2. Turn on users:\n     . {environment}\n     quorate ctl auth apply {users}\n\
+         3. Keep {folder} safe, and away from the members. It holds the keys of the authorities, and root's password.\n",
+        names = names.join(", "),
+        environment = shell_word(&folder.show(ENVIRONMENT_FILE)),
+        users = shell_word(&folder.show(USERS_FILE)),
+        folder = values.words[0],
+    );
+    if members.len() < 3 {
+        eprintln!("Warning: a cluster of fewer than three members stops when one of them fails.");
+    }
+    Ok(())
+}
+
+fn files_of(members: &[Member], values: &Values) -> Result<Files, Failure> {
+    let (cluster, days): (Vec<Listed>, u32) = (members.iter().map(Member::listed).collect(), days(values)?);
+    ensure_distinct(&cluster)?;
+    let ports = [Port::Client, Port::Peer];
+    let mut taken = vec![ROOT, ENVIRONMENT_FILE, USERS_FILE];
+    taken.extend(ports.iter().flat_map(|port| [port.authorities_file(), port.key_file()]));
+    if let Some(member) = members.iter().find(|member| taken.contains(&member.name.as_str())) {
+        return Err(Failure::arguments(format!("no member can be named {}: the folder needs that name", member.name)));
+    }
+
+    let mut files = Files::default();
+    let [clients, peers] = ports.map(|port| {
+        let pair = new_authority(port.word())?;
+        files.add(port.key_file(), &pair.key);
+        files.add(port.authorities_file(), &pair.certificate);
+        Authorities::of_new(&pair)
+    });
+    let (clients, peers) = (clients?, peers?);
+
+    let template = template(&secret(), values.text("config-dir"), values.text("data-dir"));
+    for member in members {
+        add_member(&mut files, member, &clients, Some(&peers), days)?;
+        files.add(format!("{}/{CONFIG_FILE}", member.name), member.config(&template, &cluster));
+    }
+
+    add_user(&mut files, ROOT, ROOT, &clients, days)?;
+    files.add(PASSWORD_FILE, secret() + "\n");
+    files.add(USERS_FILE, format!("{{\n  \"{ROOT}\": {{\"password-file\": \"{PASSWORD_FILE}\"}}\n}}\n"));
+    files.add(ENVIRONMENT_FILE, environment(&cluster));
+    Ok(files)
+}
+
+fn secret() -> String {
+    hex(&rand::random::<[u8; 16]>())
+}
+
+/// The script finds its own folder, so the folder may be moved, or be written from a container.
+fn environment(cluster: &[Listed]) -> String {
+    let endpoints: Vec<&str> = cluster.iter().map(|member| member.client_urls.as_str()).collect();
+    format!(
+        "# Makes `quorate ctl` and etcdctl act as root. In bash or zsh: . FOLDER/env\n\
+         export ETCDCTL_ENDPOINTS='{}'\n\
+         quorate_root=$(CDPATH= cd -- \"$(dirname -- \"${{BASH_SOURCE:-$0}}\")\" > /dev/null && pwd)/{ROOT}\n\
+         export ETCDCTL_CACERT=\"$quorate_root/ca.crt\"\n\
+         export ETCDCTL_CERT=\"$quorate_root/client.crt\"\n\
+         export ETCDCTL_KEY=\"$quorate_root/client.key\"\n\
+         unset quorate_root\n",
+        endpoints.join(",")
+    )
+}
+
+fn shell_word(text: &str) -> String {
+    let is_plain = text.chars().all(|letter| letter.is_alphanumeric() || "/._-".contains(letter));
+    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}

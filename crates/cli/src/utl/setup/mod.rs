@@ -1,0 +1,22 @@
+//! `quorate init` and `quorate cert`: the folder from which an operator sets up a cluster, and the certificates in it.
+//!
+//! ```text
+//! ca.crt, ca.key            the authority of the client port
+//! peer-ca.crt, peer-ca.key  the authority of the peer port; without it, the first one signs for both ports
+//! MEMBER/                   quorate.yaml, ca.crt, peer-ca.crt, server.crt, server.key, peer.crt, peer.key
+//! USER/                     ca.crt, client.crt, client.key
+//! ```
+//!
+//! `deploy/certificates/make.sh` writes a part of this layout, so `cert` works on its folders, too. The invariants: no key of an
+//! authority enters a subfolder, and only `renew` and `authority` change a file that exists.
+
+mod authority;
+mod certificate;
+mod folder;
+mod init;
+mod issue;
+mod list;
+mod member;
+mod tree;
+
+pub(super) use tree::{CERT, CERT_PROGRAM, INIT, INIT_PROGRAM};

@@ -1,0 +1,165 @@
+//! The rule of the peer port as a table, with certificates that have passed a real handshake.
+
+use super::*;
+use quorate_net::socket::{Remote, Socket};
+use quorate_net::tls::test_certificates::{Authority, Folder, Leaf, Wanted};
+use quorate_net::tls::{Endpoint, Protocol, TlsDialer, TlsSettings};
+use tokio::net::UnixStream;
+
+const LISTED: &str = "https://m1.test:2380";
+const UNLISTED: &str = "https://app.test:2380";
+
+/// The settings of a port that shows `own`, and asks for certificates of `trusted` unless that is empty.
+fn port(folder: &Folder, name: &str, own: &Leaf, trusted: &str) -> TlsSettings {
+    TlsSettings {
+        cert_file: Some(folder.write(&format!("{name}.crt"), &own.certificate)),
+        key_file: Some(folder.write(&format!("{name}.key"), &own.key)),
+        trusted_ca_file: (!trusted.is_empty()).then(|| folder.write(&format!("{name}-ca.crt"), trusted)),
+        skip_client_san_verification: true,
+        ..TlsSettings::default()
+    }
+}
+
+fn trust(token: &str, peer: &TlsSettings, client: &TlsSettings) -> Trust {
+    Trust {
+        token: Token::new(token),
+        peer_tls: Some(Arc::new(TlsAcceptor::new(Endpoint::Peer, peer).unwrap())),
+        client_tls: Some(Arc::new(TlsAcceptor::new(Endpoint::Client, client).unwrap())),
+        given_urls: Vec::new(),
+        verifies_peers: true,
+        has_open_listener: false,
+        named: NamedCertificates::default(),
+    }
+}
+
+fn caller(trust: &Trust, leaf: &Leaf) -> Caller {
+    let folder = Folder::new("caller");
+    let settings = TlsSettings { trusts_everybody: true, ..port(&folder, "caller", leaf, "") };
+    let dialer = TlsDialer::new(&settings, Protocol::Http1).unwrap();
+
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let (near, far) = UnixStream::pair().unwrap();
+        let accepting =
+            trust.peer_tls.as_ref().unwrap().accept(Socket::Unix(far), Remote::Ip(([127, 0, 0, 1], 1).into()));
+        let (accepted, _connected) = tokio::join!(accepting, dialer.connect(Socket::Unix(near), "m1.test"));
+        trust.caller(&accepted.expect("TLS lets it in").stream)
+    })
+}
+
+fn member(url: &str) -> Member {
+    Member { id: 1, name: "m1".to_owned(), peer_ur_ls: vec![url.to_owned()], ..Member::default() }
+}
+
+/// Names what a caller with this token may do.
+fn rights(trust: &Trust, caller: &Caller, token: &str) -> String {
+    let (listed, unlisted, token) = (member(LISTED), member(UNLISTED), Token::new(token));
+    let (listed_proof, unlisted_proof) = (token.prove(&listed), token.prove(&unlisted));
+    let claims = [
+        ("look", Claim::Public),
+        ("speak", Claim::Member(1)),
+        ("reverse", Claim::Reverse(1)),
+        ("rejoin", Claim::Place { sender: &listed, proof: &listed_proof }),
+        ("join", Claim::Place { sender: &unlisted, proof: &unlisted_proof }),
+        ("exist", Claim::Existence(&unlisted.peer_ur_ls)),
+    ];
+    let permitted = claims.iter().filter(|(_, claim)| trust.permit(caller, *claim, &[member(LISTED)]).is_ok());
+    permitted.map(|(name, _)| *name).collect::<Vec<_>>().join(" ")
+}
+
+fn for_clients_only<'a>(hosts: &'a [&'a str]) -> Wanted<'a> {
+    let mut wanted = Wanted::new("app", hosts);
+    wanted.usages.remove(0);
+    wanted
+}
+
+#[test]
+fn a_client_certificate_of_a_shared_authority_makes_no_member() {
+    let (folder, authority) = (Folder::new("shared"), Authority::new("both"));
+    let own = authority.sign(&Wanted::new("m1", &["m1.test"]));
+    let both = port(&folder, "both", &own, &authority.pem());
+    let secret = trust("secret", &both, &both);
+    assert_eq!(secret.exposure(), Some(Exposure::SharedAuthority));
+
+    for (wanted, token, expected) in [
+        (for_clients_only(&[]), "guess", "look"),
+        (for_clients_only(&["m1.test"]), "guess", "look"),
+        (Wanted::new("m1", &[]), "guess", "look"),
+        (Wanted::new("app", &["app.test"]), "guess", "look exist"),
+        (for_clients_only(&[]), "secret", "look rejoin join"),
+        (Wanted::new("m1", &["m1.test"]), "guess", "look speak reverse rejoin"),
+        (Wanted::new("m1", &["*.test"]), "guess", "look speak reverse rejoin exist"),
+    ] {
+        let caller = caller(&secret, &authority.sign(&wanted));
+        assert_eq!(rights(&secret, &caller, token), expected, "{:?} for {:?}", wanted.usages, wanted.hosts);
+    }
+
+    for known in ["etcd-cluster", ""] {
+        let trust = trust(known, &both, &both);
+        assert_eq!(rights(&trust, &caller(&trust, &authority.sign(&for_clients_only(&[]))), known), "look");
+    }
+}
+
+#[test]
+fn an_own_authority_or_an_allowed_name_needs_no_token() {
+    // The two authorities have one name, as those of two runs of a script do.
+    let (folder, peers, clients) = (Folder::new("own"), Authority::new("same"), Authority::new("same"));
+    let peer = port(&folder, "peer", &peers.sign(&Wanted::new("m1", &["m1.test"])), &peers.pem());
+    let client = port(&folder, "client", &clients.sign(&Wanted::new("m1", &["m1.test"])), &clients.pem());
+    let named = TlsSettings { allowed_common_names: vec!["app".to_owned()], ..peer.clone() };
+
+    for trust in [trust("secret", &peer, &client), trust("secret", &named, &peer)] {
+        let caller = caller(&trust, &peers.sign(&for_clients_only(&[])));
+        assert_eq!(rights(&trust, &caller, "guess"), "look speak reverse rejoin join exist");
+        assert_eq!(trust.exposure(), None);
+    }
+}
+
+#[test]
+fn authorities_that_are_related_count_as_shared() {
+    let (root, other) = (Authority::new("root"), Authority::new("other"));
+    let middle = root.intermediate("middle");
+    let low = middle.intermediate("low");
+
+    // The caller chooses which intermediates it shows.
+    for (name, of_peers, of_clients, signer, chain, is_seen) in [
+        ("bundle", other.pem() + &root.pem(), root.pem(), &root, String::new(), true),
+        ("clients below", root.pem(), middle.pem(), &middle, middle.pem(), true),
+        ("peers below", middle.pem(), root.pem(), &middle, String::new(), true),
+        ("clients far below", root.pem(), low.pem(), &low, low.pem() + &middle.pem(), false),
+        ("no client certificates", root.pem(), String::new(), &root, String::new(), true),
+    ] {
+        let (folder, own) = (Folder::new("related"), root.sign(&Wanted::new("m1", &["m1.test"])));
+        let trust =
+            trust("secret", &port(&folder, "peer", &own, &of_peers), &port(&folder, "client", &own, &of_clients));
+        let mut leaf = signer.sign(&for_clients_only(&[]));
+        leaf.certificate.push_str(&chain);
+
+        assert_eq!(rights(&trust, &caller(&trust, &leaf), "guess"), "look", "{name}");
+        assert_eq!(trust.exposure().is_some(), is_seen, "{name}");
+    }
+}
+
+#[test]
+fn without_certificates_only_joining_needs_the_token() {
+    let trust = Trust::of_plain_port("secret");
+    assert_eq!(rights(&trust, &Caller::Unchecked, "guess"), "look speak reverse exist");
+    assert_eq!(rights(&trust, &Caller::Unchecked, "secret"), "look speak reverse rejoin join exist");
+
+    let proof = trust.token.prove(&member(LISTED));
+    let replayed = Claim::Place { sender: &member(UNLISTED), proof: &proof };
+    assert_eq!(trust.permit(&Caller::Unchecked, replayed, &[]), Err(NO_TOKEN));
+}
+
+impl Trust {
+    pub(in crate::peer) fn of_plain_port(token: &str) -> Self {
+        Self {
+            token: Token::new(token),
+            peer_tls: None,
+            client_tls: None,
+            given_urls: Vec::new(),
+            verifies_peers: false,
+            has_open_listener: true,
+            named: NamedCertificates::default(),
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! What a verified certificate is good for beside the connection that showed it, and how authorities are related.
+
+use super::certificate::CertificateNames;
+use super::chain::{self, Shown};
+use ring::digest::{SHA256, digest};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use x509_parser::error::X509Error;
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+/// The certificate that the other side of a connection showed, with its chain.
+pub struct Credential {
+    pub(super) leaf: CertificateDer<'static>,
+    pub(super) intermediates: Vec<CertificateDer<'static>>,
+}
+
+impl Credential {
+    /// Returns whether a server at `host` could show it.
+    pub fn serves(&self, host: &str) -> bool {
+        CertificateNames::read(&self.leaf).is_some_and(|names| names.check_host(host).is_ok())
+            && chain::verify_trusted(&self.leaf, UnixTime::now(), Shown::ByServer).is_ok()
+    }
+
+    /// Returns a text that identifies the certificate.
+    pub fn digest(&self) -> String {
+        digest_of(&self.leaf)
+    }
+}
+
+pub(super) fn digest_of(certificate: &CertificateDer<'_>) -> String {
+    quorate_go_compat::hex(digest(&SHA256, certificate).as_ref())
+}
+
+/// Returns whether a certificate of one list has the key of a certificate of the other, signs it, or is signed by it.
+pub(super) fn are_related(some: &[CertificateDer<'_>], others: &[CertificateDer<'_>]) -> bool {
+    let (some, others) = (parse_all(some), parse_all(others));
+    some.iter().any(|one| {
+        others
+            .iter()
+            .any(|other| one.public_key().raw == other.public_key().raw || signs(one, other) || signs(other, one))
+    })
+}
+
+fn parse_all<'a>(certificates: &'a [CertificateDer<'_>]) -> Vec<X509Certificate<'a>> {
+    certificates.iter().filter_map(|der| X509Certificate::from_der(der).ok()).map(|(_, parsed)| parsed).collect()
+}
+
+/// The names decide alone if the library lacks the signature's algorithm.
+fn signs(signer: &X509Certificate<'_>, signed: &X509Certificate<'_>) -> bool {
+    signed.issuer().as_raw() == signer.subject().as_raw()
+        && signed.verify_signature(Some(signer.public_key())) != Err(X509Error::SignatureVerificationError)
+}

@@ -1,0 +1,94 @@
+package stories
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	. "quorate/tests/harness"
+)
+
+// shellBlock gives the first `sh` block below a heading of a page.
+func shellBlock(t *testing.T, page, heading string) string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(docs, page))
+	Must(t, err)
+	_, section, hasHeading := strings.Cut(string(text), "\n## "+heading+"\n")
+	_, block, hasBlock := strings.Cut(section, "\n```sh\n")
+	if !hasHeading || !hasBlock {
+		t.Fatalf("%s has no commands below %q", page, heading)
+	}
+	block, _, _ = strings.Cut(block, "\n```")
+	return block
+}
+
+// succeeds runs commands, of which the last must end with 0, and gives what they print.
+func (s *shell) succeeds(commands string) string {
+	s.t.Helper()
+	said, isGood := strings.CutSuffix(strings.TrimSpace(s.run(commands+"\necho status $?")), "status 0")
+	if !isGood {
+		s.t.Fatalf("$ %s\n%s", commands, said)
+	}
+	return strings.TrimSpace(said)
+}
+
+// await repeats a command until it prints the wanted text.
+func (s *shell) await(command, wanted string) {
+	s.t.Helper()
+	Eventually(s.t, answerLimit, command, func() error {
+		if said := s.run(command); !strings.Contains(said, wanted) {
+			return Wanted("it prints %s", said)
+		}
+		return nil
+	})
+}
+
+// The cluster of install.md is set up as typed. Then its certificates are renewed and both authorities are replaced, as security.md
+// says. A member restarts after each step, because only new connections check certificates.
+func TestInstalledCluster(t *testing.T) {
+	t.Parallel()
+	machines, err := filepath.Abs("machines.sh")
+	Must(t, err)
+	s := withPrograms(t, Programs(t).Control)
+	if said := s.succeeds(". " + machines + " && make_machines"); said != "OK\nOK\nOK" {
+		t.Fatalf("the machines do not start: %s", said)
+	}
+	s.follow("install.md")
+
+	s.succeeds(". prod/env; cp -r prod old")
+	if said := s.succeeds("quorate ctl health; quorate ctl get first"); strings.Contains(said, "Warning") || strings.Contains(said, "first") {
+		t.Errorf("the new cluster has a warning, or the data of a single member: %s", said)
+	}
+	if public := s.succeeds("find prod -perm /077 ! -name '*.crt'; find prod/*/ -name '*ca.key'"); public != "" {
+		t.Errorf("secrets are within reach of others: %s", public)
+	}
+
+	reconnects := func() {
+		s.succeeds(`ssh 10.0.0.2 "systemctl stop quorate && systemctl start quorate"`)
+		s.await("quorate ctl health", "cluster is healthy")
+	}
+	s.succeeds(shellBlock(t, "security.md", "Renew certificates"))
+	reconnects()
+	for _, whose := range []string{"members", "clients"} {
+		for step := range strings.Lines(shellBlock(t, "security.md", "Replace an authority")) {
+			s.succeeds(strings.ReplaceAll(step, "members", whose))
+			reconnects()
+		}
+	}
+
+	for _, port := range []struct{ trusted, shown, url string }{
+		{"ca.crt", "root/client", "https://10.0.0.1:2379/version"},
+		{"peer-ca.crt", "m1/peer", "https://10.0.0.1:2380/version"},
+	} {
+		ask := func(folder string) string {
+			shown := "$PWD/" + folder + "/" + port.shown
+			// The peer port checks the address that a certificate comes from.
+			return s.run("nsenter --net=/run/netns/10.0.0.1 curl -s --noproxy '*' --cacert prod/" + port.trusted +
+				" --cert " + shown + ".crt --key " + shown + ".key " + port.url)
+		}
+		if present, old := ask("prod"), ask("old"); !strings.Contains(present, "etcdserver") || strings.Contains(old, "etcdserver") {
+			t.Errorf("%s answers the new authority with %q, and the old one with %q", port.url, present, old)
+		}
+	}
+}
