@@ -5,6 +5,7 @@ Prometheus is Debian's package `prometheus`, or lies in the folder that PROMETHE
 
 import configparser
 import functools
+import importlib
 import json
 import math
 import os
@@ -21,7 +22,6 @@ from collections.abc import Callable, Iterator
 from types import TracebackType
 from typing import Any, Self
 
-import etcd3
 import etcd3gw
 import pytest
 import yaml
@@ -298,8 +298,14 @@ def test_certificates_are_not_overwritten(tmp_path: pathlib.Path) -> None:
     assert files().items() > first.items()
 
 
-def test_clients_accept_the_certificates_of_init(tmp_path: pathlib.Path, programs: pathlib.Path) -> None:
+def test_clients_accept_the_certificates_of_init(
+    tmp_path: pathlib.Path, programs: pathlib.Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A gRPC client is the user of its certificate, and a client of the JSON API is let in without a name."""
+    # The generated code of etcd3 runs only on the pure Python form of protobuf.
+    monkeypatch.setenv("PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION", "python")
+    etcd3 = importlib.import_module("etcd3")
+
     address, folder = host(free_address()), tmp_path / "prod"
     quorate = str(programs / "quorate")
     paths = [f"--config-dir={folder}/m1", f"--data-dir={tmp_path}/data"]

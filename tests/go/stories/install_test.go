@@ -72,7 +72,7 @@ func TestInstalledCluster(t *testing.T) {
 	reconnects()
 	for _, whose := range []string{"members", "clients"} {
 		for step := range strings.Lines(shellBlock(t, "security.md", "Replace an authority")) {
-			s.succeeds(strings.ReplaceAll(step, "members", whose))
+			s.succeeds(strings.ReplaceAll(strings.TrimSuffix(step, " &&\n"), "members", whose))
 			reconnects()
 		}
 	}

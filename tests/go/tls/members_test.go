@@ -173,6 +173,59 @@ func TestMembersOfASharedAuthorityNeedNoToken(t *testing.T) {
 	}
 }
 
+// Only the leader can tell a member of the leader's own addition.
+func TestAMemberThatWasDownFollowsALeaderThatItDoesNotKnow(t *testing.T) {
+	onlyOnQuorate(t)
+	c, pki := ofMakeScript(t)
+	stale, list := c.Followers()[0], listOf(c.Members...)
+	stale.CloseConn()
+	stale.Kill()
+
+	added := NewServer(t, Programs(t).Server, "m3")
+	mustRun(t, "cert", "member", pki, "m3="+hostOf(added.PeerURL)+","+hostOf(added.ClientURL))
+	added.Secure(clientOf(t, pki+"/client"), "--cert-file", pki+"/m3/server.crt", "--key-file", pki+"/m3/server.key")
+	added.SecurePeers("--peer-cert-file", pki+"/m3/peer.crt", "--peer-key-file", pki+"/m3/peer.key", "--peer-trusted-ca-file", pki+"/ca.crt")
+	added.Start(list, "auto")
+	added.AwaitReady()
+	Eventually(t, ReadyLimit, "the new leader", func() error {
+		status, err := added.Status()
+		if err == nil {
+			_, err = Client(t, c.Leader()).MoveLeader(within(t), status.Header.MemberId)
+		}
+		return err
+	})
+
+	stale.AddFlags("--initial-cluster-token=etcd-cluster")
+	stale.Start(list, "auto")
+	stale.AwaitReady()
+}
+
+func TestTheStepsOfAReplacementKeepTheFolderWhole(t *testing.T) {
+	onlyOnQuorate(t)
+	pki := filepath.Join(t.TempDir(), "pki")
+	Must(t, exec.Command("../../../deploy/certificates/make.sh", pki, "m1=10.0.0.1").Run())
+	mustRun(t, "cert", "user", pki, "web", "--days=3")
+	refuses := func(reason string, arguments ...string) {
+		if said, err := quorate(t, append([]string{"cert"}, arguments...)...); err == nil || !strings.Contains(said, reason) {
+			t.Errorf("%v: %v: %s", arguments, err, said)
+		}
+	}
+
+	for _, whose := range []string{"members", "clients"} {
+		mustRun(t, "cert", "authority", "add", pki, whose)
+		mustRun(t, "cert", "authority", "renew", pki, whose)
+	}
+	if said := mustRun(t, "cert", "list", pki); !strings.Contains(said, " 2 days") {
+		t.Errorf("a certificate has lost its date: %s", said)
+	}
+	refuses("would pass for members", "authority", "retire", pki, "clients")
+	mustRun(t, "cert", "authority", "retire", pki, "members")
+	mustRun(t, "cert", "authority", "retire", pki, "clients")
+
+	Must(t, os.Remove(pki+"/peer-ca.crt"))
+	refuses("peer-ca.crt", "authority", "add", pki, "members")
+}
+
 // These are the steps of CHANGELOG.md for users of make.sh. The members read their files in the folder itself.
 func TestMembersGetAnAuthorityOfTheirOwnWithoutAnOutage(t *testing.T) {
 	onlyOnQuorate(t)
@@ -220,7 +273,7 @@ func TestMembersGetAnAuthorityOfTheirOwnWithoutAnOutage(t *testing.T) {
 	if said, err := quorate(t, "cert", "authority", "retire", pki, "members"); err == nil {
 		t.Fatalf("the old authority is retired while members need it: %s", said)
 	}
-	mustRun(t, "cert", "renew", pki)
+	mustRun(t, "cert", "authority", "renew", pki, "members")
 	mustRun(t, "cert", "authority", "retire", pki, "members")
 	if said := health(); strings.Contains(said, "Warning") {
 		t.Errorf("it still warns: %s", said)
@@ -280,6 +333,11 @@ func TestAMemberOfCertJoinsAClusterOfInit(t *testing.T) {
 	start("m1")
 	mustRun(t, "cert", "member", folder, "m2="+second)
 	start("m2")
+	for _, file := range []string{"m1/quorate.yaml", "env"} {
+		if text, _ := os.ReadFile(filepath.Join(folder, file)); !strings.Contains(string(text), second+":") {
+			t.Errorf("%s does not name the new member", file)
+		}
+	}
 
 	through := &Server{ClientURL: "https://" + second + ":2379", TLS: clientOf(t, folder+"/root")}
 	Eventually(t, 2*ReadyLimit, "a write through the new member", func() error {

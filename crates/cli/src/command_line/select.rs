@@ -123,7 +123,9 @@ pub(super) fn find<Action>(
                 path.push(child);
             }
             // Below its root, etcd's tool answers with the help and success, which hides the mistake from a script.
-            None if path.len() == 1 && !root.children.is_empty() || command.action.is_none() && program != root.name() => {
+            None if path.len() == 1 && !root.children.is_empty()
+                || command.action.is_none() && program != root.name() =>
+            {
                 let called = usage::words(&path, program);
                 let suggestions = suggestions(command, program == root.name(), word);
                 let unknown = quote(&word::bytes(word));

@@ -8,11 +8,11 @@ use super::questions::{Questions, Services};
 use super::release::{Release, TOO_OLD};
 use super::snapshot::Compared;
 use super::transport::{Task, Transport};
-use super::trust::{Caller, Claim};
+use super::trust::{Caller, Claim, Sender};
 use super::{
     CERTIFICATE_HEADER, CLUSTER_HEADER, CLUSTER_LEVEL_HEADER, CONTROL_PATH, ETCD_CLUSTER_HEADER, FROM_HEADER,
-    HEARD_HEADER, JOIN_PATH, LEVEL_HEADER, PROCESS_HEADER, PROTOCOL, REVERSE_PATH, RUNS_DIGEST, SEED_HEADER,
-    SNAPSHOT_PATH, STREAM_PATH, TO_HEADER, URLS_HEADER, VERSION_HEADER, dial, snapshot,
+    HEARD_HEADER, JOIN_PATH, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER, PROOF_HEADER, PROTOCOL, REVERSE_PATH,
+    RUNS_DIGEST, SEED_HEADER, SNAPSHOT_PATH, STREAM_PATH, TO_HEADER, URLS_HEADER, VERSION_HEADER, dial, snapshot,
 };
 use crate::membership::{DOUBLED, REMOVED};
 use bytes::Bytes;
@@ -96,10 +96,12 @@ async fn respond(
     }
 
     let from = hex_header(request.headers(), FROM_HEADER).unwrap_or(0);
+    let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let sender = Sender { id: from, urls: header(URLS_HEADER), proof: header(PROOF_HEADER) };
     let claim = match path {
-        REVERSE_PATH => Claim::Reverse(from),
+        REVERSE_PATH => Claim::Reverse(sender),
         _ if PUBLIC_PATHS.contains(&path) => Claim::Public,
-        _ => Claim::Member(from),
+        _ => Claim::Member(sender),
     };
     match config.trust.permit(caller, claim, &config.reader.members()) {
         Ok(()) if Questions::are_at(path) => questions.answer(request, transport).await,
@@ -133,10 +135,16 @@ fn presented(answer: PeerResponse, transport: &Transport) -> PeerResponse {
     let answer = with_header(answer, CLUSTER_LEVEL_HEADER, &transport.config().reader.feature_level().0.to_string());
     let answer = with_header(answer, LEVEL_HEADER, &FeatureLevel::NEWEST.0.to_string());
     let answer = with_header(answer, SEED_HEADER, &format!("{:x}", transport.seed()));
-    let answer = match transport.config().dialer.separate_certificate() {
-        Some(digest) => with_header(answer, CERTIFICATE_HEADER, &digest),
+
+    let config = transport.config();
+    let vouched = [
+        (CERTIFICATE_HEADER, config.dialer.separate_certificate()),
+        (LISTED_HEADER, config.trust.vouched_urls(&config.reader.members())),
+    ];
+    let answer = vouched.into_iter().fold(answer, |answer, (name, value)| match value {
+        Some(value) => with_header(answer, name, &value),
         None => answer,
-    };
+    });
     with_header(answer, VERSION_HEADER, quorate_net::version::QUORATE)
 }
 

@@ -1,8 +1,8 @@
 //! Connecting to a peer: TCP, the upgrade request, the socket's settings.
 
 use super::{
-    CERTIFICATE_HEADER, CLUSTER_HEADER, FROM_HEADER, LEVEL_HEADER, PROCESS_HEADER, PROTOCOL, SEED_HEADER, TO_HEADER,
-    URLS_HEADER, VERSION_HEADER,
+    CERTIFICATE_HEADER, CLUSTER_HEADER, FROM_HEADER, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER, PROOF_HEADER,
+    PROTOCOL, SEED_HEADER, TO_HEADER, URLS_HEADER, VERSION_HEADER,
 };
 use crate::membership::{DOUBLED, REMOVED};
 use parking_lot::Mutex;
@@ -84,14 +84,22 @@ pub struct Route {
     /// The seed of this member's store. A link outlives the first entry, which gives a new cluster its seed.
     pub seed: Arc<AtomicU64>,
     pub own_urls: OwnUrls,
-    pub named: NamedCertificates,
+    /// Shows that this member knows the cluster's token.
+    pub proof: String,
+    pub references: References,
 }
 
-/// The digests of the certificates with which members connect, by member id.
-///
-/// A member with `--peer-client-cert-file` connects with a certificate that need not name its host. So it names that certificate in
-/// its answers at its peer URL, where TLS has proven the host. It does so in refusals, too, or neither of two members could begin.
-pub(super) type NamedCertificates = Arc<Mutex<BTreeMap<u64, String>>>;
+/// What each member has said at its peer URL, where TLS has proven its host.
+pub(super) type References = Arc<Mutex<BTreeMap<u64, Reference>>>;
+
+/// Those for whom a member vouches. It says so in refusals, too, or neither of two members could begin.
+#[derive(Debug, Default)]
+pub struct Reference {
+    /// The digest of its `--peer-client-cert-file`, which need not name its host.
+    pub(super) certificate: Option<String>,
+    /// The peer URLs of its member table, which may be newer than this member's.
+    pub(super) urls: Vec<String>,
+}
 
 /// Where this member is reached, as it tells those that do not know it yet: what its entry in the table says, and what its
 /// operator did.
@@ -225,7 +233,7 @@ pub(super) async fn upgrade(
         "POST {path} HTTP/1.1\r\nHost: {host}\r\nConnection: Upgrade\r\nUpgrade: {PROTOCOL}\r\n\
          {CLUSTER_HEADER}: {:x}\r\n{FROM_HEADER}: {:x}\r\n{TO_HEADER}: {:x}\r\n\
          {PROCESS_HEADER}: {:x}\r\n{URLS_HEADER}: {}\r\n{VERSION_HEADER}: {}\r\n{LEVEL_HEADER}: {}\r\n\
-         {SEED_HEADER}: {:x}\r\n{more}Content-Length: 0\r\n\r\n",
+         {SEED_HEADER}: {:x}\r\n{PROOF_HEADER}: {}\r\n{more}Content-Length: 0\r\n\r\n",
         route.cluster_id,
         route.from,
         route.to,
@@ -234,6 +242,7 @@ pub(super) async fn upgrade(
         quorate_net::version::QUORATE,
         FeatureLevel::NEWEST.0,
         route.seed.load(Relaxed),
+        if is_encrypted { route.proof.as_str() } else { "" },
     );
     let answer = async {
         stream.write_all(request.as_bytes()).await?;
@@ -254,8 +263,13 @@ pub(super) async fn upgrade(
             }
         };
         let text = String::from_utf8_lossy(&head[..end]);
-        if is_encrypted && let Some(digest) = header_in(&text, CERTIFICATE_HEADER) {
-            route.named.lock().insert(route.to, digest.to_owned());
+        if is_encrypted {
+            let certificate = header_in(&text, CERTIFICATE_HEADER).map(str::to_owned);
+            let urls = header_in(&text, LISTED_HEADER).into_iter().flat_map(|urls| urls.split(','));
+            route
+                .references
+                .lock()
+                .insert(route.to, Reference { certificate, urls: urls.map(str::to_owned).collect() });
         }
 
         let status = text.lines().next().unwrap_or_default();

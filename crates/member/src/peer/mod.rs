@@ -38,7 +38,7 @@ use quorate_net::listen::Listener;
 pub use release::Release;
 pub use token::Token;
 pub use transport::Transport;
-pub use trust::{Caller, Claim, Exposure, Trust};
+pub use trust::{Caller, Claim, Exposure, Sender, Trust};
 
 /// Name of the protocol to which an HTTP connection is upgraded to carry messages.
 pub const PROTOCOL: &str = "quorate-peer/1";
@@ -83,6 +83,10 @@ pub const LEVEL_HEADER: &str = "x-quorate-level";
 pub const SEED_HEADER: &str = "x-quorate-seed";
 /// Response header with the digest of the certificate with which the member connects, if that is not its listener's.
 const CERTIFICATE_HEADER: &str = "x-quorate-certificate";
+/// Response header with the peer URLs of the member table, separated by commas.
+const LISTED_HEADER: &str = "x-quorate-listed";
+/// Header with the proof that the sender knows the cluster's token.
+const PROOF_HEADER: &str = "x-quorate-proof";
 /// Response header with the cluster's feature level.
 pub const CLUSTER_LEVEL_HEADER: &str = "x-quorate-cluster-level";
 

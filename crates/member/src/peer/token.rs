@@ -1,5 +1,7 @@
-//! The cluster's token. It never travels: a request to join carries a keyed hash of its sender's id, name and URLs.
+//! The cluster's token. It never travels: a request carries a keyed hash that names its sender.
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::etcdserverpb::Member;
@@ -35,6 +37,15 @@ impl Token {
     /// Returns the proof that `member` knows this token.
     pub fn prove(&self, member: &Member) -> Bytes {
         Bytes::copy_from_slice(hmac::sign(&self.key, &member.encode_to_vec()).as_ref())
+    }
+
+    /// Returns the proof for the connections of a running member. It has no name in it, so it is no proof for a request to join.
+    pub(super) fn prove_id(&self, id: u64) -> String {
+        BASE64_STANDARD.encode(self.prove(&Member { id, ..Member::default() }))
+    }
+
+    pub(super) fn is_id_proven(&self, id: u64, proof: &str) -> bool {
+        BASE64_STANDARD.decode(proof).is_ok_and(|proof| self.is_proven(&Member { id, ..Member::default() }, &proof))
     }
 
     pub(super) fn is_proven(&self, member: &Member, proof: &[u8]) -> bool {

@@ -176,7 +176,7 @@ impl Transport {
             }
             stays
         });
-        config.trust.named.lock().retain(|id, _| by_id.contains_key(id));
+        config.trust.references.lock().retain(|id, _| by_id.contains_key(id));
 
         // Open links to new members, and update the addresses of the others.
         let level = config.reader.feature_level();
@@ -386,7 +386,7 @@ impl Transport {
         let own_urls = self.inner.own_urls.clone();
         let process = config.process;
         let seed = self.inner.seed.clone();
-        let named = config.trust.named.clone();
-        Route { cluster_id: config.cluster_id, from: config.member_id, to, process, seed, own_urls, named }
+        let (proof, references) = (config.trust.token.prove_id(config.member_id), config.trust.references.clone());
+        Route { cluster_id: config.cluster_id, from: config.member_id, to, process, seed, own_urls, proof, references }
     }
 }

@@ -3,10 +3,13 @@
 //!
 //! TLS has already refused the certificates that the peer port does not trust. That is not enough where one authority signs
 //! for both ports, because every client then passes TLS. Members of such clusters may have different tokens, or the default one,
-//! so the token cannot guard their connections. But each of them holds the certificate for the host in its peer URL, and a
+//! so the token alone cannot guard their connections. But each of them holds the certificate for the host in its peer URL, and a
 //! client does not.
+//!
+//! A member that was down may not know that host, and only the leader can update its table. So it also believes the tables of the
+//! members that it knows, and a caller with the secret token.
 
-use super::dial::{NamedCertificates, host_name};
+use super::dial::{References, host_name};
 use super::token::Token;
 use quorate_go_compat::urls::parse as parse_url;
 use quorate_net::tls::{Credential, Stream, TlsAcceptor};
@@ -17,9 +20,13 @@ const NO_TOKEN: &str =
     "it refuses this member, which has neither its --initial-cluster-token nor a trusted peer certificate";
 const NO_CERTIFICATE: &str = "a reverse connection needs a certificate";
 const NOT_A_MEMBER: &str = "the certificate may be a client's: one authority signs for both ports, and the certificate is not that of \
-                            a host in the member list or in --initial-cluster";
+                            a known member's host. If the caller is a member, add its peer URL to --initial-cluster of the member \
+                            that refuses it";
 const NOT_A_NEWCOMER: &str = "it refuses this member, whose certificate may be a client's, because one authority signs for both \
-                              ports. Give all members one secret --initial-cluster-token, or use `quorate ctl member add`";
+                              ports. Give all members one secret --initial-cluster-token";
+
+/// Members read at most 4 KiB of an answer's head.
+const VOUCHED_BYTES_MAX: usize = 2_048;
 
 /// The settings by which a member judges the callers of its peer port.
 pub struct Trust {
@@ -34,8 +41,8 @@ pub struct Trust {
     pub verifies_peers: bool,
     /// Whether other machines can reach a listener of the peer port that asks for no certificate.
     pub has_open_listener: bool,
-    /// What members have said about their own certificates.
-    pub named: NamedCertificates,
+    /// Those for whom the other members vouch.
+    pub references: References,
 }
 
 /// What a connection has shown.
@@ -54,14 +61,23 @@ pub enum Caller {
 pub enum Claim<'a> {
     /// To read what the client port tells every client: the members and the versions.
     Public,
-    /// To exchange messages and data, or to ask about them, as the member of this id.
-    Member(u64),
+    /// To exchange messages and data, or to ask about them, as a running member.
+    Member(Sender<'a>),
     /// The same, over a connection on which this member will send.
-    Reverse(u64),
+    Reverse(Sender<'a>),
     /// To found or join a cluster.
     Place { sender: &'a Member, proof: &'a [u8] },
     /// To be known as a member with data at these peer URLs. That keeps an empty member from founding a cluster.
     Existence(&'a [String]),
+}
+
+/// What a running member says of itself in the head of a request.
+#[derive(Clone, Copy)]
+pub struct Sender<'a> {
+    pub(super) id: u64,
+    /// Its peer URLs, separated by commas.
+    pub(super) urls: &'a str,
+    pub(super) proof: &'a str,
 }
 
 /// A way in which the settings leave the peer port less protected than the client port.
@@ -117,18 +133,26 @@ impl Trust {
                 require(self.token.is_proven(sender, proof), NO_TOKEN)
             }
 
-            (Caller::Doubtful(credential), Claim::Member(id) | Claim::Reverse(id)) => {
-                let is_named = self.named.lock().get(&id) == Some(&credential.digest());
-                require(is_named || listed().any(|url| serves(credential, url)), NOT_A_MEMBER)
+            (Caller::Doubtful(credential), Claim::Member(sender) | Claim::Reverse(sender)) => {
+                let references = self.references.lock();
+                let mut known = listed().chain(references.values().flat_map(|reference| &reference.urls));
+                let named = references.get(&sender.id).and_then(|reference| reference.certificate.as_ref());
+                let is_known = named == Some(&credential.digest()) || known.any(|url| serves(credential, url));
+
+                let has_token = self.token.is_secret() && self.token.is_id_proven(sender.id, sender.proof);
+                require(
+                    is_known || has_token && sender.urls.split(',').any(|url| serves(credential, url)),
+                    NOT_A_MEMBER,
+                )
             }
             (Caller::Doubtful(credential), Claim::Place { sender, proof }) => {
                 let is_own_place = |url: &String| listed().any(|known| known == url) && serves(credential, url);
                 let has_token = self.token.is_secret() && self.token.is_proven(sender, proof);
                 require(has_token || sender.peer_ur_ls.iter().all(is_own_place), NOT_A_NEWCOMER)
             }
-            // An empty member has no table in which it could find the caller.
-            (Caller::Doubtful(credential), Claim::Existence(urls)) => {
-                require(urls.iter().any(|url| serves(credential, url)), NOT_A_MEMBER)
+            // An empty member has no table, and doubt must make it wait. It then asks at these URLs, where TLS proves the host.
+            (Caller::Doubtful(_), Claim::Existence(urls)) => {
+                require(urls.iter().all(|url| parse_url(url).is_ok_and(|address| address.is_encrypted())), NOT_A_MEMBER)
             }
         }
     }
@@ -140,6 +164,13 @@ impl Trust {
         }
         let has_allowed_names = self.peer_tls.as_ref().is_some_and(|tls| tls.has_allowed_names());
         (!has_allowed_names && self.shares_authority()).then_some(Exposure::SharedAuthority)
+    }
+
+    /// Returns the peer URLs for which this member vouches. Without TLS, nobody would believe it.
+    pub(super) fn vouched_urls(&self, members: &[Member]) -> Option<String> {
+        let urls = members.iter().flat_map(|member| &member.peer_ur_ls).map(String::as_str);
+        let urls = urls.filter(|url| url.bytes().all(|byte| byte.is_ascii_graphic())).collect::<Vec<_>>().join(",");
+        (self.peer_tls.is_some() && urls.len() <= VOUCHED_BYTES_MAX).then_some(urls)
     }
 
     fn shares_authority(&self) -> bool {

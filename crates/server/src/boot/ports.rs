@@ -89,7 +89,7 @@ fn trust(config: &Config, peer_tls: Option<Arc<TlsAcceptor>>, client_tls: Option
         given_urls: given_urls.cloned().collect(),
         verifies_peers: config.peer_tls.verifies_others(),
         has_open_listener: config.listen_peer_urls.iter().any(|address| !is_local(address) && !is_checked(address)),
-        named: Arc::default(),
+        references: Arc::default(),
     }
 }
 

@@ -13,7 +13,6 @@ use crate::ctl::failure::Failure;
 use crate::ctl::invocation::Invocation;
 use crate::ctl::print::write_out;
 use crate::ctl::settings::{Identity, Settings};
-use crate::new_member::path;
 
 const ROOT: &str = "root";
 const WRONG_PASSWORD: &str = "etcdserver: authentication failed";
@@ -138,12 +137,10 @@ fn without_line_end(text: &str) -> &str {
     text.trim_end_matches(['\r', '\n'])
 }
 
-/// A relative path counts from the working folder. If no such file is there, it counts from the folder of the users' file.
+/// `{folder}/` at the beginning of a path stands for the folder of the users' file.
 fn password_path(users: &str, file: &str) -> String {
-    match users.rsplit_once('/') {
-        Some((folder, _)) if !file.starts_with('/') && !path(file).exists() => format!("{folder}/{file}"),
-        _ => file.to_owned(),
-    }
+    let folder = &users[..users.rfind('/').map_or(0, |slash| slash + 1)];
+    file.strip_prefix("{folder}/").map_or_else(|| file.to_owned(), |rest| format!("{folder}{rest}"))
 }
 
 fn read_text(path: &str) -> Result<String, String> {

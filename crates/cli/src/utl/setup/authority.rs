@@ -1,11 +1,11 @@
 //! `quorate cert authority`: replaces the authority of a port while its cluster runs.
 //!
-//! `add` puts a new authority in front of the old one, so that both are trusted and the new one signs. After `renew`, `retire`
-//! removes the old one. Each step can be repeated after an interruption, because the key file always holds the key of the first
+//! `add` puts a new authority in front of the old one, so that both are trusted and the new one signs. `renew` signs the port's
+//! certificates anew, and `retire` removes the old one. Each step can be repeated after an interruption, because the key file always holds the key of the first
 //! authority.
 
-use super::certificate::new_authority;
-use super::folder::{Files, Folder, LEAVES, Port};
+use super::certificate::{Certificate, new_authority};
+use super::folder::{Authorities, Files, Folder, LEAVES, Port};
 use crate::ctl::failure::Failure;
 use crate::new_member::path;
 use quorate_go_compat::flags::Values;
@@ -44,27 +44,69 @@ pub(super) fn add(values: &Values) -> Result<(), Failure> {
     if is_first {
         println!("Make it the members' --peer-trusted-ca-file, and restart them one after the other.");
     }
-    println!("Only then run `quorate cert renew`.");
+    println!("Only then run `quorate cert authority renew`.");
+    Ok(())
+}
+
+/// The authorities of a port at which a replacement is under way.
+fn under_way(folder: &Folder, port: Port) -> Result<Authorities, Failure> {
+    let authorities = folder.authorities(port)?;
+    if folder.signing_port(port) != port || authorities.all.len() == 1 {
+        let reason = format!("the {} have no old authority: begin with `quorate cert authority add`", port.word());
+        return Err(Failure::failed(reason));
+    }
+    Ok(authorities)
+}
+
+/// The certificates of a port that an old authority has signed, each with its path without the ending.
+fn outdated(folder: &Folder, port: Port, authorities: &Authorities) -> anyhow::Result<Vec<(String, Certificate)>> {
+    let mut found = Vec::new();
+    for holder in folder.holders()? {
+        let leaves = LEAVES.iter().filter(|(_, of)| folder.signing_port(*of) == port);
+        for stem in leaves.map(|(leaf, _)| format!("{holder}/{leaf}")).filter(|stem| folder.has(&format!("{stem}.crt")))
+        {
+            let certificate = folder.leaf(&format!("{stem}.crt"), authorities)?;
+            if !certificate.is_signed_by(&authorities.all[0]) {
+                found.push((stem, certificate));
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// `cert authority renew`. The certificates keep their dates, and those of the other port stay as their holders have them.
+pub(super) fn renew(values: &Values) -> Result<(), Failure> {
+    let (folder, port) = chosen(values)?;
+    let authorities = under_way(&folder, port)?;
+
+    let mut files = Files::default();
+    for (stem, old) in outdated(&folder, port, &authorities)? {
+        files.add_pair(&stem, authorities.signer.issue(&old.holder(), old.not_after())?);
+    }
+    folder.replace(&files)?;
+
+    println!("The new authority has signed all certificates that the old one had signed.");
+    println!("Copy the .crt and .key files to {}. Only then run `quorate cert authority retire`.", receivers(port));
     Ok(())
 }
 
 /// `cert authority retire`
 pub(super) fn retire(values: &Values) -> Result<(), Failure> {
     let (folder, port) = chosen(values)?;
-    let authorities = folder.authorities(port)?;
-    if folder.signing_port(port) != port || authorities.all.len() == 1 {
-        let reason = format!("the {} have no old authority: begin with `quorate cert authority add`", port.word());
-        return Err(Failure::failed(reason));
+    let authorities = under_way(&folder, port)?;
+    if let Some((stem, _)) = outdated(&folder, port, &authorities)?.first() {
+        let reason = "is not signed by the new authority: run `quorate cert authority renew`, and copy the files first";
+        return Err(Failure::failed(format!("{}.crt {reason}", folder.show(stem))));
     }
 
-    let newest = &authorities.all[0];
-    for holder in folder.holders()? {
-        let leaves = LEAVES.iter().filter(|(_, of)| folder.signing_port(*of) == port);
-        for file in leaves.map(|(leaf, _)| format!("{holder}/{leaf}.crt")).filter(|file| folder.has(file)) {
-            if !folder.certificates(&file)?[0].is_signed_by(newest) {
-                let reason = "is not signed by the new authority: run `quorate cert renew`, and copy the files first";
-                return Err(Failure::failed(format!("{} {reason}", folder.show(&file))));
-            }
+    // An authority that only the peer port trusts makes members, and this one has signed for clients.
+    let (newest, old) = authorities.all.split_first().expect("a file has at least one");
+    if port == Port::Client && folder.has_peer_authority() {
+        let of_peers = folder.certificates(Port::Peer.authorities_file())?;
+        if of_peers.iter().any(|trusted| old.iter().any(|old| trusted.is_signed_by(old))) {
+            return Err(Failure::failed(
+                "the members still trust this authority, so its clients would pass for members: retire it for the members first",
+            ));
         }
     }
 

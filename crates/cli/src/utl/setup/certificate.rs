@@ -119,11 +119,11 @@ impl Signer {
     }
 
     /// Signs a certificate with a new key. It ends with the authority at the latest, since nobody would accept it afterwards.
-    pub(super) fn issue(&self, holder: &Holder, days: u32) -> anyhow::Result<Pair> {
+    pub(super) fn issue(&self, holder: &Holder, not_after: SystemTime) -> anyhow::Result<Pair> {
         let now = SystemTime::now();
         ensure!(now < self.not_after, "the authority has expired: replace it with `quorate cert authority add`");
 
-        let mut parameters = parameters(&holder.name, holder.hosts.clone(), self.not_after.min(now + DAY * days))?;
+        let mut parameters = parameters(&holder.name, holder.hosts.clone(), self.not_after.min(not_after))?;
         parameters.is_ca = IsCa::ExplicitNoCa;
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         parameters.extended_key_usages.clone_from(&holder.usages);

@@ -115,6 +115,14 @@ impl Folder {
         Certificate::read_all(&self.read(file)?).with_context(|| self.show(file))
     }
 
+    /// Reads a certificate that is to be signed anew. A stray one of another cluster must not become one of this cluster.
+    pub(super) fn leaf(&self, file: &str, authorities: &Authorities) -> anyhow::Result<Certificate> {
+        let leaf = self.certificates(file)?.remove(0);
+        let is_own = authorities.all.iter().any(|authority| leaf.is_signed_by(authority));
+        ensure!(is_own, "{} is not signed by an authority of this folder: move it away", self.show(file));
+        Ok(leaf)
+    }
+
     /// The names in a subfolder, or in the folder itself for "", in their order.
     pub(super) fn names(&self, subfolder: &str) -> anyhow::Result<Vec<String>> {
         let path = self.path.join(subfolder);
@@ -126,13 +134,16 @@ impl Folder {
     /// The subfolders of members and users.
     pub(super) fn holders(&self) -> anyhow::Result<Vec<String>> {
         let mut names = self.names("")?;
-        names.retain(|name| LEAVES.iter().any(|(leaf, _)| self.has(&format!("{name}/{leaf}.crt"))));
+        names.retain(|name| {
+            !name.starts_with('.') && LEAVES.iter().any(|(leaf, _)| self.has(&format!("{name}/{leaf}.crt")))
+        });
         Ok(names)
     }
 
-    /// Whether the peer port has an authority of its own.
+    /// Whether the peer port has an authority of its own. A member's copy counts, so that a lost file is reported as missing.
     pub(super) fn has_peer_authority(&self) -> bool {
-        self.has(Port::Peer.authorities_file())
+        let file = Port::Peer.authorities_file();
+        self.has(file) || self.holders().unwrap_or_default().iter().any(|holder| self.has(&format!("{holder}/{file}")))
     }
 
     /// The port whose authority signs for `port`.

@@ -2,15 +2,14 @@
 
 use super::certificate::new_authority;
 use super::folder::{Authorities, Files, Folder, Port};
-use super::issue::{add_member, add_user, days};
-use super::member::{CONFIG_FILE, Listed, Member, ensure_distinct, template};
+use super::issue::{add_member, add_user, end_of_validity};
+use super::member::{CONFIG_FILE, ENVIRONMENT_FILE, Listed, Member, endpoints_line, ensure_distinct, template};
 use crate::ctl::failure::Failure;
 use crate::new_member::path;
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::hex;
 
 const ROOT: &str = "root";
-const ENVIRONMENT_FILE: &str = "env";
 const USERS_FILE: &str = "users.json";
 const PASSWORD_FILE: &str = "root/password";
 
@@ -52,7 +51,8 @@ pub(super) fn init(values: &Values) -> Result<(), Failure> {
 }
 
 fn files_of(members: &[Member], values: &Values) -> Result<Files, Failure> {
-    let (cluster, days): (Vec<Listed>, u32) = (members.iter().map(Member::listed).collect(), days(values)?);
+    let (cluster, not_after): (Vec<Listed>, _) =
+        (members.iter().map(Member::listed).collect(), end_of_validity(values)?);
     ensure_distinct(&cluster)?;
     let ports = [Port::Client, Port::Peer];
     let mut taken = vec![ROOT, ENVIRONMENT_FILE, USERS_FILE];
@@ -72,13 +72,13 @@ fn files_of(members: &[Member], values: &Values) -> Result<Files, Failure> {
 
     let template = template(&secret(), values.text("config-dir"), values.text("data-dir"));
     for member in members {
-        add_member(&mut files, member, &clients, Some(&peers), days)?;
+        add_member(&mut files, member, &clients, Some(&peers), not_after)?;
         files.add(format!("{}/{CONFIG_FILE}", member.name), member.config(&template, &cluster));
     }
 
-    add_user(&mut files, ROOT, ROOT, &clients, days)?;
+    add_user(&mut files, ROOT, ROOT, &clients, not_after)?;
     files.add(PASSWORD_FILE, secret() + "\n");
-    files.add(USERS_FILE, format!("{{\n  \"{ROOT}\": {{\"password-file\": \"{PASSWORD_FILE}\"}}\n}}\n"));
+    files.add(USERS_FILE, format!("{{\n  \"{ROOT}\": {{\"password-file\": \"{{folder}}/{PASSWORD_FILE}\"}}\n}}\n"));
     files.add(ENVIRONMENT_FILE, environment(&cluster));
     Ok(files)
 }
@@ -89,16 +89,15 @@ fn secret() -> String {
 
 /// The script finds its own folder, so the folder may be moved, or be written from a container.
 fn environment(cluster: &[Listed]) -> String {
-    let endpoints: Vec<&str> = cluster.iter().map(|member| member.client_urls.as_str()).collect();
     format!(
         "# Makes `quorate ctl` and etcdctl act as root. In bash or zsh: . FOLDER/env\n\
-         export ETCDCTL_ENDPOINTS='{}'\n\
+         {}\n\
          quorate_root=$(CDPATH= cd -- \"$(dirname -- \"${{BASH_SOURCE:-$0}}\")\" > /dev/null && pwd)/{ROOT}\n\
          export ETCDCTL_CACERT=\"$quorate_root/ca.crt\"\n\
          export ETCDCTL_CERT=\"$quorate_root/client.crt\"\n\
          export ETCDCTL_KEY=\"$quorate_root/client.key\"\n\
          unset quorate_root\n",
-        endpoints.join(",")
+        endpoints_line(cluster)
     )
 }
 

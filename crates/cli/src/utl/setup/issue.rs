@@ -1,19 +1,21 @@
 //! `quorate cert user`, `member` and `renew`: the certificates in the subfolders.
 
-use super::certificate::Holder;
+use super::certificate::{DAY, Holder};
 use super::folder::{Authorities, Files, Folder, LEAVES, Port};
-use super::member::{CONFIG_FILE, Member, NAME_CHARS_MAX, configured, ensure_distinct, shared_settings};
+use super::member::{CONFIG_FILE, Member, NAME_CHARS_MAX, configured, ensure_distinct, relisted};
 use crate::ctl::failure::Failure;
 use crate::new_member::path;
 use quorate_go_compat::flags::Values;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use std::time::SystemTime;
 
 const DAYS_MAX: u32 = 3_650;
 
-/// The value of `--days`.
-pub(super) fn days(values: &Values) -> Result<u32, Failure> {
+/// The time that `--days` names.
+pub(super) fn end_of_validity(values: &Values) -> Result<SystemTime, Failure> {
     let days = u32::try_from(values.int("days")).ok().filter(|days| (1..=DAYS_MAX).contains(days));
-    days.ok_or_else(|| Failure::arguments(format!("--days must be 1 to {DAYS_MAX}")))
+    days.map(|days| SystemTime::now() + DAY * days)
+        .ok_or_else(|| Failure::arguments(format!("--days must be 1 to {DAYS_MAX}")))
 }
 
 /// Adds the subfolder of a client. `user` is the name in its certificate.
@@ -22,11 +24,11 @@ pub(super) fn add_user(
     subfolder: &str,
     user: &str,
     clients: &Authorities,
-    days: u32,
+    not_after: SystemTime,
 ) -> anyhow::Result<()> {
     let holder = Holder { name: user.to_owned(), hosts: Vec::new(), usages: vec![ClientAuth] };
     files.add(format!("{subfolder}/{}", Port::Client.authorities_file()), clients.pem());
-    files.add_pair(&format!("{subfolder}/client"), clients.signer.issue(&holder, days)?);
+    files.add_pair(&format!("{subfolder}/client"), clients.signer.issue(&holder, not_after)?);
     Ok(())
 }
 
@@ -36,7 +38,7 @@ pub(super) fn add_member(
     member: &Member,
     clients: &Authorities,
     peers: Option<&Authorities>,
-    days: u32,
+    not_after: SystemTime,
 ) -> anyhow::Result<()> {
     let name = &member.name;
     let holder = |more_hosts: &[&str], usages| {
@@ -47,14 +49,14 @@ pub(super) fn add_member(
     // The names of the loopback interface let an operator connect through a tunnel.
     let server = holder(&["localhost", "127.0.0.1"], vec![ServerAuth]);
     files.add(format!("{name}/{}", Port::Client.authorities_file()), clients.pem());
-    files.add_pair(&format!("{name}/server"), clients.signer.issue(&server, days)?);
+    files.add_pair(&format!("{name}/server"), clients.signer.issue(&server, not_after)?);
 
     // The peer port checks the address that a certificate comes from, which is 127.0.0.1 for all members on loopback.
     let peer = holder(if member.is_on_loopback() { &["127.0.0.1"] } else { &[] }, vec![ServerAuth, ClientAuth]);
     if let Some(peers) = peers {
         files.add(format!("{name}/{}", Port::Peer.authorities_file()), peers.pem());
     }
-    files.add_pair(&format!("{name}/peer"), peers.unwrap_or(clients).signer.issue(&peer, days)?);
+    files.add_pair(&format!("{name}/peer"), peers.unwrap_or(clients).signer.issue(&peer, not_after)?);
     Ok(())
 }
 
@@ -70,7 +72,7 @@ pub(super) fn user(values: &Values) -> Result<(), Failure> {
 
     let (folder, mut files) = (Folder::open(path(folder))?, Files::default());
     let user = if values.is_set("password-login") { "" } else { name };
-    add_user(&mut files, name, user, &folder.authorities(Port::Client)?, days(values)?)?;
+    add_user(&mut files, name, user, &folder.authorities(Port::Client)?, end_of_validity(values)?)?;
     folder.write_new(&files)?;
 
     println!("Wrote {}: ca.crt, client.crt and client.key.", folder.show(name));
@@ -93,17 +95,20 @@ pub(super) fn member(values: &Values) -> Result<(), Failure> {
 
     let clients = folder.authorities(Port::Client)?;
     let peers = folder.has_peer_authority().then(|| folder.authorities(Port::Peer)).transpose()?;
-    add_member(&mut files, &member, &clients, peers.as_ref(), days(values)?)?;
+    add_member(&mut files, &member, &clients, peers.as_ref(), end_of_validity(values)?)?;
 
     let mut cluster = configured(&folder)?;
     cluster.retain(|listed| listed.name != member.name);
     let model = cluster.first().map(|listed| format!("{}/{CONFIG_FILE}", listed.name));
     cluster.push(member.listed());
+    let others = relisted(&folder, &cluster)?;
     if let Some(model) = &model {
         ensure_distinct(&cluster)?;
-        files.add(format!("{}/{CONFIG_FILE}", member.name), member.config(&folder.read(model)?, &cluster));
+        let config = member.config(&folder.read(model)?, &cluster);
+        files.add(format!("{}/{CONFIG_FILE}", member.name), config);
     }
     folder.write_new(&files)?;
+    folder.replace(&others)?;
 
     let written = folder.show(&member.name);
     let Some(model) = model else {
@@ -113,17 +118,16 @@ pub(super) fn member(values: &Values) -> Result<(), Failure> {
         return Ok(());
     };
     println!("Wrote {written}, with the settings of {}. The member joins when it starts.", folder.show(&model));
-    println!("Then put these lines into {CONFIG_FILE} of the other members. They count from the next start:");
-    for (key, value) in shared_settings(&cluster) {
-        println!("  {key}: {value}");
-    }
+    println!(
+        "The other members' {CONFIG_FILE} now name it in initial-cluster and cors. Bring that change to their machines."
+    );
     Ok(())
 }
 
 /// `cert renew`
 pub(super) fn renew(values: &Values) -> Result<(), Failure> {
     let [folder, chosen @ ..] = &values.words[..] else { return Err(Failure::arguments("name the folder")) };
-    let (folder, days) = (Folder::open(path(folder))?, days(values)?);
+    let (folder, not_after) = (Folder::open(path(folder))?, end_of_validity(values)?);
     let (clients, peers) = (folder.authorities(Port::Client)?, folder.authorities(Port::Peer)?);
 
     let mut holders = folder.holders()?;
@@ -143,14 +147,9 @@ pub(super) fn renew(values: &Values) -> Result<(), Failure> {
             continue;
         }
 
-        // A stray certificate of another cluster must not become one of this cluster.
-        let (old, authorities) =
-            (folder.certificates(&file)?.remove(0), if port == Port::Peer { &peers } else { &clients });
-        if !authorities.all.iter().any(|authority| old.is_signed_by(authority)) {
-            let reason = "is not signed by an authority of this folder: move it away. Nothing was renewed";
-            return Err(Failure::failed(format!("{} {reason}", folder.show(&file))));
-        }
-        files.add_pair(&format!("{holder}/{leaf}"), authorities.signer.issue(&old.holder(), days)?);
+        let authorities = if port == Port::Peer { &peers } else { &clients };
+        let old = folder.leaf(&file, authorities)?;
+        files.add_pair(&format!("{holder}/{leaf}"), authorities.signer.issue(&old.holder(), not_after)?);
     }
     folder.replace(&files)?;
 

@@ -1,6 +1,6 @@
 //! A member as the operator names it, `NAME=HOST[,HOST...]`, and its configuration file.
 
-use super::folder::Folder;
+use super::folder::{Files, Folder};
 use anyhow::{Context, ensure};
 use quorate_dns::authority;
 use quorate_go_compat::urls::parse as parse_url;
@@ -8,6 +8,8 @@ use serde_yaml_ng::Value;
 use std::net::IpAddr;
 
 pub(super) const CONFIG_FILE: &str = "quorate.yaml";
+pub(super) const ENVIRONMENT_FILE: &str = "env";
+const ENDPOINTS_EXPORT: &str = "export ETCDCTL_ENDPOINTS=";
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 /// The longest common name that X.509 allows.
@@ -24,7 +26,7 @@ pub(super) struct Member {
 pub(super) struct Listed {
     pub(super) name: String,
     peer_urls: String,
-    pub(super) client_urls: String,
+    client_urls: String,
 }
 
 impl Member {
@@ -61,21 +63,47 @@ impl Member {
         let listening = if host == "localhost" || host.parse::<IpAddr>().is_ok() { host } else { "0.0.0.0" };
 
         let Listed { name, peer_urls, client_urls } = self.listed();
-        let mut own = vec![
+        let own = [
             ("name", quoted(&name)),
             ("listen-client-urls", url(listening, CLIENT_PORT)),
             ("advertise-client-urls", client_urls),
             ("listen-peer-urls", url(listening, PEER_PORT)),
             ("initial-advertise-peer-urls", peer_urls),
+            ("initial-cluster-state", "auto".to_owned()),
         ];
-        own.extend(shared_settings(cluster));
-
-        let line = |line: &str| match own.iter().find(|(key, _)| line.split(':').next() == Some(key)) {
-            Some((key, value)) => format!("{key}: {value}\n"),
-            None => format!("{line}\n"),
-        };
-        model.lines().map(line).collect()
+        with_members(&with_settings(model, &own), cluster)
     }
+}
+
+/// Replaces the values of keys at the top level of a YAML text. All other lines stay, with their comments.
+fn with_settings(config: &str, settings: &[(&str, String)]) -> String {
+    let (mut text, mut is_replaced) = (String::new(), false);
+    for line in config.lines() {
+        if is_replaced && line.starts_with([' ', '-']) {
+            continue;
+        }
+        let setting = settings.iter().find(|(key, _)| line.split(':').next() == Some(key));
+        is_replaced = setting.is_some();
+        text += &setting.map_or_else(|| format!("{line}\n"), |(key, value)| format!("{key}: {value}\n"));
+    }
+    text
+}
+
+/// Makes a configuration name all members. Origins that the operator has added to `cors` stay.
+fn with_members(config: &str, cluster: &[Listed]) -> String {
+    let entries =
+        cluster.iter().flat_map(|member| member.peer_urls.split(',').map(|url| format!("{}={url}", member.name)));
+    let mut settings = vec![("initial-cluster", entries.collect::<Vec<_>>().join(","))];
+
+    let given = serde_yaml_ng::from_str::<Value>(config).unwrap_or_default()["cors"].clone();
+    if given.is_null() || given.as_str().is_some_and(|origins| origins != "*") {
+        let mut origins: Vec<&str> = given.as_str().into_iter().flat_map(|origins| origins.split(',')).collect();
+        for url in cluster.iter().flat_map(|member| member.client_urls.split(',')) {
+            origins.extend((!origins.contains(&url)).then_some(url));
+        }
+        settings.push(("cors", origins.join(",")));
+    }
+    with_settings(config, &settings)
 }
 
 fn parse_host(text: &str) -> Result<String, String> {
@@ -119,12 +147,25 @@ pub(super) fn ensure_distinct(cluster: &[Listed]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The settings that name all members.
-pub(super) fn shared_settings(cluster: &[Listed]) -> [(&'static str, String); 2] {
-    let entries =
-        cluster.iter().flat_map(|member| member.peer_urls.split(',').map(|url| format!("{}={url}", member.name)));
-    let origins = cluster.iter().map(|member| member.client_urls.as_str());
-    [("initial-cluster", entries.collect::<Vec<_>>().join(",")), ("cors", origins.collect::<Vec<_>>().join(","))]
+/// The line of the shell script that names the members.
+pub(super) fn endpoints_line(cluster: &[Listed]) -> String {
+    let urls: Vec<&str> = cluster.iter().map(|member| member.client_urls.as_str()).collect();
+    format!("{ENDPOINTS_EXPORT}'{}'", urls.join(",").replace('\'', r"'\''"))
+}
+
+/// The files of the folder that name the members, for a cluster that has grown. A machine that loses its disk gets its file again,
+/// and with an outdated list it could found a second cluster.
+pub(super) fn relisted(folder: &Folder, cluster: &[Listed]) -> anyhow::Result<Files> {
+    let mut files = Files::default();
+    for file in cluster.iter().map(|member| format!("{}/{CONFIG_FILE}", member.name)).filter(|file| folder.has(file)) {
+        files.add(&file, with_members(&folder.read(&file)?, cluster));
+    }
+
+    if cluster.len() > 1 && folder.has(ENVIRONMENT_FILE) {
+        let line = |line: &str| if line.starts_with(ENDPOINTS_EXPORT) { endpoints_line(cluster) } else { line.to_owned() } + "\n";
+        files.add(ENVIRONMENT_FILE, folder.read(ENVIRONMENT_FILE)?.lines().map(line).collect::<String>());
+    }
+    Ok(files)
 }
 
 /// The members whose configuration files lie in the folder. A subfolder that was renamed does not count.
@@ -177,7 +218,7 @@ initial-advertise-peer-urls:
 
 # The same on all members. Keep the token secret.
 initial-cluster:
-initial-cluster-state: auto
+initial-cluster-state:
 initial-cluster-token: {token}
 
 # Every client needs a certificate. Its common name is the user.
@@ -237,6 +278,7 @@ mod tests {
         let [first, second] = ["no=[fd00::1]", "2=M2.example.com.,10.0.0.2"].map(|word| Member::parse(word).unwrap());
         let model =
             first.config(&template("0123", "/etc/a: b/", "data"), &[first.listed()]) + "quota-backend-bytes: 7\n";
+        let model = model.replace("cors: ", "cors: >-\n  https://app:1,").replace("state: auto", "state: new");
         let config = second.config(&model, &[Listed::read(&model).unwrap(), second.listed()]);
 
         let settings: Value = serde_yaml_ng::from_str(&config).unwrap();
@@ -245,6 +287,8 @@ mod tests {
         assert_eq!(settings["initial-cluster"], "no=https://[fd00::1]:2380,2=https://m2.example.com:2380");
         assert_eq!(settings["initial-cluster-token"], "0123");
         assert_eq!(settings["peer-transport-security"]["trusted-ca-file"], "/etc/a: b/peer-ca.crt");
+        assert_eq!(settings["initial-cluster-state"], "auto");
+        assert_eq!(settings["cors"], "https://app:1,https://[fd00::1]:2379,https://m2.example.com:2379");
         assert_eq!(settings["quota-backend-bytes"], 7);
     }
 }

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! `deploy/certificates/make.sh` writes a part of this layout, so `cert` works on its folders, too. The invariants: no key of an
-//! authority enters a subfolder, and only `renew` and `authority` change a file that exists.
+//! authority enters a subfolder, and only `renew` and `authority` replace a certificate or a key.
 
 mod authority;
 mod certificate;

@@ -41,6 +41,12 @@ pub(in crate::utl) static CERT: Command<Action> = Command::parent(
                 )
                 .lesson("PROGRAM authority add prod members"),
                 Command::leaf(
+                    "renew <folder> members|clients",
+                    "Lets the new authority sign the certificates of the old one, with new keys and the same dates",
+                    run(authority::renew),
+                )
+                .lesson("PROGRAM authority renew prod members"),
+                Command::leaf(
                     "retire <folder> members|clients",
                     "Removes the old authority, once all certificates are renewed",
                     run(authority::retire),

@@ -1,6 +1,7 @@
 //! The rule of the peer port as a table, with certificates that have passed a real handshake.
 
 use super::*;
+use crate::peer::dial::Reference;
 use quorate_net::socket::{Remote, Socket};
 use quorate_net::tls::test_certificates::{Authority, Folder, Leaf, Wanted};
 use quorate_net::tls::{Endpoint, Protocol, TlsDialer, TlsSettings};
@@ -28,7 +29,7 @@ fn trust(token: &str, peer: &TlsSettings, client: &TlsSettings) -> Trust {
         given_urls: Vec::new(),
         verifies_peers: true,
         has_open_listener: false,
-        named: NamedCertificates::default(),
+        references: References::default(),
     }
 }
 
@@ -54,13 +55,15 @@ fn member(url: &str) -> Member {
 fn rights(trust: &Trust, caller: &Caller, token: &str) -> String {
     let (listed, unlisted, token) = (member(LISTED), member(UNLISTED), Token::new(token));
     let (listed_proof, unlisted_proof) = (token.prove(&listed), token.prove(&unlisted));
+    let (proof, plain) = (token.prove_id(1), ["http://app.test:2380".to_owned()]);
+    let sender = Sender { id: 1, urls: UNLISTED, proof: &proof };
     let claims = [
         ("look", Claim::Public),
-        ("speak", Claim::Member(1)),
-        ("reverse", Claim::Reverse(1)),
+        ("speak", Claim::Member(sender)),
+        ("reverse", Claim::Reverse(sender)),
         ("rejoin", Claim::Place { sender: &listed, proof: &listed_proof }),
         ("join", Claim::Place { sender: &unlisted, proof: &unlisted_proof }),
-        ("exist", Claim::Existence(&unlisted.peer_ur_ls)),
+        ("exist", Claim::Existence(&plain)),
     ];
     let permitted = claims.iter().filter(|(_, claim)| trust.permit(caller, *claim, &[member(LISTED)]).is_ok());
     permitted.map(|(name, _)| *name).collect::<Vec<_>>().join(" ")
@@ -84,14 +87,21 @@ fn a_client_certificate_of_a_shared_authority_makes_no_member() {
         (for_clients_only(&[]), "guess", "look"),
         (for_clients_only(&["m1.test"]), "guess", "look"),
         (Wanted::new("m1", &[]), "guess", "look"),
-        (Wanted::new("app", &["app.test"]), "guess", "look exist"),
+        (Wanted::new("app", &["app.test"]), "guess", "look"),
+        (Wanted::new("m4", &["app.test"]), "secret", "look speak reverse rejoin join"),
         (for_clients_only(&[]), "secret", "look rejoin join"),
         (Wanted::new("m1", &["m1.test"]), "guess", "look speak reverse rejoin"),
-        (Wanted::new("m1", &["*.test"]), "guess", "look speak reverse rejoin exist"),
+        (Wanted::new("m1", &["*.test"]), "guess", "look speak reverse rejoin"),
     ] {
         let caller = caller(&secret, &authority.sign(&wanted));
         assert_eq!(rights(&secret, &caller, token), expected, "{:?} for {:?}", wanted.usages, wanted.hosts);
     }
+
+    // Another member's table is newer.
+    let newcomer = caller(&secret, &authority.sign(&Wanted::new("m4", &["app.test"])));
+    secret.references.lock().insert(2, Reference { certificate: None, urls: vec![UNLISTED.to_owned()] });
+    assert_eq!(rights(&secret, &newcomer, "guess"), "look speak reverse");
+    assert_eq!(secret.permit(&newcomer, Claim::Existence(&[UNLISTED.to_owned()]), &[]), Ok(()));
 
     for known in ["etcd-cluster", ""] {
         let trust = trust(known, &both, &both);
@@ -159,7 +169,7 @@ impl Trust {
             given_urls: Vec::new(),
             verifies_peers: false,
             has_open_listener: true,
-            named: NamedCertificates::default(),
+            references: References::default(),
         }
     }
 }
