@@ -138,7 +138,7 @@ fn presented(answer: PeerResponse, transport: &Transport) -> PeerResponse {
 
     let config = transport.config();
     let vouched = [
-        (CERTIFICATE_HEADER, config.dialer.separate_certificate()),
+        (CERTIFICATE_HEADER, config.dialer.separate_certificate().map(|own| own.digest())),
         (LISTED_HEADER, config.trust.vouched_urls(&config.reader.members())),
     ];
     let answer = vouched.into_iter().fold(answer, |answer, (name, value)| match value {

@@ -12,7 +12,7 @@
 use super::dial::{References, host_name};
 use super::token::Token;
 use quorate_go_compat::urls::parse as parse_url;
-use quorate_net::tls::{Credential, Stream, TlsAcceptor};
+use quorate_net::tls::{Credential, Stream, TlsAcceptor, TlsDialer};
 use quorate_proto::etcdserverpb::Member;
 use std::sync::Arc;
 
@@ -24,6 +24,9 @@ const NOT_A_MEMBER: &str = "the certificate may be a client's: one authority sig
                             that refuses it";
 const NOT_A_NEWCOMER: &str = "it refuses this member, whose certificate may be a client's, because one authority signs for both \
                               ports. Give all members one secret --initial-cluster-token";
+
+const UNTRUSTED_OWN: &str = "the authorities of the peer port do not trust --peer-client-cert-file, so this member's next connection to \
+                             a peer may fail: replace that certificate before any member restarts";
 
 /// Members read at most 4 KiB of an answer's head.
 const VOUCHED_BYTES_MAX: usize = 2_048;
@@ -89,7 +92,7 @@ pub enum Exposure {
 
 impl Exposure {
     /// Returns the danger and its remedy.
-    pub fn text(self) -> &'static str {
+    fn text(self) -> &'static str {
         match self {
             Self::SharedAuthority => {
                 "one authority signs for clients and members, so a client whose certificate names a member's host can act as a \
@@ -157,7 +160,15 @@ impl Trust {
         }
     }
 
-    /// Returns what the operator should be told, judged by the files that are in use now.
+    /// Returns the dangers in this member's settings, each with its remedy. Open connections hide an outdated certificate.
+    pub fn warnings(&self, dialer: &TlsDialer) -> Vec<String> {
+        let checking = self.peer_tls.as_ref().filter(|tls| tls.asks_for_certificate());
+        let is_untrusted = checking.zip(dialer.separate_certificate()).is_some_and(|(tls, own)| !tls.trusts(&own));
+        let warnings = [self.exposure().map(Exposure::text), is_untrusted.then_some(UNTRUSTED_OWN)];
+        warnings.into_iter().flatten().map(str::to_owned).collect()
+    }
+
+    /// Returns how the peer port is exposed, judged by the files that are in use now.
     pub fn exposure(&self) -> Option<Exposure> {
         if self.has_open_listener && self.client_tls.as_ref().is_some_and(|tls| tls.asks_for_certificate()) {
             return Some(Exposure::NoCertificates);

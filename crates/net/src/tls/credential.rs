@@ -7,13 +7,18 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::error::X509Error;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// The certificate that the other side of a connection showed, with its chain.
+/// A certificate that one side of a connection shows, with its chain.
 pub struct Credential {
     pub(super) leaf: CertificateDer<'static>,
     pub(super) intermediates: Vec<CertificateDer<'static>>,
 }
 
 impl Credential {
+    pub(super) fn of_chain(chain: &[CertificateDer<'static>]) -> Option<Self> {
+        let (leaf, intermediates) = chain.split_first()?;
+        Some(Self { leaf: leaf.clone(), intermediates: intermediates.to_vec() })
+    }
+
     /// Returns whether a server at `host` could show it.
     pub fn serves(&self, host: &str) -> bool {
         CertificateNames::read(&self.leaf).is_some_and(|names| names.check_host(host).is_ok())
@@ -22,12 +27,8 @@ impl Credential {
 
     /// Returns a text that identifies the certificate.
     pub fn digest(&self) -> String {
-        digest_of(&self.leaf)
+        quorate_go_compat::hex(digest(&SHA256, &self.leaf).as_ref())
     }
-}
-
-pub(super) fn digest_of(certificate: &CertificateDer<'_>) -> String {
-    quorate_go_compat::hex(digest(&SHA256, certificate).as_ref())
 }
 
 /// Returns whether a certificate of one list has the key of a certificate of the other, signs it, or is signed by it.

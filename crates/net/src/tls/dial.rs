@@ -1,7 +1,7 @@
 //! The connecting side: TLS with the own certificate, if there is one, and the checks of the other's.
 
 use super::certificate::CertificateNames;
-use super::credential::digest_of;
+use super::credential::Credential;
 use super::files::{self, Authorities, TlsError};
 use super::reload::Reloading;
 use super::settings::TlsSettings;
@@ -61,10 +61,10 @@ impl TlsDialer {
         Ok(Stream::Tls(Box::new(TlsStream::Client(stream))))
     }
 
-    /// Returns the digest of the certificate with which this side connects, unless that is the certificate of its listener.
-    pub fn separate_certificate(&self) -> Option<String> {
+    /// Returns the certificate with which this side connects, unless that is the certificate of its listener.
+    pub fn separate_certificate(&self) -> Option<Credential> {
         self.settings.client_cert_file.as_ref()?;
-        Option::as_ref(&self.made().ok()?.own())?.cert.first().map(digest_of)
+        Credential::of_chain(&Option::as_ref(&self.made().ok()?.own())?.cert)
     }
 
     /// Whether the certificate of who was connected to is on the list of revocations. A listener turns away who shows such a one;

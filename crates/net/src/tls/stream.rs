@@ -19,8 +19,7 @@ impl Stream {
     /// The certificate that the other side showed; it was verified then.
     pub fn credential(&self) -> Option<Credential> {
         let Self::Tls(stream) = self else { return None };
-        let (leaf, intermediates) = stream.get_ref().1.peer_certificates()?.split_first()?;
-        Some(Credential { leaf: leaf.clone(), intermediates: intermediates.to_vec() })
+        Credential::of_chain(stream.get_ref().1.peer_certificates()?)
     }
 }
 

@@ -103,8 +103,8 @@ pub(super) async fn status(call: &Authorized, question: MomentQuestion, _: Statu
     }
     if release {
         let release = version::QUORATE.to_owned();
-        let warnings =
-            Vec::from_iter(call.peers().config().trust.exposure().map(|exposure| exposure.text().to_owned()));
+        let peers = call.peers().config();
+        let warnings = peers.trust.warnings(&peers.dialer);
         return Ok(framed(&MomentAnswer { release, warnings, ..MomentAnswer::default() }));
     }
     let stats = reader.stats();

@@ -58,8 +58,8 @@ impl Tls {
             .context("client TLS")?;
 
         let trust = Arc::new(trust(config, peers.clone(), clients.clone()));
-        if let Some(exposure) = trust.exposure() {
-            tracing::warn!("{}", exposure.text());
+        for warning in trust.warnings(&dialer) {
+            tracing::warn!("{warning}");
         }
         Ok(Self { clients, metrics, peers, dialer, trust })
     }

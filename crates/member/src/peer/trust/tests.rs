@@ -125,6 +125,19 @@ fn an_own_authority_or_an_allowed_name_needs_no_token() {
 }
 
 #[test]
+fn a_separate_certificate_of_a_retired_authority_is_told() {
+    let (folder, present, retired) = (Folder::new("retired"), Authority::new("present"), Authority::new("retired"));
+    let peer = port(&folder, "peer", &present.sign(&Wanted::new("m1", &["m1.test"])), &present.pem());
+    let trust = Trust { client_tls: None, ..trust("secret", &peer, &peer) };
+
+    for (signer, expected) in [(&present, &[][..]), (&retired, &[UNTRUSTED_OWN])] {
+        let own = port(&folder, "separate", &signer.sign(&for_clients_only(&[])), "");
+        let settings = TlsSettings { client_cert_file: own.cert_file, client_key_file: own.key_file, ..peer.clone() };
+        assert_eq!(trust.warnings(&TlsDialer::new(&settings, Protocol::Http1).unwrap()), expected);
+    }
+}
+
+#[test]
 fn authorities_that_are_related_count_as_shared() {
     let (root, other) = (Authority::new("root"), Authority::new("other"));
     let middle = root.intermediate("middle");
