@@ -89,7 +89,7 @@ pub struct Route {
     pub references: References,
 }
 
-/// What each member has said at its peer URL, where TLS has proven its host.
+/// The latest reference of each member, by id. It comes from an answer at the member's peer URL, where TLS proves the host.
 pub(super) type References = Arc<Mutex<BTreeMap<u64, Reference>>>;
 
 /// Those for whom a member vouches. It says so in refusals, too, or neither of two members could begin.

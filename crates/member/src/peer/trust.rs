@@ -1,5 +1,5 @@
-//! Who may act as a member. [`Trust::permit`] decides this for every request to the peer port, of a running member and of one
-//! that waits for its place. docs/security.md states the rule for operators.
+//! [`Trust::permit`] decides who may act as a member. It judges every request to the peer port, whether this member runs or
+//! waits for its place. docs/security.md states the rule for operators.
 //!
 //! TLS has already refused the certificates that the peer port does not trust. That is not enough where one authority signs
 //! for both ports, because every client then passes TLS. Members of such clusters may have different tokens, or the default one,
@@ -48,7 +48,7 @@ pub struct Trust {
     pub references: References,
 }
 
-/// What a connection has shown.
+/// The kind of certificate that a connection has shown.
 #[derive(Clone)]
 pub enum Caller {
     /// The listener asks for no certificate.
@@ -59,7 +59,7 @@ pub enum Caller {
     Doubtful(Arc<Credential>),
 }
 
-/// What a request wants.
+/// The right that a request needs.
 #[derive(Clone, Copy)]
 pub enum Claim<'a> {
     /// To read what the client port tells every client: the members and the versions.
@@ -74,7 +74,7 @@ pub enum Claim<'a> {
     Existence(&'a [String]),
 }
 
-/// What a running member says of itself in the head of a request.
+/// The id, URLs and token proof in the head of a running member's request.
 #[derive(Clone, Copy)]
 pub struct Sender<'a> {
     pub(super) id: u64,

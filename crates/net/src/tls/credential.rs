@@ -1,4 +1,4 @@
-//! What a verified certificate is good for beside the connection that showed it, and how authorities are related.
+//! Checks whether a certificate could serve a host, and whether two lists of authorities are related.
 
 use super::certificate::CertificateNames;
 use super::chain::{self, Shown};

@@ -119,7 +119,7 @@ impl Registry<'_> {
         }
     }
 
-    /// Who is registered; an error when all places are taken by others, unless this member `may_join_later`.
+    /// Returns the registered members. Fails if others have taken all places, unless this member `may_join_later`.
     async fn check(&self, own_key: &str, may_join_later: bool) -> anyhow::Result<Registered<i64>> {
         let size_key = format!("{}/_config/size", self.place);
         let request = RangeRequest { key: size_key.clone().into(), ..RangeRequest::default() };

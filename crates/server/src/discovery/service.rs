@@ -88,7 +88,7 @@ struct Service<'a> {
 }
 
 impl Service<'_> {
-    /// Who is registered; an error when all places are taken by others, unless this member `may_join_later`.
+    /// Returns the registered members. Fails if others have taken all places, unless this member `may_join_later`.
     async fn check(&self, id: &str, may_join_later: bool) -> anyhow::Result<Registered<u64>> {
         let config = self.ask(Method::GET, "/_config/size", None).await;
         ensure!(

@@ -20,7 +20,7 @@ const AUTHORITY_DAYS: u32 = 3_650;
 /// A certificate begins this much in the past, so that a machine whose clock is behind accepts it.
 const BACKDATING: Duration = DAY;
 
-/// What a certificate says about its holder. A renewal keeps all of it.
+/// The name, hosts and usages in a certificate. A renewal keeps them all.
 pub(super) struct Holder {
     /// At the client port this is the user. It is empty for a client that logs in with a password.
     pub(super) name: String,
