@@ -9,7 +9,7 @@ mod static_names;
 
 use quorate_cli::{Called, Offer, Page};
 use quorate_profile::heap::Sampled;
-use quorate_server::entry;
+use quorate_server::{entry, recover};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -25,6 +25,7 @@ Usage:
   quorate init FOLDER m1=HOST  write the settings and certificates of a new cluster (see quorate init --help)
   quorate cert COMMAND         issue, renew and list its certificates (see quorate cert --help)
   quorate backup COMMAND       restore any moment of a continuous backup (see quorate backup --help)
+  quorate recover              bring back a cluster that has lost its quorum (see quorate recover --help)
   quorate bench COMMAND        measure a cluster (see quorate bench --help)
   quorate demo                 run three members on this machine, and say what to try
   quorate gateway start        pass connections on to members (see quorate gateway --help)
@@ -43,6 +44,7 @@ Called as etcd, etcdctl or etcdutl (by a symbolic link), this program behaves ex
 
 fn main() -> ExitCode {
     process_one::end_on_signals();
+    quorate_net::thread::abort_on_panic(std::panic::take_hook());
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     static_names::use_built_in_sources();
 
@@ -67,7 +69,7 @@ fn main() -> ExitCode {
 }
 
 /// The tools, for a shell that completes their names.
-const TOOLS: [(&str, &str); 11] = [
+const TOOLS: [(&str, &str); 12] = [
     ("backup", "Restores any moment of a continuous backup"),
     ("bench", "Measures a cluster"),
     ("cert", "Issues, renews and lists certificates"),
@@ -77,6 +79,7 @@ const TOOLS: [(&str, &str); 11] = [
     ("grpc-proxy", "Serves many clients as one"),
     ("init", "Writes the settings and certificates of a new cluster"),
     ("man", "Writes the manual pages"),
+    ("recover", "Brings back a cluster that has lost its quorum"),
     ("server", "Runs a member"),
     ("utl", "Works on snapshots and data folders, as etcdutl does"),
 ];
@@ -90,7 +93,7 @@ fn complete(question: &str, mut words: Vec<String>) -> i32 {
             let (words, files) = entry::offered(before, &typed);
             Offer { words, files }
         }
-        [tool, ..] if tool == "man" => Offer { words: Vec::new(), files: true },
+        [tool, ..] if tool == "man" || tool == "recover" => Offer { words: Vec::new(), files: true },
         // The others speak for themselves.
         [..] => {
             let tool = std::mem::replace(&mut words[0], question.to_owned());
@@ -130,6 +133,7 @@ fn write_manual(arguments: &[String]) -> i32 {
     let mut pages = quorate_cli::manual_pages();
     pages.push(Page::of_text("quorate", "a replicated key-value and coordination store", HELP));
     pages.push(Page::of_flags("quorate server", "Runs a member of a cluster", entry::flags()));
+    pages.push(Page::of_text("quorate recover", "Brings back a cluster that has lost its quorum", recover::HELP));
     match quorate_cli::write_manual(Path::new(folder), &pages) {
         Ok(()) => {
             println!("{} manual pages written to {folder}", pages.len());
@@ -151,6 +155,7 @@ fn run(command: &str, mut arguments: Vec<String>) -> i32 {
         "backup" => quorate_cli::utl::backup_main(arguments),
         "init" => quorate_cli::utl::init_main(&arguments),
         "cert" => quorate_cli::utl::cert_main(&arguments),
+        "recover" => recover::main(&arguments),
         "bench" => quorate_cli::bench::main(arguments),
         "demo" => quorate_cli::demo::main(&called_as(), &arguments),
         "gateway" | "grpc-proxy" => {
@@ -173,7 +178,7 @@ fn run(command: &str, mut arguments: Vec<String>) -> i32 {
         }
         unknown => {
             eprintln!(
-                "quorate: unknown command {unknown:?}: use server, ctl, utl, init, cert, backup, bench, demo or man (quorate --help tells more)"
+                "quorate: unknown command {unknown:?}: use server, ctl, utl, init, cert, backup, recover, bench, demo or man (quorate --help tells more)"
             );
             2
         }

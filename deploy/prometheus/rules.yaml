@@ -25,8 +25,8 @@ groups:
         annotations:
           summary: '{{ $labels.job }}: half of the members or more do not answer'
           description: >-
-            The cluster takes no writes. Start the members that are down. If most of them are gone for good, see "The
-            majority is lost" in docs/operations.md.
+            The cluster takes no writes. Start the members that are down. If most of them are gone for good, run
+            `quorate recover` (docs/disasters.md).
 
       - alert: QuorateNoLeader
         expr: 'etcd_server_has_leader{job=~"quorate.*"} == 0'
@@ -49,6 +49,19 @@ groups:
           description: >-
             The cluster goes on without it, and tolerates one failure less. Look at the last lines of its log, and
             start it again. If its machine or data is gone, run `quorate ctl member replace`.
+
+      - alert: QuorateMemberMissing
+        expr: >-
+          max by (job) (count by (job, instance) (etcd_network_known_peers{job=~"quorate.*"}))
+          > count by (job) (up{job=~"quorate.*"})
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.job }}: Prometheus scrapes fewer than its {{ $value }} members'
+          description: >-
+            A member has no target, so no other alert can report it. A pod that is Pending has no address. Compare
+            `quorate ctl member list` with the targets.
 
       - alert: QuorateFrequentElections
         expr: 'increase(etcd_server_leader_changes_seen_total{job=~"quorate.*"}[15m]) >= 4'

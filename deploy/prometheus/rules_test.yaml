@@ -84,6 +84,27 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'etcd_network_known_peers{job="quorate-bad",instance="a",Remote="1"}'
+        values: 1x10
+      - series: 'etcd_network_known_peers{job="quorate-bad",instance="a",Remote="2"}'
+        values: 1x10
+      - series: 'up{job="quorate-bad",instance="a"}'
+        values: 1x10
+      - series: 'etcd_network_known_peers{job="quorate-good",instance="a",Remote="1"}'
+        values: 1x10
+      - series: 'up{job="quorate-good",instance="a"}'
+        values: 1x10
+    promql_expr_test:
+      - expr: ALERTS{alertname="QuorateMemberMissing", alertstate="firing"}
+        eval_time: 10m
+        exp_samples:
+          - labels: >-
+              ALERTS{alertname="QuorateMemberMissing", alertstate="firing",
+              severity="warning", job="quorate-bad"}
+            value: 1
+
+  - interval: 1m
+    input_series:
       - series: 'etcd_server_leader_changes_seen_total{job="quorate",instance="bad"}'
         values: 1+1x15
       - series: 'etcd_server_leader_changes_seen_total{job="quorate",instance="good"}'

@@ -69,8 +69,10 @@ pub(crate) fn suite(name: &str) -> Command {
         ("QUORATE_UTL", bin.join("etcdutl")),
         ("PEER_UTL", bin.join("etcdutl-peer")),
     ]);
-    if last_release::program().exists() && std::env::var_os("UPGRADE_FROM").is_none() {
-        command.env("UPGRADE_FROM", last_release::program());
+    for (commit, variable) in last_release::RELEASES {
+        if last_release::program(commit).exists() && std::env::var_os(variable).is_none() {
+            command.env(variable, last_release::program(commit));
+        }
     }
     command
 }

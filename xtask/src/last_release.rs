@@ -1,4 +1,4 @@
-//! Builds the last release from the repository's history, for the test of a rolling upgrade.
+//! Builds earlier releases from the repository's history, for the tests of upgrades.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -7,36 +7,42 @@ use anyhow::{Context, Result};
 
 use crate::run::{cargo, required, root, target_dir};
 
-/// The commit of the last release. Change it with each release.
-const COMMIT: &str = "286ceb7";
+/// The commit of each release, and the variable that names its program to the tests. 0.2.0 is the last one without feature levels.
+pub(crate) const RELEASES: [(&str, &str); 2] = [("286ceb7", "UPGRADE_FROM"), ("d8c1ea1", "LAST_RELEASE")];
 
 /// The workspace cannot reuse these crates, because it has other versions or features of them. Optimising them would take minutes.
 const UNOPTIMISED: &str = "quorate-store quorate-node crypto-bigint ecdsa elliptic-curve h2 hyper hyper-util nix object_store p256 p384 \
                            p521 primeorder rcgen reqwest rustls tonic tower-http tracing-subscriber x509-parser";
 
-/// Its server, under etcd's name.
-pub(crate) fn program() -> PathBuf {
-    target_dir().join("last-release").join(COMMIT).join("etcd")
+/// The server of a release, under etcd's name.
+pub(crate) fn program(commit: &str) -> PathBuf {
+    target_dir().join("last-release").join(commit).join("etcd")
 }
 
 /// Whether this checkout has the history.
 pub(crate) fn is_there() -> bool {
-    let mut asked = Command::new("git");
-    asked.args(["cat-file", "-e", &format!("{COMMIT}^{{commit}}")]).current_dir(root()).stderr(Stdio::null());
-    asked.status().is_ok_and(|status| status.success())
+    RELEASES.iter().all(|(commit, _)| {
+        let mut asked = Command::new("git");
+        asked.args(["cat-file", "-e", &format!("{commit}^{{commit}}")]).current_dir(root()).stderr(Stdio::null());
+        asked.status().is_ok_and(|status| status.success())
+    })
 }
 
-/// Builds it once. It shares the compiled dependencies with the workspace, whose own programs must be linked again afterwards.
+/// Builds each release once. They share the compiled dependencies with the workspace, whose own programs must be linked again afterwards.
 pub(crate) fn build() -> Result<()> {
-    let program = program();
+    RELEASES.iter().try_for_each(|(commit, _)| build_one(commit))
+}
+
+fn build_one(commit: &str) -> Result<()> {
+    let program = program(commit);
     if program.exists() {
         return Ok(());
     }
 
-    println!("building the last release, {COMMIT}");
+    println!("building the release {commit}");
     let source = program.with_file_name("source");
     std::fs::create_dir_all(&source).with_context(|| format!("creating {}", source.display()))?;
-    let unpack = format!("git archive {COMMIT} | tar -x -C \"$0\"");
+    let unpack = format!("git archive {commit} | tar -x -C \"$0\"");
     required(Command::new("sh").args(["-c", &unpack]).arg(&source).current_dir(root()))?;
 
     // With an example among the targets, the dependencies get the same features as for the workspace's tests.

@@ -30,10 +30,20 @@ const EDGES: [(&str, &[&str]); 22] = [
     // etcd's backend file is made of the store, and read into one.
     ("quorate-etcd-files", &["quorate-go-compat", "quorate-proto", "quorate-store"]),
     // A data folder is a store, a log and their places; both the server and the offline tools need it.
-    ("quorate-datadir", &["quorate-go-compat", "quorate-proto", "quorate-store", "quorate-node", "quorate-etcd-files"]),
+    (
+        "quorate-datadir",
+        &[
+            "quorate-go-compat",
+            "quorate-proto",
+            "quorate-store",
+            "quorate-node",
+            "quorate-etcd-files",
+            "quorate-backup",
+        ],
+    ),
     // A backup is the store and its log in pieces; where these lie is another crate's.
     ("quorate-backup", &["quorate-go-compat", "quorate-proto", "quorate-store", "quorate-node"]),
-    ("quorate-object-storage", &["quorate-backup"]),
+    ("quorate-object-storage", &["quorate-backup", "quorate-go-compat", "quorate-net"]),
     // Connections: of the store it knows how deep messages may nest, and what failures there are.
     ("quorate-net", &["quorate-go-compat", "quorate-proto"]),
     // Metrics describe calls, the store and the disk, and spans are sent over gRPC.
@@ -87,7 +97,7 @@ const EDGES: [(&str, &[&str]); 22] = [
         ],
     ),
     ("quorate-sim", &["quorate-proto", "quorate-store", "quorate-node", "quorate-backup", TESTING]),
-    ("quorate", &["quorate-server", "quorate-cli", "quorate-profile"]),
+    ("quorate", &["quorate-server", "quorate-cli", "quorate-net", "quorate-profile"]),
     // The coverage-guided targets reach every decoder; those of the server are included as files.
     ("quorate-fuzz", &["quorate-go-compat", "quorate-net", "quorate-proto", "quorate-store", "quorate-node", TESTING]),
     // For applications, against any store with etcd's API: it knows the published client only.

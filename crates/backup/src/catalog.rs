@@ -102,6 +102,11 @@ impl Run {
         self.manifest.as_ref().map_or_else(|| run_of(&self.folder).unwrap_or(0), |manifest| manifest.lineage)
     }
 
+    /// Whether its cluster was restored or recovered from a lineage.
+    pub fn descends_from(&self, lineage: u64) -> bool {
+        self.manifest.as_ref().is_some_and(|manifest| manifest.ancestors.contains(&lineage))
+    }
+
     /// The object with a name of this order.
     pub fn object(&self, name: Name) -> &Listed {
         &self.objects[&name.path(&self.folder)]
@@ -165,7 +170,7 @@ impl Run {
         let chain = self.behind(from.index);
         let last = chain.last().map_or(from.index, |log| log.last);
 
-        // An object without a revision was uploaded while later entries waited, so its time says nothing about them.
+        // An object without a revision may not hold all changes up to its time: later entries waited, or its uploader lagged.
         let dated = chain.iter().filter(|log| log.revision != 0).map(|log| (log.last, log.revision, log.unix_s));
         let bases = self.bases.iter().filter(|base| (from.index..=last).contains(&base.index));
         let points: Vec<_> = dated.chain(bases.map(|base| (base.index, base.revision, base.unix_s))).collect();

@@ -5,22 +5,12 @@
 use crate::catalog::{Run, Stretch};
 use crate::manifest::SILENCE_S_MAX;
 use crate::names::{BaseName, Name};
+pub use crate::target::Target;
 use quorate_go_compat::Moment;
 use std::collections::BTreeSet;
 
 /// An order may go on for so long after the next one of its cluster has begun, s.
 const HAND_OVER_S_MAX: i64 = 5;
-
-/// The moment that is wanted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
-    /// The newest one.
-    End,
-    /// The last moment at which the store had this revision.
-    Revision(i64),
-    /// The beginning of this second since 1970.
-    Time(i64),
-}
 
 /// What is asked of a backup.
 #[derive(Clone, Debug)]
@@ -77,9 +67,12 @@ impl Selector {
         let has_it_too = |run: &&Run| run.lineage() != lineage && run.manifest.is_some() && self.plan_in(run).is_some();
         // A restored cluster has the revision that it began with, and goes on with the numbers of its original.
         let is_twice = is_named && self.target != Target::End && runs.iter().any(has_it_too);
-        if is_twice || has_rival(&runs, lineage, self.now_s) {
+        // Members that lost their volumes may have founded an empty cluster under another token.
+        let began_empty = newest.manifest.as_ref().is_some_and(|manifest| manifest.began_empty);
+        let is_unrelated = self.target == Target::End && began_empty && runs.iter().any(|run| run.lineage() != lineage);
+        if is_twice || is_unrelated || has_rival(&runs, lineage, self.now_s) {
             let choices: String =
-                runs.iter().map(|run| format!("\n  --order={}  {}", run.folder, owner(run))).collect();
+                runs.iter().map(|run| format!("\n  --order={}  {}{}", run.folder, owner(run), end_of(run))).collect();
             return Err(format!("several clusters have backed up to this place. Choose:{choices}"));
         }
 
@@ -166,8 +159,10 @@ impl Selector {
 
 /// Whether another cluster was backed up at the same time as a lineage. One that follows its end is its successor.
 pub fn has_rival(runs: &[&Run], lineage: u64, now_s: i64) -> bool {
+    // A child knocks at its parent's order, so a parent that is silent has ended.
+    let is_parent = |run: &Run| runs.iter().any(|other| other.descends_from(run.lineage()));
     let span = |runs: &mut dyn Iterator<Item = &&Run>| {
-        let stamps = runs.flat_map(|run| signs_of_life(run, now_s));
+        let stamps = runs.flat_map(|run| signs_of_life(run, if is_parent(run) { i64::MAX } else { now_s }));
         stamps.fold((i64::MAX, i64::MIN), |(first, last), stamp| (first.min(stamp), last.max(stamp)))
     };
     let span_of = |lineage: u64| span(&mut runs.iter().filter(|run| run.lineage() == lineage));
@@ -203,6 +198,11 @@ pub fn owner(run: &Run) -> String {
         Some(manifest) => format!("cluster {:x} (member {:?})", manifest.cluster_id, manifest.member_name),
         None => "a cluster that it does not name".to_owned(),
     }
+}
+
+fn end_of(run: &Run) -> String {
+    let last = run.sound().stretches().pop();
+    last.map_or_else(String::new, |stretch| format!(", up to {}", moment(stretch.revision, stretch.until_s)))
 }
 
 /// A time as people read and type it.
@@ -265,10 +265,30 @@ mod tests {
         let is_doubted = |runs: &[Run], unix_s| {
             Selector::new(Target::Time(unix_s), 0).plan(runs).map(|plan| plan.doubt.is_some()).ok()
         };
-        assert_eq!([900, 930, 1_000].map(|unix_s| is_doubted(&runs, unix_s)), [Some(false), Some(true), None]);
+        assert_eq!(
+            [900, 930, 901 + SILENCE_S_MAX].map(|unix_s| is_doubted(&runs, unix_s)),
+            [Some(false), Some(true), None]
+        );
 
         runs[0].manifest.as_mut().unwrap().has_ended = true;
         assert_eq!(is_doubted(&runs, 901), None);
+    }
+
+    #[test]
+    fn the_end_follows_a_child_and_asks_about_a_cluster_that_began_empty() {
+        let parent = |covered_unix_s| told(run_in(FOLDER, &[base(10)]), 1, covered_unix_s);
+        let second = |change: fn(&mut BackupManifest)| {
+            let mut run = told(run_in(LATER, &[base(50)]), 2, 505);
+            change(run.manifest.as_mut().unwrap());
+            run
+        };
+        let end = |runs: &[Run], now_s| Selector::new(Target::End, now_s).plan(runs).map(|plan| plan.base.index);
+
+        let child = second(|manifest| manifest.ancestors = vec![1]);
+        assert_eq!(end(&[parent(499), child.clone()], 510), Ok(50));
+        assert!(end(&[parent(509), child], 510).is_err(), "the parent still runs");
+        let stranger = second(|manifest| manifest.began_empty = true);
+        assert!(end(&[parent(200), stranger], 90_000).unwrap_err().contains("up to revision 10"));
     }
 
     #[test]

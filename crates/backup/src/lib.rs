@@ -19,4 +19,5 @@ pub mod restore;
 pub mod retention;
 pub mod ship;
 pub mod storage;
+pub mod target;
 pub mod trial;

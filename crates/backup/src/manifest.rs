@@ -11,8 +11,10 @@ use quorate_proto::quoratepb::{BackupManifest, BackupPiece};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
+/// The longest pause between two writes of a running order's manifest, s. A bucket with versioning keeps each of them.
+pub(crate) const PAUSE_S_MAX: i64 = 300;
 /// A cluster whose manifest is no older than this may still be uploading, s.
-pub const SILENCE_S_MAX: i64 = 60;
+pub const SILENCE_S_MAX: i64 = PAUSE_S_MAX + 60;
 
 /// Reads the manifest in an order's folder; `None`: it is missing or damaged.
 pub fn read(storage: &dyn ObjectStorage, folder: &str) -> Result<Option<BackupManifest>, StorageError> {

@@ -15,6 +15,8 @@ pub enum Fault {
     Refused,
     /// It happens, and the caller is told that it did not.
     AnswerLost,
+    /// Writes are refused, and removals go well.
+    Full,
 }
 
 /// Objects in memory. Clones share them.
@@ -25,7 +27,8 @@ pub struct MemoryStorage(Arc<Mutex<State>>);
 struct State {
     objects: BTreeMap<String, Bytes>,
     fault: Fault,
-    unreadable: Option<String>,
+    unreadable: Option<(String, StorageError)>,
+    requests: u64,
 }
 
 impl MemoryStorage {
@@ -38,9 +41,14 @@ impl MemoryStorage {
         self.state().fault = fault;
     }
 
-    /// Lets every read of an object fail, although it is listed.
-    pub fn lock(&self, name: &str) {
-        self.state().unreadable = Some(name.to_owned());
+    /// Lets every read of an object fail, although it is listed. `None` ends that.
+    pub fn lock(&self, name: &str, error: Option<StorageError>) {
+        self.state().unreadable = error.map(|error| (name.to_owned(), error));
+    }
+
+    /// The number of requests so far.
+    pub fn requests(&self) -> u64 {
+        self.state().requests
     }
 
     /// Replaces an object's bytes, or removes it.
@@ -59,15 +67,22 @@ impl MemoryStorage {
 
     fn change(&self, change: impl FnOnce(&mut BTreeMap<String, Bytes>)) -> Result<(), StorageError> {
         let mut state = self.state();
+        state.requests += 1;
         if state.fault != Fault::Refused {
             change(&mut state.objects);
         }
-        if state.fault == Fault::None { Ok(()) } else { Err(StorageError("the object storage fails".to_owned())) }
+        match state.fault {
+            Fault::None | Fault::Full => Ok(()),
+            Fault::Refused | Fault::AnswerLost => Err(StorageError::Unavailable("the object storage fails".to_owned())),
+        }
     }
 }
 
 impl ObjectStorage for MemoryStorage {
     fn put(&self, name: &str, bytes: Bytes) -> Result<(), StorageError> {
+        if self.state().fault == Fault::Full {
+            return Err(StorageError::Refused("the place is full".to_owned()));
+        }
         self.change(|objects| drop(objects.insert(name.to_owned(), bytes)))
     }
 
@@ -76,11 +91,13 @@ impl ObjectStorage for MemoryStorage {
     }
 
     fn get(&self, name: &str) -> Result<Option<Bytes>, StorageError> {
+        self.state().requests += 1;
         Ok(self.contents(name))
     }
 
     fn list(&self, folder: &str) -> Result<Vec<Listed>, StorageError> {
-        let state = self.state();
+        let mut state = self.state();
+        state.requests += 1;
         let listed = state.objects.iter().filter(|(name, _)| name.starts_with(folder));
         Ok(listed
             .map(|(name, bytes)| Listed {
@@ -93,11 +110,11 @@ impl ObjectStorage for MemoryStorage {
 
     fn read<'a>(&'a self, parts: Vec<Part>) -> Box<dyn Iterator<Item = Result<Bytes, StorageError>> + 'a> {
         Box::new(parts.into_iter().map(|Part { name, range }| {
-            let is_readable = self.state().unreadable.as_ref() != Some(&name);
-            let object = self
-                .contents(&name)
-                .filter(|_| is_readable)
-                .ok_or_else(|| StorageError(format!("{name}: not found")))?;
+            self.state().requests += 1;
+            if let Some((_, error)) = self.state().unreadable.clone().filter(|(locked, _)| *locked == name) {
+                return Err(error);
+            }
+            let object = self.contents(&name).ok_or_else(|| StorageError::Unavailable(format!("{name}: not found")))?;
             let end = (range.end as usize).min(object.len());
             Ok(object.slice((range.start as usize).min(end)..end))
         }))

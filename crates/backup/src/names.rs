@@ -65,6 +65,11 @@ pub fn manifest(folder: &str) -> String {
     format!("{folder}/manifest")
 }
 
+/// The name of the object that asks an order's uploader for a sign of life.
+pub(crate) fn knock(folder: &str) -> String {
+    format!("{folder}/trial/knock")
+}
+
 /// The run in a folder's name; `None`: it is none of an order.
 pub fn run_of(folder: &str) -> Option<u64> {
     let (begun, run) = folder.rsplit_once('-')?;

@@ -4,11 +4,11 @@
 
 use crate::key::Key;
 use crate::names::{Name, run_of};
-use crate::piece::{PieceError, Pieces, kind_of};
+use crate::piece::{PieceError, Pieces, kind_of, take_message};
 use crate::storage::{Listed, ObjectStorage, Part, StorageError};
 use bytes::Bytes;
-use quorate_proto::quoratepb::BackupPiece;
 use quorate_proto::quoratepb::backup_piece::Kind;
+use quorate_proto::quoratepb::{BackupPiece, LogEntry};
 
 /// Read at once of an object, bytes.
 pub(crate) const PART_BYTES: u64 = 8 << 20;
@@ -80,6 +80,25 @@ impl ObjectReader {
     }
 }
 
+/// The pieces of a part of the log with their entries, as far as the object is sound.
+pub(crate) fn log_pieces(
+    storage: &dyn ObjectStorage,
+    object: &Listed,
+    key: Option<Key>,
+) -> Result<Vec<(BackupPiece, Vec<LogEntry>)>, StorageError> {
+    let mut reader = ObjectReader::new(&object.name, key);
+    for part in storage.read(parts(object).collect()) {
+        reader.add(&part?);
+    }
+
+    let mut pieces = Vec::new();
+    while let Ok(Some((head, mut body))) = reader.next_piece() {
+        let entries = std::iter::from_fn(|| (!body.is_empty()).then(|| take_message(&mut body).ok())?);
+        pieces.push((head, entries.collect()));
+    }
+    Ok(pieces)
+}
+
 /// Reads an object back without using it, a part at a time.
 pub struct ReadBack {
     object: Listed,
@@ -98,14 +117,27 @@ impl ReadBack {
         &self.object
     }
 
-    /// The bytes that the next step reads.
-    pub(crate) fn step_bytes(&self) -> u64 {
-        (self.object.bytes - self.offset).min(PART_BYTES)
+    /// The bytes that are still to be read.
+    pub(crate) fn bytes_left(&self) -> u64 {
+        self.object.bytes - self.offset
+    }
+
+    /// Reads to the end, and returns the verdict.
+    pub fn finish(mut self, storage: &dyn ObjectStorage) -> Result<Result<(), PieceError>, StorageError> {
+        loop {
+            if let Some(verdict) = self.step(storage, PART_BYTES)? {
+                return Ok(verdict);
+            }
+        }
     }
 
     /// Reads the next part. Returns the verdict as soon as there is one.
-    pub fn step(&mut self, storage: &dyn ObjectStorage) -> Result<Option<Result<(), PieceError>>, StorageError> {
-        let range = self.offset..self.offset + self.step_bytes();
+    pub(crate) fn step(
+        &mut self,
+        storage: &dyn ObjectStorage,
+        bytes_max: u64,
+    ) -> Result<Option<Result<(), PieceError>>, StorageError> {
+        let range = self.offset..self.offset + self.bytes_left().min(bytes_max);
         if !range.is_empty() {
             for bytes in storage.read(vec![Part { name: self.object.name.clone(), range: range.clone() }]) {
                 self.reader.add(&bytes?);

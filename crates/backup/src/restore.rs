@@ -7,7 +7,7 @@ use crate::catalog::{self, Run};
 use crate::choice::{Plan, Target};
 use crate::key::Key;
 use crate::names::Name;
-use crate::object::{ObjectReader, parts};
+use crate::object::{ObjectReader, log_pieces, parts};
 use crate::piece::PieceError;
 use crate::replay::{Replay, Stop};
 use crate::storage::{Listed, ObjectStorage, StorageError};
@@ -40,6 +40,14 @@ pub enum ReadError {
     /// The place does not give it.
     #[error(transparent)]
     ObjectStorage(#[from] StorageError),
+    /// The place does not give an object that it lists.
+    #[error("{name}: {error}")]
+    Unreadable {
+        /// Its whole name.
+        name: String,
+        /// The storage's answer.
+        error: StorageError,
+    },
     /// An object is not as it was written, or needs another key.
     #[error("{name}: {reason}")]
     Object {
@@ -89,6 +97,8 @@ impl<'a> Source<'a> {
             ReadError::Object { name, reason: PieceError::Damaged(_) } => Some(name.clone()),
             // Where the manifest names the reader's key, another error about keys means damage, too.
             ReadError::Object { name, .. } if self.has_right_key() => Some(name.clone()),
+            // If the whole place is down, no other object will do.
+            ReadError::Unreadable { name, .. } => self.list_again().ok().map(|_| name.clone()),
             ReadError::Differs(_) => Some(self.base().name.clone()),
             _ => None,
         }
@@ -96,6 +106,19 @@ impl<'a> Source<'a> {
 
     fn has_right_key(&self) -> bool {
         self.plan.run.manifest.as_ref().is_some_and(|manifest| manifest.key_id == crate::key::id_of(self.key.as_ref()))
+    }
+
+    /// The index and the term of the last entry that it leads to, and the revision there. A copy's name has no term, which is then 0.
+    pub fn end(&self) -> Result<(u64, u64, i64), StorageError> {
+        let Plan { run, stretch, .. } = self.plan;
+        let mut end = (stretch.last, 0, stretch.revision);
+        if let Some(&log) = run.behind(stretch.from.index).last() {
+            let pieces = log_pieces(self.storage, run.object(Name::Log(log)), self.key.clone())?;
+            if let Some((head, entries)) = pieces.last() {
+                end = (end.0, entries.last().map_or(0, |entry| entry.term), end.2.max(head.revision));
+            }
+        }
+        Ok(end)
     }
 
     /// Makes a store of it, in the empty folder `home`.
@@ -133,10 +156,10 @@ impl<'a> Source<'a> {
         let is_reached = loop {
             let before = replay.position(store);
             match self.replay_listed(&run, store, &mut replay, &mut done, progress) {
-                Err(ReadError::ObjectStorage(error)) => {
+                Err(error @ ReadError::Unreadable { .. }) => {
                     attempts = if replay.position(store) == before { attempts + 1 } else { 0 };
                     if attempts >= ATTEMPTS_MAX {
-                        return Err(error.into());
+                        return Err(error);
                     }
                     run = self.list_again()?;
                 }
@@ -197,7 +220,7 @@ impl<'a> Source<'a> {
             let damaged = |reason| ReadError::Object { name: object.name.clone(), reason };
             let mut reader = ObjectReader::new(&object.name, self.key.clone());
             for part in fetched.by_ref().take(parts(object).count()) {
-                let part = part?;
+                let part = part.map_err(|error| ReadError::Unreadable { name: object.name.clone(), error })?;
                 reader.add(&part);
                 while let Some((head, body)) = reader.next_piece().map_err(damaged)? {
                     match take(&head, body) {

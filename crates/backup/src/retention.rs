@@ -1,13 +1,13 @@
 //! What of a backup may go.
 //!
-//! Invariants: every moment that is to be kept can still be restored from what is left. Members remove only objects of their own
-//! lineage.
+//! Invariants: every moment that is to be kept can still be restored from what is left. Doubt about an object or about the clock
+//! only adds to what is kept. Members remove only objects of their own lineage, and of those that it descends from.
 
 use crate::catalog::{Run, survey};
 use crate::manifest::SILENCE_S_MAX;
 use crate::names::{self, BaseName, LogName, Name};
 use crate::storage::{ObjectStorage, StorageError};
-use quorate_proto::quoratepb::{BackupOrder, BackupRetention};
+use quorate_proto::quoratepb::{BackupOrder, BackupRetention, TimeSpan};
 use std::collections::{BTreeMap, BTreeSet};
 
 const HOUR_S: i64 = 3600;
@@ -27,69 +27,132 @@ pub struct Pruned {
     pub failure: Option<StorageError>,
 }
 
-/// Removes what need not be kept of a running order, and of the earlier orders of its lineage. `now_s` is `None` while the clocks are
-/// in doubt: then nothing is old.
-pub fn prune(storage: &dyn ObjectStorage, order: &BackupOrder, now_s: Option<i64>) -> Result<Pruned, StorageError> {
-    let (retention, folder) = (order.retention.unwrap_or(DEFAULT), names::folder(order));
-    let mut pruned = Pruned::default();
-    let runs = survey(storage)?;
-    // Until this order has a copy, an earlier one is all that there is.
-    let has_copy = runs.iter().any(|run| run.folder == folder && !run.sound().bases.is_empty());
-    for run in runs.iter().filter(|run| run.lineage() == names::lineage(order)) {
-        let now_s = now_s.filter(|&now_s| run.folder == folder || has_copy && has_ended_before(run, order, now_s));
-        let gone = now_s.map(|now_s| superfluous(run, run.folder == folder, &retention, now_s)).unwrap_or_default();
-        let key_id = run.manifest.as_ref().map_or(0, |manifest| manifest.key_id);
-        if key_id != 0 && !gone.contains(&names::manifest(&run.folder)) && !pruned.key_ids.contains(&key_id) {
-            pruned.key_ids.push(key_id);
-        }
-        match storage.remove(&gone) {
-            Ok(()) => pruned.objects += gone.len(),
-            Err(error) => pruned.failure = Some(error),
-        }
-    }
-    Ok(pruned)
+/// Everything by which a member prunes.
+#[derive(Clone, Debug, Default)]
+pub struct Pruning {
+    /// The running order.
+    pub order: BackupOrder,
+    /// The time of day, s since 1970.
+    pub now_s: i64,
+    /// The spans that do not count towards the age of objects, oldest first.
+    pub unwatched: Vec<TimeSpan>,
+    /// The objects that were damaged or unreadable when they were read back.
+    pub doubted: BTreeSet<String>,
 }
 
-/// Whether another order of the lineage is over. One that goes on belongs to a cluster whose data folder was copied.
+impl Pruning {
+    /// Removes what need not be kept of the running order, and of the orders before it.
+    pub fn run(&self, storage: &dyn ObjectStorage) -> Result<Pruned, StorageError> {
+        let (order, folder) = (&self.order, names::folder(&self.order));
+        let mut runs = survey(storage)?;
+        runs.retain(|run| {
+            run.folder == folder || run.lineage() == names::lineage(order) || order.ancestors.contains(&run.lineage())
+        });
+        if let Some(run) = runs.iter_mut().find(|run| run.folder == folder) {
+            run.manifest.get_or_insert_default().damaged.extend(self.doubted.iter().cloned());
+        }
+
+        // Until the running order has a copy, the last moment of an earlier one is the newest that there is.
+        let last_whole = runs.iter().rfind(|run| run.folder <= folder && !run.sound().bases.is_empty());
+        let mut pruned = Pruned::default();
+        for run in &runs {
+            let is_own = run.folder == folder;
+            let keeps_end = is_own || last_whole.is_some_and(|last| last.folder == run.folder);
+            let may_prune = is_own || has_ended_before(run, order, self.now_s);
+            let gone =
+                if may_prune { superfluous(run, keeps_end, &self.retention_for(run), self.now_s) } else { Vec::new() };
+
+            let key_id = run.manifest.as_ref().map_or(0, |manifest| manifest.key_id);
+            if key_id != 0 && !gone.contains(&names::manifest(&run.folder)) && !pruned.key_ids.contains(&key_id) {
+                pruned.key_ids.push(key_id);
+            }
+            match storage.remove(&gone) {
+                Ok(()) => pruned.objects += gone.len(),
+                Err(error) => pruned.failure = Some(error),
+            }
+        }
+        Ok(pruned)
+    }
+
+    /// The operator's times, lengthened by the unwatched spans within them. An ancestor is kept for at least its own times.
+    fn retention_for(&self, run: &Run) -> BackupRetention {
+        let own = self.order.retention.unwrap_or(DEFAULT);
+        let of_ancestor = run.manifest.as_ref().filter(|manifest| self.order.ancestors.contains(&manifest.lineage));
+        let least = of_ancestor.and_then(|manifest| manifest.retention).unwrap_or_default();
+
+        let lengthened = |keep_s: i64| {
+            self.unwatched.iter().rev().fold(keep_s, |keep_s, span| {
+                let is_within = span.to_s >= self.now_s.saturating_sub(keep_s);
+                if is_within { keep_s.saturating_add(span.to_s - span.from_s) } else { keep_s }
+            })
+        };
+        BackupRetention {
+            all_s: lengthened(own.all_s.max(least.all_s)),
+            hourly_s: lengthened(own.hourly_s.max(least.hourly_s)),
+            daily_s: lengthened(own.daily_s.max(least.daily_s)),
+        }
+    }
+}
+
+/// Whether another order is over. One that goes on belongs to a cluster that was copied or restored while it ran.
 fn has_ended_before(run: &Run, order: &BackupOrder, now_s: i64) -> bool {
-    let is_silent = |covered_s| covered_s <= order.unix_s && now_s > order.unix_s + 2 * SILENCE_S_MAX;
+    let is_silent = |covered_s| covered_s <= order.unix_s && now_s > order.unix_s + SILENCE_S_MAX;
     run.manifest.as_ref().is_some_and(|manifest| manifest.has_ended || is_silent(manifest.covered_unix_s))
 }
 
 /// The objects of an order that nothing needs which is to be kept at `now_s`. Of an order that is still carried out the newest moment
 /// stays, however old it is: nothing has changed since.
-pub fn superfluous(whole: &Run, is_running: bool, retention: &BackupRetention, now_s: i64) -> Vec<String> {
-    let run = &whole.sound();
+pub fn superfluous(run: &Run, is_running: bool, retention: &BackupRetention, now_s: i64) -> Vec<String> {
+    // The first plan keeps the operator's moments if the doubted objects are sound after all, and the second one if they are not.
+    let (mut bases, mut logs) = needed(run, is_running, retention, now_s);
+    let sound = run.sound();
+    let (other_bases, other_logs) = needed(&sound, is_running, retention, now_s);
+    bases.extend(other_bases);
+    logs.extend(other_logs);
+
+    let old_bases = run.bases.iter().filter(|base| !bases.contains(base)).map(|&base| Name::Base(base));
+    let old_logs = run.logs.iter().filter(|log| !logs.contains(log)).map(|&log| Name::Log(log));
+    let mut gone: Vec<String> = old_bases.chain(old_logs).map(|name| name.path(&run.folder)).collect();
+    gone.extend(run.objects.keys().filter(|path| is_abandoned(&sound, path, is_running)).cloned());
+    if !is_running && bases.is_empty() && logs.is_empty() && run.manifest.is_some() {
+        gone.extend(Some(names::knock(&run.folder)).filter(|knock| run.objects.contains_key(knock)));
+        gone.push(names::manifest(&run.folder));
+    }
+    gone
+}
+
+/// The objects that the moments need which are to be kept.
+fn needed(
+    run: &Run,
+    is_running: bool,
+    retention: &BackupRetention,
+    now_s: i64,
+) -> (BTreeSet<BaseName>, BTreeSet<LogName>) {
     let BackupRetention { all_s, hourly_s, daily_s } = *retention;
     let all_since = now_s.saturating_sub(all_s);
-    let mut bases: BTreeSet<BaseName> = BTreeSet::new();
-    let mut logs: BTreeSet<LogName> = BTreeSet::new();
-    // All since then, and the copy that the first moment needs.
-    let first = run.bases.iter().rfind(|base| base.unix_s <= all_since).or(run.bases.first());
-    let from = first.map_or(0, |base| base.index);
-    let times = whole.bases.iter().map(|base| base.unix_s).chain(whole.logs.iter().map(|log| log.unix_s));
+    let (mut bases, mut logs) = (BTreeSet::new(), BTreeSet::new());
+
     // The last moment of an idle cluster lasts for as long as its order ran.
-    let idle_until = whole.manifest.as_ref().map(|manifest| manifest.covered_unix_s);
+    let times = run.bases.iter().map(|base| base.unix_s).chain(run.logs.iter().map(|log| log.unix_s));
+    let idle_until = run.manifest.as_ref().map(|manifest| manifest.covered_unix_s);
     if is_running || times.chain(idle_until).any(|unix_s| unix_s > all_since) {
-        bases.extend(whole.bases.iter().filter(|base| base.index >= from || base.unix_s > all_since));
-        // The log before a copy goes with the copy before that.
-        logs.extend(whole.logs.iter().filter(|log| log.last > from || first == whole.bases.first()));
+        // Every moment since then needs the last copy before it. An old stamp behind a young one comes from a clock that was behind,
+        // and a stamp in the future from one that was ahead.
+        let dated = run.bases.iter().filter(|base| base.unix_s <= now_s);
+        let first = dated.take_while(|base| base.unix_s <= all_since).last();
+        let from = first.map_or(0, |base| base.index);
+        bases.extend(run.bases.iter().filter(|base| base.index >= from || base.unix_s > all_since));
+        // The log before the oldest copy stays, since a copy before it may only be missing from this listing.
+        logs.extend(run.logs.iter().filter(|log| log.last > from || first == run.bases.first()));
     }
+
     for (period_s, since) in [(HOUR_S, now_s.saturating_sub(hourly_s)), (DAY_S, now_s.saturating_sub(daily_s))] {
         for (base, chain) in last_moments(run, period_s, since, all_since) {
             bases.insert(base);
             logs.extend(chain);
         }
     }
-
-    let old_bases = whole.bases.iter().filter(|base| !bases.contains(base)).map(|&base| Name::Base(base));
-    let old_logs = whole.logs.iter().filter(|log| !logs.contains(log)).map(|&log| Name::Log(log));
-    let mut gone: Vec<String> = old_bases.chain(old_logs).map(|name| name.path(&run.folder)).collect();
-    gone.extend(whole.objects.keys().filter(|path| is_abandoned(run, path, is_running)).cloned());
-    if !is_running && bases.is_empty() && logs.is_empty() && whole.manifest.is_some() {
-        gone.push(names::manifest(&run.folder));
-    }
-    gone
+    (bases, logs)
 }
 
 /// Whether a file is the half of an object that nobody will finish. In a folder, an object is written under its name with `#N`.
@@ -197,6 +260,20 @@ mod tests {
 
         run.manifest = Some(BackupManifest { damaged: vec![base(20).path(FOLDER)], ..BackupManifest::default() });
         assert_eq!(superfluous(&run, true, &none, DAY_S), [""; 0]);
+    }
+
+    #[test]
+    fn damage_only_adds_to_what_is_kept() {
+        let names = [base(10), log(11, 20), base(20), log(21, 30), base(30), log(31, 40), base(40)];
+        for (all_s, damaged) in [0, 150, 250, 1_000].into_iter().flat_map(|all_s| names.map(|name| (all_s, name))) {
+            let (retention, mut run) = (BackupRetention { all_s, ..Default::default() }, run_in(FOLDER, &names));
+            let gone = superfluous(&run, true, &retention, 400);
+            run.manifest = Some(BackupManifest { damaged: vec![damaged.path(FOLDER)], ..BackupManifest::default() });
+            assert!(
+                superfluous(&run, true, &retention, 400).iter().all(|name| gone.contains(name)),
+                "{all_s} {damaged:?}"
+            );
+        }
     }
 
     #[test]

@@ -10,10 +10,16 @@ use thiserror::Error;
 /// The length of an object that is read without a listing, at most.
 pub const SMALL_BYTES_MAX: u64 = 1 << 20;
 
-/// Why a call to the object storage failed, in words for users. The next attempt may succeed.
+/// Why a call to the object storage failed. No such error says that an object is damaged: only its bytes can show that.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-#[error("{0}")]
-pub struct StorageError(pub String);
+pub enum StorageError {
+    /// The storage is down, busy or out of reach. The next attempt may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// It fails until an operator acts: a setting or a right is wrong, the place is full, or the object is archived.
+    #[error("{0}")]
+    Refused(String),
+}
 
 /// An object that is there.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,7 +28,7 @@ pub struct Listed {
     pub name: String,
     /// Its length.
     pub bytes: u64,
-    /// Changes when the object is written again, as far as the storage tells.
+    /// Changes when the object is written again or moves to another tier, as far as the storage tells.
     pub version: String,
 }
 
@@ -35,7 +41,7 @@ pub struct Part {
     pub range: Range<u64>,
 }
 
-/// The objects below one URL. Every call waits until it is done, or gives up in bounded time.
+/// The objects below one URL. Every call waits until it is done, or until it makes no progress.
 pub trait ObjectStorage: Send + Sync {
     /// Writes a whole object.
     fn put(&self, name: &str, bytes: Bytes) -> Result<(), StorageError>;

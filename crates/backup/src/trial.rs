@@ -20,7 +20,7 @@ pub fn begin(storage: &dyn ObjectStorage, trial: &BackupTrial) -> Result<(), Sto
 
 /// One member's part.
 pub fn take_part(storage: &dyn ObjectStorage, trial: &BackupTrial, member: u64) -> Result<(), StorageError> {
-    let failed = |text: &str| Err(StorageError(text.to_owned()));
+    let failed = |text: &str| Err(StorageError::Refused(text.to_owned()));
     if storage.get(&beacon(trial))? != Some(contents(&beacon(trial))) {
         return failed("it does not find what another member wrote there: all members need the same folder or bucket");
     }

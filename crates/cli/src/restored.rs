@@ -4,19 +4,18 @@
 //! Not here: a member's folder (`utl`). The invariant: its folder goes when it does.
 
 use crate::new_member::path;
-use crate::point::{Point, now_s};
+use crate::point::{Point, now_s, since_1970};
 use crate::progress::Progress;
 use anyhow::Context;
-use quorate_backup::catalog::{Run, survey};
-use quorate_backup::choice::{Plan, Selector, Target, owner, time};
+use quorate_backup::choice::{Selector, Target};
 use quorate_backup::key::Key;
-use quorate_backup::restore::{Reached, ReadError, Source};
+use quorate_backup::restore::{Reached, Source};
 use quorate_datadir::disk::{Durability, RealDisk};
+use quorate_datadir::from_backup::{Outcome, RestorePoint};
 use quorate_datadir::layout::{REVISION_LOG, STORE};
 use quorate_etcd_files::export::Export;
-use quorate_go_compat::counted;
 use quorate_go_compat::flags::{Flag, Hint, Kind, Values};
-use quorate_object_storage::{Objects, Purpose, open};
+use quorate_object_storage::{Purpose, open};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use quorate_store::error::Error;
 use quorate_store::storage::disk::Disk;
@@ -53,7 +52,7 @@ impl From<Point> for Target {
 
 /// The moment that `--to` names.
 pub(crate) fn target(text: &str) -> Result<Target, String> {
-    if text == "end" { Ok(Target::End) } else { Point::read(text).map(Target::from) }
+    Target::read(text, since_1970())
 }
 
 /// The key of `--key-file`, if it is given.
@@ -66,80 +65,15 @@ pub(crate) fn key(values: &Values) -> anyhow::Result<Option<Key>> {
     Key::of(&contents).map(Some).map_err(|reason| anyhow::anyhow!("{file}: {reason}"))
 }
 
-/// A moment that was found in a backup.
-pub(crate) struct RestorePoint {
-    pub(crate) storage: Objects,
-    runs: Vec<Run>,
-    pub(crate) key: Option<Key>,
-    selector: Selector,
-    pub(crate) plan: Plan,
-    /// Whether what other members had is no reason to stop.
-    pub(crate) accepts_differences: bool,
+/// Opens a backup, and finds what a moment is restored from. `order`: the beginning of an order's name; empty: any.
+pub(crate) fn find(url: &str, order: &str, target: Target, key: Option<Key>) -> anyhow::Result<RestorePoint> {
+    let selector = Selector { order: order.to_owned(), ..Selector::new(target, now_s()) };
+    RestorePoint::find(Box::new(open(url, Purpose::Read)?), selector, key)
 }
 
-/// What a restore came to.
-pub(crate) struct Outcome {
-    pub(crate) plan: Plan,
-    pub(crate) reached: Reached,
-}
-
-impl Outcome {
-    /// Names the cluster and the moment.
-    pub(crate) fn moment(&self) -> String {
-        let (run, Reached { revision, unix_s, .. }) = (&self.plan.run, self.reached);
-        format!("revision {revision} as of {}, of {}, from order {}", time(unix_s), owner(run), run.folder)
-    }
-
-    /// Tells what the user may not expect.
-    pub(crate) fn print_notes(&self) {
-        let Reached { compared, differing, .. } = self.reached;
-        if differing > 0 {
-            eprintln!("Compared with the members' data at {}: it differs at {differing}.", counted(compared, "moment"));
-        }
-        self.plan.doubt.iter().chain(&self.plan.others).for_each(|note| eprintln!("{note}"));
-    }
-}
-
-impl RestorePoint {
-    /// Opens a backup, and finds what a moment is restored from. `order`: the beginning of an order's name; empty: any.
-    pub(crate) fn find(url: &str, order: &str, target: Target, key: Option<Key>) -> anyhow::Result<Self> {
-        let storage = open(url, Purpose::Read)?;
-        let runs = survey(&storage)?;
-        let selector = Selector { order: order.to_owned(), ..Selector::new(target, now_s()) };
-        let plan = selector.plan(&runs).map_err(anyhow::Error::msg)?;
-        Ok(Self { storage, runs, key, selector, plan, accepts_differences: false })
-    }
-
-    /// The orders of the chosen lineage whose names begin so, with all their objects.
-    pub(crate) fn lineage<'a>(&'a self, order: &'a str) -> impl Iterator<Item = &'a Run> {
-        self.runs.iter().filter(move |run| run.lineage() == self.plan.run.lineage() && run.folder.starts_with(order))
-    }
-
-    /// Restores in one way or another. If an object is damaged, or leads to another store than the members had, others take its place.
-    pub(crate) fn restore<T>(
-        &mut self,
-        mut attempt: impl FnMut(&Source<'_>) -> anyhow::Result<(T, Reached)>,
-    ) -> anyhow::Result<(T, Outcome)> {
-        loop {
-            let source = Source::new(&self.storage, self.key.clone(), &self.plan);
-            let source = source.accepting_differences(self.accepts_differences);
-            let error = match attempt(&source) {
-                Ok((restored, reached)) => return Ok((restored, Outcome { plan: self.plan.clone(), reached })),
-                Err(error) => error,
-            };
-            let Some(culprit) = error.downcast_ref().and_then(|error| source.culprit(error)) else { return Err(error) };
-
-            // The moment stays that of the same order.
-            self.selector.order.clone_from(&self.plan.run.folder);
-            self.selector.excluded.insert(culprit);
-            match self.selector.plan(&self.runs) {
-                Ok(plan) => self.plan = Plan { others: self.plan.others.take(), ..plan },
-                Err(_) if matches!(error.downcast_ref(), Some(ReadError::Differs(_))) => return Err(error),
-                Err(reason) => anyhow::bail!("{error:#}; without it, {reason}"),
-            }
-            eprintln!("{error:#}; trying an older copy of the store, or other objects");
-        }
-    }
+/// Tells what the user may not expect.
+pub(crate) fn print_notes(outcome: &Outcome) {
+    outcome.notes().iter().for_each(|note| eprintln!("{note}"));
 }
 
 /// Written at once of a file, bytes.
@@ -164,14 +98,13 @@ impl Restored {
     pub(crate) async fn at(target: Target, values: &Values) -> anyhow::Result<(Self, Outcome)> {
         let (url, order, key) =
             (values.text("backup").to_owned(), values.text("backup-order").to_owned(), key(values)?);
-        let restored =
-            tokio::task::spawn_blocking(move || Self::of(&mut RestorePoint::find(&url, &order, target, key)?)).await?;
+        let restored = tokio::task::spawn_blocking(move || Self::of(&mut find(&url, &order, target, key)?)).await?;
         restored.map_err(|error| anyhow::anyhow!("{}", format!("{error:#}").replace("--order=", "--backup-order=")))
     }
 
     /// Restores what was found.
     pub(crate) fn of(found: &mut RestorePoint) -> anyhow::Result<(Self, Outcome)> {
-        found.restore(|source| {
+        found.restore(&mut |note| eprintln!("{note}"), |source| {
             let mut progress = Progress::of_bytes();
             Self::fill(source, &mut |bytes| progress.report_of(bytes, source.base().bytes))
         })

@@ -17,6 +17,7 @@ use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
 use quorate_proto::quoratepb::{Checkpoint, ConfState, LeaseRecord};
 use quorate_store::auth::AuthError;
 use quorate_store::error::Error;
+use quorate_store::meta::history::{self, Beginning};
 use quorate_store::meta::members::Membership;
 use quorate_store::storage::disk::Disk;
 use quorate_store::store::seed::{StoreSeed, amend};
@@ -38,8 +39,8 @@ pub struct Plan<'a> {
     pub on_top: Option<OnTop<'a>>,
     /// Where the new log begins, index and term; `None`: where the store stands.
     pub position: Option<(u64, u64)>,
-    /// Added to the newest revision; everything before is then compacted. 0: nothing.
-    pub revision_bump: u64,
+    /// How the new history begins. The term of the data counts as the parent's, too.
+    pub beginning: Beginning,
     /// Whether the CORRUPT alarms of the old cluster end, because only what can be read was taken.
     pub ends_damage: bool,
 }
@@ -169,11 +170,11 @@ fn make<'a>(
         on_top(&mut store)?;
         store.close()?;
     }
-    let bump = i64::try_from(plan.revision_bump).ok().context("--bump-revision is too large")?;
+    i64::try_from(plan.beginning.revision_bump).ok().context("--bump-revision is too large")?;
     let voters: Vec<u64> = cluster.members.iter().map(|member| member.id).collect();
     let conf_state = ConfState { voters, ..ConfState::default() };
     let mut latest_revision = 0;
-    let mut is_too_large = false;
+    let mut begun = Ok(());
     let checkpoint = amend(disk, STORE, |checkpoint| {
         latest_revision = checkpoint.revision;
         Membership::new(cluster.members.iter().cloned()).save(checkpoint);
@@ -185,16 +186,15 @@ fn make<'a>(
         if let Some(tree) = &mut checkpoint.v2 {
             tree.time_ns = 0;
         }
-        // What was uploaded is another cluster's.
-        checkpoint.backup = None;
+        let parent_term = plan.beginning.parent_term.max(checkpoint.applied_term);
         if let Some((index, term)) = plan.position {
             (checkpoint.applied_index, checkpoint.applied_term) = (index, term);
         }
-        if bump > 0 {
-            is_too_large = checkpoint.revision.checked_add(bump).is_none();
-            checkpoint.revision = checkpoint.revision.saturating_add(bump);
-            checkpoint.compact_revision = checkpoint.revision;
-        }
+        begun = history::begin(checkpoint, &Beginning { parent_term, ..plan.beginning });
+        checkpoint
+            .history
+            .iter_mut()
+            .for_each(|history| history.first_term = history.first_term.max(checkpoint.applied_term));
         if plan.ends_damage {
             for alarms in [&mut checkpoint.alarms, &mut checkpoint.own_alarms] {
                 alarms.retain(|raised| raised.alarm != AlarmType::Corrupt as i32);
@@ -204,9 +204,7 @@ fn make<'a>(
         adopt_space_alarms(checkpoint);
         checkpoint.seed = fingerprint(checkpoint);
     })?;
-    if is_too_large {
-        bail!("--bump-revision is too large: the newest revision is {latest_revision}");
-    }
+    begun?;
     begin_log(folders, cluster, &checkpoint, conf_state)?;
     Ok(Built { checkpoint, latest_revision })
 }
@@ -271,7 +269,11 @@ fn begin_log(
     let (index, term) = (checkpoint.applied_index, checkpoint.applied_term);
     wal.append(&[Persist {
         number: 1,
-        hard_state: Some(HardState { term, vote: 0, commit: index }),
+        hard_state: Some(HardState {
+            term: checkpoint.history.map_or(term, |history| history.first_term),
+            vote: 0,
+            commit: index,
+        }),
         entries: Vec::new(),
         snapshot: Some(SnapshotPoint { index, term, conf_state }),
     }])?;

@@ -15,6 +15,7 @@ use quorate_etcd_files::import::take_records;
 use quorate_proto::etcdserverpb::AlarmMember;
 use quorate_proto::quoratepb::{Checkpoint, LeaseRecord};
 use quorate_store::kv::revision::Revision;
+use quorate_store::meta::history::Beginning;
 use quorate_store::store::seed::StoreSeed;
 use std::path::Path;
 
@@ -53,6 +54,8 @@ pub struct Change {
 pub struct End {
     /// The newest revision.
     pub revision: i64,
+    /// The cluster's term.
+    pub term: u64,
     /// Older revisions are gone.
     pub compact_revision: i64,
     /// The number of keys, which the folder must have, too.
@@ -92,7 +95,8 @@ pub fn follow(folders: &Folders, cluster: &NewCluster, feed: &mut dyn Feed) -> a
             let (found, wanted) = (history.keys(), end.keys);
             bail!("etcd has {wanted} keys at revision {last}, but its changes lead to {found}: begin again");
         }
-        Ok((checkpoint_at(end, backup, &history), Plan { position, ..Plan::default() }))
+        let beginning = Beginning { parent_term: end.term, ..Beginning::default() };
+        Ok((checkpoint_at(end, backup, &history), Plan { position, beginning, ..Plan::default() }))
     })
 }
 

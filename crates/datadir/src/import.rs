@@ -16,6 +16,7 @@ use quorate_etcd_files::import::seed_records;
 use quorate_etcd_files::v2::{Snapshot, SnapshotError};
 use quorate_etcd_files::wal::{WalFile, read_tail};
 use quorate_proto::quoratepb::Checkpoint;
+use quorate_store::meta::history::Beginning;
 use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::time::SystemTime;
@@ -125,7 +126,8 @@ pub fn import(
         checkpoint.applied_term = checkpoint.applied_term.max(1);
         checkpoint.applied_index = checkpoint.applied_index.max(1);
         checkpoint.v2 = v2.or(checkpoint.v2);
-        Ok((checkpoint, Plan { on_top: replay(tail.entries, &denied), revision_bump, ..Plan::default() }))
+        let beginning = Beginning { revision_bump, ..Beginning::default() };
+        Ok((checkpoint, Plan { on_top: replay(tail.entries, &denied), beginning, ..Plan::default() }))
     })?;
     Ok(Imported { built, records, replayed, uncommitted, denied: denied.get(), has_other_voters, lacks_v2 })
 }

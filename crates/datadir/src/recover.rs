@@ -15,6 +15,7 @@ use quorate_node::wal::{Identity, Recovered, Wal};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{Checkpoint, LogEntry};
 use quorate_store::error::DiskError;
+use quorate_store::meta::history::Beginning;
 use quorate_store::storage::disk::Disk;
 use quorate_store::storage::revlog::Record;
 use quorate_store::store::salvage::{Losses, Salvage};
@@ -253,7 +254,7 @@ impl Survivor {
         &self,
         folders: &Folders,
         cluster: &NewCluster,
-        revision_bump: u64,
+        beginning: Beginning,
         progress: &mut dyn FnMut(u64),
     ) -> anyhow::Result<Built> {
         let entries = self.entries();
@@ -265,8 +266,9 @@ impl Survivor {
         });
         // Our own entries are refused by the same rules as when they were new.
         let denied = std::cell::Cell::default();
-        let plan =
-            Plan { on_top: replay(replayed.collect(), &denied), position: None, revision_bump, ends_damage: true };
+        let beginning =
+            Beginning { parent_term: beginning.parent_term.max(self.recovered.hard_state.term), ..beginning };
+        let plan = Plan { on_top: replay(replayed.collect(), &denied), position: None, beginning, ends_damage: true };
         build(folders, cluster, |seed| {
             self.source.copy(seed, progress)?;
             let mut old = self.checkpoint.clone();

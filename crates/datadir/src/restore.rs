@@ -13,6 +13,7 @@ use quorate_etcd_files::content::Content;
 use quorate_etcd_files::export::SUM_BYTES;
 use quorate_etcd_files::import::{Taken, seed_records};
 use quorate_proto::quoratepb::Checkpoint;
+use quorate_store::meta::history::Beginning;
 use quorate_store::storage::disk::DiskFile;
 use quorate_store::store::FIRST_REVISION;
 use sha2::{Digest, Sha256};
@@ -98,7 +99,7 @@ pub fn restore(
     folders: &Folders,
     cluster: &NewCluster,
     hash_check: HashCheck,
-    revision_bump: u64,
+    beginning: Beginning,
     progress: &mut dyn FnMut(u64),
 ) -> anyhow::Result<Built> {
     let (reader, content) = open_backup(file, hash_check)?;
@@ -106,7 +107,7 @@ pub fn restore(
     let position = Some((cluster.members.len() as u64, 1));
     build(folders, cluster, |seed| {
         let taken = seed_records(&reader, seed, progress)?;
-        let plan = Plan { position, revision_bump, ..Plan::default() };
+        let plan = Plan { position, beginning, ..Plan::default() };
         Ok((checkpoint_of(content, taken), plan))
     })
 }

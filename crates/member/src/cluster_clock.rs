@@ -9,10 +9,6 @@
 use parking_lot::Mutex;
 use std::time::{Duration, Instant, SystemTime};
 
-/// A jump of the time of day by more than this is a step, ns.
-const STEP_NS_MIN: i64 = 60_000_000_000;
-/// A step forward may be a mistake for so long.
-const STEP_DOUBTED: Duration = Duration::from_secs(24 * 3_600);
 /// Steady clocks whose ages differ by no more than this began together. No reading is under way for so long.
 const BEGUN_TOGETHER: Duration = Duration::from_secs(5);
 
@@ -32,7 +28,6 @@ pub struct SteadyReading {
 #[derive(Debug)]
 struct State {
     time_of_day: Reading,
-    stepped_forward: Option<Instant>,
     steady: (Instant, SteadyReading),
     v2: Option<Reading>,
 }
@@ -73,7 +68,7 @@ impl ClusterClock {
     /// Begins with what the wall clock shows.
     pub fn new(now: Instant, wall_ns: i64) -> Self {
         let steady = (now, SteadyReading { origin_ns: wall_ns, age: Duration::ZERO });
-        Self(Mutex::new(State { time_of_day: Reading(now, wall_ns), stepped_forward: None, steady, v2: None }))
+        Self(Mutex::new(State { time_of_day: Reading(now, wall_ns), steady, v2: None }))
     }
 
     /// The time of day, ns since 1970.
@@ -81,10 +76,14 @@ impl ClusterClock {
         self.0.lock().time_of_day.at(now)
     }
 
-    /// Takes the median of the wall clocks: this member's, and those of the members that it is connected to.
-    pub fn follow(&self, now: Instant, wall_ns: i64, others_ns: Vec<i64>) {
+    /// Takes the median of the wall clocks: this member's, and those of the members that it is connected to. A member that hears
+    /// no majority of the `voters` keeps the time that it had, since its own clock may be the wrong one.
+    pub fn follow(&self, now: Instant, wall_ns: i64, others_ns: Vec<i64>, voters: usize) {
         let mut clocks = others_ns;
         clocks.push(wall_ns);
+        if clocks.len() <= voters / 2 {
+            return;
+        }
         clocks.sort_unstable();
 
         // Of two in the middle, the nearer one: one of two members must not lead the other astray.
@@ -94,15 +93,6 @@ impl ClusterClock {
         let median = if low.abs_diff(present) <= high.abs_diff(present) { low } else { high };
 
         state.time_of_day = Reading(now, median);
-        // A clock that was ahead from the start made no step here, but it lacks a majority.
-        if median.saturating_sub(present.min(low)) > STEP_NS_MIN {
-            state.stepped_forward = Some(now);
-        }
-    }
-
-    /// Whether the time of day has lately jumped forward, or was ahead of half of the clocks. Nothing should be deleted for its age then.
-    pub fn is_in_doubt(&self, now: Instant) -> bool {
-        self.0.lock().stepped_forward.is_some_and(|stepped| now.saturating_duration_since(stepped) < STEP_DOUBTED)
     }
 
     /// The steady clock.
@@ -146,14 +136,20 @@ mod tests {
     #[test]
     fn the_time_of_day_is_that_of_most_members_at_once() {
         for step in [-3 * HOUR, 3 * HOUR] {
-            for (others, wanted) in [(&[0, 0][..], 0), (&[0], 0), (&[], step), (&[0, step], step), (&[step], step)] {
+            let cases = [
+                (&[0, 0][..], 3, 0),
+                (&[0], 3, 0),
+                (&[], 1, step),
+                (&[], 3, 0),
+                (&[0, step], 3, step),
+                (&[step], 3, step),
+            ];
+            for (others, voters, wanted) in cases {
                 let now = Instant::now();
                 let clock = ClusterClock::new(now, BEGUN);
-                clock.follow(now, BEGUN + step, others.iter().map(|other| BEGUN + other).collect());
+                clock.follow(now, BEGUN + step, others.iter().map(|other| BEGUN + other).collect(), voters);
                 assert_eq!(clock.now_ns(now), BEGUN + wanted, "{step} {others:?}");
                 assert_eq!(clock.steady_reading(now), SteadyReading { origin_ns: BEGUN, age: Duration::ZERO });
-                assert_eq!(clock.is_in_doubt(now), wanted > 0 || (others == [0] && step < 0));
-                assert!(!clock.is_in_doubt(now + STEP_DOUBTED));
             }
         }
     }

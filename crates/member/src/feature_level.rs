@@ -21,12 +21,17 @@ const FIRST_START_WAIT: Duration = Duration::from_secs(5);
 const IMMINENT_WAIT: Duration = Duration::from_millis(500);
 const IMMINENT_LOOK_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Runs until the cluster has the newest level.
+/// Whether the cluster has the newest level, and its history an id.
+fn is_settled(handle: &MemberHandle) -> bool {
+    handle.reader().feature_level() >= FeatureLevel::NEWEST && handle.reader().cluster_history().id != 0
+}
+
+/// Runs until the cluster has the newest level. The same command gives a new history its id.
 pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
     let level = FeatureLevel::NEWEST;
     let mut status = handle.subscribe_status();
     let mut leaderless = Instant::now();
-    while handle.reader().feature_level() < level {
+    while !is_settled(&handle) {
         if !handle.is_leader() {
             let _ = status.changed().await;
             leaderless = Instant::now();
@@ -37,10 +42,12 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
             let has_run = !member.client_ur_ls.is_empty() || peers.heard().contains(&member.id);
             !has_run && peers.release(member.id).is_none() && leaderless.elapsed() > FIRST_START_WAIT
         };
-        let is_ready = || members_below(&handle, &peers, level).iter().all(is_excused);
+        let has_level = handle.reader().feature_level() >= level;
+        let is_ready = || has_level || members_below(&handle, &peers, level).iter().all(is_excused);
         // The table of members is complete only behind a read barrier.
         if is_ready() && handle.read_barrier().await.is_ok() && is_ready() {
-            let set = Operation::FeatureLevelSet(FeatureLevelSet { level: level.0 });
+            let set =
+                Operation::FeatureLevelSet(FeatureLevelSet { level: level.0, history: rand::random::<u64>().max(1) });
             if handle.propose(None, set).await.is_ok() {
                 return;
             }
@@ -78,10 +85,7 @@ pub async fn require(handle: &MemberHandle, peers: &Transport, level: FeatureLev
 /// raise it. Without this wait, the first writes of a new cluster would have no author.
 pub async fn await_imminent(handle: &MemberHandle, peers: &Transport) {
     let (level, started) = (FeatureLevel::NEWEST, Instant::now());
-    while handle.reader().feature_level() < level
-        && members_below(handle, peers, level).is_empty()
-        && started.elapsed() < IMMINENT_WAIT
-    {
+    while !is_settled(handle) && members_below(handle, peers, level).is_empty() && started.elapsed() < IMMINENT_WAIT {
         sleep(IMMINENT_LOOK_INTERVAL).await;
     }
 }

@@ -16,7 +16,8 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
     loop {
         let v2_deadline_ns = handle.reader().v2_next_deadline_ns();
         let (now, at_ms) = (Instant::now(), handle.now_ms());
-        config.cluster_clock.follow(now, wall_ns(), peers.clocks_ns(now));
+        let voters = handle.reader().members().iter().filter(|member| !member.is_learner).count();
+        config.cluster_clock.follow(now, wall_ns(), peers.clocks_ns(now), voters);
 
         // Without deadlines nothing is urgent, and an idle node is not woken for it.
         let input = Input::TimeOfDay { unix_ns: config.cluster_clock.now_ns(now), at_ms, v2_deadline_ns };

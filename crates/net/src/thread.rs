@@ -1,6 +1,20 @@
 //! Threads with names, and those that give way to the others.
 
+use std::panic::PanicHookInfo;
 use tokio::sync::oneshot;
+
+/// The name of the threads on which a library works with an operator's text or another server's answers. Their panics are errors.
+pub const CONTAINED: &str = "contained";
+
+/// Has every panic outside the [`CONTAINED`] threads end the process, after `report`. No thread may go on beside one that has failed.
+pub fn abort_on_panic(report: impl Fn(&PanicHookInfo<'_>) + Send + Sync + 'static) {
+    std::panic::set_hook(Box::new(move |panic| {
+        if std::thread::current().name() != Some(CONTAINED) {
+            report(panic);
+            std::process::abort();
+        }
+    }));
+}
 
 /// Starts a named thread; the process cannot run without it.
 pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> std::io::Result<std::thread::JoinHandle<()>> {

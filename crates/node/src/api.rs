@@ -403,6 +403,8 @@ pub struct NodeStatus {
     pub commit: u64,
     /// The last index in the log.
     pub last_index: u64,
+    /// The term of the entry at `last_index`.
+    pub last_term: u64,
     /// Number of leader changes that this member has seen since it started. The first leader counts as a change.
     pub leader_changes: u64,
 }

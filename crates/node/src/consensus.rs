@@ -470,6 +470,11 @@ impl Consensus {
         self.raw.raft.raft_log.last_index()
     }
 
+    /// Returns the term of the last entry in the log.
+    pub(crate) fn last_term(&self) -> u64 {
+        self.raw.raft.raft_log.last_term()
+    }
+
     /// Returns the index of the last entry that is durable on this member.
     pub(crate) fn persisted_index(&self) -> u64 {
         self.raw.raft.raft_log.persisted

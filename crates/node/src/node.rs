@@ -445,6 +445,7 @@ impl Node {
             is_newest: self.alone_since.is_some_and(|index| self.applied >= index) && self.consensus.applied_in_term(),
             commit: self.consensus.commit(),
             last_index: self.consensus.last_index(),
+            last_term: self.consensus.last_term(),
             leader_changes: self.leader_changes,
         }
     }
@@ -639,8 +640,13 @@ impl Node {
     }
 }
 
-/// Returns whether two statuses are equal apart from `commit` and `last_index`.
+/// Returns whether two statuses are equal apart from `commit` and the end of the log.
 fn same_view(reported: &NodeStatus, status: &NodeStatus) -> bool {
-    let view = NodeStatus { commit: reported.commit, last_index: reported.last_index, ..*status };
+    let view = NodeStatus {
+        commit: reported.commit,
+        last_index: reported.last_index,
+        last_term: reported.last_term,
+        ..*status
+    };
     view == *reported
 }

@@ -1,6 +1,6 @@
 //! A place that is a folder. `object_store` writes its files, but would hide half-written ones and stumble over `lost+found`.
 
-use crate::{Purpose, failed};
+use crate::{Purpose, failure};
 use bytes::Bytes;
 use object_store::local::LocalFileSystem;
 use quorate_backup::names::run_of;
@@ -22,15 +22,17 @@ impl Folder {
     /// To write, the folder must be empty or hold backups: whoever may order a backup shall not fill any other.
     pub(crate) fn open(path: &str, purpose: Purpose) -> Result<(Self, LocalFileSystem), StorageError> {
         if !path.starts_with('/') {
-            return Err(StorageError(format!("{path}: a folder needs its whole path, from / on")));
+            return Err(StorageError::Refused(format!("{path}: a folder needs its whole path, from / on")));
         }
-        let names = names_in(Path::new(path)).map_err(|error| failed(path, &error))?;
+        let names = names_in(Path::new(path)).map_err(|error| failure::of_folder(path, &error))?;
         let is_ours = |name: &String| name == "lost+found" || run_of(name).is_some();
         if purpose == Purpose::Upload && !names.is_empty() && !names.iter().any(is_ours) {
-            return Err(StorageError(format!("{path}: this folder holds other things; make an empty one for backups")));
+            return Err(StorageError::Refused(format!(
+                "{path}: this folder holds other things; make an empty one for backups"
+            )));
         }
 
-        let store = LocalFileSystem::new_with_prefix(path).map_err(|error| failed(path, &error))?;
+        let store = LocalFileSystem::new_with_prefix(path).map_err(|error| failure::of_storage(path, &error))?;
         Ok((Self { root: path.into(), purpose }, store.with_fsync(true)))
     }
 
@@ -97,7 +99,7 @@ impl Folder {
     }
 
     fn failed(&self, what: &str, name: &str, error: &io::Error) -> StorageError {
-        failed(&format!("{what} {}", self.root.join(name).display()), error)
+        failure::of_folder(&format!("{what} {}", self.root.join(name).display()), error)
     }
 }
 

@@ -1,34 +1,33 @@
 //! Real places for backups: folders, S3-compatible storage, Google Cloud Storage and Azure, by their URLs.
 //!
 //! Owns addresses, patience and bounds. The protocols are those of the crate `object_store`, which takes credentials from the
-//! environment. Invariant: a call ends in bounded time, whatever the other side does.
+//! environment. Invariants: a call ends when it makes no progress, and no setting or answer ends the process.
 
+mod cloud;
+mod failure;
 mod folder;
-mod odd_names;
+mod line;
+mod listing;
 
 use bytes::Bytes;
 use folder::Folder;
 use futures::{StreamExt, TryStreamExt, stream};
-use object_store::aws::AmazonS3Builder;
-use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path;
-use object_store::{
-    BackoffConfig, ClientOptions, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, RetryConfig,
-};
-use odd_names::SkipOddNames;
+use object_store::{MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt};
 use quorate_backup::storage::{Listed, ObjectStorage, Part, SMALL_BYTES_MAX, StorageError, Upload};
-use std::sync::Arc;
-use std::time::Duration;
+use quorate_net::thread::CONTAINED;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::runtime::{Builder, Runtime};
+use tokio::task::JoinSet;
 
 /// Objects that are fetched at the same time.
 const FETCHES_MAX: usize = 8;
 /// Of a large object, one request carries so much, bytes. S3 takes 10,000 parts and none below 5 MiB.
 const PART_BYTES: usize = 16 << 20;
-/// How long one request may take.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// A listing that claims a longer object is wrong, bytes. Readers make a list of an object's parts.
+const OBJECT_BYTES_MAX: u64 = 10_000 * PART_BYTES as u64;
+/// The most memory that a listing may take, bytes. That is room for a million objects.
+const LISTING_BYTES_MAX: usize = 256 << 20;
 
 /// The purpose for which an object storage is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,8 +40,20 @@ pub enum Purpose {
 
 /// The objects below a URL.
 pub struct Objects {
-    /// Dropped before the rest, so that nothing of it runs any more.
-    runtime: Runtime,
+    url: String,
+    purpose: Purpose,
+    /// `None` after a failure. The next call opens the storage again, and so reads credentials that were replaced.
+    session: Mutex<Option<Session>>,
+}
+
+/// An open storage, and the thread on which the library works.
+#[derive(Clone)]
+struct Session {
+    runtime: Arc<Runtime>,
+    place: Arc<Place>,
+}
+
+struct Place {
     store: Arc<dyn ObjectStore>,
     root: Path,
     /// Where the objects are files.
@@ -51,70 +62,121 @@ pub struct Objects {
 
 /// Opens an object storage. Reaches nobody yet; of a folder it looks whether it is there.
 pub fn open(url: &str, purpose: Purpose) -> Result<Objects, StorageError> {
-    let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("backup-net").enable_all().build();
-    let runtime = runtime.map_err(|error| failed("cannot start a thread", &error))?;
-    let (scheme, rest) = url.split_once("://").unwrap_or(("file", url));
-    if scheme == "file" {
-        let (folder, store) = Folder::open(rest, purpose)?;
-        return Ok(Objects { runtime, store: Arc::new(store), root: Path::default(), folder: Some(folder) });
-    }
-    // With one of two providers built in, the HTTP client does not choose by itself. Whoever was here first chose the same.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let (retries, timeout) = match purpose {
-        Purpose::Upload => (2, Duration::from_secs(10)),
-        Purpose::Read => (12, Duration::from_secs(180)),
-    };
-    let backoff = BackoffConfig { max_backoff: Duration::from_secs(5), ..BackoffConfig::default() };
-    let retry = RetryConfig { backoff, max_retries: retries, retry_timeout: timeout };
-    let options = ClientOptions::new().with_timeout(REQUEST_TIMEOUT).with_connect_timeout(CONNECT_TIMEOUT);
-    let bucket = rest.split('/').next().unwrap_or_default();
-    let root = Path::parse(rest[bucket.len()..].trim_matches('/')).map_err(|error| failed("the URL", &error))?;
-    if bucket.is_empty() {
-        return Err(StorageError(format!("{url}: a bucket is missing")));
-    }
-    let built: object_store::Result<Arc<dyn ObjectStore>> = match scheme {
-        "s3" | "s3a" => {
-            let builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(retry);
-            let builder = builder.with_client_options(allowing_http(options, "AWS_ALLOW_HTTP"));
-            builder.with_http_connector(SkipOddNames).build().map(|store| Arc::new(store) as _)
-        }
-        "gs" => {
-            let builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket).with_retry(retry);
-            let builder = builder.with_client_options(allowing_http(options, "GOOGLE_ALLOW_HTTP"));
-            builder.with_http_connector(SkipOddNames).build().map(|store| Arc::new(store) as _)
-        }
-        "az" | "azure" => {
-            let builder = MicrosoftAzureBuilder::from_env().with_container_name(bucket).with_retry(retry);
-            let builder = builder.with_client_options(allowing_http(options, "AZURE_ALLOW_HTTP"));
-            builder.with_http_connector(SkipOddNames).build().map(|store| Arc::new(store) as _)
-        }
-        _ => return Err(StorageError(format!("{url}: say s3://, gs://, az:// or file://"))),
-    };
-    let store = built.map_err(|error| failed(url, &error))?;
-    Ok(Objects { runtime, store, root, folder: None })
+    let objects = Objects::new(url, purpose);
+    objects.session()?;
+    Ok(objects)
 }
 
-fn allowing_http(options: ClientOptions, variable: &str) -> ClientOptions {
-    options.with_allow_http(std::env::var(variable).is_ok_and(|value| value == "true" || value == "1"))
-}
-
-/// An error with its causes, in one line.
-fn failed(what: &str, error: &dyn std::error::Error) -> StorageError {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let more = error.to_string();
-        if !text.contains(&more) {
-            text = format!("{text}: {more}");
-        }
-        cause = error.source();
-    }
-    StorageError(format!("{what}: {}", text.split_whitespace().collect::<Vec<_>>().join(" ")))
+/// Runs the library's code where a panic is an error. It unwraps what it makes of settings and answers, such as a token with a newline.
+async fn contained<T: Send + 'static>(
+    work: impl Future<Output = Result<T, StorageError>> + Send + 'static,
+) -> Result<T, StorageError> {
+    // A set ends its task when it is dropped.
+    let mut task: JoinSet<_> = std::iter::once(work).collect();
+    let ended = task.join_next().await.expect("the set has a task");
+    ended.map_err(|error| {
+        failure::refused("check the URL, the endpoint and the credentials, which the client cannot use", &error)
+    })?
 }
 
 impl Objects {
+    /// An object storage that each call opens if it is not open.
+    pub fn new(url: &str, purpose: Purpose) -> Self {
+        Self { url: url.to_owned(), purpose, session: Mutex::default() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Session>> {
+        self.session.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn session(&self) -> Result<Session, StorageError> {
+        if let Some(session) = self.lock().clone() {
+            return Ok(session);
+        }
+
+        let runtime = Builder::new_multi_thread().worker_threads(1).thread_name(CONTAINED).enable_all().build();
+        let runtime = runtime.map_err(|error| failure::of_folder("cannot start a thread", &error))?;
+        let (url, purpose) = (self.url.clone(), self.purpose);
+        let place = runtime.block_on(contained(async move { Place::open(&url, purpose) }))?;
+        Ok(self.lock().insert(Session { runtime: Arc::new(runtime), place: Arc::new(place) }).clone())
+    }
+
+    fn call<T: Send + 'static, Work>(&self, work: impl FnOnce(Arc<Place>) -> Work) -> Result<T, StorageError>
+    where
+        Work: Future<Output = Result<T, StorageError>> + Send + 'static,
+    {
+        let Session { runtime, place } = self.session()?;
+        self.noted(runtime.block_on(contained(work(place))))
+    }
+
+    fn noted<T>(&self, outcome: Result<T, StorageError>) -> Result<T, StorageError> {
+        outcome.inspect_err(|_| *self.lock() = None)
+    }
+}
+
+impl ObjectStorage for Objects {
+    fn put(&self, name: &str, bytes: Bytes) -> Result<(), StorageError> {
+        let name = name.to_owned();
+        self.call(|place| async move {
+            place.store.put(&place.new_path(&name)?, bytes.into()).await.map(drop).map_err(unwritten)
+        })
+    }
+
+    fn begin(&self, name: &str) -> Result<Box<dyn Upload + '_>, StorageError> {
+        let (session, name) = (self.session()?, name.to_owned());
+        Ok(Box::new(Large { objects: self, session, name, parts: None, pending: Vec::new() }))
+    }
+
+    fn get(&self, name: &str) -> Result<Option<Bytes>, StorageError> {
+        let name = name.to_owned();
+        self.call(|place| async move { place.get(&name).await })
+    }
+
+    fn list(&self, folder: &str) -> Result<Vec<Listed>, StorageError> {
+        let folder = folder.to_owned();
+        self.call(|place| async move { place.list(&folder).await })
+    }
+
+    fn read<'a>(&'a self, parts: Vec<Part>) -> Box<dyn Iterator<Item = Result<Bytes, StorageError>> + 'a> {
+        let Session { runtime, place } = match self.session() {
+            Ok(session) => session,
+            Err(error) => return Box::new(std::iter::once(Err(error))),
+        };
+        let fetch = move |part: Part| {
+            let place = place.clone();
+            contained(async move { place.store.get_range(&place.path(&part.name)?, part.range).await.map_err(unread) })
+        };
+        let mut fetched = Box::pin(stream::iter(parts).map(fetch).buffered(FETCHES_MAX));
+        Box::new(std::iter::from_fn(move || Some(self.noted(runtime.block_on(fetched.next())?))))
+    }
+
+    fn remove(&self, names: &[String]) -> Result<(), StorageError> {
+        let names = names.to_vec();
+        self.call(|place| async move { place.remove(&names).await })
+    }
+}
+
+fn unread(error: object_store::Error) -> StorageError {
+    failure::of_storage("cannot read", &error)
+}
+
+fn unwritten(error: object_store::Error) -> StorageError {
+    failure::of_storage("cannot write", &error)
+}
+
+impl Place {
+    fn open(url: &str, purpose: Purpose) -> Result<Self, StorageError> {
+        let (scheme, rest) = url.split_once("://").unwrap_or(("file", url));
+        if scheme == "file" {
+            let (folder, store) = Folder::open(rest, purpose)?;
+            return Ok(Self { store: Arc::new(store), root: Path::default(), folder: Some(folder) });
+        }
+        let (store, root) = cloud::open(scheme, rest, purpose)?;
+        Ok(Self { store, root, folder: None })
+    }
+
     fn path(&self, name: &str) -> Result<Path, StorageError> {
-        Path::parse(format!("{}/{name}", self.root).trim_matches('/')).map_err(|error| failed(name, &error))
+        Path::parse(format!("{}/{name}", self.root).trim_matches('/')).map_err(|error| failure::refused(name, &error))
     }
 
     /// The same for an object that is written.
@@ -122,79 +184,65 @@ impl Objects {
         self.folder.as_ref().map_or(Ok(()), |folder| folder.prepare(name))?;
         self.path(name)
     }
-}
 
-impl ObjectStorage for Objects {
-    fn put(&self, name: &str, bytes: Bytes) -> Result<(), StorageError> {
-        let path = self.new_path(name)?;
-        let put = self.runtime.block_on(self.store.put(&path, bytes.into()));
-        put.map(drop).map_err(|error| failed("cannot write", &error))
-    }
-
-    fn begin(&self, name: &str) -> Result<Box<dyn Upload + '_>, StorageError> {
-        Ok(Box::new(Large { objects: self, name: name.to_owned(), parts: None, pending: Vec::new() }))
-    }
-
-    fn get(&self, name: &str) -> Result<Option<Bytes>, StorageError> {
+    async fn get(&self, name: &str) -> Result<Option<Bytes>, StorageError> {
         if let Some(folder) = &self.folder {
             return folder.get(name);
         }
-        match self.runtime.block_on(self.store.get_range(&self.path(name)?, 0..SMALL_BYTES_MAX)) {
+        match self.store.get_range(&self.path(name)?, 0..SMALL_BYTES_MAX).await {
             Ok(bytes) => Ok(Some(bytes)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             // No range of an empty object can be read.
             Err(error) if error.to_string().contains("Range Not Satisfiable") => Ok(Some(Bytes::new())),
-            Err(error) => Err(failed("cannot read", &error)),
+            Err(error) => Err(unread(error)),
         }
     }
 
-    fn list(&self, folder: &str) -> Result<Vec<Listed>, StorageError> {
+    async fn list(&self, folder: &str) -> Result<Vec<Listed>, StorageError> {
         if let Some(files) = &self.folder {
             return files.list(folder);
         }
         let prefix = self.path(folder)?;
-        let prefix = (!prefix.as_ref().is_empty()).then_some(prefix);
-        let listed: Result<Vec<_>, _> = self.runtime.block_on(self.store.list(prefix.as_ref()).try_collect());
-        let listed = listed.map_err(|error| failed("cannot list", &error))?;
-        let name = |location: &Path| {
-            let parts: Vec<_> = location.prefix_match(&self.root)?.map(|part| part.as_ref().to_owned()).collect();
-            Some(parts.join("/"))
-        };
-        let ours = |object: ObjectMeta| {
-            let version = format!("{} {}", object.e_tag.unwrap_or_default(), object.last_modified);
-            Some(Listed { name: name(&object.location)?, bytes: object.size, version })
-        };
-        let mut objects: Vec<Listed> = listed.into_iter().filter_map(ours).collect();
+        let mut listing = self.store.list(Some(&prefix).filter(|prefix| !prefix.as_ref().is_empty()));
+
+        let (mut objects, mut bytes) = (Vec::new(), 0);
+        while let Some(object) = listing.try_next().await.map_err(|error| failure::of_storage("cannot list", &error))? {
+            bytes +=
+                size_of::<Listed>() + object.location.as_ref().len() + object.e_tag.as_ref().map_or(0, String::len);
+            if bytes > LISTING_BYTES_MAX {
+                return Err(StorageError::Refused(
+                    "cannot list: the place holds too many objects; give backups a folder of their own".to_owned(),
+                ));
+            }
+            objects.extend(self.listed(object));
+        }
         objects.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         Ok(objects)
     }
 
-    fn read<'a>(&'a self, parts: Vec<Part>) -> Box<dyn Iterator<Item = Result<Bytes, StorageError>> + 'a> {
-        let fetch = move |part: Part| async move {
-            let path = self.path(&part.name)?;
-            self.store.get_range(&path, part.range).await.map_err(|error| failed("cannot read", &error))
-        };
-        let mut fetched = Box::pin(stream::iter(parts).map(fetch).buffered(FETCHES_MAX));
-        Box::new(std::iter::from_fn(move || self.runtime.block_on(fetched.next())))
+    fn listed(&self, object: ObjectMeta) -> Option<Listed> {
+        let parts: Vec<String> =
+            object.location.prefix_match(&self.root)?.map(|part| part.as_ref().to_owned()).collect();
+        let version = format!("{} {}", object.e_tag.unwrap_or_default(), object.last_modified);
+        Some(Listed { name: parts.join("/"), bytes: object.size.min(OBJECT_BYTES_MAX), version })
     }
 
-    fn remove(&self, names: &[String]) -> Result<(), StorageError> {
+    async fn remove(&self, names: &[String]) -> Result<(), StorageError> {
         if let Some(folder) = &self.folder {
             return folder.remove(names);
         }
         let paths = names.iter().map(|name| self.path(name)).collect::<Result<Vec<_>, _>>()?;
-        let locations = stream::iter(paths.into_iter().map(Ok)).boxed();
-        let removed: Vec<object_store::Result<Path>> =
-            self.runtime.block_on(self.store.delete_stream(locations).collect());
-        let errors = removed.into_iter().filter_map(Result::err);
-        let mut errors = errors.filter(|error| !matches!(error, object_store::Error::NotFound { .. }));
-        errors.next().map_or(Ok(()), |error| Err(failed("cannot remove", &error)))
+        let removed: Vec<_> = self.store.delete_stream(stream::iter(paths.into_iter().map(Ok)).boxed()).collect().await;
+        let mut errors = removed.into_iter().filter_map(Result::err);
+        let error = errors.find(|error| !matches!(error, object_store::Error::NotFound { .. }));
+        error.map_or(Ok(()), |error| Err(failure::of_storage("cannot remove", &error)))
     }
 }
 
 /// An object in parts.
 struct Large<'a> {
     objects: &'a Objects,
+    session: Session,
     name: String,
     /// `None`: no part was sent yet, or the object is at its end.
     parts: Option<Box<dyn MultipartUpload>>,
@@ -202,18 +250,26 @@ struct Large<'a> {
 }
 
 impl Large<'_> {
+    fn run<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, StorageError>> + Send + 'static,
+    ) -> Result<T, StorageError> {
+        self.objects.noted(self.session.runtime.block_on(contained(work)))
+    }
+
     fn send(&mut self) -> Result<(), StorageError> {
-        let part = std::mem::take(&mut self.pending);
-        let parts = match &mut self.parts {
-            Some(parts) => parts,
-            None => {
-                let path = self.objects.new_path(&self.name)?;
-                let begun = self.objects.runtime.block_on(self.objects.store.put_multipart(&path));
-                self.parts.insert(begun.map_err(|error| failed("cannot write", &error))?)
-            }
-        };
-        let sent = self.objects.runtime.block_on(parts.put_part(part.into()));
-        sent.map_err(|error| failed("cannot write", &error))
+        let (place, name) = (self.session.place.clone(), self.name.clone());
+        let (begun, part) = (self.parts.take(), std::mem::take(&mut self.pending));
+        let (parts, sent) = self.run(async move {
+            let mut parts = match begun {
+                Some(parts) => parts,
+                None => place.store.put_multipart(&place.new_path(&name)?).await.map_err(unwritten)?,
+            };
+            let sent = parts.put_part(part.into()).await.map_err(unwritten);
+            Ok((parts, sent))
+        })?;
+        self.parts = Some(parts);
+        self.objects.noted(sent)
     }
 }
 
@@ -238,8 +294,7 @@ impl Upload for Large<'_> {
             self.send()?;
         }
         let Some(mut parts) = self.parts.take() else { return Ok(()) };
-        let done = self.objects.runtime.block_on(parts.complete());
-        done.map(drop).map_err(|error| failed("cannot write", &error))
+        self.run(async move { parts.complete().await.map(drop).map_err(unwritten) })
     }
 }
 
@@ -247,7 +302,7 @@ impl Drop for Large<'_> {
     fn drop(&mut self) {
         if let Some(mut parts) = self.parts.take() {
             // What cannot be taken back lies there unseen until the storage's own rules remove it.
-            let _ = self.objects.runtime.block_on(parts.abort());
+            let _ = self.run(async move { parts.abort().await.map_err(unwritten) });
         }
     }
 }

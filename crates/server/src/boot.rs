@@ -19,13 +19,15 @@ use crate::auth::Authenticator;
 use crate::backup::{self, Backup};
 use crate::config::Config;
 use crate::dns::DnsServer;
+use crate::recover::Desk;
 use crate::request::{Gate, Observers};
 use crate::state::ServerState;
 use anyhow::Context;
-use data::{Data, ensure_can_begin, lock_folders, open_data};
+use data::{Data, ensure_can_begin, find_start_first, lock_folders, open_data};
 use ports::{Claims, Clients, Tls};
 use quorate_backup::key::Key;
 use quorate_backup::ship;
+use quorate_datadir::switch;
 use quorate_member::RunningMember;
 use quorate_member::peer::Token;
 use quorate_member::shutdown::{StopSignals, reason};
@@ -59,6 +61,7 @@ struct Prepared {
     authenticator: Authenticator,
     backup_key: Option<Key>,
     claims: Claims,
+    desk: Arc<Desk>,
     dns: Option<DnsServer>,
     audit: Option<Arc<AuditLog>>,
     metrics: Arc<Metrics>,
@@ -108,11 +111,16 @@ fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
         .max_blocking_threads(BLOCKING_THREADS_MAX)
         .build()
         .context("cannot start the network runtime")?;
+    if switch::carry_out(&config.folders())? {
+        tracing::warn!("switched the data folder, as `quorate recover` ordered");
+    }
     let prepared = runtime.block_on(async { Prepared::new(&config) })?;
+    let start = find_start_first(&config, &runtime, &prepared.tls.dialer)?;
     let _locks = lock_folders(&config)?;
+    switch::discard(&config.folders())?;
 
-    let ports = || Claims::while_waiting(&config, &prepared.tls);
-    let data = open_data(&config, &prepared.metrics, &runtime, &prepared.tls.dialer, &ports)?;
+    let ports = || Claims::while_waiting(&config, &prepared.tls, prepared.desk.clone());
+    let data = open_data(&config, start, &prepared.metrics, &runtime, &prepared.tls.dialer, &ports)?;
     let threads = ClientThreads::start(client_threads::count(config.client_threads), runtime.handle().clone())
         .context("cannot start the threads for clients")?;
 
@@ -134,6 +142,7 @@ impl Prepared {
             authenticator: Authenticator::start(&config.tokens, config.bcrypt_cost)?,
             backup_key: config.backup.key()?,
             claims: Claims::new(config, &tls)?,
+            desk: Desk::new(config),
             dns: config.dns.as_ref().map(DnsServer::bind).transpose()?,
             audit: config
                 .audit
@@ -154,7 +163,7 @@ impl Server {
         threads: ClientThreads,
         greeting: Greeting,
     ) -> anyhow::Result<Self> {
-        let Prepared { tls, authenticator, backup_key, claims, dns, audit, metrics } = prepared;
+        let Prepared { tls, authenticator, backup_key, claims, desk, dns, audit, metrics } = prepared;
         let listeners = claims.listen()?;
 
         let rights_are_certain = data.rights_are_certain();
@@ -172,8 +181,9 @@ impl Server {
         let backup = backup_of(&config, &member, backup_key);
         tokio::spawn(backup.clone().run(member.log_hold(), room::free_bytes));
         tokio::spawn(notices::log_changes(handle.reader().clone()));
+        tokio::spawn(desk.clone().watch(handle.clone()));
         tokio::spawn(notices::watch_open_files());
-        tokio::spawn(room::keep_reserve(data::folders(&config)));
+        tokio::spawn(room::keep_reserve(config.folders()));
         tokio::spawn(history::keep(metrics.clone(), handle.reader().clone(), config.data_dir.clone()));
 
         let (stop, stopped) = watch::channel(false);
@@ -207,7 +217,7 @@ impl Server {
         });
 
         let (ready, readiness) = watch::channel(false);
-        let mut clients = listeners.serve(&config, &member, &server, &readiness, &stopped);
+        let mut clients = listeners.serve(&config, &member, &server, desk, &readiness, &stopped);
         if let Some(dns) = dns {
             dns.start(handle.reader().clone(), server.metrics.clone(), readiness.clone())?;
         }
@@ -286,5 +296,5 @@ fn backup_of(config: &Config, running: &RunningMember, key: Option<Key>) -> Arc<
     };
 
     let (handle, peers) = (running.handle().clone(), running.peers().clone());
-    Backup::new(handle, peers, data::folders(config), config.backup.clone(), member, config.force_new_cluster)
+    Backup::new(handle, peers, config.folders(), config.backup.clone(), member)
 }

@@ -24,11 +24,7 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
         raise_open_files();
         return run(rest).err().unwrap_or(0);
     }
-    // A variable that is no text cannot be one of ours.
-    let environment: Vec<(String, String)> = std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .collect();
-    let mut config = match config::parse(arguments, &environment) {
+    let mut config = match config::parse(arguments, &config::environment()) {
         Ok(Parsed::Run(config)) => *config,
         Ok(Parsed::Help) => {
             match called {

@@ -21,6 +21,7 @@ mod metrics_page;
 mod port;
 mod process;
 mod proxy;
+pub mod recover;
 mod remote;
 mod request;
 mod service;

@@ -126,7 +126,24 @@ impl StoreReader {
             state: state.backup.record().unwrap_or_default(),
             applied: state.boundary(),
             has_tokens: state.feature_level >= FeatureLevel::V0_3,
+            history: state.history,
+            began_empty: state.seed == crate::store::EMPTY_SEED,
         }
+    }
+
+    /// Returns the history that the store belongs to.
+    pub fn cluster_history(&self) -> quorate_proto::quoratepb::History {
+        self.core.state.read().history
+    }
+
+    /// Returns whether a recovery has frozen this lease, so that it must not be renewed.
+    pub fn is_lease_frozen(&self, id: i64) -> bool {
+        self.core.state.read().is_frozen(id)
+    }
+
+    /// Returns whether no key may be put on a lease yet, because a recovery may have lost locks.
+    pub fn are_locks_paused(&self) -> bool {
+        self.core.state.read().are_locks_paused()
     }
 
     /// Returns the index of the last applied entry.

@@ -32,7 +32,7 @@ impl Member {
 
     fn new() -> Self {
         let mut member = Self::open(Arc::new(MemoryDisk::new()));
-        member.apply(Operation::FeatureLevelSet(FeatureLevelSet { level: 3 })).unwrap();
+        member.apply(Operation::FeatureLevelSet(FeatureLevelSet { level: 3, history: 0 })).unwrap();
         member
     }
 

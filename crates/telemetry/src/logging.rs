@@ -87,7 +87,7 @@ pub fn start(level: &str, format: LogFormat, outputs: &[String], rotation: Optio
     let layer = LineLayer { level: level_filter(level), format, outputs, sampler: Sampler::default() };
     // A second start in one process (tests) keeps the first log.
     let _ = tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layer));
-    std::panic::set_hook(Box::new(|info| {
+    quorate_net::thread::abort_on_panic(|info| {
         let message = info
             .payload()
             .downcast_ref::<&str>()
@@ -101,8 +101,7 @@ pub fn start(level: &str, format: LogFormat, outputs: &[String], rotation: Optio
             thread = std::thread::current().name().unwrap_or("unnamed"),
             "{message}"
         );
-        std::process::abort();
-    }));
+    });
     Ok(())
 }
 

@@ -12,6 +12,8 @@ image:
 replicas: 3
 # Stops all pods, and removes no member. Use it with --no-hooks.
 stopped: false
+# Lets an upgrade restart a pod although the quorum needs it. Do not keep it in your values.
+restartWithoutSpare: false
 
 clusterDomain: cluster.local
 
@@ -19,7 +21,7 @@ storage:
   size: 10Gi
   # Empty: the cluster's default.
   className: ""
-  # The data folder in each volume. A restore makes another one.
+  # The data folder in each volume. To go back to an earlier moment, choose a new one (docs/disasters.md).
   folder: data
 
 quotaBytes: 2147483648

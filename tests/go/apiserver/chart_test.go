@@ -191,14 +191,18 @@ func TestTheChart(t *testing.T) {
 		}
 		return nil
 	})
-	peer := "https://quorate-0.quorate-peers.default.svc:2380"
-	i.await("quorate backup restore "+place+" --key-file=/etc/quorate/backup/key --data-dir=/data/restored --name=quorate-0 "+
-		"--initial-cluster=quorate-0="+peer+" --initial-advertise-peer-urls="+peer, "Restored", 1)
+	i.await("quorate recover --yes", "The cluster serves again", 1)
+	i.awaitAll()
+	i.await(get, "kept", 1)
+
+	// The cluster goes back to the revision of that key.
+	i.await("quorate ctl --user web:page put web/a mistake", "OK", 1)
 	i.hooks = false
 	if i.helm("stopped=true"); len(i.running) > 0 {
 		t.Fatal("pods run on")
 	}
 	i.helm("stopped=false", "storage.folder=restored")
+	i.await("quorate recover --yes --to=2", "The cluster serves again", 1)
 	i.awaitAll()
 	i.await(get, "kept", 1)
 
@@ -212,6 +216,42 @@ func TestTheChart(t *testing.T) {
 	if said, _ := i.exec("quorate ctl get web/a"); !strings.Contains(said, "user name is empty") {
 		t.Errorf("the new cluster is open: %s", said)
 	}
+}
+
+func TestTheChartRestartsNoPodThatTheQuorumNeeds(t *testing.T) {
+	k := start(t, []*Server{Single(t, Programs(t).Server)})
+	upgrade := func(settings string) (string, error) {
+		command := exec.Command("helm", "upgrade", "--install", release, chart, "--set", settings,
+			"--kube-apiserver", k.url, "--kube-token", token, "--kube-insecure-skip-tls-verify")
+		command.Env = append(os.Environ(), "HOME="+t.TempDir())
+		said, err := command.CombinedOutput()
+		return string(said), err
+	}
+	allows := func(settings string) {
+		t.Helper()
+		if said, err := upgrade(settings); err != nil {
+			t.Fatalf("%s: %v: %s", settings, err, said)
+		}
+	}
+	ready := func(number int) {
+		const pods = "/api/v1/namespaces/default/pods"
+		var pod object
+		spec := object{"containers": []object{{"name": "quorate", "image": "quorate"}}}
+		Must(t, k.ask("POST", pods, object{"metadata": object{"name": podName(number)}, "spec": spec}, &pod))
+		pod["status"] = object{"conditions": []object{{"type": "Ready", "status": "True"}}}
+		Must(t, k.ask("PUT", pods+"/"+podName(number)+"/status", pod, nil))
+	}
+
+	allows("image.tag=a")
+	ready(1)
+	ready(2)
+	if said, err := upgrade("image.tag=b"); err == nil || !strings.Contains(said, "Not ready: quorate-0") {
+		t.Errorf("with one pod down: %v: %s", err, said)
+	}
+	allows("image.tag=a,disruptionBudget.enabled=false")
+	allows("image.tag=b,restartWithoutSpare=true")
+	ready(0)
+	allows("image.tag=c")
 }
 
 func TestTheChartsMonitorsWatchTheirOwnRelease(t *testing.T) {

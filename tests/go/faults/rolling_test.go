@@ -11,7 +11,7 @@ import (
 	. "quorate/tests/harness"
 )
 
-// earlierRelease is the binary that UPGRADE_FROM names. `cargo xtask test` builds the last release for it.
+// earlierRelease is the binary that UPGRADE_FROM names. `cargo xtask test` builds 0.2.0 for it.
 func earlierRelease(t *testing.T) string {
 	old := os.Getenv("UPGRADE_FROM")
 	if old == "" || !OursIsQuorate(t) {
@@ -51,7 +51,7 @@ func TestRollingUpgrade(t *testing.T) {
 		}
 	}
 
-	f.awaitLevel("3", f.Members...)
+	f.awaitLevel("4", f.Members...)
 	if text, err := f.control(first, "backup", "start", t.TempDir()); err != nil {
 		t.Errorf("a backup does not start after the upgrade: %v: %s", err, text)
 	}
@@ -71,12 +71,54 @@ func TestRollingUpgrade(t *testing.T) {
 	}
 }
 
+// TestRollingUpgradeFromTheLastRelease does the same from level 3, with a backup that runs. The history gets its id at the end, and
+// a restore replays the log of both releases.
+func TestRollingUpgradeFromTheLastRelease(t *testing.T) {
+	t.Parallel()
+	old, present, place := os.Getenv("LAST_RELEASE"), Programs(t).Server, t.TempDir()
+	if old == "" || !OursIsQuorate(t) {
+		t.Skip("LAST_RELEASE names no release")
+	}
+	f := newField(t, old, 1, nemesis{})
+	first := f.Members[0]
+	f.awaitLevel("3", f.Members...)
+	if text, err := f.control(first, "backup", "start", place); err != nil {
+		t.Fatalf("%v: %s", err, text)
+	}
+	f.traffic = startTraffic(t, 1, f.Members, f.net.host(firstClient), f.net.host(firstClient+1))
+
+	for step, binary := range []string{present, old, present, present, present} {
+		s := f.Members[max(0, step-2)]
+		f.awaitLevel("3", s)
+		s.Install(binary)
+		f.restart(s)
+		f.traffic.goesOn("an upgrade", 5*enough)
+	}
+	f.awaitLevel("4", f.Members...)
+	for _, problem := range check(f.traffic.settle(connect(t, f.observer, f.Members...))) {
+		t.Error(problem)
+	}
+	f.Equal()
+
+	Eventually(t, 2*ReadyLimit, "the upload", func() error {
+		if text, err := f.control(first, "backup", "status"); err != nil || !strings.Contains(text, "Everything is uploaded") {
+			return Wanted("%v: %s", err, text)
+		}
+		return nil
+	})
+	verify := exec.Command(Programs(t).Control, "backup", "verify", place)
+	verify.Args[0] = "quorate"
+	if text, err := verify.CombinedOutput(); err != nil || !strings.Contains(string(text), "The backup is whole") {
+		t.Errorf("%v: %s", err, text)
+	}
+}
+
 // TestAnEarlierReleaseCannotJoin adds a member of an earlier release to a cluster whose level has risen.
 func TestAnEarlierReleaseCannotJoin(t *testing.T) {
 	t.Parallel()
 	old := earlierRelease(t)
 	first := Single(t, Programs(t).Server)
-	(&field{t: t}).awaitLevel("3", first)
+	(&field{t: t}).awaitLevel("4", first)
 	guest := NewServer(t, old, "guest")
 	_, err := Client(t, first).MemberAddAsLearner(limited(t), []string{guest.PeerURL})
 	Must(t, err)

@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -27,6 +28,7 @@ const answerLimit = 30 * time.Second
 // step is a command of a page, and what it must print.
 type step struct {
 	line     int
+	heading  string
 	command  string
 	expected []string
 }
@@ -37,14 +39,16 @@ func steps(t *testing.T, page string) (found []step) {
 	t.Helper()
 	text, err := os.ReadFile(page)
 	Must(t, err)
-	inBlock := false
+	inBlock, heading := false, ""
 	for number, line := range strings.Split(string(text), "\n") {
 		switch {
 		case strings.HasPrefix(line, "```"):
 			inBlock = line == "```console"
+		case !inBlock && strings.HasPrefix(line, "## "):
+			heading = line[3:]
 		case !inBlock:
 		case strings.HasPrefix(line, "$ "):
-			found = append(found, step{number + 1, line[2:], nil})
+			found = append(found, step{number + 1, heading, line[2:], nil})
 		case len(found) > 0:
 			last := &found[len(found)-1]
 			last.expected = append(last.expected, line)
@@ -245,9 +249,16 @@ func withPrograms(t *testing.T, control string) *shell {
 }
 
 // follow types the commands of a page, and wants its answers.
-func (s *shell) follow(page string) {
+func (s *shell) follow(page string) { s.followSection(page, "") }
+
+// followSection does the same for the commands below one heading. An empty heading stands for all.
+func (s *shell) followSection(page, heading string) {
 	t := s.t
-	for _, step := range steps(t, filepath.Join(docs, page)) {
+	found := slices.DeleteFunc(steps(t, filepath.Join(docs, page)), func(s step) bool { return heading != "" && s.heading != heading })
+	if len(found) == 0 {
+		t.Fatalf("%s has no command below %q", page, heading)
+	}
+	for _, step := range found {
 		repeats := strings.Contains(step.command, "health") || len(step.expected) > 0 && !strings.Contains(step.command, " add ") &&
 			!strings.Contains(step.command, "move-leader")
 		err := Within(answerLimit, func() error {
@@ -290,8 +301,8 @@ func TestManual(t *testing.T) {
 	for _, page := range pages {
 		text, err := os.ReadFile(page)
 		Must(t, err)
-		// TestInstalledCluster has the machines that install.md needs.
-		if !strings.Contains(string(text), "\n```console\n") || filepath.Base(page) == "install.md" {
+		// TestInstalledCluster and TestDisasters have the machines that their pages need.
+		if !strings.Contains(string(text), "\n```console\n") || slices.Contains([]string{"install.md", "disasters.md"}, filepath.Base(page)) {
 			continue
 		}
 		told++

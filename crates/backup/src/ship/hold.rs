@@ -1,18 +1,20 @@
 //! Keeps two clusters from writing to one order, when one of them runs on a copy of the other's data.
 //!
-//! The uploader draws a token, commits it to the cluster's log, and only then writes it into the manifest. It does so at every
-//! check. So a cluster knows every token of its own, and a copy soon meets one that it does not know. Uploaders read the manifest
+//! The uploader draws a token, commits it to the cluster's log, and only then writes it into the manifest. It does so whenever
+//! it writes the manifest, and at once if a member that may be a copy knocks. So a cluster knows every token of its own, and a copy
+//! soon meets one that it does not know. Uploaders read the manifest
 //! before and after each upload, and the objects after their first write of it. So if two clusters begin together, at least one
 //! notices the other. This needs no conditional writes, which folders and some storages lack.
 
 use super::{Failure, Work, other_key};
-use crate::catalog::Run;
+use crate::catalog::{self, Run};
 use crate::key::id_of;
-use crate::manifest;
-use crate::names::{LogName, Name};
-use crate::object::{ObjectReader, parts};
-use crate::piece::take_message;
+use crate::manifest::{self, SILENCE_S_MAX};
+use crate::names::{self, Name};
+use crate::object::log_pieces;
+use crate::storage::StorageError;
 use quorate_proto::quoratepb::{BackupManifest, BackupMark, LogEntry};
+use rand::Rng;
 
 /// The tokens that a mark keeps. A slow write of a former uploader may arrive after those of the next one.
 pub(super) const TOKENS_MAX: usize = 16;
@@ -50,8 +52,10 @@ pub(super) fn confirm(work: &Work<'_>, mark: &BackupMark) -> Result<BackupManife
 /// Checks that the objects behind the entry `index` hold this cluster's entries. Those of a former uploader do.
 pub(super) fn compare_history(work: &mut Work<'_>, run: &Run, index: u64) -> Result<(), Failure> {
     for &log in run.logs.iter().filter(|log| log.last > index) {
-        let mut entries = entries_of(work, run, log)?;
-        entries.retain(|entry| entry.index > index);
+        // The read-back deals with what is not sound.
+        let pieces = log_pieces(work.storage, run.object(Name::Log(log)), work.member.key.clone())?;
+        let entries: Vec<LogEntry> =
+            pieces.into_iter().flat_map(|(_, entries)| entries).filter(|entry| entry.index > index).collect();
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { continue };
 
         let bytes = entries.iter().map(|entry| entry.data.len() + entry.context.len()).sum::<usize>();
@@ -71,21 +75,24 @@ pub(super) fn compare_history(work: &mut Work<'_>, run: &Run, index: u64) -> Res
     Ok(())
 }
 
-/// The entries of an object, as far as it is sound. The read-back deals with the rest.
-fn entries_of(work: &Work<'_>, run: &Run, log: LogName) -> Result<Vec<LogEntry>, Failure> {
-    let object = run.object(Name::Log(log));
-    let mut reader = ObjectReader::new(&object.name, work.member.key.clone());
-    for part in work.storage.read(parts(object).collect()) {
-        reader.add(&part?);
+/// Asks the uploader of an order for a sign of life. It draws a token when it next lists its folder.
+pub(super) fn knock(work: &mut Work<'_>, folder: &str) -> Result<(), StorageError> {
+    // The length shows a second knock in a storage whose listings have no version.
+    let length = 1 + work.press.random.next_u32() as usize % 256;
+    work.storage.put(&names::knock(folder), vec![0; length].into())
+}
+
+/// Knocks at the orders that this cluster was restored from. A restore follows the child unless its parent answers.
+pub(super) fn knock_at_parents(work: &mut Work<'_>) -> Result<(), StorageError> {
+    if work.order.ancestors.is_empty() {
+        return Ok(());
     }
 
-    let mut entries = Vec::new();
-    while let Ok(Some((_, mut body))) = reader.next_piece() {
-        while !body.is_empty()
-            && let Ok(entry) = take_message(&mut body)
-        {
-            entries.push(entry);
-        }
-    }
-    Ok(entries)
+    let (ancestors, now_s) = (&work.order.ancestors, work.now.unix_s);
+    let may_go_on = |manifest: &BackupManifest| {
+        ancestors.contains(&manifest.lineage) && !manifest.has_ended && now_s <= manifest.covered_unix_s + SILENCE_S_MAX
+    };
+    let mut runs = catalog::survey(work.storage)?;
+    runs.retain(|run| run.manifest.as_ref().is_some_and(may_go_on));
+    runs.iter().try_for_each(|run| knock(work, &run.folder))
 }

@@ -1,16 +1,18 @@
 //! What the uploader has seen in the storage, and which objects it has read back.
 //!
 //! Objects that the newest moment needs are read at once, and so are those that the listing shows as changed. Older ones follow
-//! slowly, newest first. After that all are read again and again, more slowly still, since not every damage shows in a listing.
+//! slowly, newest first. After that all are read again and again, ever more rarely, since not every damage shows in a listing.
+//!
+//! An object is damaged only if its bytes are wrong. One that the storage does not give is of no use now, but may be later.
 
 use super::Work;
 use crate::catalog::{Run, Stretch};
 use crate::manifest;
 use crate::names::{BaseName, Name};
-use crate::object::{PART_BYTES, ReadBack};
-use crate::piece::PieceError;
+use crate::object::ReadBack;
 use crate::storage::{Listed, StorageError};
 use std::collections::{BTreeMap, VecDeque};
+use std::mem::discriminant;
 
 /// The rate for old objects that this uploader has not read yet, bytes per ms.
 const FIRST_BYTES_PER_MS: u64 = 1 << 10;
@@ -18,23 +20,30 @@ const FIRST_BYTES_PER_MS: u64 = 1 << 10;
 const AGAIN_BYTES_PER_MS: u64 = 16;
 /// A request counts as at least so many bytes.
 const REQUEST_BYTES: u64 = 16 << 10;
-/// No object is read again sooner, ms.
-const AGAIN_MS: u64 = 60_000;
-/// A turn reads about so much, bytes. The uploads wait meanwhile.
-const TURN_BYTES: u64 = 2 * PART_BYTES;
+/// The first and the longest pause before an object is read again, ms.
+const AGAIN_MS: (u64, u64) = (60_000, 24 * 3_600_000);
 /// A turn makes at most so many requests.
 const TURN_REQUESTS: usize = 32;
 
 /// The pause after an old object could not be read, ms.
 const RETRY_MS: u64 = 2_000;
-/// So many failures in a row make an object count as damaged.
+/// So many passing failures in a row make an object count as unreadable.
 const FAILURES_MAX: u32 = 5;
 
-/// What reading an object showed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Verdict {
+    Sound,
+    Damaged,
+    Unreadable(StorageError),
+}
+
+/// The result of reading an object.
 struct Proof {
     object: Listed,
-    verdict: Result<(), PieceError>,
+    verdict: Verdict,
     read_ms: u64,
+    /// The pause before it is read again. It grows while the verdict stays the same.
+    pause_ms: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,6 +57,8 @@ enum Urgency {
 pub(super) struct Findings {
     /// The stretch that has them, if objects are as sound as is known.
     pub(super) stretch: Option<Stretch>,
+    /// The same if the unreadable objects can be read again. Only what this lacks is lost.
+    pub(super) kept: Option<Stretch>,
     /// Its newest copy, with the length; and the bytes and the number of the objects behind that.
     pub(super) newest: Option<(BaseName, u64, (u64, u64))>,
     /// The copy from which on all its objects were read back.
@@ -73,20 +84,29 @@ pub(super) struct Inventory {
 }
 
 impl Inventory {
-    pub(super) fn objects(&self) -> usize {
-        self.run.objects.len()
+    /// The last listing.
+    pub(super) fn objects(&self) -> &BTreeMap<String, Listed> {
+        &self.run.objects
     }
 
-    /// The objects that could not be read back.
-    pub(super) fn damaged(&self) -> impl Iterator<Item = (&str, &PieceError)> {
-        self.proofs.iter().filter_map(|(name, proof)| Some((name.as_str(), proof.verdict.as_ref().err()?)))
+    /// The objects whose bytes are wrong.
+    pub(super) fn damaged(&self) -> impl Iterator<Item = &str> {
+        self.proofs.iter().filter(|(_, proof)| proof.verdict == Verdict::Damaged).map(|(name, _)| name.as_str())
+    }
+
+    /// The objects that the storage does not give, each with its reason.
+    pub(super) fn unreadable(&self) -> impl Iterator<Item = (&str, &StorageError)> {
+        self.proofs.iter().filter_map(|(name, proof)| match &proof.verdict {
+            Verdict::Unreadable(error) => Some((name.as_str(), error)),
+            Verdict::Sound | Verdict::Damaged => None,
+        })
     }
 
     /// Takes a new listing. `known_damaged`: what a former uploader found.
     pub(super) fn replace(&mut self, run: Run, index: u64, known_damaged: &[String], now_ms: u64) {
         for object in known_damaged.iter().filter_map(|name| run.objects.get(name)) {
-            let verdict = Err(PieceError::Damaged("another member could not read it"));
-            self.proofs.entry(object.name.clone()).or_insert(Proof { object: object.clone(), verdict, read_ms: 0 });
+            let proof = Proof { object: object.clone(), verdict: Verdict::Damaged, read_ms: 0, pause_ms: AGAIN_MS.0 };
+            self.proofs.entry(object.name.clone()).or_insert(proof);
         }
         self.proofs.retain(|name, _| run.objects.contains_key(name));
 
@@ -105,18 +125,18 @@ impl Inventory {
         self.queue.len() < before
     }
 
-    fn verdict(&self, path: &str) -> Option<bool> {
+    fn verdict(&self, path: &str) -> Option<&Verdict> {
         let proof = self.proofs.get(path).filter(|proof| self.run.objects.get(path) == Some(&proof.object));
-        proof.map(|proof| proof.verdict.is_ok())
+        proof.map(|proof| &proof.verdict)
     }
 
-    fn not_damaged(&self) -> Run {
-        self.run.only(|path| self.verdict(path) != Some(false))
+    fn usable(&self) -> Run {
+        self.run.only(|path| self.verdict(path).is_none_or(|verdict| *verdict == Verdict::Sound))
     }
 
     /// Orders what is to be read.
     fn line_up(&mut self, now_ms: u64) {
-        let needed_from = self.not_damaged().bases.last().map_or(0, |base| base.index);
+        let needed_from = self.usable().bases.last().map_or(0, |base| base.index);
         let is_under_way = |object: &Listed| {
             [&self.reading, &self.paused].into_iter().flatten().any(|(_, read_back)| read_back.object() == object)
         };
@@ -131,7 +151,7 @@ impl Inventory {
             let (urgency, rank) = match self.proofs.get(&object.name) {
                 _ if is_under_way(object) => continue,
                 None if !is_needed => (Urgency::First, u64::MAX - index),
-                Some(proof) if proof.object == *object && now_ms < proof.read_ms + AGAIN_MS => continue,
+                Some(proof) if proof.object == *object && now_ms < proof.read_ms + proof.pause_ms => continue,
                 Some(proof) if proof.object == *object => (Urgency::Again, proof.read_ms),
                 _ => (Urgency::Now, index),
             };
@@ -147,11 +167,12 @@ impl Inventory {
     }
 
     /// Reads what is due. Returns whether the findings may have changed.
-    pub(super) fn read(&mut self, work: &Work<'_>) -> Result<bool, StorageError> {
+    pub(super) fn read(&mut self, work: &mut Work<'_>) -> Result<bool, StorageError> {
         let (now_ms, mut bytes, mut has_news) = (work.now.ms, 0, false);
         for _ in 0..TURN_REQUESTS {
             let Some((urgency, mut read_back)) = self.next(work) else { break };
-            let step_bytes = read_back.step_bytes().max(REQUEST_BYTES);
+            let step_bytes = read_back.bytes_left().clamp(REQUEST_BYTES, work.pace.bytes());
+            work.pace.count(step_bytes);
             let rate = if urgency == Urgency::First { FIRST_BYTES_PER_MS } else { AGAIN_BYTES_PER_MS };
             if urgency != Urgency::Now {
                 self.rested_ms = now_ms + step_bytes / rate;
@@ -165,42 +186,45 @@ impl Inventory {
             }
             match stepped? {
                 None => self.reading = Some((urgency, read_back)),
-                Some(verdict) => {
-                    let (object, is_sound) = (read_back.object().clone(), verdict.is_ok());
-                    has_news |= self.verdict(&object.name) != Some(is_sound);
-                    self.proofs.insert(object.name.clone(), Proof { object, verdict, read_ms: now_ms });
-                    if !is_sound {
-                        // The newest moment may now need older objects.
-                        self.line_up(now_ms);
-                    }
-                }
+                Some(verdict) => has_news |= self.note(read_back.object().clone(), verdict, now_ms),
             }
             bytes += step_bytes;
-            if bytes >= TURN_BYTES {
+            if bytes >= work.pace.bytes() {
                 break;
             }
         }
         Ok(has_news)
     }
 
-    /// Reads the next part. An object that fails again and again, although the manifest can be read, is as good as damaged.
-    fn step(
-        &mut self,
-        read_back: &mut ReadBack,
-        work: &Work<'_>,
-    ) -> Result<Option<Result<(), PieceError>>, StorageError> {
-        let (outcome, name) = (read_back.step(work.storage), &read_back.object().name);
-        let failures = self.failing.take_if(|(failing, _)| failing == name).map_or(0, |(_, failures)| failures);
-        if outcome.is_ok() {
-            return outcome;
+    /// Keeps a verdict. Returns whether it is news.
+    fn note(&mut self, object: Listed, verdict: Verdict, now_ms: u64) -> bool {
+        let is_news = self.verdict(&object.name).map(discriminant) != Some(discriminant(&verdict));
+        let last_pause_ms = self.proofs.get(&object.name).filter(|_| !is_news).map_or(0, |proof| proof.pause_ms);
+        let (pause_ms, is_sound) = ((4 * last_pause_ms).clamp(AGAIN_MS.0, AGAIN_MS.1), verdict == Verdict::Sound);
+        self.proofs.insert(object.name.clone(), Proof { object, verdict, read_ms: now_ms, pause_ms });
+
+        // The newest moment may now need older objects.
+        if !is_sound {
+            self.line_up(now_ms);
         }
+        is_news
+    }
+
+    /// Reads the next part. A failure is the object's own only if the manifest can be read meanwhile.
+    fn step(&mut self, read_back: &mut ReadBack, work: &Work<'_>) -> Result<Option<Verdict>, StorageError> {
+        let (outcome, name) = (read_back.step(work.storage, work.pace.bytes()), &read_back.object().name);
+        let failures = self.failing.take_if(|(failing, _)| failing == name).map_or(0, |(_, failures)| failures);
+        let error = match outcome {
+            Ok(checked) => return Ok(checked.map(|checked| checked.map_or(Verdict::Damaged, |()| Verdict::Sound))),
+            Err(error) => error,
+        };
 
         manifest::read(work.storage, work.folder)?;
-        if failures + 1 >= FAILURES_MAX {
-            return Ok(Some(Err(PieceError::Damaged("it cannot be read"))));
+        if matches!(error, StorageError::Refused(_)) || failures + 1 >= FAILURES_MAX {
+            return Ok(Some(Verdict::Unreadable(error)));
         }
         self.failing = Some((name.clone(), failures + 1));
-        outcome
+        Err(error)
     }
 
     /// The object to go on with, if it is time.
@@ -226,15 +250,17 @@ impl Inventory {
     pub(super) fn findings(&self) -> Findings {
         // A new copy may be ahead of the log for a moment, and is then a stretch of its own.
         let reaching = |run: &Run| run.stretches().into_iter().find(|stretch| stretch.last >= self.index);
-        let usable = self.not_damaged();
+        let usable = self.usable();
         let stretch = reaching(&usable);
+        let kept = reaching(&self.run.only(|path| self.verdict(path) != Some(&Verdict::Damaged)));
 
         let newest = stretch.and(usable.bases.last()).map(|&base| {
             let logs = usable.behind(base.index);
             let log_bytes = logs.iter().map(|&log| usable.object(Name::Log(log)).bytes).sum();
             (base, usable.object(Name::Base(base)).bytes, (log_bytes, logs.len() as u64))
         });
-        let proven = reaching(&self.run.only(|path| self.verdict(path) == Some(true))).map(|stretch| stretch.from);
-        Findings { stretch, newest, proven, is_reading: self.is_reading() }
+        let proven =
+            reaching(&self.run.only(|path| self.verdict(path) == Some(&Verdict::Sound))).map(|stretch| stretch.from);
+        Findings { stretch, kept, newest, proven, is_reading: self.is_reading() }
     }
 }

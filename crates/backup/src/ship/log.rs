@@ -2,18 +2,16 @@
 
 use super::{Failure, Work, hold};
 use crate::names::{LogName, Name};
+use crate::object::ReadBack;
 use crate::piece::put_message;
+use crate::storage::Listed;
 use bytes::Bytes;
 use quorate_proto::quoratepb::backup_piece::Kind;
 use quorate_proto::quoratepb::{BackupMark, BackupPiece};
 use quorate_store::meta::backup::Boundary;
 
-/// Entries of one object, about, bytes. A slow connection gets smaller ones.
-const PIECE_BYTES_MAX: usize = 8 << 20;
-const PIECE_BYTES_MIN: usize = 256 << 10;
-/// Small objects are joined when there are so many, or so many bytes of them.
+/// Small objects are joined when there are so many, or as many bytes of them as a turn may move.
 const JOINED_MAX: usize = 256;
-const JOINED_BYTES_MAX: usize = 8 << 20;
 const HOUR_S: i64 = 3600;
 
 /// What an upload came to.
@@ -27,17 +25,13 @@ pub(super) struct Uploaded {
     pub(super) removed: Vec<String>,
 }
 
+#[derive(Default)]
 pub(super) struct LogUpload {
-    piece_bytes: usize,
     /// Small objects that are to be joined.
     recent: Vec<(LogName, Bytes)>,
 }
 
 impl LogUpload {
-    pub(super) fn new() -> Self {
-        Self { piece_bytes: PIECE_BYTES_MAX, recent: Vec::new() }
-    }
-
     /// Uploads the next entries behind `done`, and moves it on. `mark` has the cluster's tokens. `may_skip`: entries that
     /// this member lacks are given up.
     pub(super) fn next(
@@ -48,7 +42,7 @@ impl LogUpload {
         may_skip: bool,
     ) -> Result<Uploaded, Failure> {
         let applied = work.view.applied;
-        let entries = work.log.read(done.index + 1, applied.index, self.piece_bytes)?;
+        let entries = work.log.read(done.index + 1, applied.index, work.pace.bytes() as usize)?;
         let Some(first) = entries.first().map(|entry| entry.index) else { return Ok(Uploaded::default()) };
         let follows_gap = first > done.index + 1;
         if follows_gap && !may_skip {
@@ -64,17 +58,18 @@ impl LogUpload {
 
         let is_all = last == applied.index;
         let (revision, digest) = if is_all { (applied.revision, applied.digest) } else { (0, 0) };
-        // The time of an object says that no change before it is missing, which a member that may lag does not know.
-        let unix_s = work.now.stale_since_s.map_or(work.now.unix_s, |since_s| since_s.max(done.unix_s));
-        let (kind, run, cluster_id) = (Kind::Log as i32, work.order.run, work.member.cluster_id);
+        let (kind, run, cluster_id, unix_s) =
+            (Kind::Log as i32, work.order.run, work.member.cluster_id, work.now.unix_s);
         let head =
             BackupPiece { kind, run, first, last, revision, digest, unix_s, cluster_id, ..BackupPiece::default() };
-        let (name, piece) = (LogName { first, last, revision, unix_s }, work.press.make(head, &raw));
+        let piece = work.press.make(head, &raw);
 
-        let put = put_while_held(work, mark, name, piece.clone());
-        let piece_bytes = if put.is_ok() { self.piece_bytes * 2 } else { self.piece_bytes / 2 };
-        self.piece_bytes = piece_bytes.clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX);
-        put?;
+        // No entry is later than the time in the name. A revision there adds that no earlier change is missing, which a member
+        // that may lag does not know.
+        let name =
+            LogName { first, last, revision: if work.now.stale_since_s.is_none() { revision } else { 0 }, unix_s };
+        work.pace.count(raw.len() as u64);
+        put_while_held(work, mark, name, piece.clone())?;
 
         // No joined object spans a gap or a step of the clocks, so that both show in the names.
         let is_set_back = unix_s < done.unix_s;
@@ -87,6 +82,7 @@ impl LogUpload {
 
         done.index = last;
         if is_all {
+            let unix_s = work.now.stale_since_s.map_or(unix_s, |since_s| since_s.max(done.unix_s));
             let Boundary { v2_index, auth_revision, others, .. } = applied;
             *done = BackupMark { revision, v2_index, auth_revision, others, digest, unix_s, ..std::mem::take(done) };
         }
@@ -95,11 +91,11 @@ impl LogUpload {
 
     /// Makes one object of many, so that a restore has less to fetch. An hour's last moment stays the end of an object. Returns the
     /// names of those that it removed.
-    fn join(&mut self, work: &Work<'_>) -> Vec<String> {
+    fn join(&mut self, work: &mut Work<'_>) -> Vec<String> {
         let bytes: usize = self.recent.iter().map(|(_, piece)| piece.len()).sum();
         let hour = |unix_s: i64| unix_s.div_euclid(HOUR_S);
         let is_hour_over = self.recent.first().is_some_and(|(name, _)| hour(name.unix_s) != hour(work.now.unix_s));
-        if self.recent.len() < JOINED_MAX && bytes < JOINED_BYTES_MAX && !is_hour_over {
+        if self.recent.len() < JOINED_MAX && (bytes as u64) < work.pace.bytes() && !is_hour_over {
             return Vec::new();
         }
 
@@ -112,9 +108,13 @@ impl LogUpload {
         let [(first, _), .., (last, _)] = &small[..] else { return Vec::new() };
 
         let joined: Vec<u8> = small.iter().flat_map(|(_, piece)| piece.iter().copied()).collect();
-        let name = Name::Log(LogName { first: first.first, ..*last });
-        // Without it the small ones stay.
-        if work.storage.put(&name.path(work.folder), joined.into()).is_err() {
+        let name = Name::Log(LogName { first: first.first, ..*last }).path(work.folder);
+        let object = Listed { name, bytes: joined.len() as u64, version: String::new() };
+        work.pace.count(2 * object.bytes);
+
+        // The small ones go only when the joined one has been read back.
+        let put = work.storage.put(&object.name, joined.into());
+        if put.and_then(|()| ReadBack::new(object, work.member.key.clone()).finish(work.storage)) != Ok(Ok(())) {
             return Vec::new();
         }
         let names: Vec<String> = small.iter().map(|(name, _)| Name::Log(*name).path(work.folder)).collect();

@@ -7,15 +7,17 @@
 mod hold;
 mod inventory;
 mod log;
+mod pace;
 mod standby;
 mod uploader;
 
 use crate::key::{self, Key};
 use crate::names;
 use crate::piece::Press;
-use crate::retention::Pruned;
+use crate::retention::{Pruned, Pruning};
 use crate::storage::{ObjectStorage, StorageError};
 pub use hold::is_contested;
+use pace::Pace;
 use quorate_node::wal::LogReader;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupMark, BackupOrder};
@@ -101,7 +103,7 @@ enum Failure {
 
 impl From<StorageError> for Failure {
     fn from(error: StorageError) -> Self {
-        Self::Passing(error.0)
+        Self::Passing(error.to_string())
     }
 }
 
@@ -121,6 +123,7 @@ struct Work<'a> {
     storage: &'a dyn ObjectStorage,
     log: &'a mut LogReader,
     press: &'a mut Press,
+    pace: &'a mut Pace,
 }
 
 impl Work<'_> {
@@ -179,6 +182,9 @@ pub struct Shipper {
     mark: BackupMark,
     log: LogReader,
     press: Press,
+    pace: Pace,
+    /// Whether this process has asked for a sign of the cluster that it may be a copy of.
+    has_knocked: bool,
     role: Role,
 }
 
@@ -186,7 +192,8 @@ impl Shipper {
     /// `log` reads the member's own log. `random` draws tokens, and what encryption needs.
     pub fn new(member: Member, order: BackupOrder, log: LogReader, random: StdRng) -> Self {
         let (folder, press) = (names::folder(&order), Press { key: member.key.clone(), random });
-        Self { member, order, folder, mark: BackupMark::default(), log, press, role: Role::Standby(Standby::default()) }
+        let (mark, role) = (BackupMark::default(), Role::Standby(Standby::default()));
+        Self { member, order, folder, mark, log, press, pace: Pace::new(), has_knocked: false, role }
     }
 
     /// The order, as it was last seen.
@@ -209,8 +216,12 @@ impl Shipper {
             return Turn::default();
         }
 
-        let Self { member, order, folder, mark, log, press, role } = self;
-        let mut work = Work { member, order, folder, view, now, storage, log, press };
+        let Self { member, order, folder, mark, log, press, pace, has_knocked, role } = self;
+        pace.begin_turn(now.ms);
+        let mut work = Work { member, order, folder, view, now, storage, log, press, pace };
+        if !*has_knocked && (standby::has_moved(&work) || uploader::has_moved(member, mark)) {
+            *has_knocked = hold::knock(&mut work, folder).is_ok();
+        }
         match role {
             Role::Standby(standby) => Turn { proposal: standby.turn(&mut work, mark), is_behind: false },
             Role::Uploader(uploader) => uploader.turn(&mut work, mark),
@@ -234,8 +245,8 @@ impl Shipper {
     /// Uploads what is left. A member that stops does so even if it is not the uploader, since that may stop, too.
     pub fn finish(mut self, end: End, now: Now, view: &BackupView, storage: &dyn ObjectStorage) -> Result<(), String> {
         self.follow(now, view);
-        let Self { member, order, folder, mark, log, press, role } = &mut self;
-        let mut work = Work { member, order, folder, view, now, storage, log, press };
+        let Self { member, order, folder, mark, log, press, pace, role, .. } = &mut self;
+        let mut work = Work { member, order, folder, view, now, storage, log, press, pace };
         match role {
             _ if mark.is_superseded => Ok(()),
             // A member that replays its log passes through old orders, which must get nothing more.
@@ -253,9 +264,10 @@ impl Shipper {
         }
     }
 
-    /// Whether this member may prune: it uploads, its cluster holds the order, and the newest copy is read back.
-    pub fn may_prune(&self) -> bool {
-        matches!(&self.role, Role::Uploader(uploader) if uploader.is_at_rest())
+    /// The pruning that is due, if this member uploads and has read back what the newest moment needs.
+    pub fn begin_pruning(&mut self, now: Now) -> Option<Pruning> {
+        let Role::Uploader(uploader) = &mut self.role else { return None };
+        uploader.begin_pruning(&self.order, now)
     }
 
     /// Whether the store is to be copied: there is no copy that the log leads on from, or a restore would take too long.

@@ -17,7 +17,7 @@ const LACKING_FACTOR: u64 = 5;
 /// Between two checks while the last one found a problem, ms.
 const RECHECK_MS: u64 = 3_000;
 /// A manifest that lacks so many tokens is not the one that the uploader writes.
-const TOKENS_BEHIND_MAX: u64 = 3;
+const TOKENS_BEHIND_MAX: u64 = 2;
 
 const APART: &str = "it does not find what the uploader wrote. Either the place was emptied, or the members do not share it: \
     they all need the same folder or bucket";
@@ -29,6 +29,8 @@ pub(super) struct Standby {
     /// Why this member could not upload, and whether that is because it sees another place.
     trouble: Option<(String, bool)>,
     check_ms: u64,
+    /// How far the uploader was at the last check, and whether it had a problem.
+    checked: (u64, u64, bool),
     /// Whether the last check could expect a manifest.
     expected_manifest: bool,
     proposed_ms: Option<u64>,
@@ -52,7 +54,11 @@ impl Standby {
             self.seen.filter(|(seen, _)| *seen == progress && !is_idle).map_or(now_ms, |(_, since_ms)| since_ms);
         self.seen = Some((progress, since_ms));
 
-        if mark.member != 0 && (now_ms >= self.check_ms || mark.proven.is_some() != self.expected_manifest) {
+        // An idle cluster is checked once for each manifest.
+        let state = (mark.index, mark.token_count, mark.problem.is_empty());
+        let is_due = now_ms >= self.check_ms && (self.trouble.is_some() || self.check_ms == 0 || state != self.checked);
+        if mark.member != 0 && (is_due || mark.proven.is_some() != self.expected_manifest) {
+            self.checked = state;
             self.check(work, mark);
         }
         if self.proposed_ms.is_some_and(|proposed_ms| now_ms < proposed_ms + PROPOSAL_MS) {

@@ -6,15 +6,17 @@ use super::hold::{self, MOVED, MOVED_WAIT_MS, TOKENS_MAX};
 use super::inventory::{Findings, Inventory};
 use super::log::LogUpload;
 use super::{CHECK_INTERVAL_MS, End, Failure, Member, Now, PROPOSAL_MS, Turn, Work, other_key, shortened};
-use crate::catalog::{self, Run};
+use crate::catalog::{self, Run, Stretch};
 use crate::key::id_of;
-use crate::manifest;
+use crate::manifest::{self, PAUSE_S_MAX};
 use crate::names::{self, BaseName, Name};
-use crate::object::ReadBack;
+use crate::object::{PART_BYTES, ReadBack};
 use crate::piece::PieceError;
-use crate::retention::{self, Pruned};
+use crate::retention::{self, Pruned, Pruning};
 use crate::storage::StorageError;
-use quorate_proto::quoratepb::{BackupCopy, BackupManifest, BackupMark, BackupRetention};
+use quorate_go_compat::counted;
+use quorate_proto::quoratepb::{BackupCopy, BackupManifest, BackupMark, BackupOrder, BackupRetention};
+use quorate_store::meta::backup::note_unwatched;
 use rand::Rng;
 
 /// Between two uploads while there are changes, ms.
@@ -33,6 +35,8 @@ const COPY_RETRY_MS: (u64, u64) = (15_000, 600_000);
 const BASE_BYTES_MIN: u64 = 32 << 20;
 /// Or when the log has so many objects: a restore fetches each.
 const LOG_OBJECTS_MAX: u64 = 4_096;
+/// Between two prunings, ms: normally, and while anything fails. The place may be full then.
+const PRUNE_INTERVAL_MS: (u64, u64) = (3_600_000, 60_000);
 /// A manifest names at most so many damaged objects.
 const DAMAGED_MAX: usize = 1_024;
 
@@ -70,12 +74,19 @@ pub(super) struct Uploader {
     done: BackupMark,
     /// Whether this process has written the manifest, and found no other cluster's objects.
     holds: bool,
+    /// Whether the last listing has found no sign of another cluster. That needs no write.
+    is_surveyed: bool,
     /// Until when it waits, because it may run on a copy.
     moved_until_ms: Option<u64>,
     /// A token that is not in the manifest yet.
     token: Option<u64>,
     /// The manifest as this process last wrote it.
     written: BackupManifest,
+    /// When this uploader began, and when it last wrote the manifest.
+    begun_ms: u64,
+    written_ms: u64,
+    /// Both clocks at its last turn.
+    watched: Option<(u64, i64)>,
     survey_ms: u64,
     /// Since when the storage works and this member's log has a gap.
     lacking_since_ms: Option<u64>,
@@ -89,29 +100,35 @@ pub(super) struct Uploader {
     uploads: Attempts,
     copies: Attempts,
     prune_problem: Option<String>,
+    /// When it last began to prune, and by which retention.
+    pruned: Option<(u64, BackupRetention)>,
     /// When it last proposed, and the mark that this was to follow.
     proposed: Option<(u64, BackupMark)>,
 }
 
 impl Uploader {
     pub(super) fn new(member: &Member, mark: &BackupMark, now: Now) -> Self {
-        let has_moved = mark.member == member.id && mark.home != 0 && mark.home != member.home;
         Self {
             done: mark.clone(),
             holds: false,
-            moved_until_ms: has_moved.then_some(now.ms + MOVED_WAIT_MS),
+            is_surveyed: false,
+            moved_until_ms: has_moved(member, mark).then_some(now.ms + MOVED_WAIT_MS),
             token: None,
             written: BackupManifest::default(),
+            begun_ms: now.ms,
+            written_ms: 0,
+            watched: None,
             survey_ms: 0,
             lacking_since_ms: None,
             turn_unix_s: 0,
             inventory: Inventory::default(),
-            log: LogUpload::new(),
+            log: LogUpload::default(),
             has_uploaded: mark.checked_unix_s != 0,
             checks: Attempts::default(),
             uploads: Attempts::default(),
             copies: Attempts::default(),
             prune_problem: None,
+            pruned: None,
             proposed: None,
         }
     }
@@ -126,6 +143,7 @@ impl Uploader {
             *self = Self::new(work.member, mark, work.now);
         }
 
+        self.watch_clock(work);
         self.turn_unix_s = work.now.stale_since_s.unwrap_or(work.now.unix_s);
         let (problem, is_behind) = match work.key_problem().map_or_else(|| Ok(self.step(work, mark)), Err) {
             Err(problem) => (Some(problem), false),
@@ -144,9 +162,30 @@ impl Uploader {
             self.done.problem = problem.unwrap_or_default();
         }
         let failed_copy = self.copies.problem.as_ref().filter(|_| self.done.base_index != 0);
-        self.done.warning = failed_copy.or(self.prune_problem.as_ref()).cloned().unwrap_or_default();
+        let warning = failed_copy.or(self.prune_problem.as_ref()).cloned();
+        self.done.warning = warning.or_else(|| self.unreadable_text()).unwrap_or_default();
 
         Turn { proposal: self.next_mark(work, mark).map(|next| work.proposal(mark, next)), is_behind }
+    }
+
+    /// Notes the time that the clock shows to have passed, but that no uploader has lived through.
+    fn watch_clock(&mut self, work: &Work<'_>) {
+        let Now { ms, unix_s, .. } = work.now;
+        let expected_s = match self.watched.replace((ms, unix_s)) {
+            Some((then_ms, then_s)) => then_s + (ms.saturating_sub(then_ms) / 1_000).cast_signed(),
+            None if self.done.checked_unix_s == 0 => work.order.unix_s,
+            None => self.done.checked_unix_s,
+        };
+        note_unwatched(&mut self.done.unwatched, expected_s, unix_s);
+        self.done.checked_unix_s = self.done.checked_unix_s.min(unix_s);
+    }
+
+    fn unreadable_text(&self) -> Option<String> {
+        let (_, error) = self.inventory.unreadable().next()?;
+        let objects = counted(self.inventory.unreadable().count() as u64, "object");
+        Some(shortened(&format!(
+            "the storage does not give {objects}, so some older moments cannot be restored now: {error}"
+        )))
     }
 
     fn problem(&self) -> Option<String> {
@@ -189,7 +228,7 @@ impl Uploader {
                 }
             }
         }
-        let is_reading = self.holds && self.checks.failures == 0 && self.inventory.is_reading();
+        let is_reading = self.is_surveyed && self.checks.failures == 0 && self.inventory.is_reading();
         if !self.holds || now_ms < self.uploads.next_ms {
             return Ok(is_reading);
         }
@@ -218,7 +257,7 @@ impl Uploader {
                 of(self).fail(now_ms, "the storage does not keep what is written to it");
             }
             Failure::Superseded => {
-                (self.holds, self.survey_ms) = (false, 0);
+                (self.holds, self.is_surveyed, self.survey_ms) = (false, false, 0);
                 self.checks.fail(now_ms, "another cluster writes to this backup");
                 return Err(Superseded);
             }
@@ -239,7 +278,7 @@ impl Uploader {
         }
         if uploaded.follows_gap {
             // Only a new copy of the store helps, unless there is one behind the gap.
-            self.lose(work);
+            self.lose(work, true);
             self.survey_ms = 0;
         }
         Ok(uploaded.is_behind)
@@ -254,6 +293,12 @@ impl Uploader {
             self.survey(work, mark)?;
         }
 
+        // This comes before any write, so that a place that is full can be pruned.
+        let read = if self.is_surveyed { self.inventory.read(work) } else { Ok(false) };
+        if read == Ok(true) {
+            self.conclude(work);
+        }
+
         if let Some(token) = self.token.filter(|token| *token == 0 || mark.tokens.contains(token)) {
             self.write_manifest(work, mark, token, false)?;
             self.token = None;
@@ -263,22 +308,26 @@ impl Uploader {
             }
         }
 
-        if self.holds && self.inventory.read(work)? {
-            self.conclude(work);
-        }
+        read?;
         Ok(self.token.is_none() && !self.inventory.is_reading())
     }
 
     fn survey(&mut self, work: &mut Work<'_>, mark: &BackupMark) -> Result<(), Failure> {
-        let known_damaged = match hold::confirm(work, mark) {
-            Ok(manifest) => manifest.damaged,
-            Err(Failure::NotHeld) => {
+        self.is_surveyed = false;
+        let run = catalog::list(work.storage, work.folder)?;
+        let has_changed = |name: String| run.objects.get(&name) != self.inventory.objects().get(&name);
+        let (manifest, has_knock) = (names::manifest(work.folder), has_changed(names::knock(work.folder)));
+        let is_known = self.holds && run.objects.contains_key(&manifest) && !has_changed(manifest);
+
+        let known_damaged = match (!is_known).then(|| hold::confirm(work, mark)) {
+            None => Vec::new(),
+            Some(Ok(manifest)) => manifest.damaged,
+            Some(Err(Failure::NotHeld)) => {
                 self.holds = false;
                 Vec::new()
             }
-            Err(failure) => return Err(failure),
+            Some(Err(failure)) => return Err(failure),
         };
-        let run = catalog::list(work.storage, work.folder)?;
         if !self.holds {
             check_unnamed_key(work, &run)?;
             hold::compare_history(work, &run, self.done.index)?;
@@ -288,33 +337,62 @@ impl Uploader {
         if self.moved_until_ms.is_some_and(|until_ms| work.now.ms < until_ms) {
             return Ok(());
         }
-        (self.moved_until_ms, self.done.home) = (None, work.member.home);
+        (self.moved_until_ms, self.done.home, self.is_surveyed) = (None, work.member.home, true);
+        if self.done.checked_unix_s == 0 {
+            // Without the knock, a parent that runs shows with its next manifest.
+            let _ = hold::knock_at_parents(work);
+        }
 
         self.inventory.replace(run, self.done.index, &known_damaged, work.now.ms);
-        self.survey_ms = work.now.ms + (CHECK_INTERVAL_MS + self.inventory.objects() as u64).min(CHECK_INTERVAL_MS_MAX);
+        self.survey_ms =
+            work.now.ms + (CHECK_INTERVAL_MS + self.inventory.objects().len() as u64).min(CHECK_INTERVAL_MS_MAX);
         self.done.checked_unix_s = work.now.unix_s;
         if work.view.is_covered_by(&self.done) {
             self.done.covered_unix_s = work.now.unix_s;
         }
-        self.token.get_or_insert_with(|| if work.view.has_tokens { work.press.random.next_u64().max(1) } else { 0 });
+        if has_knock || self.is_manifest_due(work) {
+            self.token
+                .get_or_insert_with(|| if work.view.has_tokens { work.press.random.next_u64().max(1) } else { 0 });
+        }
         self.conclude(work);
         Ok(())
     }
 
+    /// A new uploader keeps the end in the manifest close to its uploads, since a copy of its folder may begin at the same time.
+    fn is_manifest_due(&self, work: &Work<'_>) -> bool {
+        let longest_ms = PAUSE_S_MAX.unsigned_abs() * 1_000;
+        let is_idle = self.written.index == self.done.index;
+        let pause_ms = if is_idle {
+            longest_ms
+        } else {
+            ((self.written_ms - self.begun_ms.min(self.written_ms)) / 2).min(longest_ms)
+        };
+        !self.holds
+            || self.written.retention != Some(retention_of(work))
+            || self.written.history != Some(work.view.history)
+            || self.has_unwritten_damage()
+            || work.now.ms >= self.written_ms + pause_ms
+    }
+
+    fn has_unwritten_damage(&self) -> bool {
+        self.inventory.damaged().take(DAMAGED_MAX).ne(self.written.damaged.iter().map(String::as_str))
+    }
+
     /// Puts what the storage holds into the mark.
     fn conclude(&mut self, work: &Work<'_>) {
-        let Findings { stretch, newest, proven, is_reading } = self.inventory.findings();
+        let Findings { stretch, kept, newest, proven, is_reading } = self.inventory.findings();
         let (Some(stretch), Some((base, base_bytes, (log_bytes, log_objects)))) = (stretch, newest) else {
-            return self.lose(work);
+            return self.lose(work, kept.is_none());
         };
         (self.done.base_index, self.done.base_bytes) = (base.index, base_bytes);
         (self.done.log_bytes, self.done.log_objects) = (log_bytes, log_objects);
 
         // Pruning keeps a copy from before the time of which every revision is kept.
-        let has_shrunk = self.done.proven.is_some_and(|proven| proven.index < stretch.from.index);
+        let lacks_proven = |stretch: Stretch| self.done.proven.is_some_and(|proven| proven.index < stretch.from.index);
+        let (has_shrunk, has_lost) = (lacks_proven(stretch), kept.is_none_or(lacks_proven));
         let is_pruned = stretch.from.unix_s <= work.now.unix_s.saturating_sub(retention_of(work).all_s);
         let copy = |BaseName { index, revision, unix_s }| BackupCopy { index, revision, unix_s };
-        if has_shrunk && !is_pruned {
+        if has_lost && !is_pruned {
             (self.done.lost_unix_s, self.done.proven) = (work.now.unix_s, proven.map(copy));
         } else if let Some(proven) = proven.filter(|_| !is_reading).or(has_shrunk.then_some(stretch.from)) {
             self.done.proven = Some(copy(proven));
@@ -323,15 +401,14 @@ impl Uploader {
             self.copies = Attempts::default();
         }
 
-        let damaged = self.inventory.damaged().take(DAMAGED_MAX).map(|(name, _)| name);
-        if self.holds && self.token.is_none() && damaged.ne(self.written.damaged.iter().map(String::as_str)) {
+        if self.holds && self.token.is_none() && self.has_unwritten_damage() {
             self.survey_ms = 0;
         }
     }
 
-    /// No copy in the storage leads to the newest upload.
-    fn lose(&mut self, work: &Work<'_>) {
-        if self.done.base_index != 0 {
+    /// No copy in the storage leads to the newest upload. `is_lasting`: objects are missing or damaged, and not only unreadable.
+    fn lose(&mut self, work: &Work<'_>, is_lasting: bool) {
+        if is_lasting && self.done.base_index != 0 {
             self.done.lost_unix_s = work.now.unix_s;
         }
         (self.done.base_index, self.done.proven) = (0, None);
@@ -363,10 +440,13 @@ impl Uploader {
             index: self.done.index,
             covered_unix_s: covered_unix_s.max(self.done.unix_s),
             has_ended,
-            damaged: self.inventory.damaged().take(DAMAGED_MAX).map(|(name, _)| name.to_owned()).collect(),
+            damaged: self.inventory.damaged().take(DAMAGED_MAX).map(str::to_owned).collect(),
+            ancestors: work.order.ancestors.clone(),
+            history: Some(work.view.history),
+            began_empty: work.view.began_empty && work.order.ancestors.is_empty(),
         };
         manifest::write(work.storage, work.folder, &manifest)?;
-        self.written = manifest;
+        (self.written, self.written_ms) = (manifest, work.now.ms);
         Ok(())
     }
 
@@ -393,7 +473,7 @@ impl Uploader {
         self.done.covered_unix_s = match end {
             End::Cluster => work.now.unix_s,
             End::Order => self.turn_unix_s,
-            End::Member => self.written.covered_unix_s,
+            End::Member => self.written.covered_unix_s.max(self.turn_unix_s.min(self.done.covered_unix_s)),
         };
         self.write_manifest(work, mark, self.written.token, end == End::Order)
     }
@@ -403,9 +483,22 @@ impl Uploader {
         base_index == 0 || log_bytes >= base_bytes.max(BASE_BYTES_MIN) || log_objects >= LOG_OBJECTS_MAX
     }
 
-    /// Whether it has read back what the newest moment needs, and the manifest names what is damaged.
-    pub(super) fn is_at_rest(&self) -> bool {
-        self.holds && self.survey_ms != 0 && self.token.is_none() && !self.inventory.is_reading()
+    pub(super) fn begin_pruning(&mut self, order: &BackupOrder, now: Now) -> Option<Pruning> {
+        let retention = order.retention.unwrap_or(retention::DEFAULT);
+        let is_troubled =
+            !self.done.problem.is_empty() || self.copies.problem.is_some() || self.prune_problem.is_some();
+        let interval_ms = if is_troubled { PRUNE_INTERVAL_MS.1 } else { PRUNE_INTERVAL_MS.0 };
+        let is_due = self.pruned.is_none_or(|(then_ms, then)| then != retention || now.ms >= then_ms + interval_ms);
+        // A survey that is due may find a new copy, which must be read back first.
+        let is_current = self.is_surveyed && (self.survey_ms != 0 || self.checks.failures > 0);
+        if !is_due || !is_current || self.inventory.is_reading() {
+            return None;
+        }
+
+        self.pruned = Some((now.ms, retention));
+        let doubted = self.inventory.damaged().chain(self.inventory.unreadable().map(|(name, _)| name));
+        let (doubted, unwatched) = (doubted.map(str::to_owned).collect(), self.done.unwatched.clone());
+        Some(Pruning { order: order.clone(), now_s: now.unix_s, unwatched, doubted })
     }
 
     pub(super) fn wants_copy(&self, now: Now) -> bool {
@@ -419,6 +512,7 @@ impl Uploader {
     pub(super) fn copied(&mut self, now: Now, outcome: Result<(), String>) {
         // The pause also follows a success, in case the storage loses or damages every copy.
         self.copies.back_off(now.ms, COPY_RETRY_MS);
+        self.pruned.take_if(|_| outcome.is_ok());
         self.copies.problem = outcome.err().map(|error| shortened(&format!("cannot copy the store: {error}")));
         self.survey_ms = 0;
     }
@@ -426,6 +520,7 @@ impl Uploader {
     pub(super) fn pruned(&mut self, outcome: Result<Pruned, StorageError>) {
         let failure = outcome.map_or_else(Some, |pruned| {
             self.done.key_ids = pruned.key_ids;
+            self.survey_ms = if pruned.objects > 0 { 0 } else { self.survey_ms };
             pruned.failure
         });
         self.prune_problem = failure.map(|error| shortened(&format!("old objects cannot be removed: {error}")));
@@ -434,6 +529,11 @@ impl Uploader {
 
 /// Another cluster has written to the order's folder.
 struct Superseded;
+
+/// Whether this member uploaded last, but ran in another place then.
+pub(super) fn has_moved(member: &Member, mark: &BackupMark) -> bool {
+    mark.member == member.id && mark.home != 0 && mark.home != member.home
+}
 
 fn retention_of(work: &Work<'_>) -> BackupRetention {
     work.order.retention.unwrap_or(retention::DEFAULT)
@@ -445,7 +545,7 @@ fn check_unnamed_key(work: &Work<'_>, run: &Run) -> Result<(), Failure> {
         return Ok(());
     };
     let mut read_back = ReadBack::new(run.object(Name::Base(base)).clone(), work.member.key.clone());
-    match read_back.step(work.storage)? {
+    match read_back.step(work.storage, PART_BYTES)? {
         Some(Err(PieceError::WrongKey | PieceError::OtherKey { .. })) => {
             Err(Failure::Passing(other_key(id_of(work.member.key.as_ref()), None)))
         }

@@ -7,8 +7,8 @@ use quorate_backup::key::Key;
 use quorate_backup::memory_storage::{Fault, MemoryStorage};
 use quorate_backup::names::{LogName, Name, folder};
 use quorate_backup::piece::Press;
-use quorate_backup::retention::prune;
-use quorate_backup::storage::ObjectStorage;
+use quorate_backup::retention::Pruning;
+use quorate_backup::storage::{ObjectStorage, StorageError};
 use quorate_proto::quoratepb::{BackupOrder, BackupRetention};
 use quorate_testing::SeededRandom;
 use rand::SeedableRng;
@@ -18,14 +18,14 @@ use rand::rngs::StdRng;
 const NOTICE_S: i64 = 100;
 
 /// A cluster whose backup has a copy and some objects of the log.
-fn running(seed: u64, encrypted: bool) -> (Scene, SeededRandom) {
+pub(crate) fn running(seed: u64, encrypted: bool) -> (Scene, SeededRandom) {
     let (mut scene, mut random) = (Scene::new(seed, encrypted), SeededRandom::new(seed));
     work(&mut scene, &mut random, 4);
     assert_eq!(scene.health(), Default::default());
     (scene, random)
 }
 
-fn work(scene: &mut Scene, random: &mut SeededRandom, rounds: usize) {
+pub(crate) fn work(scene: &mut Scene, random: &mut SeededRandom, rounds: usize) {
     for _ in 0..rounds {
         (0..3).for_each(|_| scene.change(random));
         scene.note_time();
@@ -127,7 +127,10 @@ fn a_loss_that_cannot_be_repaired_stays_a_problem() {
 #[test]
 fn a_copy_that_cannot_be_read_is_replaced() {
     let (mut scene, mut random) = running(1, false);
-    scene.storage.lock(&scene.run().object(Name::Base(scene.run().bases[0])).name);
+    scene.storage.lock(
+        &scene.run().object(Name::Base(scene.run().bases[0])).name,
+        Some(StorageError::Refused("archived".to_owned())),
+    );
     scene.pass(3 * NOTICE_S, &mut random);
     assert_eq!(scene.health().problem, None);
     scene.assert_restored("from a new copy");
@@ -224,19 +227,22 @@ fn a_cluster_prunes_nothing_of_another() {
         let press = &mut Press { key: None, random: StdRng::seed_from_u64(0) };
         base::write(&scene.storage, order, 1, &scene.machines[0].store.moment(), scene.unix_s, press).unwrap();
     };
+    let prune = |order: &BackupOrder, now_s| {
+        Pruning { order: order.clone(), now_s, ..Pruning::default() }.run(&scene.storage).unwrap()
+    };
     let is_there = || !scene.storage.list(&folder(&scene.order)).unwrap().is_empty();
 
     // The second shares the lineage, as a clone does that was given an order of its own.
     for other in [order(97, 97, begun_s), order(98, scene.order.run, begun_s)] {
         copy(&other);
-        assert_eq!(prune(&scene.storage, &other, Some(scene.unix_s + 10)).unwrap().objects, 0);
+        assert_eq!(prune(&other, scene.unix_s + 10).objects, 0);
     }
 
     let successor = order(99, scene.order.run, scene.unix_s);
-    prune(&scene.storage, &successor, Some(scene.unix_s + 1_000)).unwrap();
+    prune(&successor, scene.unix_s + 1_000);
     assert!(is_there(), "the successor has no copy yet");
     copy(&successor);
-    prune(&scene.storage, &successor, Some(scene.unix_s + 1_000)).unwrap();
+    prune(&successor, scene.unix_s + 1_000);
     assert!(!is_there());
 }
 

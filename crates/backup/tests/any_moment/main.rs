@@ -2,6 +2,7 @@
 //! objects promise is restored, and compared with what the members' store was then.
 
 mod claims;
+mod harmless;
 mod scene;
 
 use quorate_backup::choice::Target;

@@ -111,6 +111,10 @@ pub(crate) struct Scene {
     pub(crate) unix_s: i64,
     /// How far the members' clocks are ahead of `unix_s`.
     pub(crate) ahead_s: i64,
+    /// Whether the uploader removes what has expired.
+    pub(crate) prunes: bool,
+    /// Since when the members may lack changes.
+    pub(crate) stale_since_s: Option<i64>,
     leases: i64,
 }
 
@@ -126,7 +130,7 @@ impl Scene {
         };
         let mut scene = Self::empty(seed, order.clone(), MemoryStorage::default());
         scene.commit(vec![
-            Operation::FeatureLevelSet(FeatureLevelSet { level: 3 }),
+            Operation::FeatureLevelSet(FeatureLevelSet { level: 4, history: 1 }),
             Operation::BackupOrder(Box::new(order)),
         ]);
         scene
@@ -143,6 +147,8 @@ impl Scene {
             history: BTreeMap::new(),
             unix_s: 1_000,
             ahead_s: 0,
+            prunes: false,
+            stale_since_s: None,
             leases: 0,
         }
     }
@@ -252,6 +258,7 @@ impl Scene {
         let now = Now {
             ms: self.unix_s as u64 * 1_000,
             unix_s: self.unix_s + self.ahead_s,
+            stale_since_s: self.stale_since_s,
             rank: number as u64,
             ..Now::default()
         };
@@ -267,12 +274,22 @@ impl Scene {
         });
 
         let proposal = shipper.turn(now, &store.reader().backup(), storage).proposal;
+        if let Some(pruning) = shipper.begin_pruning(now).filter(|_| self.prunes) {
+            shipper.pruned(pruning.run(storage));
+        }
         if shipper.wants_copy(now) {
             let press = &mut Press { key: member.key.clone(), random: StdRng::seed_from_u64(seed) };
             let written = base::write(storage, &self.order, CLUSTER_ID, &store.moment(), self.unix_s, press);
             shipper.copied(now, written.map(drop).map_err(|error| error.to_string()));
         }
         proposal
+    }
+
+    /// Adds a copy of the store, as the uploader does when the log has grown.
+    pub(crate) fn copy(&self) {
+        let press = &mut Press { key: self.order.encrypted.then(key), random: StdRng::seed_from_u64(0) };
+        base::write(&self.storage, &self.order, CLUSTER_ID, &self.machines[0].store.moment(), self.unix_s, press)
+            .expect("it is written");
     }
 
     pub(crate) fn mark(&self) -> BackupMark {

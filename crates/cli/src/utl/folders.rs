@@ -20,6 +20,15 @@ pub(super) fn revision_bump(values: &Values) -> Result<u64, Failure> {
     Ok(bump)
 }
 
+/// Says how clients that kept running can be misled by a restored cluster.
+pub(super) fn client_warning(revision_bump: u64) -> String {
+    let revisions = if revision_bump == 0 { "watchers can miss changes, revisions repeat, and " } else { "" };
+    format!(
+        "Warning: if the old cluster had later writes and its clients still run, {revisions}a lock can get two holders. Restart those \
+         clients, or use `quorate recover`, which protects them (docs/disasters.md)."
+    )
+}
+
 /// The operating system's word on a path, as Go says it.
 pub(super) fn io_text(what: &str, path: &str, error: &std::io::Error) -> String {
     format!("{what} {path}: {}", quorate_go_compat::io_text::reason(error))

@@ -2,14 +2,16 @@
 //!
 //! Invariant: what would be lost is shown first, and nothing is made unless somebody agreed.
 
-use super::folders::{folders, folders_text, path};
+use super::folders::{client_warning, folders, folders_text, path};
 use crate::ctl::failure::Failure;
+use crate::point::now_s;
 use crate::progress::Progress;
 use quorate_datadir::build::ensure_vacant;
 use quorate_datadir::initial_cluster::NewCluster;
 use quorate_datadir::layout::Folders;
 use quorate_datadir::recover::{Outlook, survey};
 use quorate_go_compat::flags::Values;
+use quorate_store::meta::history::{Beginning, NextOrder};
 use std::io::{BufRead, IsTerminal, Write};
 
 /// The server's own default.
@@ -47,17 +49,32 @@ pub(super) fn recover(values: &Values) -> Result<(), Failure> {
         return Err(Failure::failed("nothing was made"));
     }
     let mut progress = Progress::new("records");
-    let built = survivor.recover(&folders, &cluster, revision_bump, &mut |count| progress.tell(count))?;
+    let backup = Some(NextOrder { run: rand::random::<u64>().max(1), unix_s: now_s(), url: None });
+    let beginning = Beginning { revision_bump, backup, ..Beginning::default() };
+    let built = survivor.recover(&folders, &cluster, beginning, &mut |count| progress.tell(count))?;
     drop(progress);
     println!("Recovered into {}: revision {}", folders.data.display(), built.checkpoint.revision);
+    if let Some(order) = built.checkpoint.backup.and_then(|backup| backup.order).filter(|order| order.run != 0) {
+        println!(
+            "The backup goes on in {}, as a new order. For a trial, end it with `quorate ctl backup stop`.",
+            order.url
+        );
+    }
     println!("Start it with: quorate server --name {name} {}", folders_text(&folders));
+    eprintln!("{}", client_warning(revision_bump));
     Ok(())
 }
 
 fn outlook_text(outlook: &Outlook, revision_bump: u64) -> String {
+    // The entries may add or remove any number of keys and leases.
+    let counts = if outlook.replayed == 0 {
+        format!(", {} keys, {} leases", outlook.keys, outlook.leases)
+    } else {
+        String::new()
+    };
     let mut text = format!(
-        "Kept: everything up to entry {}: revision {} of the store and {} entries of the log behind it, {} keys, {} leases\n",
-        outlook.index, outlook.revision, outlook.replayed, outlook.keys, outlook.leases
+        "Kept: everything up to entry {}: revision {} of the store and {} entries of the log behind it{counts}\n",
+        outlook.index, outlook.revision, outlook.replayed
     );
     for (id, name, urls) in &outlook.members_lost {
         text.push_str(&format!("Lost: member {id:x} {name} {urls}\n"));

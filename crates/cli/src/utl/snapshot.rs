@@ -1,7 +1,7 @@
 //! `snapshot status` and `snapshot restore`.
 
 use super::action::OWN_PROGRAM;
-use super::folders::{cluster, ensure_file, folders, io_text, next_step, path, revision_bump};
+use super::folders::{client_warning, cluster, ensure_file, folders, io_text, next_step, path, revision_bump};
 use super::log;
 use super::output;
 use crate::ctl::failure::Failure;
@@ -13,6 +13,7 @@ use quorate_datadir::restore::{HashCheck, restore as restore_file};
 use quorate_etcd_files::bbolt::Reader;
 use quorate_etcd_files::status::status as status_of;
 use quorate_go_compat::flags::Values;
+use quorate_store::meta::history::Beginning;
 use serde_json::Value;
 
 /// Where etcdutl's code says what a restore says.
@@ -81,7 +82,8 @@ pub(super) fn restore(values: &Values) -> Result<(), Failure> {
         return Err(Failure::failed(io_text("open", file, &error)));
     }
     let mut progress = Progress::new("records");
-    let built = restore_file(&path(file), &folders, &cluster, check, revision_bump, &mut |count| progress.tell(count))?;
+    let beginning = Beginning { revision_bump, ..Beginning::default() };
+    let built = restore_file(&path(file), &folders, &cluster, check, beginning, &mut |count| progress.tell(count))?;
     drop(progress);
     info(TRIMMING, "Trimming membership information from the backend...", &[]);
     if revision_bump > 0 {
@@ -114,6 +116,7 @@ pub(super) fn restore(values: &Values) -> Result<(), Failure> {
     if values.program == OWN_PROGRAM {
         println!("Restored {file} into {data}: revision {}", built.checkpoint.revision);
         println!("{}", next_step(values, &folders));
+        eprintln!("{}", client_warning(revision_bump));
     }
     Ok(())
 }

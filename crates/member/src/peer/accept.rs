@@ -11,8 +11,9 @@ use super::transport::{Task, Transport};
 use super::trust::{Caller, Claim, Sender};
 use super::{
     CERTIFICATE_HEADER, CLUSTER_HEADER, CLUSTER_LEVEL_HEADER, CONTROL_PATH, ETCD_CLUSTER_HEADER, FROM_HEADER,
-    HEARD_HEADER, JOIN_PATH, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER, PROOF_HEADER, PROTOCOL, REVERSE_PATH,
-    RUNS_DIGEST, SEED_HEADER, SNAPSHOT_PATH, STREAM_PATH, TO_HEADER, URLS_HEADER, VERSION_HEADER, dial, snapshot,
+    HEARD_HEADER, HISTORY_HEADER, JOIN_PATH, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER, PROOF_HEADER, PROTOCOL,
+    RECOVERY_PATH, REVERSE_PATH, RUNS_DIGEST, SEED_HEADER, SNAPSHOT_PATH, STREAM_PATH, TO_HEADER, URLS_HEADER,
+    VERSION_HEADER, dial, snapshot,
 };
 use crate::membership::{DOUBLED, REMOVED};
 use bytes::Bytes;
@@ -28,6 +29,7 @@ use quorate_net::tls::{Handshakes, Stream};
 use quorate_node::wire;
 use quorate_proto::quoratepb::peer_message;
 use quorate_store::meta::feature_level::FeatureLevel;
+use quorate_store::meta::history::HistoryId;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -90,9 +92,9 @@ async fn respond(
     questions: &Questions,
 ) -> PeerResponse {
     let (config, path) = (transport.config(), request.uri().path());
-    if path == JOIN_PATH {
+    if [JOIN_PATH, RECOVERY_PATH].contains(&path) {
         // Its claim is in its body.
-        return questions.answer_join(request, caller, transport).await;
+        return questions.answer_newcomer(request, caller, transport).await;
     }
 
     let from = hex_header(request.headers(), FROM_HEADER).unwrap_or(0);
@@ -249,6 +251,7 @@ fn refused(reason: &str, headers: &http::HeaderMap, transport: &Transport) -> Pe
         DOUBLED => (StatusCode::CONFLICT, "ignored streaming request"),
         OTHER_CLUSTER => (StatusCode::PRECONDITION_FAILED, "request cluster ID mismatch"),
         OTHER_SEED => (StatusCode::PRECONDITION_FAILED, "refused a member that started from other data"),
+        OTHER_HISTORY => (StatusCode::PRECONDITION_FAILED, "refused a member with the data of another history"),
         _ => (StatusCode::PRECONDITION_FAILED, "ignored streaming request"),
     };
     log_refusal(message, reason, headers, transport);
@@ -286,6 +289,19 @@ const OTHER_SEED: &str = "seed mismatch: the two members were restored or import
                           all members and restore one snapshot on each machine, or import one member and add the others with empty \
                           data folders";
 
+/// To a member of another founding, restore or recovery. Its ids may be the same, and Raft or a repair would overwrite its data.
+const OTHER_HISTORY: &str = "history mismatch: the data of the two members comes from different foundings, restores or recoveries, \
+                             and both keep theirs. `quorate recover` shows what each member has (docs/disasters.md)";
+
+/// The sender's history. Older releases name none.
+fn history_of(headers: &http::HeaderMap) -> HistoryId {
+    let read = |text: &str| {
+        let (id, index) = text.split_once('/')?;
+        Some(HistoryId { id: u64::from_str_radix(id, 16).ok()?, index: u64::from_str_radix(index, 16).ok()? })
+    };
+    headers.get(HISTORY_HEADER).and_then(|value| read(value.to_str().ok()?)).unwrap_or_default()
+}
+
 /// Who sends, if everything about it is right.
 fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Result<u64, &'static str> {
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
@@ -302,10 +318,16 @@ fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Re
     if transport.config().reader.is_removed(from) {
         return Err(REMOVED);
     }
+    let (own, history) = (transport.history(), history_of(headers));
+    let fits_seed = transport.accepts_seed(id(SEED_HEADER).unwrap_or(0));
+    // The advice on seeds is for members that have not run together yet.
+    if !own.fits(history) && (fits_seed || own.id != 0 && history.id != 0) {
+        return Err(OTHER_HISTORY);
+    }
     if to != transport.config().member_id || matches!(origin, Origin::Reverse { peer } if peer != from) {
         return Err("member ID mismatch");
     }
-    if !transport.accepts_seed(id(SEED_HEADER).unwrap_or(0)) {
+    if !fits_seed {
         return Err(OTHER_SEED);
     }
     if release_of(headers).level < transport.config().reader.feature_level() {
@@ -317,6 +339,7 @@ fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Re
     if !transport.greet(from, header(URLS_HEADER).unwrap_or("")) {
         return Err("the sender is not a member of the cluster");
     }
+    transport.note_history(from, history);
     Ok(from)
 }
 

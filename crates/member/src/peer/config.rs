@@ -8,6 +8,7 @@ use crate::tasks::ApplyTask;
 use crate::tasks::queue::Sender;
 use crate::tasks::snapshots::SnapshotRoom;
 use quorate_net::tls::TlsDialer;
+use quorate_store::meta::history::HistoryId;
 use quorate_store::reader::StoreReader;
 use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
@@ -19,6 +20,8 @@ pub struct PeerConfig {
     pub cluster_id: u64,
     /// This member.
     pub member_id: u64,
+    /// The history that this member's store and log showed when it started.
+    pub first_history: HistoryId,
     /// A number that no other process has.
     pub process: u64,
     /// Where the operator says that this member is reached; may be empty.

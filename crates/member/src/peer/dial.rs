@@ -1,8 +1,8 @@
 //! Connecting to a peer: TCP, the upgrade request, the socket's settings.
 
 use super::{
-    CERTIFICATE_HEADER, CLUSTER_HEADER, FROM_HEADER, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER, PROOF_HEADER,
-    PROTOCOL, SEED_HEADER, TO_HEADER, URLS_HEADER, VERSION_HEADER,
+    CERTIFICATE_HEADER, CLUSTER_HEADER, FROM_HEADER, HISTORY_HEADER, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER,
+    PROOF_HEADER, PROTOCOL, SEED_HEADER, TO_HEADER, URLS_HEADER, VERSION_HEADER,
 };
 use crate::membership::{DOUBLED, REMOVED};
 use parking_lot::Mutex;
@@ -10,6 +10,7 @@ use quorate_go_compat::urls::Address;
 use quorate_net::socket::Socket;
 use quorate_net::tls::{Stream, TlsDialer, handshake_text};
 use quorate_store::meta::feature_level::FeatureLevel;
+use quorate_store::meta::history::HistoryId;
 use socket2::{SockRef, TcpKeepalive};
 use std::collections::BTreeMap;
 use std::io;
@@ -83,6 +84,8 @@ pub struct Route {
     pub process: u64,
     /// The seed of this member's store. A link outlives the first entry, which gives a new cluster its seed.
     pub seed: Arc<AtomicU64>,
+    /// The same for its history, which gets its id later.
+    pub history: Arc<Mutex<HistoryId>>,
     pub own_urls: OwnUrls,
     /// Shows that this member knows the cluster's token.
     pub proof: String,
@@ -229,11 +232,12 @@ pub(super) async fn upgrade(
 ) -> Result<Upgraded, DialError> {
     let host = address.map_or("localhost", host_name);
     let is_encrypted = address.is_some_and(Address::is_encrypted);
+    let HistoryId { id, index } = *route.history.lock();
     let request = format!(
         "POST {path} HTTP/1.1\r\nHost: {host}\r\nConnection: Upgrade\r\nUpgrade: {PROTOCOL}\r\n\
          {CLUSTER_HEADER}: {:x}\r\n{FROM_HEADER}: {:x}\r\n{TO_HEADER}: {:x}\r\n\
          {PROCESS_HEADER}: {:x}\r\n{URLS_HEADER}: {}\r\n{VERSION_HEADER}: {}\r\n{LEVEL_HEADER}: {}\r\n\
-         {SEED_HEADER}: {:x}\r\n{PROOF_HEADER}: {}\r\n{more}Content-Length: 0\r\n\r\n",
+         {SEED_HEADER}: {:x}\r\n{HISTORY_HEADER}: {id:x}/{index:x}\r\n{PROOF_HEADER}: {}\r\n{more}Content-Length: 0\r\n\r\n",
         route.cluster_id,
         route.from,
         route.to,

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::TokioIo;
-use quorate_go_compat::urls::Address;
+use prost::Message;
+use quorate_go_compat::urls::{Address, parse as parse_url};
 use quorate_net::tls::{Stream, TlsDialer};
 use std::time::Duration;
 use thiserror::Error;
@@ -38,6 +39,34 @@ pub struct Fetched {
     pub status: StatusCode,
     pub headers: HeaderMap,
     pub body: Bytes,
+}
+
+/// POSTs a message to a member. Returns the reply at the first URL that gives one, or what went wrong at the last.
+pub async fn post<Reply: Message + Default>(
+    urls: &[String],
+    path: &str,
+    message: Vec<u8>,
+    dialer: &TlsDialer,
+    timeout: Duration,
+) -> Result<Reply, String> {
+    let mut failure = "it has no usable peer URL".to_owned();
+    for address in urls.iter().filter_map(|url| parse_url(url).ok()) {
+        let request = Request::post(path).body(Full::from(message.clone())).expect("a path of this program");
+        failure = match ask(&address, request, dialer, timeout).await {
+            Ok(answer) if answer.status == StatusCode::OK => match Reply::decode(answer.body) {
+                Ok(reply) => return Ok(reply),
+                Err(_) => "what answers there is no peer port of Quorate".to_owned(),
+            },
+            Ok(answer) if answer.status == StatusCode::FORBIDDEN => {
+                String::from_utf8_lossy(&answer.body).trim().to_owned()
+            }
+            Ok(answer) => {
+                format!("it answers {}, and is no running member of Quorate, or of an older release", answer.status)
+            }
+            Err(error) => format!("no answer ({error})"),
+        };
+    }
+    Err(failure)
 }
 
 /// GETs a path of a member.

@@ -32,8 +32,8 @@ mod tests;
 
 pub(crate) use config::PeerConfig;
 pub use dial::{DialError, connect, open_outside};
-pub use fetch::{Fetched, ask, fetch};
-pub use questions::{Admission, Promotion, Services, read_join};
+pub use fetch::{Fetched, ask, fetch, post};
+pub use questions::{Admission, Promotion, Recovery, Services, read_join, read_recovery};
 use quorate_net::listen::Listener;
 pub use release::Release;
 pub use token::Token;
@@ -52,6 +52,8 @@ pub const SNAPSHOT_PATH: &str = "/quorate/snapshot";
 pub const REVERSE_PATH: &str = "/quorate/reverse";
 /// Path at which a member without data asks about joining the cluster.
 pub const JOIN_PATH: &str = "/quorate/join";
+/// Path of the questions and orders of `quorate recover`.
+pub const RECOVERY_PATH: &str = "/quorate/recovery";
 /// Header with the cluster id, in hex.
 const CLUSTER_HEADER: &str = "x-cluster-id";
 /// Header with the sender's member id, in hex.
@@ -81,6 +83,8 @@ pub const LEVEL_HEADER: &str = "x-quorate-level";
 /// Header with the member's seed, in hex: the fingerprint of the data that it got from a restore or an import. If the
 /// header is 0 or absent, the seed is unknown.
 pub const SEED_HEADER: &str = "x-quorate-seed";
+/// Header with the id of the sender's history and the index that goes with it, in hex and separated by a slash.
+const HISTORY_HEADER: &str = "x-quorate-history";
 /// Response header with the digest of the certificate with which the member connects, if that is not its listener's.
 const CERTIFICATE_HEADER: &str = "x-quorate-certificate";
 /// Response header with the peer URLs of the member table, separated by commas.

@@ -1,11 +1,12 @@
-//! Questions over plain HTTP: for a place in the cluster, for a hash of the history, and for the promotion of a learner.
+//! Questions over plain HTTP: for a place in the cluster, for a recovery, for a hash of the history, and for the promotion of a learner.
 //!
 //! The last two are those of etcd's members; here only tools ask them. Invariants: a question has a bound in bytes and in time, and one hash is made at a time.
 
 use super::answers::{PeerResponse, json, members_json, method_not_allowed, text, with_header};
 use super::trust::{Caller, Claim, Trust};
-use super::{ETCD_CLUSTER_HEADER, Transport};
+use super::{ETCD_CLUSTER_HEADER, RECOVERY_PATH, Transport};
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::header::ALLOW;
 use http::{HeaderMap, Method, Request, StatusCode};
@@ -15,7 +16,7 @@ use prost::Message;
 use quorate_go_compat::urls::parse as parse_url;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::etcdserverpb::Member;
-use quorate_proto::quoratepb::{JoinReply, JoinRequest};
+use quorate_proto::quoratepb::{JoinReply, JoinRequest, RecoveryReply, RecoveryRequest};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -27,11 +28,15 @@ pub type Promotion = Arc<dyn Fn(u64, HeaderMap) -> BoxFuture<'static, Result<(),
 /// Answers a member without data that may ask for a place. It is given that member and its request.
 pub type Admission = Arc<dyn Fn(Member, JoinRequest) -> BoxFuture<'static, JoinReply> + Send + Sync>;
 
+/// Answers a request of `quorate recover`.
+pub type Recovery = Arc<dyn Fn(RecoveryRequest) -> BoxFuture<'static, RecoveryReply> + Send + Sync>;
+
 /// The server's handlers for requests to the peer port.
 #[derive(Clone)]
 pub struct Services {
     pub promotion: Promotion,
     pub admission: Admission,
+    pub recovery: Recovery,
 }
 
 const HASH_PATH: &str = "/members/hashkv";
@@ -55,17 +60,43 @@ pub async fn read_join(
     trust: &Trust,
     members: &[Member],
 ) -> Result<(Member, JoinRequest), (StatusCode, String)> {
-    let malformed = || (StatusCode::BAD_REQUEST, "a request to join needs a name and peer URLs".to_owned());
     let request = JoinRequest::decode(read_question(request).await?).map_err(|_| malformed())?;
-    let Member { id, name, peer_ur_ls, .. } = request.member.clone().ok_or_else(malformed)?;
+    Ok((permitted(request.member.clone(), &request.proof, caller, trust, members)?, request))
+}
+
+/// Reads a request of `quorate recover`, if its caller could ask for a place.
+pub async fn read_recovery(
+    request: Request<Body>,
+    caller: &Caller,
+    trust: &Trust,
+    members: &[Member],
+) -> Result<RecoveryRequest, (StatusCode, String)> {
+    let request = RecoveryRequest::decode(read_question(request).await?).map_err(|_| malformed())?;
+    permitted(request.member.clone(), &request.proof, caller, trust, members)?;
+    Ok(request)
+}
+
+fn malformed() -> (StatusCode, String) {
+    (StatusCode::BAD_REQUEST, "a request to join needs a name and peer URLs".to_owned())
+}
+
+/// Returns the sender of a request, if it may ask for a place.
+fn permitted(
+    sender: Option<Member>,
+    proof: &[u8],
+    caller: &Caller,
+    trust: &Trust,
+    members: &[Member],
+) -> Result<Member, (StatusCode, String)> {
+    let Member { id, name, peer_ur_ls, .. } = sender.ok_or_else(malformed)?;
     if name.is_empty() || peer_ur_ls.is_empty() || peer_ur_ls.iter().any(|url| parse_url(url).is_err()) {
         return Err(malformed());
     }
 
     let sender = Member { id, name, peer_ur_ls, ..Member::default() };
-    let claim = Claim::Place { sender: &sender, proof: &request.proof };
+    let claim = Claim::Place { sender: &sender, proof };
     trust.permit(caller, claim, members).map_err(|reason| (StatusCode::FORBIDDEN, reason.to_owned()))?;
-    Ok((sender, request))
+    Ok(sender)
 }
 
 /// Answers them.
@@ -97,7 +128,8 @@ impl Questions {
         answer.unwrap_or_else(|(status, reason)| text(status, format!("{reason}\n")))
     }
 
-    pub(super) async fn answer_join(
+    /// Answers a request whose claim to a place is in its body: one to join, or one of `quorate recover`.
+    pub(super) async fn answer_newcomer(
         &self,
         request: Request<Body>,
         caller: &Caller,
@@ -107,8 +139,18 @@ impl Questions {
             return with_header(method_not_allowed(), ALLOW, "POST");
         }
         let config = transport.config();
-        let (sender, request) = match read_join(request, caller, &config.trust, &config.reader.members()).await {
-            Ok(read) => read,
+        let (trust, members) = (&config.trust, &config.reader.members());
+        let answering = if request.uri().path() == RECOVERY_PATH {
+            let request = read_recovery(request, caller, trust, members).await;
+            request.map(|request| (self.services.recovery)(request).map(|reply| reply.encode_to_vec()).boxed())
+        } else {
+            let read = read_join(request, caller, trust, members).await;
+            read.map(|(sender, request)| {
+                (self.services.admission)(sender, request).map(|reply| reply.encode_to_vec()).boxed()
+            })
+        };
+        let answering = match answering {
+            Ok(answering) => answering,
             Err((status, reason)) => {
                 if transport.should_log_refusal() {
                     tracing::warn!(reason, "refused a request to join");
@@ -118,8 +160,8 @@ impl Questions {
         };
 
         // Not on the thread of the node, which this waits for.
-        match config.bulk_runtime.spawn((self.services.admission)(sender, request)).await {
-            Ok(reply) => text(StatusCode::OK, reply.encode_to_vec()),
+        match config.bulk_runtime.spawn(answering).await {
+            Ok(reply) => text(StatusCode::OK, reply),
             Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
         }
     }

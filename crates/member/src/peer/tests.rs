@@ -95,6 +95,7 @@ async fn peer_given(id: u64, tls: &TlsSettings, given: impl FnOnce(&str) -> Vec<
     let transport = Transport::new(PeerConfig {
         trust: Arc::new(trust),
         cluster_id: CLUSTER,
+        first_history: Default::default(),
         member_id: id,
         process: PROCESSES.fetch_add(1, Relaxed),
         given_urls: given(&url),
@@ -113,7 +114,11 @@ async fn peer_given(id: u64, tls: &TlsSettings, given: impl FnOnce(&str) -> Vec<
     let serving = tokio::spawn(serve(
         listener,
         transport.clone(),
-        super::Services { promotion: promotion(), admission: Arc::new(|_, _| Box::pin(async { Default::default() })) },
+        super::Services {
+            promotion: promotion(),
+            admission: Arc::new(|_, _| Box::pin(async { Default::default() })),
+            recovery: Arc::new(|_| Box::pin(async { Default::default() })),
+        },
     ));
     Peer { id, url, mailbox, transport, serving }
 }

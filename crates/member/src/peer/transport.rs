@@ -19,6 +19,7 @@ use quorate_node::wire;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{PeerMessage, RaftMessage, RecordsRequest};
+use quorate_store::meta::history::HistoryId;
 use quorate_store::reader::StoreReader;
 use quorate_store::store::EMPTY_SEED;
 use std::collections::BTreeMap;
@@ -74,6 +75,8 @@ struct Inner {
     own_urls: OwnUrls,
     /// The seed with which all open connections were checked. It changes only under the lock of `peers`.
     seed: Arc<AtomicU64>,
+    /// The history that this member names to its peers. It changes only under the lock of `peers`.
+    history: Arc<Mutex<HistoryId>>,
     /// Whether a member with restored or imported data has connected.
     has_met_data: AtomicBool,
     /// Rate-limits the log messages about refused peers.
@@ -88,6 +91,8 @@ struct Peers {
     /// Members that connected before the local log had their addition. They get a link, too. Otherwise a member with an
     /// outdated table could not reply to a leader that it does not know, and would never receive the newer table.
     remotes: BTreeMap<u64, Vec<Address>>,
+    /// The histories that the connected members have named.
+    histories: BTreeMap<u64, HistoryId>,
     stopped: bool,
 }
 
@@ -101,6 +106,7 @@ impl Transport {
     pub(super) fn with_offering(config: PeerConfig, offering: Offering) -> Self {
         let own_urls = OwnUrls::new(config.given_urls.clone());
         let seed = Arc::new(AtomicU64::new(config.reader.seed()));
+        let history = Arc::new(Mutex::new(config.first_history));
         Self {
             inner: Arc::new(Inner {
                 config: Arc::new(config),
@@ -108,6 +114,7 @@ impl Transport {
                 peers: Mutex::default(),
                 own_urls,
                 seed,
+                history,
                 has_met_data: AtomicBool::new(false),
                 refusals: Mutex::new(Reminder::new(Duration::ZERO, REFUSAL_INTERVAL)),
                 lending: Arc::new(Semaphore::new(1)),
@@ -139,6 +146,17 @@ impl Transport {
         seed == own || seed == 0 || own == 0
     }
 
+    /// Returns this member's history.
+    pub(super) fn history(&self) -> HistoryId {
+        let history = self.config().reader.cluster_history();
+        if history.id == 0 { self.config().first_history } else { HistoryId::of(&history, 0) }
+    }
+
+    /// Notes the history of a peer that was accepted. It is checked again when this member learns the id of its own.
+    pub(super) fn note_history(&self, from: u64, history: HistoryId) {
+        self.inner.peers.lock().histories.insert(from, history);
+    }
+
     /// Updates the links to match the member table. It opens links to new members and closes links to removed members.
     pub fn refresh(&self, members: &[Member], is_removed: impl Fn(u64) -> bool) {
         let config = &self.inner.config;
@@ -160,10 +178,15 @@ impl Transport {
         // so that their seeds are checked.
         let seed = config.reader.seed();
         let may_differ = seed != EMPTY_SEED || self.inner.has_met_data.load(Relaxed);
-        if self.inner.seed.swap(seed, Relaxed) != seed && may_differ {
+        let history = self.history();
+        *self.inner.history.lock() = history;
+        let has_stranger = peers.histories.values().any(|other| !history.fits(*other));
+        if self.inner.seed.swap(seed, Relaxed) != seed && may_differ || has_stranger {
             peers.by_id.clear();
             peers.remotes.clear();
+            peers.histories.clear();
         }
+        peers.histories.retain(|id, _| !is_removed(*id));
 
         // Close the links to removed members.
         peers.remotes.retain(|id, _| !wanted.contains_key(id) && !is_removed(*id));
@@ -385,8 +408,18 @@ impl Transport {
         let config = &self.inner.config;
         let own_urls = self.inner.own_urls.clone();
         let process = config.process;
-        let seed = self.inner.seed.clone();
+        let (seed, history) = (self.inner.seed.clone(), self.inner.history.clone());
         let (proof, references) = (config.trust.token.prove_id(config.member_id), config.trust.references.clone());
-        Route { cluster_id: config.cluster_id, from: config.member_id, to, process, seed, own_urls, proof, references }
+        Route {
+            cluster_id: config.cluster_id,
+            from: config.member_id,
+            to,
+            process,
+            seed,
+            history,
+            own_urls,
+            proof,
+            references,
+        }
     }
 }

@@ -24,7 +24,9 @@ use quorate_net::tls::TlsDialer;
 use quorate_node::Node;
 use quorate_node::api::NodeStatus;
 use quorate_node::apply::ApplyLoop;
+use quorate_node::wal::Recovered;
 use quorate_node::wal::{self, Wal};
+use quorate_store::meta::history::{HistoryId, named_by};
 use quorate_store::reader::StoreReader;
 use quorate_store::store::Store;
 use quorate_telemetry::metrics::Metrics;
@@ -92,7 +94,7 @@ impl RunningMember {
             .enable_all()
             .build()
             .context("cannot start the node's runtime")?;
-        let peers = wiring.transport(dialer, trust, node_runtime.handle().clone());
+        let peers = wiring.transport(first_history(&store, &recovered), dialer, trust, node_runtime.handle().clone());
         if config.initial_check || integrity::was_broken_alone(&wiring.reader) {
             integrity::check_at_start(&wiring.reader);
         }
@@ -116,12 +118,30 @@ impl RunningMember {
     }
 }
 
+/// The history of a member that starts. Its id may be in the log only, and peers connect before that is applied.
+fn first_history(store: &Store, log: &Recovered) -> HistoryId {
+    let (history, applied_index) = (store.reader().cluster_history(), store.reader().applied_index());
+    let commit = log.hard_state.commit.max(applied_index);
+    let unapplied =
+        log.entries.iter().filter(|entry| history.id == 0 && (applied_index + 1..=commit).contains(&entry.index));
+    let mut named =
+        unapplied.filter_map(|entry| Some(HistoryId { id: named_by(entry.data.clone())?, index: entry.index }));
+    named.next().unwrap_or_else(|| HistoryId::of(&history, commit))
+}
+
 impl Wiring<'_> {
     /// Creates the transport, which begins to connect to the members that the store names.
-    fn transport(&self, dialer: Arc<TlsDialer>, trust: Arc<Trust>, runtime: Handle) -> Transport {
+    fn transport(
+        &self,
+        first_history: HistoryId,
+        dialer: Arc<TlsDialer>,
+        trust: Arc<Trust>,
+        runtime: Handle,
+    ) -> Transport {
         let peers = Transport::new(PeerConfig {
             cluster_id: self.identity.cluster_id,
             member_id: self.identity.member_id,
+            first_history,
             // The incarnation would not do, because a copy of the data folder has the same one.
             process: rand::random::<u64>().max(1),
             given_urls: self.config.given_peer_urls.clone(),

@@ -103,10 +103,15 @@ pub(crate) async fn add(
             voter => Quorum(call).may_replace(voter)?,
         }
     }
+    let learners_max = call.gate().settings.learners_max;
     let members = change(
         call,
         MemberChange {
-            learners_max: call.gate().settings.learners_max,
+            learners_max: if replaces == 0 {
+                learners_max
+            } else {
+                call.reader().membership().room_for_candidate(learners_max)
+            },
             auto_promote: matches!(standing, Standing::Candidate | Standing::Replaces(_)),
             replaces,
             ..change_of(Action::Add, member.clone())

@@ -193,7 +193,9 @@ async fn renew(request: &Arc<Request>, bytes: Bytes, urgency: Urgency) -> Result
     let handle = call.member();
 
     // A missing lease does not fail the stream. Its response has a TTL of 0.
-    let ttl_s = if handle.reader().feature_level() >= FeatureLevel::V0_3 {
+    let ttl_s = if handle.reader().is_lease_frozen(id) {
+        None
+    } else if handle.reader().feature_level() >= FeatureLevel::V0_3 {
         handle.renew_lease(id, urgency).await?.map(|ttl_ms| (ttl_ms / 1000).cast_signed())
     } else {
         renew_in_log(&call, id).await?

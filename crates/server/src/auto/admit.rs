@@ -57,7 +57,7 @@ impl Admitter {
             members: reader.members(),
             heard: self.peers.heard(),
             // The status has the term 0 until the node has reported.
-            is_unelected: self.handle.status().term == FOUNDING_TERM,
+            is_unelected: self.handle.status().term == reader.cluster_history().first_term.max(FOUNDING_TERM),
             is_seeded: reader.seed() > EMPTY_SEED,
             admitted_id,
             refusal,
@@ -124,8 +124,7 @@ impl Admitter {
         let status = self.handle.status();
         if status.leader == 0 {
             Err(
-                "it has data, but no leader: start the other members. If most of them have lost their data, see \"The majority is \
-                 lost\" in the manual",
+                "it has data, but no leader: start the other members. If most of them or their data are gone for good, run `quorate recover`",
             )
         } else if status.leader != status.id {
             Err("it is a follower")

@@ -75,10 +75,14 @@ impl Census {
         self.objection = objection;
     }
 
+    /// The other members that it knows of.
+    pub(super) fn members(&self) -> Vec<Member> {
+        self.others.iter().map(|other| other.member.clone()).collect()
+    }
+
     /// This member's word, if it can give it.
     pub(super) fn emptiness(&self) -> Option<Emptiness> {
-        let members = || self.others.iter().map(|other| other.member.clone()).collect();
-        self.objection.is_none().then(|| Emptiness { cluster_id: self.cluster_id, members: members() })
+        self.objection.is_none().then(|| Emptiness { cluster_id: self.cluster_id, members: self.members() })
     }
 
     /// Whether this member asks the leader to add it. A member that may still found must not ask: its question could arrive after it

@@ -12,15 +12,13 @@ pub(crate) use admit::admission;
 use crate::backup::holds_cluster;
 use crate::config::{Config, Finding};
 use crate::join::Beginning;
+use crate::recover::Desk;
 use census::{Census, Verdict};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use http::{Request, StatusCode};
-use http_body_util::Full;
 use parking_lot::Mutex;
 use prost::Message;
-use quorate_go_compat::urls::parse as parse_url;
-use quorate_member::peer::{JOIN_PATH, Trust, ask};
+use quorate_member::peer::{JOIN_PATH, Trust, post};
 use quorate_net::listen::Listener;
 use quorate_net::thread::spawn_low_priority;
 use quorate_net::tls::TlsDialer;
@@ -59,6 +57,7 @@ pub(crate) struct Ports {
     pub(crate) peers: Vec<Listener>,
     pub(crate) metrics: Vec<Listener>,
     pub(crate) trust: Arc<Trust>,
+    pub(crate) desk: Arc<Desk>,
 }
 
 /// Waits for a place, for as long as that takes. `first` are the members of `--initial-cluster`, and `cluster_id` is their cluster's.
@@ -116,7 +115,7 @@ async fn ask_all(census: &Mutex<Census>, request: &JoinRequest, dialer: &TlsDial
 
         let began = Instant::now();
         loop {
-            let reply = question(&urls, request.clone(), dialer).await;
+            let reply = post::<JoinReply>(&urls, JOIN_PATH, request.encode_to_vec(), dialer, ANSWER_TIMEOUT).await;
             if reply.is_ok() || began.elapsed() >= SILENCE {
                 return (index, is_mutual, reply);
             }
@@ -146,26 +145,6 @@ async fn ask_all(census: &Mutex<Census>, request: &JoinRequest, dialer: &TlsDial
     }
 }
 
-/// The reply at the first URL that gives one, or what went wrong at the last.
-async fn question(urls: &[String], request: JoinRequest, dialer: &TlsDialer) -> Result<JoinReply, String> {
-    let mut failure = "it has no usable peer URL".to_owned();
-    for address in urls.iter().filter_map(|url| parse_url(url).ok()) {
-        let post = Request::post(JOIN_PATH).body(Full::from(request.encode_to_vec())).expect("a path of this program");
-        failure = match ask(&address, post, dialer, ANSWER_TIMEOUT).await {
-            Ok(answer) if answer.status == StatusCode::OK => match JoinReply::decode(answer.body) {
-                Ok(reply) => return Ok(reply),
-                Err(_) => "what answers there is no peer port of Quorate".to_owned(),
-            },
-            Ok(answer) if answer.status == StatusCode::FORBIDDEN => {
-                String::from_utf8_lossy(&answer.body).trim().to_owned()
-            }
-            Ok(answer) => format!("it answers {}, and is no running member of Quorate 0.3 or later", answer.status),
-            Err(error) => format!("no answer ({error})"),
-        };
-    }
-    Err(failure)
-}
-
 /// Lets the census found a cluster once the time of listening is over and the backup is known not to hold this cluster.
 async fn clear_founding(census: &Mutex<Census>, backup: &str, cluster_id: u64, token_hash: u64) -> Place {
     let listened = Instant::now() + LISTENING;
@@ -192,8 +171,8 @@ async fn backup_objection(place: &str, cluster_id: u64, token_hash: u64) -> Opti
     match listing {
         Ok(false) => None,
         Ok(true) => Some(format!(
-            "the backup in {place} holds this cluster's data. Restore it on one member with `quorate backup restore`, and the others \
-             join. To begin empty, name another place in --quorate-backup-to"
+            "the backup in {place} holds this cluster's data. Run `quorate recover` to bring it back (docs/disasters.md). \
+             To begin empty, name another place in --quorate-backup-to"
         )),
         Err(error) => {
             Some(format!("the backup in {place} may hold this cluster's data, and cannot be listed: {error}"))

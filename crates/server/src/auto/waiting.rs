@@ -2,13 +2,14 @@
 
 use super::Ports;
 use super::census::Census;
+use crate::recover::Desk;
 use http::header::HeaderValue;
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use prost::Message;
 use quorate_go_compat::urls::parse as parse_url;
-use quorate_member::peer::{Caller, Claim, JOIN_PATH, Trust, URLS_HEADER, read_join};
+use quorate_member::peer::{Caller, Claim, JOIN_PATH, RECOVERY_PATH, Trust, URLS_HEADER, read_join, read_recovery};
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::connection::{self, ConnectionSettings};
 use quorate_net::grpc::body::ReplyBody;
@@ -24,6 +25,8 @@ use tokio::task::JoinSet;
 /// The most connections to one port.
 const CONNECTIONS_MAX: usize = 256;
 
+const PROTOBUF: HeaderValue = HeaderValue::from_static("application/x-protobuf");
+
 /// Serves the ports until it is stopped.
 pub(super) struct Server {
     stop: watch::Sender<bool>,
@@ -33,6 +36,7 @@ pub(super) struct Server {
 struct Shared {
     census: Arc<Mutex<Census>>,
     trust: Arc<Trust>,
+    desk: Arc<Desk>,
     /// The first members, who stand in for the member table.
     first: Vec<Member>,
     stopped: watch::Receiver<bool>,
@@ -47,7 +51,7 @@ enum Port {
 impl Server {
     pub(super) fn start(ports: Ports, census: Arc<Mutex<Census>>, first: Vec<Member>) -> Self {
         let (stop, stopped) = watch::channel(false);
-        let shared = Arc::new(Shared { census, trust: ports.trust, first, stopped });
+        let shared = Arc::new(Shared { census, trust: ports.trust, desk: ports.desk, first, stopped });
 
         let peers = ports.peers.into_iter().map(|listener| serve(listener, Port::Peer, shared.clone()));
         let metrics = ports.metrics.into_iter().map(|listener| serve(listener, Port::Metrics, shared.clone()));
@@ -79,7 +83,14 @@ async fn answer(shared: Arc<Shared>, port: Port, caller: Caller, request: Reques
     let unavailable = |text: String| refusal(StatusCode::SERVICE_UNAVAILABLE, text);
     match (port, request.uri().path()) {
         (Port::Peer, JOIN_PATH) => match answer_question(&shared, &caller, request).await {
-            Ok(reply) => content(HeaderValue::from_static("application/x-protobuf"), reply),
+            Ok(reply) => content(PROTOBUF, reply),
+            Err((status, reason)) => refusal(status, reason),
+        },
+        (Port::Peer, RECOVERY_PATH) => match read_recovery(request, &caller, &shared.trust, &shared.first).await {
+            Ok(request) => {
+                let members = shared.census.lock().members();
+                content(PROTOBUF, shared.desk.answer(request, None, members).await.encode_to_vec())
+            }
             Err((status, reason)) => refusal(status, reason),
         },
         (Port::Peer, _) => {

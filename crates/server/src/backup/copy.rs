@@ -3,7 +3,7 @@
 use super::{Backup, unix_s};
 use quorate_backup::base;
 use quorate_backup::piece::Press;
-use quorate_backup::retention::{Pruned, prune};
+use quorate_backup::retention::{Pruned, Pruning};
 use quorate_backup::ship::{Now, Shipper};
 use quorate_backup::storage::StorageError;
 use quorate_net::thread::spawn_low_priority;
@@ -15,10 +15,6 @@ use std::time::Instant;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
-/// How often objects are removed that are too old, and how soon that is tried again, ms.
-const PRUNE_INTERVAL_MS: u64 = 3_600_000;
-const PRUNE_RETRY_MS: u64 = 60_000;
-
 /// What a piece of work came to.
 enum Done {
     Copied(Result<(), String>),
@@ -29,7 +25,6 @@ enum Done {
 #[derive(Default)]
 pub(super) struct Chores {
     under_way: Option<oneshot::Receiver<Done>>,
-    prune_ms: u64,
 }
 
 impl Chores {
@@ -45,14 +40,14 @@ impl Chores {
         }
 
         // Pruning comes first, since it tells which keys the older orders need.
-        let prunes = now.ms >= self.prune_ms && shipper.may_prune();
-        if !prunes && !shipper.wants_copy(now) {
+        let pruning = shipper.begin_pruning(now);
+        if pruning.is_none() && !shipper.wants_copy(now) {
             return;
         }
         let (backup, runtime, order) = (backup.clone(), runtime.clone(), shipper.order().clone());
-        let work = move || match prunes {
-            true => Done::Pruned(remove_old(&backup, &order)),
-            false => Done::Copied(copy(&backup, &runtime, &order).map_err(|error| format!("{error:#}"))),
+        let work = move || match pruning {
+            Some(pruning) => Done::Pruned(remove_old(&pruning)),
+            None => Done::Copied(copy(&backup, &runtime, &order).map_err(|error| format!("{error:#}"))),
         };
         match spawn_low_priority("backup-copy", work) {
             Ok(under_way) => self.under_way = Some(under_way),
@@ -64,9 +59,8 @@ impl Chores {
         self.under_way = None;
         match done {
             Done::Copied(outcome) => {
-                match &outcome {
-                    Ok(()) => self.prune_ms = 0,
-                    Err(error) => tracing::warn!(error, "cannot copy the store to the backup; trying again"),
+                if let Err(error) = &outcome {
+                    tracing::warn!(error, "cannot copy the store to the backup; trying again");
                 }
                 shipper.copied(now, outcome);
             }
@@ -78,7 +72,6 @@ impl Chores {
                         "cannot remove old objects from the backup; trying again"
                     );
                 }
-                self.prune_ms = now.ms + if failure.is_some() { PRUNE_RETRY_MS } else { PRUNE_INTERVAL_MS };
                 shipper.pruned(outcome);
             }
         }
@@ -96,10 +89,8 @@ fn copy(backup: &Backup, runtime: &Handle, order: &BackupOrder) -> anyhow::Resul
     Ok(())
 }
 
-fn remove_old(backup: &Backup, order: &BackupOrder) -> Result<Pruned, StorageError> {
-    // Clocks that were set forward by mistake would make everything look old.
-    let is_in_doubt = backup.handle.cluster_clock().is_in_doubt(Instant::now());
-    let pruned = prune(&open(&order.url, Purpose::Upload)?, order, (!is_in_doubt).then(|| unix_s(&backup.handle)))?;
+fn remove_old(pruning: &Pruning) -> Result<Pruned, StorageError> {
+    let pruned = pruning.run(&open(&pruning.order.url, Purpose::Upload)?)?;
     if pruned.objects > 0 {
         tracing::info!(objects = pruned.objects, "removed what need not be kept any more from the backup");
     }

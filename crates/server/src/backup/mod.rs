@@ -24,7 +24,6 @@ use quorate_store::meta::backup::BackupView;
 use ring::digest::{Context, SHA256};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Notify};
@@ -86,8 +85,6 @@ pub(crate) struct Backup {
     folders: Folders,
     settings: BackupSettings,
     member: Member,
-    /// The data is that of a lost cluster: what its members uploaded may go on in another way.
-    begins_anew: AtomicBool,
     /// Ends the wait for the next look.
     look_now: Notify,
     /// Held by the thread that uploads.
@@ -104,11 +101,10 @@ impl Backup {
         folders: Folders,
         settings: BackupSettings,
         member: Member,
-        begins_anew: bool,
     ) -> Arc<Self> {
-        let (begins_anew, look_now) = (AtomicBool::new(begins_anew), Notify::new());
+        let look_now = Notify::new();
         let (uploading, bell, confirmed) = (Arc::default(), Bell::default(), parking_lot::Mutex::default());
-        Arc::new(Self { handle, peers, folders, settings, member, begins_anew, look_now, uploading, bell, confirmed })
+        Arc::new(Self { handle, peers, folders, settings, member, look_now, uploading, bell, confirmed })
     }
 
     /// Sees to the backup for as long as the member runs.
@@ -139,7 +135,7 @@ impl Backup {
 
     /// Starts the thread if a backup runs. It ends by itself when there is none any more.
     fn keep_uploading(self: &Arc<Self>) {
-        if self.handle.reader().backup().running().is_none() || self.begins_anew.load(Relaxed) {
+        if self.handle.reader().backup().running().is_none() {
             return;
         }
         let Ok(uploading) = self.uploading.clone().try_lock_owned() else { return };

@@ -15,7 +15,6 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupMark, BackupOrder, BackupRequest};
 use quorate_store::meta::feature_level::FeatureLevel;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 /// How long `stop` waits for the last changes to be uploaded.
@@ -39,21 +38,13 @@ pub(crate) type Wanted = (BackupOrder, Option<String>);
 fn current(backup: &Backup) -> (BackupOrder, BackupMark) {
     let state = backup.handle.reader().backup().state;
     let (order, mark) = (state.order.unwrap_or_default(), state.mark.unwrap_or_default());
-    let is_own = !is_contested(&mark) && !backup.begins_anew.load(Relaxed);
-    (BackupOrder { lineage: if is_own { names::lineage(&order) } else { 0 }, ..order }, mark)
+    (BackupOrder { lineage: if is_contested(&mark) { 0 } else { names::lineage(&order) }, ..order }, mark)
 }
 
-/// The order after `last`. A restore takes the order with the latest time, so that must rise even if the clocks were set back.
+/// The order after `last`, to a place.
 fn successor(last: &BackupOrder, url: &str, unix_s: i64) -> BackupOrder {
-    let run = rand::random::<u64>().max(1);
-    BackupOrder {
-        url: url.to_owned(),
-        run,
-        unix_s: unix_s.max(last.unix_s.saturating_add(1)),
-        retention: last.retention.or(Some(retention::DEFAULT)),
-        lineage: if last.lineage == 0 { run } else { last.lineage },
-        ..last.clone()
-    }
+    let next = quorate_store::meta::backup::successor(last, rand::random::<u64>().max(1), unix_s);
+    BackupOrder { url: url.to_owned(), retention: last.retention.or(Some(retention::DEFAULT)), ..next }
 }
 
 fn with_key(order: BackupOrder, key_id: u64) -> BackupOrder {
@@ -200,13 +191,10 @@ async fn find_end(order: &BackupOrder, index: u64) -> Result<(), String> {
 /// Has the leader order what its flags say, once. Whoever changes or stops the backup later is not overruled.
 pub(super) async fn follow_settings(backup: Arc<Backup>) {
     let mut logged = String::new();
-    while !backup.settings.to.is_empty() || backup.begins_anew.load(Relaxed) {
+    while !backup.settings.to.is_empty() {
         if backup.handle.is_leader() && backup.handle.read_barrier().await.is_ok() {
             match follow_once(&backup).await.map_err(|error| error.to_string()) {
-                Ok(()) => {
-                    backup.begins_anew.store(false, Relaxed);
-                    backup.look_now.notify_one();
-                }
+                Ok(()) => backup.wake(),
                 Err(error) if error == logged => {}
                 Err(error) => {
                     tracing::warn!(url = backup.settings.to.as_str(), error, "cannot start the continuous backup yet");
@@ -219,20 +207,15 @@ pub(super) async fn follow_settings(backup: Arc<Backup>) {
 }
 
 async fn follow_once(backup: &Backup) -> Result<(), CallError> {
-    let (last, flag_url) = (current(backup).0, &backup.settings.to);
-    let is_new_flag = !flag_url.is_empty() && *flag_url != last.flag_url;
-    let is_moving = is_new_flag && *flag_url != last.url;
-    let needs_order = is_moving || backup.begins_anew.load(Relaxed) && last.run != 0;
-    let has_level = backup.handle.reader().backup().has_tokens;
-    let is_noted = is_new_flag && has_level || backup.begins_anew.load(Relaxed) && !last.url.is_empty();
-    if !needs_order && !is_noted {
+    let (last, url) = (current(backup).0, &backup.settings.to);
+    let is_moving = *url != last.url;
+    if *url == last.flag_url || !is_moving && !backup.handle.reader().backup().has_tokens {
         return Ok(());
     }
 
     require_level(backup).await?;
     let mut order = last.clone();
-    if needs_order {
-        let url = if is_moving { flag_url } else { &last.url };
+    if is_moving {
         tracing::info!(url = url.as_str(), "starting a continuous backup");
         order = successor(&last, url, unix_s(&backup.handle));
 
@@ -245,33 +228,11 @@ async fn follow_once(backup: &Backup) -> Result<(), CallError> {
             order = with_key(order, key_id);
         }
     }
-    if is_new_flag {
-        order.flag_url.clone_from(flag_url);
-    }
+    order.flag_url.clone_from(url);
 
     // A client's order that came meanwhile stands.
     if current(backup).0 == last {
         backup.handle.propose(None, Operation::BackupOrder(Box::new(order))).await?;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use quorate_proto::quoratepb::BackupRetention;
-
-    #[test]
-    fn a_new_order_is_later_than_the_last_whatever_the_clock_says() {
-        let last = BackupOrder { unix_s: 5_000, ..BackupOrder::default() };
-        assert_eq!([1_000, 5_000, 9_000].map(|unix_s| successor(&last, "/b", unix_s).unix_s), [5_001, 5_001, 9_000]);
-    }
-
-    #[test]
-    fn a_new_order_keeps_what_it_does_not_name() {
-        let retention = Some(BackupRetention { all_s: 1, hourly_s: 2, daily_s: 3 });
-        let last = with_key(BackupOrder { lineage: 7, retention, ..BackupOrder::default() }, 9);
-        let next = successor(&last, "/b", 0);
-        assert_eq!((next.lineage, next.retention, next.encrypted, next.key_id), (7, retention, true, 9));
-    }
 }

@@ -102,5 +102,5 @@ async fn in_place(
 ) -> Result<(), String> {
     let trial = trial.clone();
     let done = tokio::task::spawn_blocking(move || work(&open(&trial.url, Purpose::Upload)?, &trial)).await;
-    done.map_err(|error| error.to_string())?.map_err(|error| shortened(&error.0))
+    done.map_err(|error| error.to_string())?.map_err(|error| shortened(&error.to_string()))
 }

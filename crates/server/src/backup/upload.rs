@@ -2,13 +2,11 @@
 
 use super::copy::Chores;
 use super::{Backup, unix_s};
-use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
 use quorate_backup::ship::{End, Now, Shipper, Turn};
-use quorate_backup::storage::{Listed, ObjectStorage, Part, StorageError, Upload};
 use quorate_datadir::reading_disk::ReadingDisk;
 use quorate_node::wal::LogReader;
-use quorate_object_storage::{Objects, Purpose, open};
+use quorate_object_storage::{Objects, Purpose};
 use quorate_proto::quoratepb::{BackupMark, BackupOrder};
 use rand::rngs::StdRng;
 use std::sync::Arc;
@@ -39,46 +37,6 @@ impl Bell {
     }
 }
 
-/// Stands for a place that cannot be opened: whoever wants to write there hears why.
-struct Closed(StorageError);
-
-impl ObjectStorage for Closed {
-    fn put(&self, _: &str, _: Bytes) -> Result<(), StorageError> {
-        Err(self.0.clone())
-    }
-
-    fn begin(&self, _: &str) -> Result<Box<dyn Upload + '_>, StorageError> {
-        Err(self.0.clone())
-    }
-
-    fn get(&self, _: &str) -> Result<Option<Bytes>, StorageError> {
-        Err(self.0.clone())
-    }
-
-    fn list(&self, _: &str) -> Result<Vec<Listed>, StorageError> {
-        Err(self.0.clone())
-    }
-
-    fn read<'a>(&'a self, _: Vec<Part>) -> Box<dyn Iterator<Item = Result<Bytes, StorageError>> + 'a> {
-        Box::new(std::iter::once(Err(self.0.clone())))
-    }
-
-    fn remove(&self, _: &[String]) -> Result<(), StorageError> {
-        Err(self.0.clone())
-    }
-}
-
-/// Returns the object storage of a URL, and tries again to open it if that failed before.
-fn reopened<'a>(storage: &'a mut Result<Objects, Closed>, url: &str) -> &'a dyn ObjectStorage {
-    if storage.is_err() {
-        *storage = open(url, Purpose::Upload).map_err(Closed);
-    }
-    match storage {
-        Ok(objects) => objects,
-        Err(closed) => closed,
-    }
-}
-
 /// Carries orders out until there is none any more, or the member stops.
 pub(super) fn run(backup: &Arc<Backup>, runtime: &Handle) {
     while let Some(order) = backup.handle.reader().backup().running().map(|(order, _)| order.clone()) {
@@ -93,7 +51,7 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
     let (root, name) = backup.folders.wal_parts();
     let log = LogReader::new(Arc::new(ReadingDisk::new(root)), &name);
     let mut shipper = Shipper::new(backup.member.clone(), order, log, rand::make_rng::<StdRng>());
-    let mut storage = open(&url, Purpose::Upload).map_err(Closed);
+    let storage = Objects::new(&url, Purpose::Upload);
     let (mut chores, mut told, mut pause) = (Chores::default(), None, Duration::ZERO);
 
     loop {
@@ -112,7 +70,7 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
             (None, true) => continue,
             (Some(end), false) => {
                 let reason = if shipper.is_wanted(&view) { end } else { End::Order };
-                if let Err(error) = shipper.finish(reason, now, &view, reopened(&mut storage, &url)) {
+                if let Err(error) = shipper.finish(reason, now, &view, &storage) {
                     tracing::warn!(error, "cannot upload the last changes to the backup");
                 }
                 return end;
@@ -122,7 +80,7 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
 
         log_change(backup.member.id, told.as_ref(), &mark);
         told = Some(mark);
-        let Turn { proposal, is_behind } = shipper.turn(now, &view, reopened(&mut storage, &url));
+        let Turn { proposal, is_behind } = shipper.turn(now, &view, &storage);
         if let Some(operation) = proposal {
             // One that gets lost is followed by another.
             let handle = backup.handle.clone();

@@ -5,12 +5,12 @@ use crate::auto::{self, Place, Ports};
 use crate::backup;
 use crate::config::{Config, Finding, InitialClusterState};
 use crate::discovery;
-use crate::join::{self, Beginning};
+use crate::join::{self, Beginning, first_members};
+use crate::recover::next_order;
 use anyhow::{Context, Error, bail, ensure};
 use quorate_datadir::disk::{Durability, RealDisk};
 use quorate_datadir::layout::{Folders, REVISION_LOG, STORE, WAL_SEGMENT_BYTES};
 use quorate_datadir::lock::lock_folder_while;
-use quorate_datadir::member_ids::{cluster_id, member_id};
 use quorate_datadir::reading_disk::ReadingDisk;
 use quorate_member::Storage;
 use quorate_net::tls::TlsDialer;
@@ -19,9 +19,11 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{Checkpoint, ConfState, LeaseRecord};
 use quorate_store::auth::Act;
 use quorate_store::error::DiskError;
+use quorate_store::meta::history;
 use quorate_store::reader::StoreStats;
 use quorate_store::storage::disk::Disk;
 use quorate_store::storage::persist::StoreFolder;
+use quorate_store::store::seed::amend;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_telemetry::metrics::Metrics;
 use std::fs::File;
@@ -35,10 +37,6 @@ const LOCK_SILENCE: Duration = Duration::from_secs(1);
 
 fn durability(config: &Config) -> Durability {
     if config.unsafe_no_fsync { Durability::Unsynced } else { Durability::Synced }
-}
-
-pub(super) fn folders(config: &Config) -> Folders {
-    Folders { data: config.data_dir.clone(), wal: config.wal_dir.clone() }
 }
 
 /// The store's checkpoint, without a change to the folder. What is wrong with the store is told when it is opened for use.
@@ -68,7 +66,7 @@ fn ensure_never_ran(folders: &Folders) -> anyhow::Result<()> {
 
 /// Refuses settings with which no member can begin, before anything is written.
 pub(super) fn ensure_can_begin(config: &Config) -> anyhow::Result<()> {
-    let folders = folders(config);
+    let folders = config.folders();
     folders.ensure_usable()?;
     let is_new = !folders.has_log() && !folders.has_store();
     if is_new && matches!(config.finding, Finding::Listed) {
@@ -89,7 +87,7 @@ fn verify_auto(config: &Config) -> anyhow::Result<()> {
 
 /// Creates the folders and keeps every other process out of them while the answer lives.
 pub(super) fn lock_folders(config: &Config) -> anyhow::Result<Vec<File>> {
-    [folders(config).member()].iter().chain(&config.wal_dir).map(|folder| lock(config, folder)).collect()
+    [config.folders().member()].iter().chain(&config.wal_dir).map(|folder| lock(config, folder)).collect()
 }
 
 /// Waits as etcd does until another process lets go of a folder: an old container may outlive the beginning of the new one.
@@ -108,6 +106,26 @@ fn lock(config: &Config, folder: &Path) -> anyhow::Result<File> {
     })
 }
 
+/// The ids and the first store of a member without data.
+type Start = (wal::Identity, Bootstrap);
+
+/// Asks the other members before anything is written, if the data folder is new. Scripts take a folder that is not empty for a
+/// member's, and start it without the flags for joining. So a failed join must leave nothing.
+pub(super) fn find_start_first(
+    config: &Config,
+    runtime: &Runtime,
+    dialer: &TlsDialer,
+) -> anyhow::Result<Option<Start>> {
+    let is_new = !config.folders().member().exists() && !config.folders().has_log();
+    match config.initial_cluster_state {
+        _ if !is_new || !matches!(config.finding, Finding::Listed) => Ok(None),
+        InitialClusterState::New => begin_cluster(config, runtime, dialer).map(Some),
+        InitialClusterState::Existing => join_cluster(config, runtime, dialer).map(Some),
+        // Its flags are the same at every start.
+        InitialClusterState::Auto => Ok(None),
+    }
+}
+
 /// The open files of a member.
 pub(super) struct Data {
     storage: Storage,
@@ -118,12 +136,13 @@ pub(super) struct Data {
 /// Opens store and log, or makes them for a new member. `ports` opens those on which it answers while it waits for its place.
 pub(super) fn open_data(
     config: &Config,
+    start: Option<Start>,
     metrics: &Metrics,
     runtime: &Runtime,
     dialer: &TlsDialer,
     ports: &dyn Fn() -> anyhow::Result<Ports>,
 ) -> anyhow::Result<Data> {
-    let folders = folders(config);
+    let folders = config.folders();
     let member_folder = folders.member();
     let (wal_root, wal_name) = folders.wal_parts();
     let member_disk: Arc<dyn Disk> = Arc::new(RealDisk::new(&member_folder, durability(config)));
@@ -140,10 +159,11 @@ pub(super) fn open_data(
     let mut identity = kept_identity.unwrap_or_default();
     if !has_wal {
         let found = discovery::find_members(config, runtime)?;
-        (identity, bootstrap) = match config.initial_cluster_state {
-            InitialClusterState::New => begin_cluster(&found, runtime, dialer)?,
-            InitialClusterState::Existing => join_cluster(&found, runtime, dialer)?,
-            InitialClusterState::Auto => runtime.block_on(find_place(&found, dialer, ports))?,
+        (identity, bootstrap) = match (start, config.initial_cluster_state) {
+            (Some(start), _) => start,
+            (None, InitialClusterState::New) => begin_cluster(&found, runtime, dialer)?,
+            (None, InitialClusterState::Existing) => join_cluster(&found, runtime, dialer)?,
+            (None, InitialClusterState::Auto) => runtime.block_on(find_place(&found, dialer, ports))?,
         };
     } else if !has_store {
         bail!(
@@ -159,8 +179,8 @@ pub(super) fn open_data(
     let store_config = StoreConfig { revlog: REVISION_LOG };
     let initial_members = bootstrap.members.clone();
     let opened = match config.force_new_cluster {
-        true => Store::open(member_disk, "store", store_config, bootstrap),
-        false => Store::open_to_repair(member_disk, "store", store_config, bootstrap),
+        true => Store::open(member_disk.clone(), "store", store_config, bootstrap),
+        false => Store::open_to_repair(member_disk.clone(), "store", store_config, bootstrap),
     };
     let in_member_folder = || format!("in {}", member_folder.display());
     let mut store = opened.with_context(in_member_folder)?;
@@ -203,6 +223,7 @@ pub(super) fn open_data(
     recovered.check_whole(&wal_name, applied, position.received_index).with_context(in_wal_root)?;
     if config.force_new_cluster && has_wal {
         force_new_cluster(&store, &mut wal, &mut recovered, identity).context("--force-new-cluster")?;
+        store = begin_history(store, &recovered, member_disk).context("--force-new-cluster")?;
     }
     let incarnation = wal.next_incarnation().with_context(in_wal_root)?;
     if !keeps_spares {
@@ -235,7 +256,7 @@ impl Data {
 
         // The first checkpoint must not release entries that the backup still lacks.
         let reader = storage.store.reader();
-        let free_bytes = room::free_bytes(&folders(config).wal_folder());
+        let free_bytes = room::free_bytes(&config.folders().wal_folder());
         let (from, bytes_max) = backup::wanted_log(&reader.backup(), config.backup.hold_bytes, free_bytes);
         storage.wal.hold(from, bytes_max)?;
 
@@ -254,19 +275,6 @@ fn log_defragmentation(threshold_megabytes: u64, stats: &StoreStats) {
             "Skipping defragmentation"
         );
     }
-}
-
-/// The members that the settings name, and the id of their cluster.
-fn first_members(config: &Config) -> (Vec<Member>, u64) {
-    let member = |(name, urls): (&String, &Vec<String>)| Member {
-        id: member_id(urls, &config.initial_cluster_token),
-        name: name.clone(),
-        peer_ur_ls: urls.clone(),
-        ..Member::default()
-    };
-    let members: Vec<Member> = config.initial_cluster.iter().map(member).collect();
-    let cluster_id = cluster_id(&members.iter().map(|member| member.id).collect::<Vec<_>>());
-    (members, cluster_id)
 }
 
 /// The start of a member that the settings name as one of the first.
@@ -316,7 +324,7 @@ async fn find_place(
     verify_auto(config)?;
 
     // A start that was killed before it made its log left an empty store, which names the members of that attempt.
-    let folders = folders(config);
+    let folders = config.folders();
     if read_checkpoint(&folders).is_some_and(|checkpoint| checkpoint.applied_index == 0) && !folders.has_begun() {
         let store = folders.member().join(STORE);
         std::fs::remove_dir_all(&store).with_context(|| format!("cannot remove {}", store.display()))?;
@@ -345,9 +353,26 @@ fn force_new_cluster(
                 "cluster-id" = format!("{:x}", identity.cluster_id),
                 "local-member-id" = format!("{:x}", identity.member_id),
                 "commit-index" = recovered.hard_state.commit,
-                "forced a new cluster of this member alone; the others' folders must not be started again"
+                "forced a new cluster of this member alone; the others' folders must not be started again. If they had later \
+                 writes, clients that kept running can miss changes, and a lock can get two holders: restart those clients. \
+                 `quorate recover` protects them (docs/disasters.md)"
             );
         }
     }
     Ok(())
+}
+
+/// Applies the whole log of a member that is alone, and begins a history behind it. The log keeps the term.
+fn begin_history(mut store: Store, log: &wal::Recovered, disk: Arc<dyn Disk>) -> anyhow::Result<Store> {
+    let applied_index = store.reader().applied_index();
+    for entry in log.entries.iter().filter(|entry| entry.index > applied_index) {
+        quorate_node::replay::apply(&mut store, entry.clone())?;
+    }
+    store.close()?;
+
+    let beginning = history::Beginning { backup: Some(next_order(None)), ..history::Beginning::default() };
+    amend(disk.clone(), STORE, |checkpoint| {
+        history::begin(checkpoint, &beginning).expect("the revision is not raised")
+    })?;
+    Ok(Store::open(disk, STORE, StoreConfig { revlog: REVISION_LOG }, Bootstrap::default())?)
 }

@@ -6,6 +6,7 @@ use crate::auto;
 use crate::config::Config;
 use crate::http::watching;
 use crate::port::accept_clients;
+use crate::recover::Desk;
 use crate::state::ServerState;
 use anyhow::Context;
 use quorate_datadir::layout::REVISION_SEGMENT_BYTES;
@@ -112,9 +113,9 @@ impl Claims {
     }
 
     /// Opens the ports on which a member without data answers while it waits for its place.
-    pub(super) fn while_waiting(config: &Config, tls: &Tls) -> anyhow::Result<auto::Ports> {
+    pub(super) fn while_waiting(config: &Config, tls: &Tls, desk: Arc<Desk>) -> anyhow::Result<auto::Ports> {
         let Self { peers, metrics, .. } = Self::each(config, tls)?;
-        Ok(auto::Ports { peers: listen_all(peers)?, metrics: listen_all(metrics)?, trust: tls.trust.clone() })
+        Ok(auto::Ports { peers: listen_all(peers)?, metrics: listen_all(metrics)?, trust: tls.trust.clone(), desk })
     }
 
     pub(super) fn listen(self) -> anyhow::Result<Listeners> {
@@ -164,12 +165,14 @@ impl Listeners {
         config: &Config,
         member: &RunningMember,
         server: &Arc<ServerState>,
+        desk: Arc<Desk>,
         readiness: &watch::Receiver<bool>,
         stopped: &watch::Receiver<bool>,
     ) -> Clients {
         let services = peer::Services {
             promotion: promotion(server.gate.clone(), server.loads.unattributed()),
             admission: auto::admission(config, member.handle().clone(), member.peers().clone()),
+            recovery: desk.service(member.handle().clone()),
         };
         for listener in self.peers {
             tracing::info!(address = listener.address.to_string(), "serving peer traffic");

@@ -327,6 +327,11 @@ pub(crate) fn member_text<'a>(name: &str, urls: impl IntoIterator<Item = &'a Str
 }
 
 impl Config {
+    /// The member's folders.
+    pub(crate) fn folders(&self) -> Folders {
+        Folders { data: self.data_dir.clone(), wal: self.wal_dir.clone() }
+    }
+
     /// The first members in the form of `--initial-cluster`.
     pub(crate) fn initial_cluster_text(&self) -> String {
         self.initial_cluster.iter().map(|(name, urls)| member_text(name, urls)).collect::<Vec<_>>().join(",")

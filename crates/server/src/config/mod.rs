@@ -31,5 +31,5 @@ pub use given::Note;
 pub use help::{expectation_text, flags_text, usage_text};
 pub use integrity::IntegritySettings;
 pub use operability::{AutoCompaction, Operability};
-pub use parse::{ConfigError, Parsed, parse};
+pub use parse::{ConfigError, Parsed, environment, parse};
 pub use table::{FLAGS, Flag, Kind, Section, Support};

@@ -64,6 +64,13 @@ pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<P
     }
 }
 
+/// The variables of this process. One that is no text cannot be one of ours.
+pub fn environment() -> Vec<(String, String)> {
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect()
+}
+
 /// The settings of a command line that asks for a server.
 fn configure(
     mut given: Values,

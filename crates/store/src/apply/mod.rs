@@ -31,8 +31,10 @@ use quorate_proto::Message;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, TxnRequest};
 use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::v2_change::Method;
 use quorate_proto::quoratepb::{
-    Author, Command, DigestReport, LeaseExpire, LimitChange, LimitResponse, MemberPublish, V2Change, V2Expire, V2Shift,
+    Author, Command, DigestReport, FeatureLevelSet, LeaseExpire, LimitChange, LimitResponse, MemberPublish, V2Change,
+    V2Expire, V2Shift,
 };
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -177,9 +179,12 @@ impl<'a> Applier<'a> {
             // a separate Raft configuration entry, so it is ignored here.
             Some(Operation::MemberChange(_)) => Ok(ReplyBody::Done),
             None => Err(Error::UnknownCommand.into()),
-            Some(Operation::FeatureLevelSet(request)) => self.raise_level(FeatureLevel(request.level)),
+            Some(Operation::FeatureLevelSet(request)) => self.raise_level(request),
             Some(Operation::LimitChange(change)) => self.change_limits(change),
             Some(Operation::V2Shift(shift)) => Ok(self.shift_v2(shift)),
+            Some(Operation::V2Change(change)) if takes_lock(change) && self.state.are_locks_paused() => {
+                Err(Error::LocksPaused.into())
+            }
             Some(Operation::V2Change(change)) => Ok(self.change_v2(change)),
             Some(Operation::V2Expire(expire)) => Ok(self.expire_v2(expire)),
             Some(Operation::DigestCheck(_)) => {
@@ -406,11 +411,13 @@ impl<'a> Applier<'a> {
         Ok(ReplyBody::Limits(Box::new(LimitResponse { header: None, set, removed })))
     }
 
-    /// Raises the cluster's feature level, which enables the commands and file formats of a newer release.
+    /// Raises the cluster's feature level, which enables the commands and file formats of a newer release. It also
+    /// gives the history its id, if that has none.
     ///
     /// This change must not be added to the digest (the hash of the state), because release 0.2.0 does not add it. The
     /// tools of that release verify a backup by replaying its log and comparing digests, and would find a mismatch.
-    fn raise_level(&mut self, level: FeatureLevel) -> Result<ReplyBody, Failure> {
+    fn raise_level(&mut self, request: &FeatureLevelSet) -> Result<ReplyBody, Failure> {
+        let level = FeatureLevel(request.level);
         if level > FeatureLevel::NEWEST {
             let path = format!("the feature level in entry {} of the log", self.index);
             return Err(Failure::Disk(DiskError::Version { path, found: level.0, supported: FeatureLevel::NEWEST.0 }));
@@ -420,6 +427,10 @@ impl<'a> Applier<'a> {
             self.state.feature_level = level;
             self.core.feature_level.store(level.0, Relaxed);
             self.outcome.feature_level = Some(level);
+            self.outcome.members_changed = true;
+        }
+        if request.history != 0 && self.state.history.id == 0 {
+            (self.state.history.id, self.state.history.named_index) = (request.history, self.index);
             self.outcome.members_changed = true;
         }
         Ok(ReplyBody::Done)
@@ -542,6 +553,11 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::BackupReport(_)
         | Operation::BackupMark(_) => false,
     }
+}
+
+/// Returns whether a v2 change may take a lock: it creates a key that expires, unless that exists.
+fn takes_lock(change: &V2Change) -> bool {
+    change.expiration_ns != 0 && (change.prev_exist == Some(false) || change.method() == Method::Post)
 }
 
 /// Returns whether a NOSPACE alarm refuses the operation.

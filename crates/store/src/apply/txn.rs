@@ -133,12 +133,14 @@ pub(crate) fn check_previous(state: &State, put: &PutRequest) -> Result<(), Erro
     Ok(())
 }
 
-/// Checks that the lease of a put exists, if the put names a lease.
+/// Checks that the lease of a put exists and may take keys, if the put names a lease.
 pub(crate) fn check_lease(state: &State, put: &PutRequest) -> Result<(), Error> {
-    if put.lease != 0 && state.leases.get(put.lease).is_none() {
-        return Err(Error::LeaseNotFound);
+    match put.lease {
+        0 => Ok(()),
+        id if state.leases.get(id).is_none() || state.is_frozen(id) => Err(Error::LeaseNotFound),
+        _ if state.are_locks_paused() => Err(Error::LocksPaused),
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 /// Returns the key-values that a range holds before a write, to be encoded as field `tag` of the reply. Returns `None`

@@ -15,6 +15,7 @@ impl Coded for Error {
             }
             Self::LeaseNotFound | Self::MemberNotFound => Code::NotFound,
             Self::Corrupt => Code::DataLoss,
+            Self::LocksPaused => Code::Unavailable,
             // etcd hands out its client's error here, which has no code on the wire.
             Self::NotEnoughStartedMembers => Code::Unknown,
             Self::LeaseExists

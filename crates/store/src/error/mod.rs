@@ -71,6 +71,11 @@ pub enum Error {
     /// know.
     #[error("quorate: the leader runs an older release that does not know this command; nothing was changed")]
     UnknownCommand,
+    /// Holders of locks that were lost in a recovery may not have noticed yet.
+    #[error(
+        "quorate: the cluster was just recovered, and takes no new locks or other keys that expire for a moment; try again"
+    )]
+    LocksPaused,
     /// The write costs more than [`crate::apply::cost::WORK_MAX`].
     #[error(
         "quorate: the transaction writes, and its comparisons and ranges visit too many keys or values: name fewer keys, or read \

@@ -2,7 +2,46 @@
 //!
 //! Uploads nothing. Invariant: the position of a backup never goes back, so that what a member gives up of its log is uploaded.
 
-use quorate_proto::quoratepb::{BackupMark, BackupOrder, BackupReport, BackupState, BackupTrial};
+use quorate_proto::quoratepb::{BackupMark, BackupOrder, BackupReport, BackupState, BackupTrial, History, TimeSpan};
+
+/// A restart or a takeover leaves the clock unwatched for less than this, s.
+const UNWATCHED_S_MIN: i64 = 120;
+/// A mark keeps so many unwatched spans. Older ones are joined.
+const UNWATCHED_MAX: usize = 32;
+/// An order names so many of its ancestors.
+const ANCESTORS_MAX: usize = 16;
+
+/// Notes that the clock shows `now_s` where `expected_s` was due. An outage and a clock that was set forward look alike, so
+/// neither makes an object older. A clock that is set back again takes its span back.
+pub fn note_unwatched(spans: &mut Vec<TimeSpan>, expected_s: i64, now_s: i64) {
+    spans.iter_mut().for_each(|span| span.to_s = span.to_s.min(now_s));
+    spans.retain(|span| span.from_s < span.to_s);
+
+    let from_s = spans.last().map_or(expected_s, |last| last.to_s.max(expected_s));
+    if now_s.saturating_sub(from_s) >= UNWATCHED_S_MIN {
+        spans.push(TimeSpan { from_s, to_s: now_s });
+    }
+    if spans.len() > UNWATCHED_MAX {
+        let oldest = spans.remove(0);
+        spans[0].from_s -= oldest.to_s - oldest.from_s;
+    }
+}
+
+/// The order after `last`, in the same lineage if `last` names one. A restore takes the order with the latest time, so that must
+/// rise even if the clocks were set back.
+pub fn successor(last: &BackupOrder, run: u64, unix_s: i64) -> BackupOrder {
+    let lineage = if last.lineage == 0 { run } else { last.lineage };
+    BackupOrder { run, lineage, unix_s: unix_s.max(last.unix_s.saturating_add(1)), ..last.clone() }
+}
+
+/// A stopped order that hands the settings of `last` to a new history.
+pub(crate) fn bequest(last: &BackupOrder) -> BackupOrder {
+    let parent = if last.lineage == 0 { last.run } else { last.lineage };
+    let mut ancestors = last.ancestors.clone();
+    ancestors.extend(Some(parent).filter(|&parent| parent != 0));
+    ancestors.drain(..ancestors.len().saturating_sub(ANCESTORS_MAX));
+    BackupOrder { run: 0, lineage: 0, ancestors, ..last.clone() }
+}
 
 /// The backup.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -21,7 +60,7 @@ pub struct Boundary {
     pub v2_index: u64,
     /// The revision of users and roles.
     pub auth_revision: u64,
-    /// A hash of what else a restore brings back; 0 below feature level 3, where renewals of leases would change it.
+    /// Stands for everything else that a restore brings back. See `BackupMark.others`.
     pub others: u64,
 }
 
@@ -34,6 +73,10 @@ pub struct BackupView {
     pub applied: Boundary,
     /// Whether all members keep the sequence and the tokens of marks: the cluster has feature level 3.
     pub has_tokens: bool,
+    /// The cluster's history.
+    pub history: History,
+    /// Whether the cluster was founded without data.
+    pub began_empty: bool,
 }
 
 impl BackupView {
@@ -65,7 +108,13 @@ impl Backup {
         let current = self.0.order.as_ref().map_or(0, |order| order.run);
         // Of one that stops, or that changes only how long things are kept, what was uploaded stays known.
         if order.run != 0 && order.run != current {
-            self.0.mark = Some(BackupMark { run: order.run, index, ..BackupMark::default() });
+            // The new order prunes the earlier ones, so it must know which of their time nobody has watched.
+            let BackupMark { mut unwatched, checked_unix_s, .. } = self.0.mark.take().unwrap_or_default();
+            let watched_s = self.0.order.as_ref().map_or(0, |last| last.unix_s).max(checked_unix_s);
+            if watched_s != 0 {
+                note_unwatched(&mut unwatched, watched_s, order.unix_s);
+            }
+            self.0.mark = Some(BackupMark { run: order.run, index, unwatched, ..BackupMark::default() });
             self.0.reports.clear();
         }
         self.0.order = Some(order.clone());
@@ -137,6 +186,28 @@ mod tests {
         assert!(!running(&backup) && backup.0.mark == Some(mark(1, 12)));
         backup.begin(&order(3), 18);
         assert_eq!(backup.0.mark.as_ref().map(|mark| mark.index), Some(18));
+    }
+
+    #[test]
+    fn unwatched_time_is_never_forgotten_until_the_clock_takes_it_back() {
+        let mut spans = Vec::new();
+        (0..100).for_each(|day| note_unwatched(&mut spans, day * 1_000, day * 1_000 + 300));
+        note_unwatched(&mut spans, 100_000, 100_050);
+        assert_eq!((spans.len(), spans.iter().map(|span| span.to_s - span.from_s).sum()), (UNWATCHED_MAX, 30_000));
+
+        note_unwatched(&mut spans, 100_100, 9_000_000);
+        note_unwatched(&mut spans, 9_000_005, 100_105);
+        assert_eq!(spans.last(), Some(&TimeSpan { from_s: 100_100, to_s: 100_105 }));
+    }
+
+    #[test]
+    fn a_new_order_is_later_than_the_last_whatever_the_clock_says() {
+        let last = BackupOrder { unix_s: 5_000, lineage: 7, key_id: 9, ..BackupOrder::default() };
+        let next = [1_000, 5_000, 9_000].map(|unix_s| successor(&last, 8, unix_s));
+        assert_eq!(
+            next.map(|next| (next.unix_s, next.lineage, next.key_id)),
+            [(5_001, 7, 9), (5_001, 7, 9), (9_000, 7, 9)]
+        );
     }
 
     #[test]

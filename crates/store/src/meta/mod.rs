@@ -1,8 +1,9 @@
-//! The replicated tables beside the keys: leases, members, versions, the quota, and the states of backup and integrity checks.
+//! The replicated tables beside the keys: leases, members, versions, the history, the quota, and the states of backup and integrity checks.
 
 pub mod backup;
 pub mod downgrade;
 pub mod feature_level;
+pub mod history;
 pub(crate) mod integrity;
 pub mod lease;
 pub mod limits;

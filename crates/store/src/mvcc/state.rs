@@ -9,6 +9,7 @@ use crate::error::{DiskError, Error};
 use crate::kv::range::KeyRange;
 use crate::meta::backup::{Backup, Boundary};
 use crate::meta::feature_level::FeatureLevel;
+use crate::meta::history::PAUSE_LEASE;
 use crate::meta::integrity::Round;
 use crate::meta::lease::Leases;
 use crate::meta::limits::Limits;
@@ -26,6 +27,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
 use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::quoratepb::History;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::shape;
 use quorate_proto::shape::MVCCPB_KEYVALUE;
@@ -110,6 +112,8 @@ pub(crate) struct State {
     /// they connect, to refuse a peer that started with other data. See [`crate::reader::StoreReader::seed`] for its
     /// special values.
     pub(crate) seed: u64,
+    /// The history that this store belongs to.
+    pub(crate) history: History,
     /// The revision of the empty record that etcd's `snapshot restore --bump-revision` writes to raise the revision, or
     /// 0 if there is none. HashKV must include that record to match etcd. The value is at most `compact_revision`.
     pub(crate) bump_marker: i64,
@@ -355,6 +359,17 @@ impl State {
         self.alarms.iter().any(|alarm| alarm.kind == kind as i32)
     }
 
+    /// Returns whether a lease is left from a history that lost writes. Its holder must not believe in it any longer.
+    pub(crate) fn is_frozen(&self, id: i64) -> bool {
+        let frozen = self.history.frozen_leases;
+        frozen != 0 && self.leases.get(id).is_some_and(|lease| lease.renewals <= frozen)
+    }
+
+    /// Returns whether the holders of locks that a recovery has lost may not have noticed yet.
+    pub(crate) fn are_locks_paused(&self) -> bool {
+        self.is_frozen(PAUSE_LEASE)
+    }
+
     /// Returns all alarms, sorted by member id.
     pub(crate) fn alarm_members(&self) -> Vec<AlarmMember> {
         self.alarms.iter().copied().map(Alarm::to_proto).collect()
@@ -385,7 +400,12 @@ impl State {
                 digest: self.digest,
                 v2_index: self.v2.index(),
                 auth_revision: self.auth.revision(),
-                others: if self.feature_level >= FeatureLevel::V0_3 { others } else { 0 },
+                others: match self.feature_level {
+                    level if level >= FeatureLevel::V0_4 => self.digest,
+                    FeatureLevel::V0_3 => others,
+                    // Renewals of leases would change it.
+                    _ => 0,
+                },
             }
         })
     }

@@ -12,7 +12,7 @@ use crate::storage::index_file::{self, IndexWriter};
 use crate::storage::persist::replace_checkpoint;
 use crate::storage::revlog::Syncing;
 use crate::store::Store;
-use quorate_proto::quoratepb::{Checkpoint, SegmentRef};
+use quorate_proto::quoratepb::{Checkpoint, History, SegmentRef};
 use std::sync::Arc;
 
 /// A checkpoint that has begun. Any thread may write it.
@@ -119,6 +119,7 @@ impl Store {
             downgrade_target: state.downgrade_target.clone(),
             digest: state.digest,
             seed: state.seed,
+            history: Some(state.history).filter(|history| *history != History::default()),
             bump_marker: state.bump_marker,
             live_bytes: self.log.live_bytes(),
             lease_count: state.leases.count(),

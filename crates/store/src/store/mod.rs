@@ -694,6 +694,7 @@ fn state_of(checkpoint: &Checkpoint, log: &RevLog, index: KeyIndex, leases: Leas
         v2: v2::Tree::load(checkpoint.v2.as_ref()),
         digest: checkpoint.digest,
         seed: checkpoint.seed,
+        history: checkpoint.history.unwrap_or_default(),
         bump_marker: checkpoint.bump_marker,
         applied_index: checkpoint.applied_index,
         applied_term: checkpoint.applied_term,

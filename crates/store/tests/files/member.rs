@@ -15,7 +15,7 @@ use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_testing::{MemoryDisk, SeededRandom};
 
-pub(crate) const RAISE: Operation = Operation::FeatureLevelSet(FeatureLevelSet { level: 3 });
+pub(crate) const RAISE: Operation = Operation::FeatureLevelSet(FeatureLevelSet { level: 3, history: 0 });
 pub(crate) const LEASES: [i64; 2] = [7, i64::MAX];
 
 pub(crate) struct Member {

@@ -59,6 +59,33 @@ securityContext:
     drop: [ALL]
 {{- end }}
 
+{{/*
+Refuses a change of the pods that would take the quorum. Kubernetes replaces the last pod first, even while another one is down. Takes
+root and the checksum of the new pods.
+*/}}
+{{- define "quorate.guardQuorum" -}}
+{{- $name := include "quorate.name" .root }}
+{{- $namespace := .root.Release.Namespace }}
+{{- $present := lookup "apps/v1" "StatefulSet" $namespace $name }}
+{{- if and $present (not .root.Values.stopped) (not .root.Values.restartWithoutSpare) }}
+{{- $count := int $present.spec.replicas }}
+{{- $down := list }}
+{{- range $number := until $count }}
+  {{- $pod := printf "%s-%d" $name $number }}
+  {{- $isReady := false }}
+  {{- range dig "status" "conditions" list (lookup "v1" "Pod" $namespace $pod) }}
+    {{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) }}
+  {{- end }}
+  {{- if not $isReady }}{{ $down = append $down $pod }}{{ end }}
+{{- end }}
+{{- $changes := ne .checksum (dig "metadata" "annotations" "quorate/pods" "" $present) }}
+{{- $hasNoSpare := eq (sub $count (len $down)) (add1 (div $count 2)) }}
+{{- if and $changes $down $hasNoSpare (not (has (printf "%s-%d" $name (sub $count 1)) $down)) }}
+{{- fail (printf "this upgrade restarts the pods, and the quorum has none to spare. Not ready: %s. Repair that first, or accept an outage with --set restartWithoutSpare=true" (join ", " $down)) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{/* A Secret with a new authority and its certificate, or the one that the release has. Takes root, name and hosts. */}}
 {{- define "quorate.certificate" -}}
 apiVersion: v1

@@ -1,11 +1,13 @@
 {{- $name := include "quorate.name" . }}
-{{- $host := printf "$(POD_NAME).%s" (include "quorate.domain" .) }}
-{{- $scheme := include "quorate.scheme" . }}
+{{- $checksum := include "quorate.member" . | sha256sum }}
+{{- include "quorate.guardQuorum" (dict "root" . "checksum" $checksum) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
+  annotations:
+    quorate/pods: {{ quote $checksum }}
 spec:
   serviceName: {{ $name }}-peers
   replicas: {{ ternary 0 (int .Values.replicas) .Values.stopped }}
@@ -15,6 +17,24 @@ spec:
   selector:
     matchLabels: {{- include "quorate.selector" . | nindent 6 }}
   template:
+{{- include "quorate.member" . }}
+  # Volumes outlive their pods, also when there are fewer: `kubectl scale --replicas=0` must not delete the data.
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.storage.size }}
+
+{{- define "quorate.member" }}
+{{- $name := include "quorate.name" . }}
+{{- $host := printf "$(POD_NAME).%s" (include "quorate.domain" .) }}
+{{- $scheme := include "quorate.scheme" . }}
     metadata:
       labels: {{- include "quorate.selector" . | nindent 8 }}
       annotations: {{ toJson .Values.podAnnotations }}
@@ -90,6 +110,12 @@ spec:
             - name: INITIAL_CLUSTER
               valueFrom:
                 configMapKeyRef: {name: {{ $name }}, key: initial-cluster}
+            # For `kubectl exec POD -- quorate recover`.
+            - name: QUORATE_RECOVER_FLAGS
+              value: >-
+                --name=$(POD_NAME) --initial-advertise-peer-urls=https://{{ $host }}:2380 --initial-cluster=$(INITIAL_CLUSTER)
+                --listen-peer-urls=https://0.0.0.0:2380 --peer-trusted-ca-file=/etc/quorate/peer-tls/ca.crt
+                --peer-cert-file=/etc/quorate/peer-tls/tls.crt --peer-key-file=/etc/quorate/peer-tls/tls.key
             # For `kubectl exec POD -- quorate ctl`.
             - {name: ETCDCTL_ENDPOINTS, value: "{{ $scheme }}://{{ $host }}:2379"}
             {{- if .Values.tls.enabled }}
@@ -133,6 +159,8 @@ spec:
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /data}
+            # `quorate backup verify` restores into a temporary folder.
+            - {name: temporary, mountPath: /tmp}
             - {name: peer-tls, mountPath: /etc/quorate/peer-tls, readOnly: true}
             {{- if .Values.tls.enabled }}
             - {name: tls, mountPath: /etc/quorate/tls, readOnly: true}
@@ -145,6 +173,7 @@ spec:
             - {name: passwords, mountPath: /etc/quorate/passwords, readOnly: true}
             {{- end }}
       volumes:
+        - {name: temporary, emptyDir: {}}
         {{- if .Values.auth.enabled }}
         - {name: users, configMap: {name: {{ $name }}}}
         - {name: passwords, secret: {secretName: {{ quote .Values.auth.secretName }}}}
@@ -156,15 +185,4 @@ spec:
         {{- with .Values.backup.keySecret }}
         - {name: backup, secret: {secretName: {{ quote . }}}}
         {{- end }}
-  # Volumes outlive their pods, also when there are fewer: `kubectl scale --replicas=0` must not delete the data.
-  volumeClaimTemplates:
-    - metadata:
-        name: data
-      spec:
-        accessModes: [ReadWriteOnce]
-        {{- with .Values.storage.className }}
-        storageClassName: {{ quote . }}
-        {{- end }}
-        resources:
-          requests:
-            storage: {{ .Values.storage.size }}
+{{- end }}

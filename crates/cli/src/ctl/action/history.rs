@@ -47,7 +47,7 @@ async fn from_backup(mut run: Invocation, key: Bytes) -> Result<(), Failure> {
     let at = run.values.given("at").map(Point::read).transpose().map_err(Failure::arguments)?;
     let printer = printer(&*run.settings()?);
     let (restored, outcome) = Restored::at(at.map_or(Target::End, Target::from), &run.values).await?;
-    outcome.print_notes();
+    crate::restored::print_notes(&outcome);
 
     let reader = restored.store().reader();
     let history = pages(&key, async |request| reader.history(&request)).await.map_err(anyhow::Error::from)?;

@@ -50,7 +50,7 @@ async fn get_from_backup(mut run: Invocation, at: Option<Point>) -> Result<(), F
     let at = at.or_else(|| (request.revision > 0).then_some(Point::Revision(request.revision)));
     let printer = printer(&*run.settings()?);
     let (restored, outcome) = Restored::at(at.map_or(Target::End, Target::from), &run.values).await?;
-    outcome.print_notes();
+    crate::restored::print_notes(&outcome);
     let reply = restored.range(&pb::RangeRequest { revision: 0, ..request }).map_err(anyhow::Error::from)?;
     print_range(&run, printer, &reply)
 }

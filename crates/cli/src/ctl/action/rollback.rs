@@ -116,7 +116,7 @@ async fn restored(
         }
     }
 
-    outcome.print_notes();
+    crate::restored::print_notes(&outcome);
     eprintln!("The values are those of {}.", outcome.moment());
     Ok((outcome.reached.revision, Former::Restored(Pages::new(prefix, 0), Box::new(restored))))
 }

@@ -9,20 +9,19 @@ mod verify;
 
 pub(super) use tree::ROOT;
 
-use super::folders::{cluster, folders, next_step, path, revision_bump};
+use super::folders::{client_warning, cluster, folders, next_step, path, revision_bump};
 use crate::ctl::failure::Failure;
 use crate::progress::Progress;
-use crate::restored::{RestorePoint, Restored, key, target};
+use crate::restored::{Restored, find, key, print_notes, target};
 use crate::retention::describe;
 use quorate_backup::catalog::{Run, survey};
 use quorate_backup::choice::{owner, time};
-use quorate_backup::restore::Reached;
-use quorate_datadir::build::{Plan as FolderPlan, build, ensure_vacant};
+use quorate_datadir::build::ensure_vacant;
+use quorate_datadir::from_backup::RestorePoint;
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::{counted, size_text};
 use quorate_object_storage::{Objects, Purpose, open};
-use quorate_store::store::Store;
-use std::cell::Cell;
+use quorate_store::meta::history::Beginning;
 
 /// How the program is called that these commands belong to.
 pub(super) const PROGRAM: &str = "quorate backup";
@@ -43,7 +42,7 @@ fn chosen(values: &Values, words: usize) -> Result<RestorePoint, Failure> {
         return Err(Failure::arguments(WANTED));
     }
     let target = target(values.text("to")).map_err(Failure::arguments)?;
-    Ok(RestorePoint::find(&values.words[0], values.text("order"), target, key(values)?)?)
+    Ok(find(&values.words[0], values.text("order"), target, key(values)?)?)
 }
 
 pub(super) fn list(values: &Values) -> Result<(), Failure> {
@@ -62,10 +61,9 @@ pub(super) fn list(values: &Values) -> Result<(), Failure> {
         let stretches = run.sound().stretches();
         for stretch in &stretches {
             let (since, until) = (time(stretch.since_s()), time(stretch.until_s));
-            println!(
-                "  any moment from {since} (revision {}) to {until} (revision {})",
-                stretch.from.revision, stretch.revision
-            );
+            let (first, last, later) =
+                (stretch.from.revision, stretch.revision, if stretch.is_open { " or later" } else { "" });
+            println!("  any moment from {since} (revision {first}) to {until} (revision {last}{later})");
         }
         match stretches.last() {
             None => println!("  nothing can be restored: it has no whole copy of the store"),
@@ -75,7 +73,7 @@ pub(super) fn list(values: &Values) -> Result<(), Failure> {
             Some(_) => {}
         }
         if let Some(manifest) = run.manifest.as_ref().filter(|manifest| !manifest.damaged.is_empty()) {
-            println!("  the members could not read {}", counted(manifest.damaged.len() as u64, "object"));
+            println!("  the members found {} damaged", counted(manifest.damaged.len() as u64, "object"));
         }
     }
 
@@ -93,26 +91,20 @@ pub(super) fn restore(values: &Values) -> Result<(), Failure> {
     let mut found = chosen(values, 1)?;
     found.accepts_differences = values.is_set("accept-differences");
 
-    let (built, outcome) = found.restore(|source| {
-        let (base_bytes, reached) = (source.base().bytes, &Cell::new(Reached::default()));
-        let built = build(&folders, &cluster, |seed| {
-            let mut progress = Progress::of_bytes();
-            let checkpoint = source.seed(seed, &mut |bytes| progress.report_of(bytes, base_bytes))?;
-            let on_top = move |store: &mut Store| {
-                reached.set(source.replay(store, &mut |bytes| progress.tell(base_bytes + bytes))?);
-                Ok(())
-            };
-            let position = Some((cluster.members.len() as u64, 1));
-            Ok((checkpoint, FolderPlan { on_top: Some(Box::new(on_top)), position, revision_bump, ends_damage: false }))
-        })?;
-        Ok((built, reached.get()))
-    })?;
+    let (beginning, mut progress) = (Beginning { revision_bump, ..Beginning::default() }, Progress::of_bytes());
+    let mut report = |bytes, total: Option<u64>| match total {
+        Some(total) => progress.report_of(bytes, total),
+        None => progress.tell(bytes),
+    };
+    let (built, outcome) = found.build(&folders, &cluster, beginning, &mut |note| eprintln!("{note}"), &mut report)?;
+    drop(progress);
 
-    outcome.print_notes();
+    print_notes(&outcome);
     let (url, data) = (&values.words[0], folders.data.display());
     println!("Restored {url} into {data}: revision {}", built.checkpoint.revision);
     println!("It holds {}.", outcome.moment());
     println!("{}", next_step(values, &folders));
+    eprintln!("{}", client_warning(revision_bump));
     Ok(())
 }
 
@@ -126,7 +118,7 @@ pub(super) fn export(values: &Values) -> Result<(), Failure> {
     let mut found = chosen(values, 2)?;
     found.accepts_differences = values.is_set("accept-differences");
     let (restored, outcome) = Restored::of(&mut found)?;
-    outcome.print_notes();
+    print_notes(&outcome);
     restored.export(&path(file))?;
 
     let revision = outcome.reached.revision;

@@ -3,13 +3,14 @@
 use super::chosen;
 use crate::ctl::failure::Failure;
 use crate::point::now_s;
-use crate::restored::{RestorePoint, Restored};
+use crate::restored::{Restored, print_notes};
 use quorate_backup::catalog::{Run, Stretch};
 use quorate_backup::choice::{Target, time};
 use quorate_backup::names::Name;
 use quorate_backup::object::ReadBack;
-use quorate_backup::storage::{Listed, ObjectStorage};
+use quorate_backup::storage::Listed;
 use quorate_backup::{key, retention};
+use quorate_datadir::from_backup::RestorePoint;
 use quorate_go_compat::counted;
 use quorate_go_compat::flags::Values;
 use quorate_proto::quoratepb::BackupManifest;
@@ -21,7 +22,7 @@ const FIRST_COPY_S: i64 = 2;
 pub(super) fn verify(values: &Values) -> Result<(), Failure> {
     let mut found = chosen(values, 1)?;
     let (restored, outcome) = Restored::of(&mut found)?;
-    outcome.print_notes();
+    print_notes(&outcome);
 
     let is_of_all = outcome.plan.target == Target::End;
     let mut flaws = Flaws::default();
@@ -91,17 +92,11 @@ fn damaged(found: &RestorePoint, run: &Run) -> anyhow::Result<BTreeMap<String, S
 }
 
 fn damage_of(found: &RestorePoint, run: &Run, object: &Listed) -> anyhow::Result<Option<String>> {
-    let mut read_back = ReadBack::new(object.clone(), found.key.clone());
-    loop {
-        match read_back.step(&found.storage) {
-            Ok(None) => {}
-            Ok(Some(verdict)) => return Ok(verdict.err().map(|reason| reason.to_string())),
-            // The members may have joined or pruned it meanwhile.
-            Err(_) if found.storage.list(&run.folder)?.iter().all(|listed| listed.name != object.name) => {
-                return Ok(None);
-            }
-            Err(error) => return Err(error.into()),
-        }
+    match ReadBack::new(object.clone(), found.key.clone()).finish(&*found.storage) {
+        Ok(verdict) => Ok(verdict.err().map(|reason| reason.to_string())),
+        // The members may have joined or pruned it meanwhile.
+        Err(_) if found.storage.list(&run.folder)?.iter().all(|listed| listed.name != object.name) => Ok(None),
+        Err(error) => Ok(Some(error.to_string())),
     }
 }
 

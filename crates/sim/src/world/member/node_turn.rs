@@ -40,7 +40,8 @@ impl World {
         let process = self.process(member);
         let is_due = is_time && process.status.leader == process.status.id;
         if is_due && process.reader.feature_level() < FeatureLevel::NEWEST {
-            let operation = Some(Operation::FeatureLevelSet(FeatureLevelSet { level: FeatureLevel::NEWEST.0 }));
+            let operation =
+                Some(Operation::FeatureLevelSet(FeatureLevelSet { level: FeatureLevel::NEWEST.0, history: 1 }));
             self.tell(member, Input::Propose(vec![Command { id: 0, operation, ..Command::default() }]));
         }
     }

@@ -48,7 +48,11 @@ impl Membership {
         let mut addition = MemberChange {
             member: Some(Member { is_learner: true, ..arrival.clone() }),
             action: Action::Add as i32,
-            learners_max,
+            learners_max: if future.is_some() || !voters.is_empty() {
+                self.room_for_candidate(learners_max)
+            } else {
+                learners_max
+            },
             auto_promote: future.is_some() || !voters.is_empty(),
             replaces: future.unwrap_or(0),
             rejoins: false,
@@ -64,6 +68,12 @@ impl Membership {
         }
         changes.push(addition);
         Ok(Step { predecessors, changes })
+    }
+
+    /// The `learners_max` for a learner that is on its way to a vote. Learners that an operator keeps must not shut it out.
+    pub fn room_for_candidate(&self, learners_max: u32) -> u32 {
+        let lasting = self.iter().filter(|member| member.is_learner && !self.auto_promoted.contains_key(&member.id));
+        learners_max.max(lasting.count() as u32 + 1)
     }
 
     /// The removals of attempts to rejoin that were given up: the learner is silent, and the voter of its name answers again. Such a
@@ -123,6 +133,14 @@ mod tests {
         assert_eq!(changes(&three(), &member(9, "x", "X"), newest), [(Action::Add, 9, 0, false)]);
         assert_eq!(three().step_for(&member(9, "x", "B"), 1, newest), Err(Conflict::UrlTaken(2)));
         assert_eq!(three().step_for(&member(9, "a", "B"), 1, newest), Err(Conflict::UrlTaken(2)));
+    }
+
+    #[test]
+    fn a_lasting_learner_keeps_no_voter_from_coming_back() {
+        let mut table = three();
+        table.members.insert(4, Member { is_learner: true, ..member(4, "d", "D") });
+        let addition = table.step_for(&member(9, "b", "B"), 1, FeatureLevel::NEWEST).unwrap().changes.remove(0);
+        assert_eq!(table.check(&addition), Ok(()));
     }
 
     #[test]

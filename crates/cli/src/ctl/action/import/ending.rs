@@ -35,7 +35,7 @@ pub(super) async fn find(
 ) -> Result<End, Failure> {
     let (mut known, mut known_since) = (Times::new(), 0);
     let attempt = async |client: &mut Client| {
-        let revision = position.look(client).await?.revision;
+        let pb::ResponseHeader { revision, raft_term: term, .. } = position.look(client).await?;
         position.reach(revision).await;
         ensure_still_at(revision, position, client).await?;
 
@@ -49,7 +49,7 @@ pub(super) async fn find(
         users.check(client).await?;
 
         ensure_still_at(revision, position, client).await?;
-        Ok(End { revision, compact_revision, keys, leases, alarms })
+        Ok(End { revision, term, compact_revision, keys, leases, alarms })
     };
     source.persist("its final state", attempt).await
 }

@@ -1,51 +1,25 @@
-//! Takes objects with odd names out of a storage's listings.
+//! Prepares a storage's listings for `object_store`.
 //!
-//! `object_store` fails a whole listing for one name with `//`, `..` or a control character. Anybody who shares the bucket can make
-//! such a name, and none of them is ours.
+//! It fails a whole listing for one name with `//`, `..` or a control character. Anybody who shares the bucket can make such a name,
+//! and none of them is ours. It also drops the tier of an object, although a move into an archive makes that unreadable.
 
-use bytes::Bytes;
-use futures::future::BoxFuture;
-use object_store::ClientOptions;
-use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
-};
 use object_store::path::Path;
 
 /// The elements of an object and of its name: at S3 and Google, and at Azure.
 const ELEMENTS: [[&str; 4]; 2] =
     [["<Contents>", "</Contents>", "<Key>", "</Key>"], ["<Blob>", "</Blob>", "<Name>", "</Name>"]];
 
-#[derive(Debug)]
-pub(crate) struct SkipOddNames;
+/// The elements of the tiers from which an object cannot be read at once.
+const ARCHIVES: [&str; 3] = ["<StorageClass>GLACIER<", "<StorageClass>DEEP_ARCHIVE<", "<AccessTier>Archive<"];
 
-impl HttpConnector for SkipOddNames {
-    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(Filter(ReqwestConnector::default().connect(options)?)))
-    }
+/// Whether a request with this query asks for a listing.
+pub(crate) fn is_asked_by(query: &str) -> bool {
+    query.contains("list-type=") || query.contains("comp=list")
 }
 
-#[derive(Debug)]
-struct Filter(HttpClient);
-
-impl HttpService for Filter {
-    fn call<'own, 'call>(&'own self, request: HttpRequest) -> BoxFuture<'call, Result<HttpResponse, HttpError>>
-    where
-        'own: 'call,
-        Self: 'call,
-    {
-        let is_listing =
-            request.uri().query().is_some_and(|query| query.contains("list-type=") || query.contains("comp=list"));
-        Box::pin(async move {
-            let response = self.0.execute(request).await?;
-            if !is_listing || !response.status().is_success() {
-                return Ok(response);
-            }
-            let (head, body) = response.into_parts();
-            let listing =
-                ELEMENTS.into_iter().fold(String::from_utf8_lossy(&body.bytes().await?).into_owned(), filtered);
-            Ok(HttpResponse::from_parts(head, Bytes::from(listing).into()))
-        })
-    }
+/// The listing without odd names. An archived object gets another tag, so that the uploader reads it again at once.
+pub(crate) fn cleaned(listing: String) -> String {
+    ELEMENTS.into_iter().fold(listing, filtered)
 }
 
 /// The listing without the objects whose names are odd. Text in XML has no `<`, so no name can pass for an element.
@@ -56,6 +30,12 @@ fn filtered(listing: String, [object, object_end, name, name_end]: [&str; 4]) ->
         let named = piece.split_once(name).and_then(|(_, rest)| rest.split_once(name_end));
         match piece.split_once(object_end) {
             Some((_, behind)) if named.is_none_or(|(name, _)| is_odd(name)) => kept.push_str(behind),
+            _ if ARCHIVES.iter().any(|archive| piece.contains(archive)) => {
+                kept.extend([
+                    object,
+                    &piece.replacen("<ETag>", "<ETag>archived ", 1).replacen("<Etag>", "<Etag>archived ", 1),
+                ]);
+            }
             _ => kept.extend([object, piece]),
         }
     }
@@ -74,6 +54,15 @@ fn is_odd(escaped: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_archived_object_gets_another_tag() {
+        let listing = |tag, tier| {
+            format!("<Contents><Key>a</Key><ETag>{tag}</ETag><StorageClass>{tier}</StorageClass></Contents>")
+        };
+        assert_eq!(cleaned(listing("1", "GLACIER")), listing("archived 1", "GLACIER"));
+        assert_eq!(cleaned(listing("1", "GLACIER_IR")), listing("1", "GLACIER_IR"));
+    }
 
     #[test]
     fn only_odd_names_leave_a_listing() {

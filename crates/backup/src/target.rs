@@ -1,0 +1,42 @@
+//! A moment of a backup, as people name it.
+
+use quorate_go_compat::{parse_duration, parse_time, quote, word};
+use std::time::Duration;
+
+/// The moment that is wanted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// The newest one.
+    End,
+    /// The last moment at which the store had this revision.
+    Revision(i64),
+    /// The beginning of this second since 1970.
+    Time(i64),
+}
+
+impl Target {
+    /// Reads "end", a revision or a time. `now` is the time since 1970.
+    pub fn read(text: &str, now: Duration) -> Result<Self, String> {
+        match text.parse() {
+            Ok(revision @ 1..) => Ok(Self::Revision(revision)),
+            Ok(_) => Err(neither(text)),
+            Err(_) if text == "end" => Ok(Self::End),
+            Err(_) => read_time(text, now).map(Self::Time),
+        }
+    }
+}
+
+/// Reads "10m", "10m ago", "-10m" or a time with its zone. Returns s since 1970.
+pub fn read_time(text: &str, now: Duration) -> Result<i64, String> {
+    let ago = text.strip_suffix(" ago").unwrap_or(text);
+    if let Ok(ago) = parse_duration(ago.trim_start_matches('-')) {
+        return Ok(i64::try_from(now.saturating_sub(ago).as_secs()).unwrap_or(i64::MAX));
+    }
+    parse_time(text).map(|unix_ns| unix_ns.div_euclid(1_000_000_000)).ok_or_else(|| neither(text))
+}
+
+/// The error for a text that names no moment.
+pub fn neither(text: &str) -> String {
+    let text = quote(&word::bytes(text));
+    format!("{text} is no revision and no time: say \"10m ago\" or \"2026-12-24T10:15:00Z\"")
+}

@@ -1,0 +1,130 @@
+//! A moment of a continuous backup into a store, or into a new member's folder.
+//!
+//! Invariant: another object takes the place of one that fails only if the moment stays the same.
+
+use crate::build::{Built, Plan as FolderPlan, build};
+use crate::initial_cluster::NewCluster;
+use crate::layout::Folders;
+use quorate_backup::catalog::{Run, survey};
+use quorate_backup::choice::{Plan, Selector, owner, time};
+use quorate_backup::key::Key;
+use quorate_backup::restore::{Reached, ReadError, Source};
+use quorate_backup::storage::ObjectStorage;
+use quorate_go_compat::counted;
+use quorate_store::meta::history::Beginning;
+use quorate_store::store::Store;
+use std::cell::{Cell, RefCell};
+
+/// A moment that was found in a backup.
+pub struct RestorePoint {
+    /// The place.
+    pub storage: Box<dyn ObjectStorage>,
+    /// All orders there, oldest first.
+    pub runs: Vec<Run>,
+    /// The reader's key.
+    pub key: Option<Key>,
+    selector: Selector,
+    /// The objects that lead to the moment.
+    pub plan: Plan,
+    /// Whether what other members had is no reason to stop.
+    pub accepts_differences: bool,
+}
+
+/// The result of a restore.
+pub struct Outcome {
+    /// The plan that worked.
+    pub plan: Plan,
+    /// The moment.
+    pub reached: Reached,
+}
+
+impl Outcome {
+    /// Names the cluster and the moment.
+    pub fn moment(&self) -> String {
+        let (run, Reached { revision, unix_s, .. }) = (&self.plan.run, self.reached);
+        format!("revision {revision} as of {}, of {}, from order {}", time(unix_s), owner(run), run.folder)
+    }
+
+    /// Sentences on what the user may not expect.
+    pub fn notes(&self) -> Vec<String> {
+        let Reached { compared, differing, .. } = self.reached;
+        let differs = (differing > 0).then(|| {
+            format!("Compared with the members' data at {}: it differs at {differing}.", counted(compared, "moment"))
+        });
+        [differs, self.plan.doubt.clone(), self.plan.others.clone()].into_iter().flatten().collect()
+    }
+}
+
+impl RestorePoint {
+    /// Finds the objects from which a moment is restored.
+    pub fn find(storage: Box<dyn ObjectStorage>, selector: Selector, key: Option<Key>) -> anyhow::Result<Self> {
+        let runs = survey(&*storage)?;
+        let plan = selector.plan(&runs).map_err(anyhow::Error::msg)?;
+        Ok(Self { storage, runs, key, selector, plan, accepts_differences: false })
+    }
+
+    /// The orders of the chosen lineage whose names begin so, with all their objects.
+    pub fn lineage<'a>(&'a self, order: &'a str) -> impl Iterator<Item = &'a Run> {
+        self.runs.iter().filter(move |run| run.lineage() == self.plan.run.lineage() && run.folder.starts_with(order))
+    }
+
+    /// The reader of the present plan.
+    pub fn source(&self) -> Source<'_> {
+        Source::new(&*self.storage, self.key.clone(), &self.plan).accepting_differences(self.accepts_differences)
+    }
+
+    /// Restores in one way or another. If an object is damaged or unreadable, or leads to another store than the members had, others
+    /// take its place, and `tell` hears of it.
+    pub fn restore<T>(
+        &mut self,
+        tell: &mut dyn FnMut(String),
+        mut attempt: impl FnMut(&Source<'_>) -> anyhow::Result<(T, Reached)>,
+    ) -> anyhow::Result<(T, Outcome)> {
+        loop {
+            let source = self.source();
+            let error = match attempt(&source) {
+                Ok((restored, reached)) => return Ok((restored, Outcome { plan: self.plan.clone(), reached })),
+                Err(error) => error,
+            };
+            let Some(culprit) = error.downcast_ref().and_then(|error| source.culprit(error)) else { return Err(error) };
+
+            // The moment stays that of the same order.
+            self.selector.order.clone_from(&self.plan.run.folder);
+            self.selector.excluded.insert(culprit);
+            match self.selector.plan(&self.runs) {
+                Ok(plan) => self.plan = Plan { others: self.plan.others.take(), ..plan },
+                Err(_) if matches!(error.downcast_ref(), Some(ReadError::Differs(_))) => return Err(error),
+                Err(reason) => anyhow::bail!("{error:#}; without it, {reason}"),
+            }
+            tell(format!("{error:#}; trying an older copy of the store, or other objects"));
+        }
+    }
+
+    /// Makes a member's folder. `progress` is told the bytes so far, and the length of the copy while that is read.
+    pub fn build(
+        &mut self,
+        folders: &Folders,
+        cluster: &NewCluster,
+        beginning: Beginning,
+        tell: &mut dyn FnMut(String),
+        progress: &mut dyn FnMut(u64, Option<u64>),
+    ) -> anyhow::Result<(Built, Outcome)> {
+        // An old moment must not bring an old retention back.
+        let retention = self.lineage("").filter_map(|run| run.manifest.as_ref()?.retention).last();
+        let (beginning, progress) = (Beginning { retention, ..beginning }, &RefCell::new(progress));
+
+        self.restore(tell, |source| {
+            let (base_bytes, reached) = (source.base().bytes, &Cell::new(Reached::default()));
+            let built = build(folders, cluster, |seed| {
+                let checkpoint = source.seed(seed, &mut |bytes| progress.borrow_mut()(bytes, Some(base_bytes)))?;
+                let on_top = move |store: &mut Store| {
+                    reached.set(source.replay(store, &mut |bytes| progress.borrow_mut()(base_bytes + bytes, None))?);
+                    Ok(())
+                };
+                let (position, beginning) = (Some((cluster.members.len() as u64, 1)), beginning.clone());
+                Ok((checkpoint, FolderPlan { on_top: Some(Box::new(on_top)), position, beginning, ends_damage: false }))
+            })?;
+            Ok((built, reached.get()))
+        })
+    }
+}

@@ -1,0 +1,164 @@
+//! The switch of a member to another history: its present data is put aside, and a prepared folder or nothing takes its place.
+//!
+//! Everything lies inside the data folder and the log's folder, since each may be a volume of its own. A running member only
+//! prepares and orders the switch. The next start carries it out, and goes on with it after a crash. Invariant: no data is removed.
+
+use crate::disk::{Durability, create_folder_durably, create_mark};
+use crate::layout::Folders;
+use crate::lock::{LOCK, ensure_unused, lock_folder};
+use anyhow::Context;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+/// The folder of a switch, in the data folder and in the log's.
+const SWITCH: &str = "recovery";
+/// The beginning of the name under which data is kept. A mark of the same name orders the switch.
+const KEPT: &str = "before-recovery-";
+/// The mark that says that the present data is aside.
+const VACATED: &str = "vacated";
+
+/// The folders in which the next history is built.
+pub fn prepared(folders: &Folders) -> Folders {
+    Folders { data: folders.data.join(SWITCH).join("new"), wal: folders.wal.as_ref().map(|wal| wal.join(SWITCH)) }
+}
+
+/// Removes what was prepared. Only the process that has locked the member's folder may call this.
+pub fn discard(folders: &Folders) -> anyhow::Result<()> {
+    for folder in
+        folders.wal.iter().chain([&folders.data]).map(|folder| folder.join(SWITCH)).filter(|folder| folder.is_dir())
+    {
+        // An operator may have a folder of this name, too.
+        let is_ours =
+            |name: &str| ["new", LOCK, VACATED].contains(&name) || name.starts_with(KEPT) || name.contains(".wal");
+        let mut names = fs::read_dir(&folder)?.flatten().map(|entry| entry.file_name());
+        if folder.parent() != Some(&folders.data) || names.all(|name| name.to_str().is_some_and(is_ours)) {
+            fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {}", folder.display()))?;
+        }
+    }
+    Ok(())
+}
+
+/// Orders the switch, durably. Returns the data folder that will keep the present data, if there is any.
+pub fn order(folders: &Folders, stamp: &str) -> anyhow::Result<Option<PathBuf>> {
+    let (switch, name) = (folders.data.join(SWITCH), format!("{KEPT}{stamp}"));
+    let marked = create_folder_durably(&switch, Durability::Synced).and_then(|()| create_mark(&switch.join(&name)));
+    marked.with_context(|| format!("cannot write in {}", switch.display()))?;
+    Ok(folders.has_store().then(|| folders.data.join(name)))
+}
+
+/// Carries out a switch that was ordered. Returns whether there was one.
+pub fn carry_out(folders: &Folders) -> anyhow::Result<bool> {
+    let switch = folders.data.join(SWITCH);
+    let names =
+        fs::read_dir(&switch).into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok());
+    let Some(name) = names.filter(|name| name.starts_with(KEPT)).min() else { return Ok(false) };
+    let _lock = lock_folder(&switch, Durability::Synced)?;
+    ensure_unused(&folders.member())?;
+
+    let steps = || -> io::Result<()> {
+        if !switch.join(VACATED).exists() {
+            put_aside(folders, &name)?;
+            create_mark(&switch.join(VACATED))?;
+        }
+        move_in(folders)?;
+        fs::remove_file(switch.join(&name))?;
+        sync(&switch)
+    };
+    steps().with_context(|| format!("cannot finish the recovery in {}", folders.data.display()))?;
+    discard(folders)?;
+    Ok(true)
+}
+
+fn put_aside(folders: &Folders, name: &str) -> io::Result<()> {
+    if let Some(wal) = folders.wal.as_ref().filter(|_| folders.has_store()) {
+        move_files(&folders.wal_folder(), &wal.join(name))?;
+    }
+
+    // The folder of a member without data holds only its lock, which may stay where no new folder comes.
+    if folders.has_store() {
+        let kept = Folders::new(folders.data.join(name));
+        create_folder_durably(&kept.data, Durability::Synced)?;
+        fs::rename(folders.member(), kept.member())?;
+        sync(&kept.data)?;
+    } else {
+        unless_absent(fs::remove_dir_all(folders.member()))?;
+    }
+    sync(&folders.data)
+}
+
+fn move_in(folders: &Folders) -> io::Result<()> {
+    let prepared = prepared(folders);
+    if !prepared.member().exists() {
+        return Ok(());
+    }
+    if let (Some(from), Some(to)) = (&prepared.wal, &folders.wal) {
+        move_files(from, to)?;
+    }
+    fs::rename(prepared.member(), folders.member())?;
+    sync(&folders.data)
+}
+
+/// Moves the files of a log.
+fn move_files(from: &Path, to: &Path) -> io::Result<()> {
+    create_folder_durably(to, Durability::Synced)?;
+    for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
+        if entry.file_type()?.is_file() && entry.file_name() != LOCK {
+            fs::rename(entry.path(), to.join(entry.file_name()))?;
+        }
+    }
+    sync(to).and_then(|()| sync(from))
+}
+
+fn sync(folder: &Path) -> io::Result<()> {
+    File::open(folder)?.sync_all()
+}
+
+fn unless_absent(outcome: io::Result<()>) -> io::Result<()> {
+    outcome.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SEGMENT: &str = "0000000000000001.wal";
+
+    fn fill(folders: &Folders, text: &str) {
+        for path in [folders.member().join("store/CURRENT"), folders.wal_folder().join(SEGMENT)] {
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        }
+    }
+
+    fn contents(folders: &Folders) -> [String; 2] {
+        [folders.member().join("store/CURRENT"), folders.wal_folder().join(SEGMENT)]
+            .map(|path| fs::read_to_string(path).unwrap())
+    }
+
+    #[test]
+    fn a_switch_keeps_the_old_data_wherever_a_crash_interrupts_it() {
+        let root = std::env::temp_dir().join(format!("quorate-switch-{}", std::process::id()));
+        for (wal, steps_done) in
+            [None, Some(root.join("wal"))].into_iter().flat_map(|wal| (0..4).map(move |steps| (wal.clone(), steps)))
+        {
+            let folders = Folders { data: root.join("data"), wal };
+            fill(&folders, "old");
+            fill(&prepared(&folders), "new");
+            assert!(!carry_out(&folders).unwrap());
+            let data = order(&folders, "1").unwrap().unwrap();
+
+            let steps: [&dyn Fn(); 3] = [
+                &|| put_aside(&folders, "before-recovery-1").unwrap(),
+                &|| drop(create_mark(&folders.data.join(SWITCH).join(VACATED)).unwrap()),
+                &|| move_in(&folders).unwrap(),
+            ];
+            steps[..steps_done].iter().for_each(|step| step());
+            assert!(carry_out(&folders).unwrap() && !carry_out(&folders).unwrap());
+
+            let kept = Folders { data, wal: folders.wal.as_ref().map(|wal| wal.join("before-recovery-1")) };
+            assert_eq!([contents(&folders), contents(&kept)], [["new"; 2], ["old"; 2]]);
+            fs::remove_dir_all(&root).unwrap();
+        }
+    }
+}

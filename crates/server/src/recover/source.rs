@@ -1,0 +1,170 @@
+//! A member's work on the data of a recovery: to look at a backup, and to build the new history. Both may take long.
+
+use crate::config::Config;
+use crate::join::first_members;
+use anyhow::{Context, ensure};
+use quorate_backup::choice::{Selector, owner};
+use quorate_backup::key::{describe, id_of};
+use quorate_backup::target::Target;
+use quorate_datadir::build::Built;
+use quorate_datadir::from_backup::RestorePoint;
+use quorate_datadir::initial_cluster::NewCluster;
+use quorate_datadir::recover::survey_in_use;
+use quorate_datadir::restore::{HashCheck, restore};
+use quorate_datadir::switch;
+use quorate_go_compat::counted;
+use quorate_object_storage::{Purpose, open};
+use quorate_proto::etcdserverpb::Member;
+use quorate_proto::quoratepb::{Holding, RecoveryPlan, RecoverySource};
+use quorate_store::meta::history::{Beginning, Loss, NextOrder, PAUSE_LEASE};
+use std::path::Path;
+use std::time::SystemTime;
+
+fn now_s() -> i64 {
+    quorate_go_compat::since_1970_ns(SystemTime::now()) / 1_000_000_000
+}
+
+/// The order with which a backup goes on after a new beginning.
+pub(crate) fn next_order(url: Option<String>) -> NextOrder {
+    NextOrder { run: rand::random::<u64>().max(1), unix_s: now_s(), url }
+}
+
+fn find(config: &Config, source: &RecoverySource, purpose: Purpose) -> anyhow::Result<RestorePoint> {
+    let target = match (source.revision, source.unix_s) {
+        (0, 0) => Target::End,
+        (0, unix_s) => Target::Time(unix_s),
+        (revision, _) => Target::Revision(revision),
+    };
+    let selector = Selector { order: source.order.clone(), ..Selector::new(target, now_s()) };
+    RestorePoint::find(Box::new(open(&source.place, purpose)?), selector, config.backup.key()?)
+}
+
+fn is_file(source: &RecoverySource) -> anyhow::Result<bool> {
+    let is_file = Path::new(&source.place).is_absolute() && Path::new(&source.place).is_file();
+    ensure!(
+        !is_file || (source.revision, source.unix_s) == (0, 0),
+        "a snapshot file has only one moment, so --to does not apply"
+    );
+    Ok(is_file)
+}
+
+/// Describes the newest end of the backup that holds the wanted moment. Of a file it only checks that it can be opened.
+pub(super) fn inspect(config: &Config, source: &RecoverySource) -> anyhow::Result<Holding> {
+    if is_file(source)? {
+        std::fs::File::open(&source.place).context("the member's user cannot read it")?;
+        return Ok(Holding::default());
+    }
+
+    // The operator waits for the answer, so the storage gets few attempts.
+    let found = find(config, source, Purpose::Upload)?;
+    let (manifest, own_key) = (found.plan.run.manifest.as_ref(), id_of(found.key.as_ref()));
+    if let Some(needed) = manifest.map(|manifest| manifest.key_id).filter(|&needed| needed != own_key) {
+        anyhow::bail!(
+            "the backup has {}, and the member has {} (--quorate-backup-key-file)",
+            describe(needed),
+            describe(own_key)
+        );
+    }
+
+    let (index, term, revision) = found.source().end()?;
+    let stretches = found.runs.iter().flat_map(|run| run.stretches());
+    let origin = format!("It is order {}, of {}.", found.plan.run.folder, owner(&found.plan.run));
+    // The orders of its own ancestors are no surprise.
+    let others = found.plan.others.clone().filter(|_| manifest.is_none_or(|manifest| manifest.ancestors.is_empty()));
+    Ok(Holding {
+        history: manifest.and_then(|manifest| manifest.history),
+        revision,
+        index,
+        term,
+        unix_s: found.plan.stretch.until_s,
+        highest_revision: stretches.map(|stretch| stretch.revision).max().unwrap_or(0),
+        notes: [Some(origin), others].into_iter().flatten().collect(),
+        ..Holding::default()
+    })
+}
+
+/// Builds the new history beside the member's data. Returns sentences on the result.
+pub(super) fn prepare(
+    config: &Config,
+    plan: &RecoveryPlan,
+    progress: &mut dyn FnMut(u64),
+) -> anyhow::Result<Vec<String>> {
+    let (folders, mut notes) = (config.folders(), Vec::new());
+    switch::discard(&folders)?;
+    let prepared = switch::prepared(&folders);
+    let loss = Loss { known_revision: plan.known_revision, unix_s: now_s(), lock_pause_s: plan.lock_pause_s };
+    let beginning = |url| Beginning {
+        parent_term: plan.known_term,
+        loss: Some(loss),
+        backup: Some(next_order(url)),
+        ..Beginning::default()
+    };
+
+    let built = match &plan.source {
+        None => {
+            let survivor = survey_in_use(&folders)?;
+            survivor.recover(&prepared, &alone(config, survivor.identity.cluster_id), beginning(None), progress)?
+        }
+        Some(source) if is_file(source)? => restore(
+            Path::new(&source.place),
+            &prepared,
+            &alone(config, 0),
+            HashCheck::Required,
+            beginning(None),
+            progress,
+        )?,
+        Some(source) => {
+            let mut found = find(config, source, Purpose::Read)?;
+            let cluster = alone(config, found.plan.run.manifest.as_ref().map_or(0, |manifest| manifest.cluster_id));
+            // Members without data look for the backup at the place in their flags.
+            let url = if config.backup.to.is_empty() { &source.place } else { &config.backup.to };
+            let tell = &mut |note| notes.push(note);
+            let (built, outcome) =
+                found
+                    .build(&prepared, &cluster, beginning(Some(url.clone())), tell, &mut |bytes, _| progress(bytes))?;
+            notes.extend(outcome.plan.doubt);
+            built
+        }
+    };
+    notes.extend(result_lines(config, &built, loss));
+    Ok(notes)
+}
+
+/// The cluster of this member alone. It has a new id, since its old one may have voted. A `cluster_id` of 0 is not known.
+fn alone(config: &Config, cluster_id: u64) -> NewCluster {
+    let (member_id, peer_ur_ls) = (rand::random::<u64>().max(1), config.initial_advertise_peer_urls.clone());
+    let member = Member { id: member_id, name: config.name.clone(), peer_ur_ls, ..Member::default() };
+    NewCluster {
+        members: vec![member],
+        member_id,
+        cluster_id: if cluster_id == 0 { first_members(config).1 } else { cluster_id },
+    }
+}
+
+fn result_lines(config: &Config, built: &Built, loss: Loss) -> Vec<String> {
+    let checkpoint = &built.checkpoint;
+    let leases = checkpoint.leases.iter().filter(|lease| lease.id != PAUSE_LEASE).count() as u64;
+    let mut lines = vec![format!(
+        "Prepared on {}: the data of revision {} with {}, as revision {}",
+        config.name,
+        built.latest_revision,
+        counted(leases, "lease"),
+        checkpoint.revision
+    )];
+
+    if loss.lock_pause_s > 0 {
+        lines.push(format!(
+            "Locks: for the first {} s no key can be put on a lease, so that holders of lost locks notice first",
+            loss.lock_pause_s
+        ));
+    }
+    let order = checkpoint.backup.as_ref().and_then(|backup| backup.order.as_ref());
+    lines.push(match order {
+        Some(order) if order.run != 0 => format!("Backup: goes on in {}, with its retention", order.url),
+        _ if !config.backup.to.is_empty() && order.is_none_or(|order| order.url.is_empty()) => {
+            format!("Backup: begins in {}", config.backup.to)
+        }
+        _ => "Backup: none runs; `quorate ctl backup start` begins one".to_owned(),
+    });
+    lines
+}

@@ -1,0 +1,254 @@
+//! A history is one line of changes. A founding, a restore, an import, a recovery and `--force-new-cluster` each begin one.
+//!
+//! [`begin`] makes a checkpoint the start of a history, before any member serves it. The first leader then draws the history's id,
+//! and the log carries that to all members. So members that restored one snapshot separately agree, and no two beginnings do.
+//! An empty store needs no `begin`: it has no parent, and owes nothing.
+
+use crate::meta::backup::{Backup, bequest, successor};
+use crate::meta::feature_level::FeatureLevel;
+use bytes::Bytes;
+use prost::Message;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::{
+    BackupMark, BackupOrder, BackupRetention, BackupState, Checkpoint, CommandBatch, History, LeaseRecord,
+};
+
+/// While this lease is left from a recovery, no key is put on a lease. Its digits spell "pause".
+pub const PAUSE_LEASE: i64 = 0x70_6175_7365;
+
+/// After a loss, the revision is the number of microseconds since this time: 2026-01-01, in s since 1970. No history makes a million
+/// revisions a second, so that is beyond every earlier history, also those that nobody knows of any more.
+const EPOCH_S: i64 = 1_767_225_600;
+const REVISIONS_PER_S: i64 = 1_000_000;
+/// The distance from the known revisions where the clock is behind them.
+const FALLBACK_BUMP: i64 = 1_000_000_000;
+/// The lost members may have held so many elections that nobody has seen.
+const TERM_BUMP: u64 = 1_000;
+
+/// The arguments in which the beginnings of histories differ.
+#[derive(Clone, Debug, Default)]
+pub struct Beginning {
+    /// The parent's term. Clients take a lower one under the same cluster id for a sign of old data.
+    pub parent_term: u64,
+    /// `--bump-revision`: added to the revision, with everything before it compacted.
+    pub revision_bump: u64,
+    /// Set if clients must be protected from writes that were acknowledged and are lost.
+    pub loss: Option<Loss>,
+    /// Set if a backup that runs is to go on. Otherwise only its retention is kept, for the next one.
+    pub backup: Option<NextOrder>,
+    /// Replaces the retention in the data, which may be that of an old moment.
+    pub retention: Option<BackupRetention>,
+}
+
+/// Everything that is known of a parent whose last writes may be lost.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Loss {
+    /// The highest revision that was seen anywhere.
+    pub known_revision: i64,
+    /// The time of day, s since 1970.
+    pub unix_s: i64,
+    /// For how long holders of lost locks may still believe in them.
+    pub lock_pause_s: i64,
+}
+
+/// The order with which the backup goes on.
+#[derive(Clone, Debug, Default)]
+pub struct NextOrder {
+    /// Random, and not 0.
+    pub run: u64,
+    /// The time of day, s since 1970.
+    pub unix_s: i64,
+    /// Replaces the place in the data.
+    pub url: Option<String>,
+}
+
+/// The revision would not fit into 63 bits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("--bump-revision is too large: the newest revision is {0}")]
+pub struct RevisionOverflow(i64);
+
+/// Makes a checkpoint the start of a new history. It is durable when the checkpoint is.
+pub fn begin(checkpoint: &mut Checkpoint, beginning: &Beginning) -> Result<(), RevisionOverflow> {
+    let (parent, revision) = (checkpoint.history.unwrap_or_default(), checkpoint.revision);
+    let mut history = History {
+        parent: if parent.id == 0 { parent.parent } else { parent.id },
+        parted_revision: revision,
+        // The first election adds one.
+        first_term: beginning.parent_term.saturating_sub(1),
+        frozen_leases: parent.frozen_leases,
+        ..History::default()
+    };
+
+    if beginning.revision_bump > 0 {
+        let raised = revision.checked_add_unsigned(beginning.revision_bump).ok_or(RevisionOverflow(revision))?;
+        (checkpoint.revision, checkpoint.compact_revision) = (raised, raised);
+    }
+    if let Some(loss) = beginning.loss {
+        protect_clients(checkpoint, loss)?;
+        history.first_term = history.first_term.saturating_add(TERM_BUMP);
+        (history.is_recovery, history.frozen_leases) = (true, checkpoint.lease_count);
+    }
+
+    checkpoint.backup =
+        checkpoint.backup.take().and_then(|state| next_backup(state, beginning, checkpoint.applied_index));
+    checkpoint.history = Some(history);
+    Ok(())
+}
+
+/// Ends every watch with "compacted", repeats no revision or v2 index, and keeps new locks back.
+fn protect_clients(checkpoint: &mut Checkpoint, loss: Loss) -> Result<(), RevisionOverflow> {
+    let by_clock = loss.unix_s.saturating_sub(EPOCH_S).saturating_mul(REVISIONS_PER_S);
+    let beyond = |known: i64| match known.checked_add(FALLBACK_BUMP) {
+        Some(_) if by_clock > known + REVISIONS_PER_S => Ok(by_clock),
+        bumped => bumped.ok_or(RevisionOverflow(known)),
+    };
+    checkpoint.revision = beyond(checkpoint.revision.max(loss.known_revision))?;
+    checkpoint.compact_revision = checkpoint.revision;
+    checkpoint.time_marks.clear();
+
+    let tree = checkpoint.v2.get_or_insert_default();
+    tree.index = beyond(tree.index.cast_signed())?.cast_unsigned();
+    tree.events.clear();
+
+    checkpoint.leases.retain(|lease| lease.id != PAUSE_LEASE);
+    if loss.lock_pause_s > 0 {
+        checkpoint.lease_count += 1;
+        let pause =
+            LeaseRecord { id: PAUSE_LEASE, ttl_s: loss.lock_pause_s, renewals: checkpoint.lease_count, remaining_s: 0 };
+        checkpoint.leases.push(pause);
+    }
+
+    // Earlier releases would renew the old leases.
+    checkpoint.feature_level = checkpoint.feature_level.max(FeatureLevel::V0_4.0);
+    Ok(())
+}
+
+/// The parent's members may have uploaded entries that this history lacks, so its order never goes on.
+fn next_backup(state: BackupState, beginning: &Beginning, index: u64) -> Option<BackupState> {
+    let (last, mark) = (state.order?, state.mark.unwrap_or_default());
+    let stopped = BackupOrder { retention: beginning.retention.or(last.retention), ..bequest(&last) };
+    let mark = BackupMark { unwatched: mark.unwatched, checked_unix_s: mark.checked_unix_s, ..BackupMark::default() };
+    let state = |order| BackupState { order: Some(order), mark: Some(mark.clone()), ..BackupState::default() };
+
+    let Some(next) = &beginning.backup else {
+        let BackupOrder { retention, ancestors, unix_s, .. } = stopped;
+        return Some(state(BackupOrder { retention, ancestors, unix_s, ..BackupOrder::default() }));
+    };
+    let mut backup = Backup::load(Some(&state(stopped.clone())));
+    if last.run != 0 {
+        let url = next.url.clone().unwrap_or(last.url);
+        backup.begin(&BackupOrder { url, ..successor(&stopped, next.run, next.unix_s) }, index);
+    }
+    backup.record()
+}
+
+/// The id that a batch of commands gives to a history that has none.
+pub fn named_by(batch: Bytes) -> Option<u64> {
+    CommandBatch::decode(batch).ok()?.commands.into_iter().find_map(|command| match command.operation {
+        Some(Operation::FeatureLevelSet(set)) if set.history != 0 => Some(set.history),
+        _ => None,
+    })
+}
+
+/// A member's place among histories, as far as it knows.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HistoryId {
+    /// The history's id; 0: the member has not learned of one.
+    pub id: u64,
+    /// With an id, the entry that gave it. Without, an entry that the member knows to be committed.
+    pub index: u64,
+}
+
+impl HistoryId {
+    /// Of a store with this history that has applied the entry `applied_index`.
+    pub fn of(history: &History, applied_index: u64) -> Self {
+        Self { id: history.id, index: if history.id == 0 { applied_index } else { history.named_index } }
+    }
+
+    /// Whether both may be of one history. A member without an id is of another one if it is past the entry that gave the id.
+    pub fn fits(self, other: Self) -> bool {
+        match (self.id, other.id) {
+            (0, 0) => true,
+            (0, _) => self.index < other.index,
+            (_, 0) => other.index < self.index,
+            (own, others) => own == others,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW_S: i64 = EPOCH_S + 30_000_000;
+
+    fn parent() -> Checkpoint {
+        let retention = Some(BackupRetention { all_s: 5, ..BackupRetention::default() });
+        let order =
+            BackupOrder { url: "/b".to_owned(), run: 3, lineage: 2, key_id: 9, retention, ..BackupOrder::default() };
+        Checkpoint {
+            applied_index: 40,
+            revision: 30,
+            lease_count: 4,
+            history: Some(History { id: 7, named_index: 3, ..History::default() }),
+            backup: Some(BackupState {
+                order: Some(order),
+                mark: Some(BackupMark::default()),
+                ..BackupState::default()
+            }),
+            ..Checkpoint::default()
+        }
+    }
+
+    fn begun(mut checkpoint: Checkpoint, beginning: Beginning) -> Checkpoint {
+        begin(&mut checkpoint, &beginning).unwrap();
+        checkpoint
+    }
+
+    fn after_loss(checkpoint: Checkpoint, known_revision: i64, unix_s: i64) -> Checkpoint {
+        begun(
+            checkpoint,
+            Beginning { loss: Some(Loss { known_revision, unix_s, lock_pause_s: 60 }), ..Beginning::default() },
+        )
+    }
+
+    #[test]
+    fn no_recovery_repeats_the_revisions_of_an_earlier_one() {
+        let first = after_loss(parent(), 35, NOW_S);
+        assert_eq!((first.compact_revision, first.history.unwrap().frozen_leases), (first.revision, 5));
+
+        // The first recovery made 100,000 revisions in a second, and left no trace.
+        assert!(after_loss(parent(), 35, NOW_S + 1).revision > first.revision + 100_000);
+        assert!(after_loss(parent(), first.revision, NOW_S - 3_600).revision >= first.revision + FALLBACK_BUMP);
+        assert!(after_loss(parent(), 35, 0).revision > FALLBACK_BUMP);
+    }
+
+    #[test]
+    fn a_restore_keeps_the_retention_and_a_recovery_goes_on_with_the_backup() {
+        let restored = begun(parent(), Beginning { parent_term: 6, ..Beginning::default() });
+        assert_eq!(
+            restored.history,
+            Some(History { parent: 7, parted_revision: 30, first_term: 5, ..History::default() })
+        );
+        let order = restored.backup.unwrap().order.unwrap();
+        assert_eq!(
+            (order.run, order.url.as_str(), order.retention.unwrap().all_s, order.ancestors),
+            (0, "", 5, vec![2])
+        );
+
+        let backup = Some(NextOrder { run: 8, unix_s: NOW_S, url: None });
+        let state = begun(parent(), Beginning { backup, ..Beginning::default() }).backup.unwrap();
+        let order = state.order.unwrap();
+        assert_eq!((order.run, order.lineage, order.key_id, order.url.as_str()), (8, 8, 9, "/b"));
+        assert_eq!((order.retention.unwrap().all_s, order.ancestors, state.mark.unwrap().index), (5, vec![2], 40));
+    }
+
+    #[test]
+    fn a_member_without_an_id_fits_only_if_it_is_behind_the_naming() {
+        let (named, at) = (HistoryId { id: 7, index: 5 }, |index| HistoryId { id: 0, index });
+        for (other, fits) in [(named, true), (HistoryId { id: 8, ..named }, false), (at(4), true), (at(5), false)] {
+            assert_eq!((named.fits(other), other.fits(named)), (fits, fits), "{other:?}");
+        }
+        assert!(at(1).fits(at(900)));
+    }
+}

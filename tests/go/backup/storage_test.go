@@ -1,0 +1,71 @@
+package backup
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	. "quorate/tests/harness"
+)
+
+func TestNoSettingOrAnswerOfAStorageEndsAMember(t *testing.T) {
+	storage := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		w.WriteHeader(http.StatusForbidden)
+		w.Write([]byte("\x1b[2J" + strings.Repeat("no ", 1<<20)))
+	}))
+	t.Cleanup(storage.Close)
+
+	for name, slip := range map[string]struct{ url, variable, wanted string }{
+		"placeholder":  {"s3://<bucket>/place", "AWS_REGION=a", "the name of a bucket"},
+		"no scheme":    {"s3://bucket/place", "AWS_ENDPOINT=" + strings.TrimPrefix(storage.URL, "http://"), "must begin with https://"},
+		"newline":      {"s3://bucket/place", "AWS_ACCESS_KEY_ID=test\n", "403 Forbidden"},
+		"two lines":    {"s3://bucket/place", "AWS_SESSION_TOKEN=one\ntwo", "check the URL, the endpoint and the credentials"},
+		"odd endpoint": {"s3://bucket/place", "AWS_ENDPOINT=" + storage.URL + "/a b", "cannot use the place"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := newPlace(t)
+			s := NewServer(t, Programs(t).Server, "m")
+			s.Environment = []string{"AWS_ACCESS_KEY_ID=test", "AWS_SECRET_ACCESS_KEY=test", "AWS_ALLOW_HTTP=true", "AWS_ENDPOINT=" + storage.URL, slip.variable}
+			s.Start("", "new")
+			s.AwaitReady()
+
+			got := p.ctl(s, "backup", "start", slip.url)
+			p.expect(got, 1, slip.wanted)
+			if len(got.stderr) > 4_000 || strings.Contains(got.stderr, "\x1b") {
+				t.Errorf("the storage's text is not tamed: %q", got.stderr)
+			}
+			put(t, s, "k", "it still serves")
+		})
+	}
+}
+
+func TestTheBackupGoesOnInEachNewHistory(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	p.start(s, "--keep=99h")
+	p.write(s, "first")
+
+	restart(s, "--force-new-cluster")
+	p.write(s, "forced")
+	p.expect(p.value(), 0, "forced")
+
+	stop(s)
+	recovered := NewServer(t, Programs(t).Server, "recovered")
+	p.expect(run(t, "", p.quorate, "utl", "recover", s.DataDir, "--yes", "--data-dir", recovered.DataDir, "--name=recovered",
+		"--initial-advertise-peer-urls", recovered.PeerURL), 0, "The backup goes on")
+	recovered.Start("", "new")
+	recovered.AwaitReady()
+	p.write(recovered, "recovered")
+	p.expect(p.value(), 0, "recovered")
+
+	stop(recovered)
+	restored := NewServer(t, Programs(t).Server, "restored", "--quorate-backup-to", p.path)
+	p.expect(p.backup("restore", "--data-dir", restored.DataDir, "--name=restored", "--initial-cluster=restored="+restored.PeerURL,
+		"--initial-advertise-peer-urls", restored.PeerURL), 0, "use `quorate recover`")
+	restored.Start("", "new")
+	restored.AwaitReady()
+	p.write(restored, "restored")
+	p.await(restored, 0, "everything for 99h")
+	p.expect(p.value(), 0, "restored")
+}

@@ -1,0 +1,133 @@
+package stories
+
+import (
+	"encoding/json"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	. "quorate/tests/harness"
+)
+
+// site is the cluster of install.md with a backup, and the ways in which it can be lost.
+type site struct{ *shell }
+
+// stop kills the members on some machines.
+func (s site) stop(numbers string) {
+	s.succeeds(`for n in ` + numbers + `; do for id in $(ip netns pids 10.0.0.$n); do
+		if [ "$(cat /proc/$id/comm)" = quorate ]; then kill -9 $id; fi; done; ssh 10.0.0.$n flock /var/lib/running true; done`)
+}
+
+func (s site) loseDisks(numbers string) {
+	s.stop(numbers)
+	s.succeeds("for n in " + numbers + "; do ssh 10.0.0.$n 'rm -rf /var/lib/quorate/*'; done")
+}
+
+// install gives the machines the files of a folder of `quorate init`, with the backup's settings.
+func (s site) install(folder string) {
+	s.succeeds(`for n in 1 2 3; do
+		printf 'quorate-backup-to: /mnt/backup\nquorate-backup-key-file: /etc/quorate/backup.key\n' >> ` + folder + `/m$n/quorate.yaml
+		install -o 9999 -m 600 backup.key ` + folder + `/m$n/* $MACHINES/10.0.0.$n/etc/quorate; done`)
+}
+
+// write puts a value, waits until the backup has it, and returns its revision.
+func (s site) write(value string) int64 {
+	s.t.Helper()
+	s.await("quorate ctl health", "cluster is healthy")
+	var reply struct{ Header struct{ Revision int64 } }
+	Must(s.t, json.Unmarshal([]byte(s.succeeds("quorate ctl put web/key "+value+" -w json")), &reply))
+	s.await("quorate ctl backup status", "Everything is uploaded")
+	return reply.Header.Revision
+}
+
+// has wants three voters with this value, the users, and a backup with its retention.
+func (s site) has(value string) {
+	s.t.Helper()
+	s.await("quorate ctl member list | grep -c 'started.*false'", "3")
+	s.await("quorate ctl get web/key --print-value-only", value)
+	s.await("quorate ctl auth status", "Authentication Status: true")
+	s.await("quorate ctl backup status", "everything for 99h")
+}
+
+// Each section of disasters.md runs as typed, after its disaster.
+func TestDisasters(t *testing.T) {
+	t.Parallel()
+	machines, err := filepath.Abs("machines.sh")
+	Must(t, err)
+	s := site{withPrograms(t, Programs(t).Control)}
+	section := func(heading string) { s.followSection("disasters.md", heading) }
+
+	s.succeeds(". " + machines + " && make_machines && mount -t tmpfs none /mnt && install -d -o 9999 /mnt/backup")
+	s.follow("install.md")
+	s.succeeds(". prod/env; openssl rand -hex 32 > backup.key")
+	s.install("prod")
+	s.succeeds(`for n in 1 2 3; do ssh 10.0.0.$n "systemctl stop quorate && systemctl start quorate"; done`)
+	s.await("quorate ctl backup status", "Everything is uploaded")
+	s.succeeds("quorate ctl backup start --keep=99h")
+	s.write("first")
+	if said := s.run("ssh 10.0.0.1 quorate recover --yes; echo $?"); !strings.HasSuffix(said, "needs no recovery. Nothing was changed\n1\n\n") {
+		t.Errorf("while a quorum serves: %q", said)
+	}
+
+	s.loseDisks("3")
+	section("One disk is lost")
+	s.has("first")
+
+	s.loseDisks("2 3")
+	client := "--initial-cluster=m1=https://10.0.0.1:2380 --peer-trusted-ca-file=prod/peer-ca.crt --peer-cert-file=prod/web/client.crt " +
+		"--peer-key-file=prod/web/client.key --initial-cluster-token=$(sed -n 's/^initial-cluster-token: //p' prod/m1/quorate.yaml | tr -d '\"')"
+	if said := s.run("quorate recover --yes --lost=m2,m3 " + client); !strings.Contains(said, "no member answers") {
+		t.Errorf("with a client's certificate: %s", said)
+	}
+	section("Most disks are lost")
+	s.has("first")
+
+	s.write("second")
+	s.stop("2 3")
+	s.await("ssh 10.0.0.1 quorate recover --yes", "add --lost=m2,m3")
+	section("Most machines are lost")
+	s.succeeds("ssh 10.0.0.3 'rm -r /var/lib/quorate/member && systemctl start quorate'")
+	s.has("second")
+
+	// The backup lacks the last write, and the lock of a session that it knows.
+	s.succeeds("quorate ctl lease revoke 7061757365 2> /dev/null; true")
+	s.write("third")
+	s.succeeds("etcdctl watch --prefix web/ > watch.out 2>&1 &")
+	s.succeeds("(quorate ctl lock --ttl=9 kept sleep 600; echo holder ended) > kept.out 2>&1 &")
+	s.await("quorate ctl get --prefix kept/ --keys-only", "kept/")
+	lease := strings.Fields(s.succeeds("quorate ctl lease grant 600"))[1]
+	s.write("fourth")
+	s.succeeds("chmod 0 /mnt/backup; quorate ctl put lost/lock held --lease=" + lease)
+	var last struct{ Header struct{ Revision int64 } }
+	Must(t, json.Unmarshal([]byte(s.succeeds("quorate ctl put web/key lost -w json")), &last))
+	s.await("cat watch.out", "lost")
+	s.loseDisks("1 2 3")
+	s.succeeds("chmod 700 /mnt/backup")
+
+	section("All disks are lost")
+	s.await("quorate ctl put lost/lock second --lease=$(quorate ctl lease grant 60 | cut -d' ' -f2)", "takes no new locks")
+	s.has("fourth")
+	s.await("cat watch.out", "compacted")
+	s.await("cat kept.out", "holder ended")
+	s.await("quorate ctl lease keep-alive --once "+lease, "not found")
+	s.succeeds("quorate ctl lease revoke 7061757365 && quorate ctl lock kept true")
+	before := s.write("fifth")
+	if before <= last.Header.Revision {
+		t.Errorf("revision %d follows %d", before, last.Header.Revision)
+	}
+
+	s.write("mistake")
+	s.succeeds(fmt.Sprint("then=", before))
+	section("The data is wrong")
+	s.has("fifth")
+
+	s.write("sixth")
+	s.loseDisks("1 2 3")
+	s.succeeds("quorate init new m1=10.0.0.1 m2=10.0.0.2 m3=10.0.0.3 && . new/env")
+	s.install("new")
+	section("The site is lost")
+	s.has("sixth")
+	s.write("seventh")
+	s.await("quorate backup verify /mnt/backup --key-file=backup.key", "The backup is whole")
+}
