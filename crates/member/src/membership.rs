@@ -12,11 +12,15 @@ pub(crate) const REMOVED: &str = "the member has been permanently removed from t
 /// What a member is told that comes a second time.
 pub(crate) const DOUBLED: &str = "another process runs as this member";
 
-/// The notice that this member was removed.
+/// The answer to a member whose cluster has been replaced by a recovery.
+pub(crate) const SUPERSEDED: &str = "history mismatch: `quorate recover` has replaced the cluster of this member";
+
+/// The notice that this member was removed, or that its whole cluster was replaced.
 #[derive(Default)]
 pub struct Removal {
     /// The members that have said so. Each has durably applied the removal.
     confirmed_by: watch::Sender<BTreeSet<u64>>,
+    is_superseded: watch::Sender<bool>,
 }
 
 impl Removal {
@@ -29,6 +33,16 @@ impl Removal {
     pub async fn posted(&self) {
         // The sender lives as long as `self`.
         let _ = self.confirmed_by.subscribe().wait_for(|peers| !peers.is_empty()).await;
+    }
+
+    /// A peer belongs to the cluster that was recovered from this member's.
+    pub fn supersede(&self) {
+        self.is_superseded.send_replace(true);
+    }
+
+    /// Returns when any peer has said so.
+    pub async fn superseded(&self) {
+        let _ = self.is_superseded.subscribe().wait_for(|is_superseded| *is_superseded).await;
     }
 
     /// Returns when a quorum of these voters has said so. They can then elect a leader without this member's vote.

@@ -28,7 +28,7 @@ const BUFFERED_BYTES_MAX: u64 = 4 << 20;
 const SLOW_BYTES_PER_S: u64 = 64 << 10;
 /// The longest answer, and the part of a refusal's text that is kept, bytes.
 const ANSWER_BYTES_MAX: usize = 32 << 20;
-const REFUSAL_BYTES_MAX: usize = 2 << 10;
+const REFUSAL_BYTES_MAX: usize = 300;
 
 #[derive(Debug)]
 pub(crate) struct Connector;

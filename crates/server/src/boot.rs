@@ -238,6 +238,13 @@ impl Server {
                     self.member.await_removal_by_quorum().await;
                 }
             }
+            () = self.member.superseded() => {
+                // The process stays, since `quorate recover` must reach it and a restart would change nothing.
+                self.publishing.abort();
+                self.backup.abandon();
+                self.part_from_clients().await;
+                tracing::info!(signal = signals.next().await, "received signal; shutting down");
+            }
         }
 
         tokio::spawn(async move {

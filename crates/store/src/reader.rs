@@ -141,7 +141,7 @@ impl StoreReader {
         self.core.state.read().is_frozen(id)
     }
 
-    /// Returns whether no key may be put on a lease yet, because a recovery may have lost locks.
+    /// Returns whether no transaction may put a key on a lease yet, because a recovery may have lost locks.
     pub fn are_locks_paused(&self) -> bool {
         self.core.state.read().are_locks_paused()
     }

@@ -89,7 +89,7 @@ func (l *kubelet) volume(pod, name string, spec podSpec) string {
 		var files map[string]string
 		if volume.Name == name && volume.Secret != nil {
 			files = l.data("secrets", volume.Secret.SecretName)
-		} else if volume.Name == name {
+		} else if volume.Name == name && volume.ConfigMap != nil {
 			files = l.data("configmaps", volume.ConfigMap.Name)
 		}
 		for file, content := range files {
@@ -128,7 +128,7 @@ func (l *kubelet) command(pod string, spec podSpec, words ...string) *exec.Cmd {
 
 	script := fmt.Sprintf("mount -t tmpfs none /mnt; mount -t tmpfs none /etc; cp %q/hosts /etc\n", l.folder)
 	for _, mount := range container.VolumeMounts {
-		place := strings.Replace(mount.MountPath, "/data", "/mnt/data", 1)
+		place := strings.NewReplacer("/data", "/mnt/data", "/tmp", "/mnt/tmp").Replace(mount.MountPath)
 		script += fmt.Sprintf("mkdir -p %q; mount --bind %q %[1]q\n", place, l.volume(pod, mount.Name, spec))
 	}
 	if len(words) == 0 {

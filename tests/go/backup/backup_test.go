@@ -521,9 +521,10 @@ func TestCheckFindsDamage(t *testing.T) {
 	if said := succeed(t, folder(t), programs.Utility, "check", s.DataDir); !strings.Contains(said, "sound: ") {
 		t.Errorf("a sound folder: %s", said)
 	}
-	// These only keep room, or tell start scripts that there is data: nothing in them is ever read.
+	// These only keep room, are left from a compression that the kill ended, or tell start scripts that there is data:
+	// nothing in them is ever read.
 	holdsNothing := func(path string) bool {
-		return strings.HasSuffix(path, ".spare") || filepath.Base(path) == "reserve" || strings.HasSuffix(path, "/snap/db")
+		return strings.HasSuffix(path, ".spare") || strings.HasSuffix(path, ".new") || filepath.Base(path) == "reserve" || strings.HasSuffix(path, "/snap/db")
 	}
 	var files []string
 	Must(t, filepath.Walk(s.DataDir, func(path string, info os.FileInfo, err error) error {

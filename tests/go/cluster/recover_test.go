@@ -123,6 +123,27 @@ func TestARecoveryNeedsTheTokenAndTakesASnapshotFile(t *testing.T) {
 	}
 }
 
+func TestOldMembersThatReturnTogetherFormNoSecondCluster(t *testing.T) {
+	a := newAutomatic(t, 3, "--initial-cluster-token=recovery")
+	a.found()
+	first, old := a.Members[0], a.Members[1:]
+	for _, s := range old {
+		s.Kill()
+	}
+	a.recovers("The cluster serves again", "--yes", "--lost=m1,m2")
+	a.put(first, "key/1")
+
+	a.start(old...)
+	for _, s := range old {
+		s.AwaitLog("It keeps its data, and serves no clients")
+		if said, err := quorate(t, "ctl", "--endpoints", s.ClientURL, "--command-timeout=1s", "get", "--consistency=s", "key/1"); err == nil {
+			t.Errorf("%s still answers: %s", s.Name, said)
+		}
+	}
+	a.recovers("The cluster serves again", "--yes")
+	a.awaitVoters(first, "m0", "m1", "m2")
+}
+
 func TestAFailedJoinLeavesNoDataFolder(t *testing.T) {
 	a := newAutomatic(t, 2)
 	s := a.Members[0]

@@ -87,7 +87,6 @@ func TestDisasters(t *testing.T) {
 	s.stop("2 3")
 	s.await("ssh 10.0.0.1 quorate recover --yes", "add --lost=m2,m3")
 	section("Most machines are lost")
-	s.succeeds("ssh 10.0.0.3 'rm -r /var/lib/quorate/member && systemctl start quorate'")
 	s.has("second")
 
 	// The backup lacks the last write, and the lock of a session that it knows.
@@ -106,7 +105,10 @@ func TestDisasters(t *testing.T) {
 	s.succeeds("chmod 700 /mnt/backup")
 
 	section("All disks are lost")
-	s.await("quorate ctl put lost/lock second --lease=$(quorate ctl lease grant 60 | cut -d' ' -f2)", "takes no new locks")
+	s.succeeds("quorate ctl put instance up --lease=$(quorate ctl lease grant 60 | cut -d' ' -f2)")
+	if said := s.run("timeout 3 etcdctl lock lost echo taken"); strings.Contains(said, "taken") {
+		t.Error("a lock is granted while its holder may not have noticed")
+	}
 	s.has("fourth")
 	s.await("cat watch.out", "compacted")
 	s.await("cat kept.out", "holder ended")

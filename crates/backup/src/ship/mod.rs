@@ -86,6 +86,8 @@ pub enum End {
     Cluster,
     /// The member stops, and others may go on.
     Member,
+    /// A recovery has replaced the member's cluster.
+    Superseded,
 }
 
 /// Why a step failed.

@@ -473,7 +473,9 @@ impl Uploader {
         self.done.covered_unix_s = match end {
             End::Cluster => work.now.unix_s,
             End::Order => self.turn_unix_s,
-            End::Member => self.written.covered_unix_s.max(self.turn_unix_s.min(self.done.covered_unix_s)),
+            End::Member | End::Superseded => {
+                self.written.covered_unix_s.max(self.turn_unix_s.min(self.done.covered_unix_s))
+            }
         };
         self.write_manifest(work, mark, self.written.token, end == End::Order)
     }

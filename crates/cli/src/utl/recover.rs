@@ -49,7 +49,7 @@ pub(super) fn recover(values: &Values) -> Result<(), Failure> {
         return Err(Failure::failed("nothing was made"));
     }
     let mut progress = Progress::new("records");
-    let backup = Some(NextOrder { run: rand::random::<u64>().max(1), unix_s: now_s(), url: None });
+    let backup = Some(NextOrder { run: rand::random::<u64>().max(1), unix_s: now_s(), ..NextOrder::default() });
     let beginning = Beginning { revision_bump, backup, ..Beginning::default() };
     let built = survivor.recover(&folders, &cluster, beginning, &mut |count| progress.tell(count))?;
     drop(progress);

@@ -15,7 +15,7 @@ use super::{
     RECOVERY_PATH, REVERSE_PATH, RUNS_DIGEST, SEED_HEADER, SNAPSHOT_PATH, STREAM_PATH, TO_HEADER, URLS_HEADER,
     VERSION_HEADER, dial, snapshot,
 };
-use crate::membership::{DOUBLED, REMOVED};
+use crate::membership::{DOUBLED, REMOVED, SUPERSEDED};
 use bytes::Bytes;
 use http::header::{ALLOW, CONNECTION, UPGRADE};
 use http::{Method, Request, StatusCode};
@@ -251,6 +251,7 @@ fn refused(reason: &str, headers: &http::HeaderMap, transport: &Transport) -> Pe
         DOUBLED => (StatusCode::CONFLICT, "ignored streaming request"),
         OTHER_CLUSTER => (StatusCode::PRECONDITION_FAILED, "request cluster ID mismatch"),
         OTHER_SEED => (StatusCode::PRECONDITION_FAILED, "refused a member that started from other data"),
+        SUPERSEDED => (StatusCode::LOCKED, "refused a member with the data from before the recovery"),
         OTHER_HISTORY => (StatusCode::PRECONDITION_FAILED, "refused a member with the data of another history"),
         _ => (StatusCode::PRECONDITION_FAILED, "ignored streaming request"),
     };
@@ -320,6 +321,10 @@ fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Re
     }
     let (own, history) = (transport.history(), history_of(headers));
     let fits_seed = transport.accepts_seed(id(SEED_HEADER).unwrap_or(0));
+    let origin_of_own = transport.config().reader.cluster_history();
+    if !own.fits(history) && origin_of_own.is_recovery && origin_of_own.parent == history.id {
+        return Err(SUPERSEDED);
+    }
     // The advice on seeds is for members that have not run together yet.
     if !own.fits(history) && (fits_seed || own.id != 0 && history.id != 0) {
         return Err(OTHER_HISTORY);

@@ -4,7 +4,7 @@ use super::{
     CERTIFICATE_HEADER, CLUSTER_HEADER, FROM_HEADER, HISTORY_HEADER, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER,
     PROOF_HEADER, PROTOCOL, SEED_HEADER, TO_HEADER, URLS_HEADER, VERSION_HEADER,
 };
-use crate::membership::{DOUBLED, REMOVED};
+use crate::membership::{DOUBLED, REMOVED, SUPERSEDED};
 use parking_lot::Mutex;
 use quorate_go_compat::urls::Address;
 use quorate_net::socket::Socket;
@@ -59,6 +59,9 @@ pub enum DialError {
     /// The other side knows that this member was removed.
     #[error("{REMOVED}")]
     Removed,
+    /// The other side belongs to the cluster that was recovered from this member's.
+    #[error("{SUPERSEDED}")]
+    Superseded,
     /// The other side hears from another process that is this member.
     #[error("{DOUBLED}")]
     Doubled,
@@ -70,7 +73,7 @@ pub enum DialError {
 impl DialError {
     /// Whether the member itself said it, so that no other way to it is any better.
     pub(super) fn is_final(&self) -> bool {
-        matches!(self, Self::Removed | Self::Doubled)
+        matches!(self, Self::Removed | Self::Superseded | Self::Doubled)
     }
 }
 
@@ -281,6 +284,7 @@ pub(super) async fn upgrade(
         match status.strip_prefix("HTTP/1.1 ").and_then(|code| code.get(..3)) {
             Some("101") => Ok((text.into_owned(), rest.to_vec())),
             Some("410") => Err(DialError::Removed),
+            Some("423") => Err(DialError::Superseded),
             Some("409") => Err(DialError::Doubled),
             _ => Err(DialError::Rejected {
                 status: status.to_owned(),

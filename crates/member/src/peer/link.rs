@@ -405,6 +405,7 @@ impl Link {
             match error {
                 DialError::Refused => self.report_gone(),
                 DialError::Removed => config.removal.post(self.peer),
+                DialError::Superseded => config.removal.supersede(),
                 DialError::Doubled => {
                     if doubled_since.get_or_insert_with(Instant::now).elapsed() > DOUBLED_MAX {
                         die(

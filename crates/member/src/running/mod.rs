@@ -74,6 +74,17 @@ impl RunningMember {
         log_own_removal();
     }
 
+    /// Returns when a recovery is found to have replaced this member's cluster. The member then has no connections any more, so that
+    /// members that return together form no second cluster.
+    pub async fn superseded(&self) {
+        self.peers.config().removal.superseded().await;
+        self.peers.stop();
+        tracing::error!(
+            "`quorate recover` has replaced the cluster of this member. It keeps its data, and serves no clients and no peers. Run \
+             `quorate recover` again to have it join (docs/disasters.md)"
+        );
+    }
+
     /// Waits until a quorum has applied this member's removal, because the others may need its vote until then.
     pub async fn await_removal_by_quorum(&self) {
         let voters = self.other_voters();

@@ -11,9 +11,12 @@ use crate::api::repair_wait::RepairWait;
 use crate::request::{Authorized, Reply, log_if_slow_range};
 use bytes::Bytes;
 use quorate_member::CallError;
+use quorate_net::beat;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::turns::{self, LARGE_BYTES};
-use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
+use quorate_proto::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, request_op,
+};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::apply::cost::needs_allowance;
 use quorate_store::apply::outcome::{Reply as Applied, ReplyBody};
@@ -22,8 +25,11 @@ use quorate_store::auth::Act;
 use quorate_store::error::Error;
 use quorate_store::mvcc::scan::{HELD_BYTES_MAX, SHORT_WORK_MAX};
 use quorate_store::reader::{LongRange, RangeReply, Ranged, StoreReader, Turn, TxnReading};
+use std::time::Duration;
 use std::time::Instant;
 
+/// How often a transaction that waits for the end of a recovery's pause looks again.
+const PAUSE_LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum estimated cost of a transaction that `txn_left_to_read` tries to serve as a read. A more expensive one is
 /// proposed without that attempt. The unit is the store's "work" (see its `apply::cost`).
 const TRIED_WORK_MAX: u64 = 1 << 20;
@@ -153,6 +159,11 @@ pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply,
         let read = read_txn(call, |reader| Some(reader.begin_txn(&request))).await;
         call.confirmed(Act::Txn(&request), read)?.expect("it was begun")
     } else {
+        // A recipe that finds its key already there takes the lock without a put. A recovery may have brought that key back.
+        if any_lease(&request, &|id| call.reader().is_lease_frozen(id)) {
+            return Err(Error::LeaseNotFound.into());
+        }
+
         let operation = Operation::Txn(request);
         match txn_left_to_read(call, &operation).await? {
             Some(answered) => answered,
@@ -162,6 +173,15 @@ pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply,
 
     call.request().note_txn(&answered);
     answer_fields(&call.header(answered.revision), answered.into_fields(), call.connection()).await
+}
+
+/// Returns whether a put in any branch names a lease for which `is_meant` holds.
+fn any_lease(txn: &TxnRequest, is_meant: &dyn Fn(i64) -> bool) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|operation| match &operation.request {
+        Some(request_op::Request::RequestPut(put)) => put.lease != 0 && is_meant(put.lease),
+        Some(request_op::Request::RequestTxn(nested)) => any_lease(nested, is_meant),
+        _ => false,
+    })
 }
 
 /// Tries to serve a transaction as a linearizable read, although it contains writes. This works if its comparisons
@@ -248,6 +268,11 @@ async fn read_txn<'a>(
 
 /// Proposes a valid transaction, and returns its result once it is applied.
 pub(super) async fn write_txn(call: &Authorized, txn: Operation) -> Result<TxnAnswer, Status> {
+    // Lock recipes give up at an error, but expect to wait. The store refuses a transaction that slips past this.
+    while matches!(&txn, Operation::Txn(txn) if any_lease(txn, &|_| call.reader().are_locks_paused())) {
+        beat::next(PAUSE_LOOK_INTERVAL).await;
+    }
+
     match call.propose(txn).await?.body {
         ReplyBody::Txn(answered) => Ok(*answered),
         body => Err(unexpected(&body)),

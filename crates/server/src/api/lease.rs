@@ -27,6 +27,7 @@ use quorate_store::apply::outcome::ReplyBody;
 use quorate_store::auth::Act;
 use quorate_store::error::Error;
 use quorate_store::meta::feature_level::FeatureLevel;
+use quorate_store::meta::history::PAUSE_LEASE;
 use quorate_telemetry::metrics::StreamFailure;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -224,7 +225,8 @@ async fn renew_in_log(call: &Authorized, id: i64) -> Result<Option<i64>, Status>
 pub(super) async fn time_to_live(call: &Authorized, request: LeaseTimeToLiveRequest) -> Result<Bytes, Status> {
     let reader = call.reader();
     let id = request.id;
-    let remaining_ms = call.member().lease_remaining(id).await?;
+    let remaining_ms =
+        call.member().lease_remaining(id).await?.filter(|_| id == PAUSE_LEASE || !reader.is_lease_frozen(id));
     if request.keys {
         turns::next(call.connection().number()).await;
     }

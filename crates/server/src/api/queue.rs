@@ -43,11 +43,6 @@ pub(super) async fn session(call: &Authorized, lease: i64) -> Result<i64, Status
 /// Runs a transaction made here.
 pub(super) async fn commit(call: &Authorized, request: TxnRequest) -> Result<TxnResponse, Status> {
     check_size(&request, request.encoded_len(), call.gate().limits().request_bytes_max)?;
-    // The caller of a lock expects to wait.
-    while call.reader().are_locks_paused() {
-        quorate_net::beat::next(std::time::Duration::from_millis(500)).await;
-    }
-
     let mut response = write_txn(call, Operation::Txn(request)).await?.into_response()?;
     response.header = response.header.map(|header| call.header(header.revision));
 

@@ -174,6 +174,11 @@ impl Backup {
         }
     }
 
+    /// Ends this member's part without a last upload, which would make its history look alive beside its successor's.
+    pub(crate) fn abandon(&self) {
+        self.bell.ring(End::Superseded);
+    }
+
     /// Uploads what this member has applied. It is called when the member has parted from its clients.
     pub(crate) async fn finish(self: &Arc<Self>) {
         self.bell.ring(if self.handle.status().sole_voter { End::Cluster } else { End::Member });

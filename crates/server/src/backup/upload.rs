@@ -25,7 +25,7 @@ pub(super) struct Bell {
 
 impl Bell {
     pub(super) fn ring(&self, end: End) {
-        *self.end.lock() = Some(end);
+        self.end.lock().get_or_insert(end);
         self.rung.notify_all();
     }
 
@@ -66,7 +66,7 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
 
         // Another member takes over: nothing of this store may be called the cluster's.
         match (end, reader.is_quarantined()) {
-            (Some(end), true) => return end,
+            (Some(end), true) | (Some(end @ End::Superseded), _) => return end,
             (None, true) => continue,
             (Some(end), false) => {
                 let reason = if shipper.is_wanted(&view) { end } else { End::Order };

@@ -223,7 +223,7 @@ pub(super) fn open_data(
     recovered.check_whole(&wal_name, applied, position.received_index).with_context(in_wal_root)?;
     if config.force_new_cluster && has_wal {
         force_new_cluster(&store, &mut wal, &mut recovered, identity).context("--force-new-cluster")?;
-        store = begin_history(store, &recovered, member_disk).context("--force-new-cluster")?;
+        store = begin_history(config, store, &recovered, member_disk).context("--force-new-cluster")?;
     }
     let incarnation = wal.next_incarnation().with_context(in_wal_root)?;
     if !keeps_spares {
@@ -363,14 +363,19 @@ fn force_new_cluster(
 }
 
 /// Applies the whole log of a member that is alone, and begins a history behind it. The log keeps the term.
-fn begin_history(mut store: Store, log: &wal::Recovered, disk: Arc<dyn Disk>) -> anyhow::Result<Store> {
+fn begin_history(
+    config: &Config,
+    mut store: Store,
+    log: &wal::Recovered,
+    disk: Arc<dyn Disk>,
+) -> anyhow::Result<Store> {
     let applied_index = store.reader().applied_index();
     for entry in log.entries.iter().filter(|entry| entry.index > applied_index) {
         quorate_node::replay::apply(&mut store, entry.clone())?;
     }
     store.close()?;
 
-    let beginning = history::Beginning { backup: Some(next_order(None)), ..history::Beginning::default() };
+    let beginning = history::Beginning { backup: Some(next_order(config, None)), ..history::Beginning::default() };
     amend(disk.clone(), STORE, |checkpoint| {
         history::begin(checkpoint, &beginning).expect("the revision is not raised")
     })?;

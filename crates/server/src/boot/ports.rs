@@ -181,7 +181,12 @@ impl Listeners {
 
         for listener in self.metrics {
             tracing::info!(address = listener.url(), "serving metrics");
-            tokio::spawn(watching::serve(listener, server.clone(), stopped.clone()));
+            let server = server.clone();
+            // Probes are answered for as long as the process runs, also when it has parted from its clients.
+            tokio::spawn(async move {
+                let (_running, never) = watch::channel(false);
+                watching::serve(listener, server, never).await;
+            });
         }
 
         let connections_max = client_connections_max(config.connections_max, store_files_max(config.quota_bytes));

@@ -3,10 +3,8 @@
 use super::survey::Seen;
 use quorate_backup::choice::time;
 use quorate_go_compat::counted;
-use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::Holding;
 use quorate_store::meta::history::HistoryId;
-use quorate_store::meta::members::share_url;
 use std::cmp::Ordering;
 
 /// Data that a new history could begin with.
@@ -17,36 +15,21 @@ pub(super) struct Candidate<'a> {
     pub(super) holding: &'a Holding,
 }
 
-/// The voters, as each member with data knows them. Without such a member, all that are known count.
-fn electorates(seen: &[Seen]) -> Vec<Vec<&Member>> {
-    let tables = seen.iter().filter(|member| member.holding().is_some());
-    let tables: Vec<Vec<&Member>> =
-        tables.map(|member| member.table().iter().filter(|voter| !voter.is_learner).collect()).collect();
-    if tables.is_empty() { vec![seen.iter().map(|seen| &seen.member).collect()] } else { tables }
-}
-
-/// The entry of the survey that stands for a voter.
-fn seen_as<'a>(seen: &'a [Seen], voter: &Member) -> Option<&'a Seen> {
-    let by_name = seen.iter().find(|seen| seen.answer.is_ok() && seen.name() == voter.name);
-    by_name.or_else(|| seen.iter().find(|seen| share_url(&seen.member, voter)))
-}
-
 pub(super) fn names<'a>(members: impl IntoIterator<Item = &'a Seen>, separator: &str) -> String {
     let mut names: Vec<&str> = members.into_iter().map(Seen::name).collect();
     names.sort_unstable();
     names.join(separator)
 }
 
+/// Whether `other` has data that is no part of the cluster of `member`.
+fn is_stranger(other: &Seen, member: &Seen) -> bool {
+    let is_listed = member.table().iter().any(|listed| listed.id == other.id());
+    other.holding().zip(member.holding()).is_some_and(|(its, own)| !is_listed || !identity(its).fits(identity(own)))
+}
+
 /// The members with data that a serving cluster does not count among its own.
 pub(super) fn strangers<'a>(seen: &'a [Seen], serving: &Seen) -> Vec<&'a Seen> {
-    let is_stranger = |other: &&Seen| {
-        let is_listed = serving.table().iter().any(|member| member.id == other.id());
-        other
-            .holding()
-            .zip(serving.holding())
-            .is_some_and(|(its, own)| !is_listed || !identity(its).fits(identity(own)))
-    };
-    seen.iter().filter(is_stranger).collect()
+    seen.iter().filter(|other| is_stranger(other, serving)).collect()
 }
 
 /// Refuses a recovery that is not needed, that could leave two clusters, or that the members could not follow.
@@ -57,42 +40,34 @@ pub(super) fn ensure_lost(seen: &[Seen], lost: &[String]) -> Result<(), String> 
     let answering: Vec<&Seen> = seen.iter().filter(|member| member.answer.is_ok()).collect();
     if answering.is_empty() {
         return Err(
-            "no member answers. Start the members, also those without data, and give this command the settings of one"
+            "no member answers. Start the members with release 0.4 or later, also those without data, and give this command the settings of one"
                 .to_owned(),
         );
     }
 
-    for voters in electorates(seen) {
-        let is_quorum = |members: &[&Seen]| members.len() > voters.len() / 2;
+    for survivor in seen.iter().filter(|member| member.holding().is_some()) {
+        let voters: Vec<u64> =
+            survivor.table().iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
         let alive: Vec<&Seen> =
-            seen.iter().filter(|seen| seen.id() != 0 && voters.iter().any(|voter| voter.id == seen.id())).collect();
-        let fit = |one: &&Seen| {
-            alive
-                .iter()
-                .copied()
-                .filter(|other| !strangers(seen, one).iter().any(|stranger| std::ptr::eq(*stranger, *other)))
-                .collect::<Vec<_>>()
-        };
-        if let Some(quorum) = alive.iter().map(fit).find(|members| is_quorum(members)) {
+            seen.iter().filter(|other| voters.contains(&other.id()) && !is_stranger(other, survivor)).collect();
+        if alive.len() > voters.len() / 2 {
             return Err(format!(
                 "{} have their data and are a quorum, so they need no recovery. If they elect no leader, look at their logs and the \
                  network between them. Nothing was changed",
-                names(quorum, ", ")
+                names(alive, ", ")
             ));
         }
+    }
 
-        let silent: Vec<&Seen> =
-            voters.iter().filter_map(|voter| seen_as(seen, voter)).filter(|seen| seen.answer.is_err()).collect();
-        let unknown: Vec<&Seen> =
-            silent.iter().copied().filter(|seen| !lost.iter().any(|name| name == seen.name())).collect();
-        if is_quorum(&unknown) {
-            return Err(format!(
-                "{} do not answer. They are a quorum, and may still serve clients behind a broken network. Make sure that they do \
-                 not run, and then add --lost={}",
-                names(silent.iter().copied(), ", "),
-                names(silent.iter().copied(), ",")
-            ));
-        }
+    // Even one member may be a quorum: an earlier recovery leaves a cluster of one.
+    let silent: Vec<&Seen> = seen.iter().filter(|member| member.answer.is_err()).collect();
+    if silent.iter().any(|member| !lost.iter().any(|name| name == member.name())) {
+        return Err(format!(
+            "there is no answer from {}. A member that still has its data may make this recovery needless, and may serve clients \
+             behind a broken network. Start it, or make sure that it does not run and add --lost={}",
+            names(silent.iter().copied(), ", "),
+            names(silent, ",")
+        ));
     }
 
     let manual: Vec<&Seen> =
@@ -106,28 +81,24 @@ pub(super) fn ensure_lost(seen: &[Seen], lost: &[String]) -> Result<(), String> 
     Ok(())
 }
 
-/// For how long no quorum can have served, in s. Only members that could have blocked one can tell.
+/// For how long no quorum can have served, in s. Nobody knows that of a member that is silent.
 pub(super) fn leaderless_s(seen: &[Seen]) -> i64 {
-    let is_blocked = |voters: &Vec<&Member>| {
-        let answering = voters.iter().filter(|voter| seen_as(seen, voter).is_some_and(|seen| seen.answer.is_ok()));
-        voters.len() - answering.count() <= voters.len() / 2
-    };
-    let shortest_s = seen.iter().filter_map(Seen::reply).map(|reply| reply.leaderless_s).min().unwrap_or(0);
-    if electorates(seen).iter().all(is_blocked) { shortest_s } else { 0 }
+    seen.iter().map(|member| member.reply().map_or(0, |reply| reply.leaderless_s)).min().unwrap_or(0)
 }
 
 fn identity(holding: &Holding) -> HistoryId {
     HistoryId::of(&holding.history.unwrap_or_default(), holding.index.saturating_sub(holding.unapplied))
 }
 
-/// Which data is newer; `None`: their histories are unrelated.
+/// Which data is newer; `None`: each has changes that the other lacks.
 pub(super) fn compare(one: &Holding, other: &Holding) -> Option<Ordering> {
     let (own, others) = (one.history.unwrap_or_default(), other.history.unwrap_or_default());
+    // A child replaces its parent only up to where they parted. It may be a drill's, beside which the parent went on.
     if own.parent != 0 && own.parent == others.id {
-        return Some(Ordering::Greater);
+        return (other.revision <= own.parted_revision).then_some(Ordering::Greater);
     }
     if others.parent != 0 && others.parent == own.id {
-        return Some(Ordering::Less);
+        return (one.revision <= others.parted_revision).then_some(Ordering::Less);
     }
 
     // As in an election, the term counts first: a longer log of an older term ends in entries that were never committed.
@@ -142,12 +113,17 @@ pub(super) fn newest<'a>(candidates: &[Candidate<'a>]) -> Result<Candidate<'a>, 
             "no member has data, and none knows of a backup. Name a backup or a snapshot file with --from".to_owned()
         );
     }
-    let is_newest = |one: &&Candidate<'_>| {
-        candidates.iter().all(|other| compare(one.holding, other.holding).is_some_and(Ordering::is_ge))
+    let sound: Vec<Candidate<'a>> =
+        candidates.iter().copied().filter(|candidate| !candidate.holding.is_doubtful).collect();
+    let is_newest = |one: &Candidate<'_>| {
+        let is_covered = |other: &Candidate<'_>| {
+            compare(one.holding, other.holding).map_or(other.holding.is_doubtful, Ordering::is_ge)
+        };
+        candidates.iter().all(is_covered)
     };
-    candidates.iter().find(is_newest).copied().ok_or_else(|| {
+    sound.into_iter().find(is_newest).ok_or_else(|| {
         let choices: Vec<String> = candidates.iter().map(|candidate| format!("--from={}", candidate.name)).collect();
-        format!("the data is of unrelated histories, so none is the newest. Choose one of {}", choices.join(", "))
+        format!("no data is both sound and the newest: see above, and choose with {}", choices.join(" or "))
     })
 }
 
@@ -171,6 +147,7 @@ pub(super) fn describe(holding: &Holding) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_proto::etcdserverpb::Member;
     use quorate_proto::quoratepb::{History, RecoveryReply};
 
     fn holding(id: u64, parent: u64, term: u64, index: u64) -> Holding {
@@ -209,18 +186,19 @@ mod tests {
 
     #[test]
     fn a_recovery_begins_only_if_no_quorum_can_serve() {
-        for states in ["dee", "des", "eee", "ees", "ddeee", "ddess", "doe", "e"] {
+        for states in ["dee", "eee", "ddeee", "doe", "e"] {
             assert_eq!((ensure_lost(&cluster(states), &[]), leaderless_s(&cluster(states))), (Ok(()), 40), "{states}");
         }
-        for (states, reason) in
-            [("dde", "are a quorum"), ("dss", "--lost=m2,m3"), ("ess", "--lost=m2,m3"), ("sss", "no member answers")]
-        {
+        for (states, reason) in [
+            ("dde", "are a quorum"),
+            ("dds", "are a quorum"),
+            ("dss", "--lost=m2,m3"),
+            ("see", "--lost=m1"),
+            ("sss", "no member answers"),
+        ] {
             assert!(ensure_lost(&cluster(states), &[]).unwrap_err().contains(reason), "{states}");
         }
-        assert_eq!(
-            (ensure_lost(&cluster("dss"), &["m2".to_owned(), "m3".to_owned()]), leaderless_s(&cluster("dss"))),
-            (Ok(()), 0)
-        );
+        assert_eq!((ensure_lost(&cluster("des"), &["m3".to_owned()]), leaderless_s(&cluster("des"))), (Ok(()), 0));
     }
 
     #[test]
@@ -236,6 +214,15 @@ mod tests {
             (holding(7, 0, 3, 40), Some("b")),
             (holding(8, 7, 2, 5), Some("b")),
             (holding(8, 0, 9, 99), None),
+            (Holding { is_doubtful: true, ..holding(7, 0, 2, 50) }, Some("a")),
+            (Holding { is_doubtful: true, ..holding(7, 0, 2, 51) }, None),
+            (
+                Holding {
+                    history: Some(History { id: 8, parent: 7, parted_revision: -1, ..History::default() }),
+                    ..holding(8, 7, 9, 5)
+                },
+                None,
+            ),
         ] {
             assert_eq!(newest_of([holding(7, 0, 2, 50), other.clone()]).as_deref(), wanted, "{other:?}");
         }

@@ -103,7 +103,7 @@ impl Recovery {
         }
 
         self.await_leader(&builder.member).await?;
-        let seen = self.asker.survey().await;
+        let seen = self.survey_of(&seen).await;
         let serving = seen.iter().find(|member| member.name() == builder.name() && member.has_leader());
         self.gather(
             &seen,
@@ -120,6 +120,21 @@ impl Recovery {
             let seen = self.asker.survey().await;
             let followers = seen.iter().filter(|member| member.has_leader()).count();
             if followers == 0 || followers > seen.len() / 2 || Instant::now() >= deadline {
+                return seen;
+            }
+            sleep(POLL_PAUSE).await;
+        }
+    }
+
+    /// A survey in which all members answer that did so before. One that joins closes its port for a moment.
+    async fn survey_of(&self, before: &[Seen]) -> Vec<Seen> {
+        let deadline = Instant::now() + SETTLING;
+        loop {
+            let seen = self.asker.survey().await;
+            let answers = |name: &str| seen.iter().any(|member| member.name() == name && member.answer.is_ok());
+            if before.iter().all(|member| member.answer.is_err() || answers(member.name()))
+                || Instant::now() >= deadline
+            {
                 return seen;
             }
             sleep(POLL_PAUSE).await;
@@ -232,7 +247,7 @@ impl Recovery {
                 Some(_) => {
                     say(&format!("Lost: the later changes that {} has, up to {}", other.name, describe(other.holding)))
                 }
-                None => say(&format!("Lost: the data of {}, which is of another history", other.name)),
+                None => say(&format!("Lost: the data of {}, which the taken data does not continue", other.name)),
             }
         }
 
@@ -241,13 +256,6 @@ impl Recovery {
             say(&format!(
                 "Lost: any later changes that only {} had, even if they were acknowledged",
                 names(unseen, ", ")
-            ));
-        }
-        let silent: Vec<&Seen> = seen.iter().filter(|member| member.answer.is_err()).collect();
-        if !silent.is_empty() {
-            say(&format!(
-                "If you can still start {} with data, do that first: it may make this recovery needless.",
-                names(silent, " or ")
             ));
         }
         say("Changed: the revision jumps, all watches end as compacted, and no old lease can be renewed");
@@ -346,14 +354,17 @@ impl Recovery {
                 serving.name()
             ));
         }
-        if strangers.iter().any(|stranger| stranger.has_leader())
-            || !is_recovered(&serving)
-            || self.options.from.is_some()
-        {
+        if strangers.iter().any(|stranger| stranger.has_leader()) || !is_recovered(&serving) {
             return Err(format!(
                 "{} has a leader, and the data of {list} is of another history. Stop the members with the data that you do not want, \
                  start them with empty data folders, and repeat this command. Nothing was changed",
                 serving.name()
+            ));
+        }
+
+        if self.options.from.is_some() || self.options.to.is_some() {
+            return Err(format!(
+                "the recovered cluster serves, so --from and --to do not apply. Leave them out to have {list} join it"
             ));
         }
 
@@ -393,7 +404,7 @@ impl Recovery {
         let silent: Vec<&Seen> = seen.iter().filter(|member| member.answer.is_err()).collect();
         if !silent.is_empty() {
             say(&format!(
-                "Not in it yet: {}. Start them without data, or repeat this command once they run.",
+                "Not in it yet: {}. Start them without data, or run `quorate recover` once they run.",
                 names(silent, ", ")
             ));
         }

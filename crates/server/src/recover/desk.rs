@@ -238,6 +238,7 @@ fn holding(handle: &MemberHandle) -> Holding {
         current_term: status.term,
         keys: stats.keys,
         unapplied: status.last_index.saturating_sub(stats.applied_index),
+        is_doubtful: damage.is_some(),
         notes: damage.into_iter().collect(),
         ..Holding::default()
     }

@@ -20,7 +20,7 @@ Flags:
   --to=MOMENT           a revision or a time in the backup, such as \"2026-12-24T10:15:00Z\" or \"2h ago\"
   --order=NAME          the beginning of an order's name, if several clusters share the place of the backup
   --lost=NAME,...       members that do not answer, and that you have made sure do not run
-  --lock-pause=DURATION how long after the loss no key may be put on a lease, so that holders of lost locks notice (default 60s)
+  --lock-pause=DURATION how long after the loss no new lock is granted, so that holders of lost locks notice (default 60s)
   --dry-run             only show what there is
   --yes                 do not ask
 

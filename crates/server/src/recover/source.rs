@@ -3,6 +3,7 @@
 use crate::config::Config;
 use crate::join::first_members;
 use anyhow::{Context, ensure};
+use quorate_backup::catalog::survey;
 use quorate_backup::choice::{Selector, owner};
 use quorate_backup::key::{describe, id_of};
 use quorate_backup::target::Target;
@@ -15,7 +16,7 @@ use quorate_datadir::switch;
 use quorate_go_compat::counted;
 use quorate_object_storage::{Purpose, open};
 use quorate_proto::etcdserverpb::Member;
-use quorate_proto::quoratepb::{Holding, RecoveryPlan, RecoverySource};
+use quorate_proto::quoratepb::{BackupRetention, Holding, RecoveryPlan, RecoverySource};
 use quorate_store::meta::history::{Beginning, Loss, NextOrder, PAUSE_LEASE};
 use std::path::Path;
 use std::time::SystemTime;
@@ -25,8 +26,8 @@ fn now_s() -> i64 {
 }
 
 /// The order with which a backup goes on after a new beginning.
-pub(crate) fn next_order(url: Option<String>) -> NextOrder {
-    NextOrder { run: rand::random::<u64>().max(1), unix_s: now_s(), url }
+pub(crate) fn next_order(config: &Config, url: Option<String>) -> NextOrder {
+    NextOrder { run: rand::random::<u64>().max(1), unix_s: now_s(), url, flag_url: config.backup.to.clone() }
 }
 
 fn find(config: &Config, source: &RecoverySource, purpose: Purpose) -> anyhow::Result<RestorePoint> {
@@ -69,6 +70,8 @@ pub(super) fn inspect(config: &Config, source: &RecoverySource) -> anyhow::Resul
     let (index, term, revision) = found.source().end()?;
     let stretches = found.runs.iter().flat_map(|run| run.stretches());
     let origin = format!("It is order {}, of {}.", found.plan.run.folder, owner(&found.plan.run));
+    let ended = manifest.filter(|manifest| manifest.has_ended);
+    let ended = ended.map(|_| "It was stopped or moved then. If it went on in another place, name that with --from.");
     // The orders of its own ancestors are no surprise.
     let others = found.plan.others.clone().filter(|_| manifest.is_none_or(|manifest| manifest.ancestors.is_empty()));
     Ok(Holding {
@@ -77,8 +80,9 @@ pub(super) fn inspect(config: &Config, source: &RecoverySource) -> anyhow::Resul
         index,
         term,
         unix_s: found.plan.stretch.until_s,
+        is_doubtful: ended.is_some(),
         highest_revision: stretches.map(|stretch| stretch.revision).max().unwrap_or(0),
-        notes: [Some(origin), others].into_iter().flatten().collect(),
+        notes: [Some(origin), others, ended.map(str::to_owned)].into_iter().flatten().collect(),
         ..Holding::default()
     })
 }
@@ -96,7 +100,7 @@ pub(super) fn prepare(
     let beginning = |url| Beginning {
         parent_term: plan.known_term,
         loss: Some(loss),
-        backup: Some(next_order(url)),
+        backup: Some(next_order(config, url)),
         ..Beginning::default()
     };
 
@@ -110,24 +114,29 @@ pub(super) fn prepare(
             &prepared,
             &alone(config, 0),
             HashCheck::Required,
-            beginning(None),
+            Beginning { retention: last_retention(config), ..beginning(None) },
             progress,
         )?,
         Some(source) => {
             let mut found = find(config, source, Purpose::Read)?;
             let cluster = alone(config, found.plan.run.manifest.as_ref().map_or(0, |manifest| manifest.cluster_id));
-            // Members without data look for the backup at the place in their flags.
-            let url = if config.backup.to.is_empty() { &source.place } else { &config.backup.to };
             let tell = &mut |note| notes.push(note);
             let (built, outcome) =
-                found
-                    .build(&prepared, &cluster, beginning(Some(url.clone())), tell, &mut |bytes, _| progress(bytes))?;
+                found.build(&prepared, &cluster, beginning(Some(source.place.clone())), tell, &mut |bytes, _| {
+                    progress(bytes)
+                })?;
             notes.extend(outcome.plan.doubt);
             built
         }
     };
     notes.extend(result_lines(config, &built, loss));
     Ok(notes)
+}
+
+/// The retention of the newest order in the place of the flags. A snapshot file has none.
+fn last_retention(config: &Config) -> Option<BackupRetention> {
+    let runs = survey(&open(Some(&config.backup.to).filter(|url| !url.is_empty())?, Purpose::Upload).ok()?).ok()?;
+    runs.iter().rev().find_map(|run| run.manifest.as_ref()?.retention)
 }
 
 /// The cluster of this member alone. It has a new id, since its old one may have voted. A `cluster_id` of 0 is not known.
@@ -154,7 +163,7 @@ fn result_lines(config: &Config, built: &Built, loss: Loss) -> Vec<String> {
 
     if loss.lock_pause_s > 0 {
         lines.push(format!(
-            "Locks: for the first {} s no key can be put on a lease, so that holders of lost locks notice first",
+            "Locks: for the first {} s no new lock is granted, so that holders of lost locks notice first",
             loss.lock_pause_s
         ));
     }

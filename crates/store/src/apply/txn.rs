@@ -97,6 +97,10 @@ pub(crate) fn check(state: &State, steps: &[Step<'_>]) -> Result<(), Error> {
             Step::Range(range) => check_range(state, range)?,
             Step::Put(put) => {
                 check_lease(state, put)?;
+                // Locks and elections take their keys in transactions. A plain put, as of a service instance, need not wait.
+                if put.lease != 0 && state.are_locks_paused() {
+                    return Err(Error::LocksPaused);
+                }
                 check_previous(state, put)?;
                 // A put with `ignore_value` or `ignore_lease` needs an existing key, so it fails if an earlier step
                 // deletes that key. Request validation catches most such transactions. But, as in etcd, validation
@@ -135,12 +139,10 @@ pub(crate) fn check_previous(state: &State, put: &PutRequest) -> Result<(), Erro
 
 /// Checks that the lease of a put exists and may take keys, if the put names a lease.
 pub(crate) fn check_lease(state: &State, put: &PutRequest) -> Result<(), Error> {
-    match put.lease {
-        0 => Ok(()),
-        id if state.leases.get(id).is_none() || state.is_frozen(id) => Err(Error::LeaseNotFound),
-        _ if state.are_locks_paused() => Err(Error::LocksPaused),
-        _ => Ok(()),
+    if put.lease != 0 && (state.leases.get(put.lease).is_none() || state.is_frozen(put.lease)) {
+        return Err(Error::LeaseNotFound);
     }
+    Ok(())
 }
 
 /// Returns the key-values that a range holds before a write, to be encoded as field `tag` of the reply. Returns `None`

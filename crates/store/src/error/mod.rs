@@ -72,9 +72,7 @@ pub enum Error {
     #[error("quorate: the leader runs an older release that does not know this command; nothing was changed")]
     UnknownCommand,
     /// Holders of locks that were lost in a recovery may not have noticed yet.
-    #[error(
-        "quorate: the cluster was just recovered, and takes no new locks or other keys that expire for a moment; try again"
-    )]
+    #[error("quorate: the cluster was just recovered, and takes no new locks for a moment; try again")]
     LocksPaused,
     /// The write costs more than [`crate::apply::cost::WORK_MAX`].
     #[error(

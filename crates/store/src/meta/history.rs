@@ -13,7 +13,7 @@ use quorate_proto::quoratepb::{
     BackupMark, BackupOrder, BackupRetention, BackupState, Checkpoint, CommandBatch, History, LeaseRecord,
 };
 
-/// While this lease is left from a recovery, no key is put on a lease. Its digits spell "pause".
+/// While this lease is left from a recovery, no transaction puts a key on a lease. Its digits spell "pause".
 pub const PAUSE_LEASE: i64 = 0x70_6175_7365;
 
 /// After a loss, the revision is the number of microseconds since this time: 2026-01-01, in s since 1970. No history makes a million
@@ -60,6 +60,8 @@ pub struct NextOrder {
     pub unix_s: i64,
     /// Replaces the place in the data.
     pub url: Option<String>,
+    /// The member's `--quorate-backup-to`. It comes first, unless the cluster has followed it before and was then moved elsewhere.
+    pub flag_url: String,
 }
 
 /// The revision would not fit into 63 bits.
@@ -89,8 +91,7 @@ pub fn begin(checkpoint: &mut Checkpoint, beginning: &Beginning) -> Result<(), R
         (history.is_recovery, history.frozen_leases) = (true, checkpoint.lease_count);
     }
 
-    checkpoint.backup =
-        checkpoint.backup.take().and_then(|state| next_backup(state, beginning, checkpoint.applied_index));
+    checkpoint.backup = next_backup(checkpoint.backup.take().unwrap_or_default(), beginning, checkpoint.applied_index);
     checkpoint.history = Some(history);
     Ok(())
 }
@@ -125,7 +126,8 @@ fn protect_clients(checkpoint: &mut Checkpoint, loss: Loss) -> Result<(), Revisi
 
 /// The parent's members may have uploaded entries that this history lacks, so its order never goes on.
 fn next_backup(state: BackupState, beginning: &Beginning, index: u64) -> Option<BackupState> {
-    let (last, mark) = (state.order?, state.mark.unwrap_or_default());
+    let (last, mark) =
+        (state.order.or(beginning.retention.map(|_| BackupOrder::default()))?, state.mark.unwrap_or_default());
     let stopped = BackupOrder { retention: beginning.retention.or(last.retention), ..bequest(&last) };
     let mark = BackupMark { unwatched: mark.unwatched, checked_unix_s: mark.checked_unix_s, ..BackupMark::default() };
     let state = |order| BackupState { order: Some(order), mark: Some(mark.clone()), ..BackupState::default() };
@@ -136,7 +138,8 @@ fn next_backup(state: BackupState, beginning: &Beginning, index: u64) -> Option<
     };
     let mut backup = Backup::load(Some(&state(stopped.clone())));
     if last.run != 0 {
-        let url = next.url.clone().unwrap_or(last.url);
+        let is_new_flag = !next.flag_url.is_empty() && next.flag_url != last.flag_url;
+        let url = if is_new_flag { next.flag_url.clone() } else { next.url.clone().unwrap_or(last.url) };
         backup.begin(&BackupOrder { url, ..successor(&stopped, next.run, next.unix_s) }, index);
     }
     backup.record()
@@ -236,7 +239,7 @@ mod tests {
             (0, "", 5, vec![2])
         );
 
-        let backup = Some(NextOrder { run: 8, unix_s: NOW_S, url: None });
+        let backup = Some(NextOrder { run: 8, unix_s: NOW_S, ..NextOrder::default() });
         let state = begun(parent(), Beginning { backup, ..Beginning::default() }).backup.unwrap();
         let order = state.order.unwrap();
         assert_eq!((order.run, order.lineage, order.key_id, order.url.as_str()), (8, 8, 9, "/b"));
