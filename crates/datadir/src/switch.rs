@@ -29,8 +29,7 @@ pub fn discard(folders: &Folders) -> anyhow::Result<()> {
         folders.wal.iter().chain([&folders.data]).map(|folder| folder.join(SWITCH)).filter(|folder| folder.is_dir())
     {
         // An operator may have a folder of this name, too.
-        let is_ours =
-            |name: &str| ["new", LOCK, VACATED].contains(&name) || name.starts_with(KEPT) || name.contains(".wal");
+        let is_ours = |name: &str| ["new", LOCK, VACATED].contains(&name) || name.starts_with(KEPT);
         let mut names = fs::read_dir(&folder)?.flatten().map(|entry| entry.file_name());
         if folder.parent() != Some(&folders.data) || names.all(|name| name.to_str().is_some_and(is_ours)) {
             fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {}", folder.display()))?;

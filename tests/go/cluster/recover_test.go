@@ -135,7 +135,7 @@ func TestOldMembersThatReturnTogetherFormNoSecondCluster(t *testing.T) {
 
 	a.start(old...)
 	for _, s := range old {
-		s.AwaitLog("It keeps its data, and serves no clients")
+		s.AwaitLog("a recovery has replaced this member's cluster; it keeps its data, and serves nobody")
 		if said, err := quorate(t, "ctl", "--endpoints", s.ClientURL, "--command-timeout=1s", "get", "--consistency=s", "key/1"); err == nil {
 			t.Errorf("%s still answers: %s", s.Name, said)
 		}

@@ -80,8 +80,8 @@ impl RunningMember {
         self.peers.config().removal.superseded().await;
         self.peers.stop();
         tracing::error!(
-            "`quorate recover` has replaced the cluster of this member. It keeps its data, and serves no clients and no peers. Run \
-             `quorate recover` again to have it join (docs/disasters.md)"
+            advice = "run `quorate recover` again to have it join (docs/disasters.md)",
+            "a recovery has replaced this member's cluster; it keeps its data, and serves nobody"
         );
     }
 

@@ -64,7 +64,7 @@ pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<P
     }
 }
 
-/// The variables of this process. One that is no text cannot be one of ours.
+/// The variables of this process. A variable that is not UTF-8 is left out, since no setting has such a name or value.
 pub fn environment() -> Vec<(String, String)> {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))

@@ -74,7 +74,9 @@ struct Inspected<'a> {
 
 impl Recovery {
     async fn run(&self) -> Result<(), String> {
-        let seen = self.settled_survey().await;
+        // A few members may still believe in a leader that has just gone.
+        let followers = |seen: &[Seen]| seen.iter().filter(|member| member.has_leader()).count();
+        let seen = self.survey_until(|seen| followers(seen) == 0 || followers(seen) > seen.len() / 2).await;
         show(&seen);
         if let Some(serving) = seen.iter().find(|member| member.has_leader()) {
             return self.finish_earlier(&seen, serving).await;
@@ -103,7 +105,10 @@ impl Recovery {
         }
 
         self.await_leader(&builder.member).await?;
-        let seen = self.survey_of(&seen).await;
+
+        // A member closes its port for a moment when it joins.
+        let answering = |seen: &[Seen]| seen.iter().filter(|member| member.answer.is_ok()).count();
+        let seen = self.survey_until(|now| answering(now) >= answering(&seen)).await;
         let serving = seen.iter().find(|member| member.name() == builder.name() && member.has_leader());
         self.gather(
             &seen,
@@ -113,28 +118,12 @@ impl Recovery {
         .await
     }
 
-    /// A survey in which no member still believes in a leader that has just gone.
-    async fn settled_survey(&self) -> Vec<Seen> {
+    /// Repeats the survey for a few seconds, until it `is_settled`.
+    async fn survey_until(&self, is_settled: impl Fn(&[Seen]) -> bool) -> Vec<Seen> {
         let deadline = Instant::now() + SETTLING;
         loop {
             let seen = self.asker.survey().await;
-            let followers = seen.iter().filter(|member| member.has_leader()).count();
-            if followers == 0 || followers > seen.len() / 2 || Instant::now() >= deadline {
-                return seen;
-            }
-            sleep(POLL_PAUSE).await;
-        }
-    }
-
-    /// A survey in which all members answer that did so before. One that joins closes its port for a moment.
-    async fn survey_of(&self, before: &[Seen]) -> Vec<Seen> {
-        let deadline = Instant::now() + SETTLING;
-        loop {
-            let seen = self.asker.survey().await;
-            let answers = |name: &str| seen.iter().any(|member| member.name() == name && member.answer.is_ok());
-            if before.iter().all(|member| member.answer.is_err() || answers(member.name()))
-                || Instant::now() >= deadline
-            {
+            if is_settled(&seen) || Instant::now() >= deadline {
                 return seen;
             }
             sleep(POLL_PAUSE).await;

@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 
 const ADVICE: &str = "If most members or their data are gone for good, run `quorate recover` (docs/disasters.md)";
 
-/// A job that its command has not asked about for so long no longer keeps others out.
+/// A job that its command has not asked about for so long gives way to the next one.
 const ABANDONED: Duration = Duration::from_secs(15);
 /// The answer to the last step leaves within this time.
 const RESTART_PAUSE: Duration = Duration::from_millis(100);
@@ -186,7 +186,7 @@ impl Desk {
     fn begin(&self, run: u64, last_index: u64) -> Result<String, String> {
         let mut state = self.state.lock();
         match state.job.as_ref().filter(|job| job.report.run == run && job.report.is_ready) {
-            None => Err("it no longer has the prepared data. Repeat this command".to_owned()),
+            None => Err("it does not have the prepared data. Repeat this command".to_owned()),
             Some(job) if job.last_index != last_index => {
                 Err("its log has changed meanwhile. Repeat this command".to_owned())
             }
