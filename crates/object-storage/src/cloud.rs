@@ -27,7 +27,7 @@ pub(crate) fn open(scheme: &str, rest: &str, purpose: Purpose) -> Result<(Arc<dy
     }
     let root = Path::parse(folder.trim_matches('/')).map_err(|error| failure::refused("the URL", &error))?;
 
-    // With one of two providers built in, the HTTP client does not choose by itself. Whoever was here first chose the same.
+    // With one of two providers built in, the HTTP client does not choose by itself. An earlier caller has installed the same.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let (max_retries, retry_timeout) = match purpose {
         Purpose::Upload => (2, Duration::from_secs(10)),
@@ -70,6 +70,11 @@ fn amazon() -> Result<AmazonS3Builder, StorageError> {
         |endpoint: &str| ["http://", "https://"].iter().any(|scheme| endpoint.to_lowercase().starts_with(scheme));
     if endpoint.as_deref().is_some_and(|endpoint| !has_scheme(endpoint)) {
         return Err(StorageError::Refused("AWS_ENDPOINT must begin with https:// or http://".to_owned()));
+    }
+
+    // Errors repeat the endpoint, and S3 takes no password there.
+    if endpoint.as_deref().is_some_and(|endpoint| endpoint.contains('@')) {
+        return Err(StorageError::Refused("AWS_ENDPOINT must hold no user or password".to_owned()));
     }
 
     // Object Lock needs a checksum. Some other storages refuse one, so there the operator asks for it.

@@ -11,14 +11,16 @@ mod listing;
 
 use bytes::Bytes;
 use folder::Folder;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, stream};
 use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt};
 use quorate_backup::storage::{Listed, ObjectStorage, Part, SMALL_BYTES_MAX, StorageError, Upload};
 use quorate_net::thread::CONTAINED;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 /// Objects that are fetched at the same time.
 const FETCHES_MAX: usize = 8;
@@ -26,6 +28,8 @@ const FETCHES_MAX: usize = 8;
 const PART_BYTES: usize = 16 << 20;
 /// A listing that claims a longer object is wrong, bytes. Readers make a list of an object's parts.
 const OBJECT_BYTES_MAX: u64 = 10_000 * PART_BYTES as u64;
+/// A listing that brings no further object for so long has stalled. The retries of one page take less.
+const LISTING_STALL: Duration = Duration::from_secs(300);
 /// The most memory that a listing may take, bytes. That is room for a million objects.
 const LISTING_BYTES_MAX: usize = 256 << 20;
 
@@ -206,7 +210,10 @@ impl Place {
         let mut listing = self.store.list(Some(&prefix).filter(|prefix| !prefix.as_ref().is_empty()));
 
         let (mut objects, mut bytes) = (Vec::new(), 0);
-        while let Some(object) = listing.try_next().await.map_err(|error| failure::of_storage("cannot list", &error))? {
+        // A storage may answer with empty pages for ever.
+        let stalled = |_| StorageError::Unavailable("cannot list: the listing does not end".to_owned());
+        while let Some(object) = timeout(LISTING_STALL, listing.next()).await.map_err(stalled)? {
+            let object = object.map_err(|error| failure::of_storage("cannot list", &error))?;
             bytes +=
                 size_of::<Listed>() + object.location.as_ref().len() + object.e_tag.as_ref().map_or(0, String::len);
             if bytes > LISTING_BYTES_MAX {

@@ -102,7 +102,8 @@ impl Line {
         {
             body.extend_from_slice(&chunk);
             if !response.status().is_success() && body.len() > REFUSAL_BYTES_MAX {
-                body.truncate(REFUSAL_BYTES_MAX);
+                // The library reads the text as UTF-8, and the cut may fall into a character.
+                body = String::from_utf8_lossy(&body[..REFUSAL_BYTES_MAX]).into_owned().into_bytes();
                 break;
             }
             if body.len() > ANSWER_BYTES_MAX {

@@ -17,7 +17,7 @@ func TestNoSettingOrAnswerOfAStorageEndsAMember(t *testing.T) {
 	t.Cleanup(storage.Close)
 
 	for name, slip := range map[string]struct{ url, variable, wanted string }{
-		"placeholder":  {"s3://<bucket>/place", "AWS_REGION=a", "the name of a bucket"},
+		"brackets":  {"s3://<bucket>/place", "AWS_REGION=a", "the name of a bucket"},
 		"no scheme":    {"s3://bucket/place", "AWS_ENDPOINT=" + strings.TrimPrefix(storage.URL, "http://"), "must begin with https://"},
 		"newline":      {"s3://bucket/place", "AWS_ACCESS_KEY_ID=test\n", "403 Forbidden"},
 		"two lines":    {"s3://bucket/place", "AWS_SESSION_TOKEN=one\ntwo", "check the URL, the endpoint and the credentials"},
@@ -38,6 +38,22 @@ func TestNoSettingOrAnswerOfAStorageEndsAMember(t *testing.T) {
 			put(t, s, "k", "it still serves")
 		})
 	}
+}
+
+func TestATypoInTheFlagEndsNoBackupThatRuns(t *testing.T) {
+	p := newPlace(t)
+	s := Single(t, Programs(t).Server)
+	p.start(s)
+	restart(s, "--quorate-backup-to", p.path+"x")
+	s.AwaitLog("the backup stays in its place: that of --quorate-backup-to does not work")
+	p.write(s, "later")
+	p.expect(p.value(), 0, "later")
+}
+
+func TestBracketsInADiscoveryURLAreRefused(t *testing.T) {
+	p := newPlace(t)
+	p.expect(run(t, folder(t), p.quorate, "server", "--discovery=http://127.0.0.1:9/<token>", "--listen-peer-urls=http://"+Address(t),
+		"--listen-client-urls=http://"+Address(t), "--advertise-client-urls=http://127.0.0.1:9"), 1, "is no URL of the form")
 }
 
 func TestTheBackupGoesOnInEachNewHistory(t *testing.T) {

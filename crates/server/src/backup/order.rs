@@ -22,6 +22,9 @@ const LAST_UPLOAD_WAIT: Duration = Duration::from_secs(20);
 /// Between two looks at that.
 const UPLOAD_LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Between two trials of a new place in the flags that does not work.
+const MOVE_RETRY_PAUSE: Duration = Duration::from_secs(30);
+
 /// Why there is no order.
 pub(crate) enum Refusal {
     /// The request lacks something.
@@ -193,7 +196,7 @@ pub(super) async fn follow_settings(backup: Arc<Backup>) {
     let mut logged = String::new();
     while !backup.settings.to.is_empty() {
         if backup.handle.is_leader() && backup.handle.read_barrier().await.is_ok() {
-            match follow_once(&backup).await.map_err(|error| error.to_string()) {
+            match follow_once(&backup).await {
                 Ok(()) => backup.wake(),
                 Err(error) if error == logged => {}
                 Err(error) => {
@@ -206,21 +209,34 @@ pub(super) async fn follow_settings(backup: Arc<Backup>) {
     }
 }
 
-async fn follow_once(backup: &Backup) -> Result<(), CallError> {
+async fn follow_once(backup: &Backup) -> Result<(), String> {
     let (last, url) = (current(backup).0, &backup.settings.to);
     let is_moving = *url != last.url;
     if *url == last.flag_url || !is_moving && !backup.handle.reader().backup().has_tokens {
         return Ok(());
     }
 
-    require_level(backup).await?;
+    require_level(backup).await.map_err(|error| error.to_string())?;
     let mut order = last.clone();
     if is_moving {
-        tracing::info!(url = url.as_str(), "starting a continuous backup");
         order = successor(&last, url, unix_s(&backup.handle));
 
-        // A place that does not work gets its order all the same, so that status and metrics show why.
-        let outcome = trial::conduct(backup, url, names::folder(&order)).await.unwrap_or_default();
+        // A place that does not work ends no backup that runs. Without one it gets its order, so that status and metrics show why.
+        let outcome = trial::conduct(backup, url, names::folder(&order)).await;
+        if last.run != 0
+            && let Err(problem) = outcome.as_ref().map_err(String::clone).and_then(common_key)
+        {
+            tracing::warn!(
+                url = url.as_str(),
+                error = problem,
+                "the backup stays in its place: that of --quorate-backup-to does not work"
+            );
+            tokio::time::sleep(MOVE_RETRY_PAUSE).await;
+            return Ok(());
+        }
+
+        tracing::info!(url = url.as_str(), "starting a continuous backup");
+        let outcome = outcome.unwrap_or_default();
         let keys = outcome.iter().filter_map(|(_, report)| Some(report.as_ref()?.key_id));
         let key_id = keys.chain(backup.member.key.as_ref().map(|key| key.id())).find(|&key_id| key_id != 0);
         // Only `ctl backup start` replaces a key or ends encryption.
@@ -232,7 +248,11 @@ async fn follow_once(backup: &Backup) -> Result<(), CallError> {
 
     // A client's order that came meanwhile stands.
     if current(backup).0 == last {
-        backup.handle.propose(None, Operation::BackupOrder(Box::new(order))).await?;
+        backup
+            .handle
+            .propose(None, Operation::BackupOrder(Box::new(order)))
+            .await
+            .map_err(|error| error.to_string())?;
     }
     Ok(())
 }

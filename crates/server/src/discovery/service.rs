@@ -70,6 +70,7 @@ fn parse_service(url: &str) -> anyhow::Result<ServiceUrl> {
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
     ensure!(!host.is_empty() && !path.trim_matches('/').is_empty(), invalid());
     ensure!(path.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte)), invalid());
+    ensure!(path.parse::<http::Uri>().is_ok(), invalid());
     let address = Address { scheme: scheme.to_owned(), host, port };
     Ok(ServiceUrl { address, path: path.trim_end_matches('/').to_owned() })
 }
