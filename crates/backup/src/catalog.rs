@@ -38,8 +38,6 @@ pub struct Stretch {
     pub is_open: bool,
     /// The time up to which it has every change, s since 1970.
     pub until_s: i64,
-    /// The latest time that it passes. It differs if the clocks were set back.
-    pub latest_s: i64,
 }
 
 impl Stretch {
@@ -179,8 +177,7 @@ impl Run {
         let is_vouched_for = |manifest: &&BackupManifest| manifest.index <= last;
         let covered_s = self.manifest.as_ref().filter(is_vouched_for).map_or(0, |manifest| manifest.covered_unix_s);
         let until_s = after(stamp_s).max(covered_s);
-        let latest_s = points.iter().map(|&(.., stamp_s)| after(stamp_s)).fold(until_s, i64::max);
-        Stretch { from, last, revision, is_open: index < last, until_s, latest_s }
+        Stretch { from, last, revision, is_open: index < last, until_s }
     }
 }
 

@@ -3,14 +3,20 @@
 //! Invariant: a plan never stands for another moment or another cluster than the wanted one without a [`Plan::doubt`].
 
 use crate::catalog::{Run, Stretch};
+use crate::horizon::{self, Horizon};
 use crate::manifest::SILENCE_S_MAX;
 use crate::names::{BaseName, Name};
 pub use crate::target::Target;
 use quorate_go_compat::Moment;
+use quorate_store::meta::times::after;
 use std::collections::BTreeSet;
 
 /// An order may go on for so long after the next one of its cluster has begun, s.
 const HAND_OVER_S_MAX: i64 = 5;
+
+/// The note on a time that the clocks make uncertain.
+pub const WRONG_CLOCKS: &str =
+    "The members' clocks were set back, so this time is uncertain. Check the result, or name a revision.";
 
 /// What is asked of a backup.
 #[derive(Clone, Debug)]
@@ -36,6 +42,8 @@ pub struct Plan {
     pub stretch: Stretch,
     /// The moment.
     pub target: Target,
+    /// For a time: the entries that are known to be earlier.
+    pub horizon: Option<Horizon>,
     /// Why the result may not be all that was wanted.
     pub doubt: Option<String>,
     /// Names other clusters that have used the place.
@@ -59,12 +67,13 @@ impl Selector {
         // A later order has later changes, so the end is never that of an earlier one.
         let candidates = if self.target == Target::End { &[newest][..] } else { &runs };
         // An object that the members found damaged may still hold the moment in its sound part.
-        let found = candidates.iter().rev().find_map(|run| self.plan_in(&run.sound()).or_else(|| self.plan_in(run)));
-        let found = found.or_else(|| self.plan_beyond(&newest.sound()));
+        let plan_in = |run: &Run| self.plan_in(run, self.horizon_in(run, &runs));
+        let found = candidates.iter().rev().find_map(|run| plan_in(&run.sound()).or_else(|| plan_in(run)));
+        let found = found.or_else(|| self.plan_beyond(&newest.sound(), self.horizon_in(newest, &runs)?));
 
         let lineage = found.as_ref().map_or(newest, |plan| &plan.run).lineage();
         let is_named = found.as_ref().is_some_and(|plan| plan.run.manifest.is_some());
-        let has_it_too = |run: &&Run| run.lineage() != lineage && run.manifest.is_some() && self.plan_in(run).is_some();
+        let has_it_too = |run: &&Run| run.lineage() != lineage && run.manifest.is_some() && plan_in(run).is_some();
         // A restored cluster has the revision that it began with, and goes on with the numbers of its original.
         let is_twice = is_named && self.target != Target::End && runs.iter().any(has_it_too);
         // Members that lost their volumes may have founded an empty cluster under another token.
@@ -86,14 +95,21 @@ impl Selector {
         run.only(|path| !self.excluded.contains(path))
     }
 
-    fn plan_in(&self, whole: &Run) -> Option<Plan> {
+    /// The horizon of a wanted time, if it lies in this order of its lineage.
+    fn horizon_in(&self, run: &Run, runs: &[&Run]) -> Option<Horizon> {
+        let Target::Time(wanted) = self.target else { return None };
+        let lineage = runs.iter().copied().filter(|other| other.lineage() == run.lineage());
+        horizon::find(lineage, wanted).filter(|horizon| horizon.folder == run.folder)
+    }
+
+    fn plan_in(&self, whole: &Run, horizon: Option<Horizon>) -> Option<Plan> {
         let (end, run) = (whole.end(), self.usable(whole));
         let stretch = run.stretches().into_iter().rfind(|stretch| match self.target {
             Target::End => stretch.last >= end,
             Target::Revision(wanted) => {
                 stretch.from.revision <= wanted && (wanted <= stretch.revision || stretch.is_open)
             }
-            Target::Time(wanted) => (stretch.since_s()..=stretch.latest_s).contains(&wanted),
+            Target::Time(wanted) => horizon.as_ref().is_some_and(|horizon| covers(&run, stretch, horizon, wanted)),
         })?;
 
         let ends_early = stretch.last < end && self.target == Target::Revision(stretch.revision) && !stretch.is_open;
@@ -101,11 +117,12 @@ impl Selector {
             let until = time(stretch.until_s);
             format!("The backup has a gap after {until}. Users, leases and v2 keys are as they were then.")
         });
-        Some(Plan { base: self.base_in(&run, stretch), run, stretch, target: self.target, doubt, others: None })
+        let is_uncertain = horizon.as_ref().is_some_and(|horizon| horizon.is_set_back || horizon.follows_jump);
+        Some(self.plan_of(run, stretch, horizon, doubt.or_else(|| is_uncertain.then(|| WRONG_CLOCKS.to_owned()))))
     }
 
     /// A time shortly after the last sign of an order that goes on. Most likely nothing has changed since.
-    fn plan_beyond(&self, whole: &Run) -> Option<Plan> {
+    fn plan_beyond(&self, whole: &Run, horizon: Horizon) -> Option<Plan> {
         let Target::Time(wanted) = self.target else { return None };
         let run = self.usable(whole);
         let stretch =
@@ -118,18 +135,19 @@ impl Selector {
 
         let (until, asked) = (time(stretch.until_s), time(wanted));
         let doubt = Some(format!("The backup ends at {until}. It lacks whatever changed between then and {asked}."));
-        Some(Plan { base: self.base_in(&run, stretch), run, stretch, target: self.target, doubt, others: None })
+        (stretch.from.index <= horizon.index).then(|| self.plan_of(run, stretch, Some(horizon), doubt))
     }
 
-    /// The newest copy of a stretch that is not later than the moment.
-    fn base_in(&self, run: &Run, stretch: Stretch) -> BaseName {
+    /// The plan with the newest copy of a stretch that is not later than the moment.
+    fn plan_of(&self, run: Run, stretch: Stretch, horizon: Option<Horizon>, doubt: Option<String>) -> Plan {
         let is_before = |base: &&BaseName| match self.target {
             Target::End => true,
             Target::Revision(revision) => base.revision <= revision,
-            Target::Time(unix_s) => base.unix_s < unix_s,
+            Target::Time(_) => horizon.as_ref().is_some_and(|horizon| base.index <= horizon.index),
         };
         let mut inside = run.bases.iter().filter(|base| (stretch.from.index..=stretch.last).contains(&base.index));
-        inside.rfind(is_before).copied().unwrap_or(stretch.from)
+        let base = inside.rfind(is_before).copied().unwrap_or(stretch.from);
+        Plan { run, base, stretch, target: self.target, horizon, doubt, others: None }
     }
 
     /// Names the moments that are nearest to the wanted one.
@@ -157,6 +175,15 @@ impl Selector {
     }
 }
 
+/// Whether a stretch holds the horizon, and reaches the time. Behind a clock that was set back, no stamp can show the latter.
+fn covers(run: &Run, stretch: &Stretch, horizon: &Horizon, wanted_s: i64) -> bool {
+    let reaches = |&(index, stamp_s, is_complete): &(u64, i64, bool)| {
+        is_complete && (horizon.index..=stretch.last).contains(&index) && after(stamp_s) >= wanted_s
+    };
+    (stretch.from.index..=stretch.last).contains(&horizon.index)
+        && (stretch.until_s >= wanted_s || horizon.is_set_back || horizon::stamps(run).iter().any(reaches))
+}
+
 /// Whether another cluster was backed up at the same time as a lineage. One that follows its end is its successor.
 pub fn has_rival(runs: &[&Run], lineage: u64, now_s: i64) -> bool {
     // A child knocks at its parent's order, so a parent that is silent has ended.
@@ -174,7 +201,7 @@ pub fn has_rival(runs: &[&Run], lineage: u64, now_s: i64) -> bool {
     let own: Vec<&Run> = runs.iter().copied().filter(|run| run.lineage() == lineage).collect();
     let has_forked = own.windows(2).any(|pair| {
         let outlives = |covered_s: i64| covered_s - HAND_OVER_S_MAX > span(&mut pair[1..].iter()).0;
-        pair[0].manifest.as_ref().is_some_and(|manifest| outlives(manifest.covered_unix_s))
+        pair[0].manifest.as_ref().is_some_and(|manifest| !manifest.has_ended && outlives(manifest.covered_unix_s))
     });
     overlaps || has_forked
 }
@@ -289,6 +316,42 @@ mod tests {
         assert!(end(&[parent(509), child], 510).is_err(), "the parent still runs");
         let stranger = second(|manifest| manifest.began_empty = true);
         assert!(end(&[parent(200), stranger], 90_000).unwrap_err().contains("up to revision 10"));
+    }
+
+    #[test]
+    fn an_order_that_ended_is_no_rival_of_the_next_even_if_the_clock_went_back() {
+        let mut first = told(run_in(FOLDER, &[base(10)]), 1, 600);
+        first.manifest.as_mut().unwrap().has_ended = true;
+        assert_eq!(base_for(&[first, told(run_in(LATER, &[base(50)]), 1, 9_000)], Target::End), Ok(50));
+    }
+
+    #[test]
+    fn a_stamp_of_a_wrong_clock_brings_no_later_write_and_hides_no_end() {
+        let stamped = |name, unix_s| match name {
+            Name::Base(base) => Name::Base(BaseName { unix_s, ..base }),
+            Name::Log(log) => Name::Log(crate::names::LogName { unix_s, ..log }),
+        };
+        let plan = |runs: &[Run], unix_s| {
+            let plan = Selector::new(Target::Time(unix_s), 10_000).plan(runs).ok()?;
+            Some((plan.base.index, plan.horizon?.index, plan.doubt.is_some()))
+        };
+        let order =
+            |more: &[Name], covered_s| told(run_in(FOLDER, &[&[base(10), log(11, 20)], more].concat()), 1, covered_s);
+
+        assert_eq!(
+            plan(&[order(&[log(21, 30), log(31, 40), stamped(base(40), 7)], 300)], 250),
+            Some((10, 20, false)),
+            "a copy"
+        );
+        assert_eq!(plan(&[order(&[stamped(log(21, 30), 7)], 7)], 250), Some((10, 20, true)), "the last upload");
+        assert_eq!(plan(&[order(&[log(21, 30), stamped(log(31, 40), 240)], 300)], 250), Some((10, 20, true)), "twice");
+        let behind = told(run_in(LATER, &[stamped(base(50), 7)]), 1, 9_000);
+        let mut ended = order(&[log(21, 30)], 300);
+        ended.manifest.as_mut().unwrap().has_ended = true;
+        assert_eq!(plan(&[ended, behind], 250), Some((10, 20, false)), "an order");
+
+        let blip = [order(&[stamped(log(21, 30), 90_000), log(31, 40)], 400)];
+        assert_eq!([410, 8_000].map(|unix_s| plan(&blip, unix_s)), [Some((10, 40, true)), None]);
     }
 
     #[test]

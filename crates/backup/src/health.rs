@@ -1,6 +1,7 @@
 //! Whether the backup is safe, by what the members agree on. `ctl backup status` and the metrics both go by this.
 
 use crate::choice::time;
+use crate::horizon::SKEW_S_MAX;
 use quorate_proto::quoratepb::{BackupMark, BackupOrder, BackupReport};
 use quorate_store::meta::backup::BackupView;
 
@@ -31,7 +32,7 @@ impl Health {
     /// `name_of` gives a member's name, or `None` if it is no member any more.
     pub fn of(view: &BackupView, now_s: i64, name_of: impl Fn(u64) -> Option<String>) -> Self {
         let Some((order, mark)) = view.running() else { return Self::default() };
-        let covered_s = mark.covered_unix_s.max(mark.unix_s).max(order.unix_s);
+        let covered_s = latest_past([mark.covered_unix_s, mark.unix_s, order.unix_s], now_s);
         let waiting_s = if view.is_covered_by(mark) { 0 } else { (now_s - covered_s).max(0) };
 
         let is_current = |report: &&BackupReport| {
@@ -65,10 +66,15 @@ impl Health {
     }
 }
 
+/// The latest stamp that is not in the future, or now. A clock that was ahead once must not stop a timer until its date.
+fn latest_past(stamps: impl IntoIterator<Item = i64>, now_s: i64) -> i64 {
+    stamps.into_iter().filter(|stamp_s| (1..=now_s + SKEW_S_MAX).contains(stamp_s)).max().unwrap_or(now_s)
+}
+
 /// What is late, although no member reports a failure.
 fn delay(view: &BackupView, order: &BackupOrder, mark: &BackupMark, now_s: i64, waiting_s: i64) -> Option<String> {
     const ADVICE: &str = "check the members' logs, their connection to the storage, and that they have a leader";
-    let checked_s = mark.checked_unix_s.max(order.unix_s);
+    let checked_s = latest_past([mark.checked_unix_s, order.unix_s], now_s);
     // An uploader of release 0.2.0 checks nothing.
     if view.has_tokens && now_s - checked_s > CHECKED_S_MAX {
         Some(format!("no member has checked the storage since {}: {ADVICE}", time(checked_s)))
@@ -108,6 +114,12 @@ mod tests {
         let waiting = |covered_s| health(|mark, _| (mark.revision, mark.covered_unix_s) = (-1, covered_s));
         assert_eq!(waiting(990), Health { waiting_s: 10, ..Health::default() });
         assert!(waiting(900).problem.unwrap().contains("last 100 s"));
+    }
+
+    #[test]
+    fn a_stamp_in_the_future_stops_no_timer() {
+        let waiting = health(|mark, _| (mark.revision, mark.covered_unix_s, mark.unix_s) = (-1, 900, 90_000));
+        assert!(waiting.problem.unwrap().contains("last 100 s"));
     }
 
     #[test]

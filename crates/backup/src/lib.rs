@@ -7,6 +7,7 @@ pub mod base;
 pub mod catalog;
 pub mod choice;
 pub mod health;
+pub mod horizon;
 pub mod key;
 pub mod manifest;
 #[cfg(any(test, feature = "testing"))]

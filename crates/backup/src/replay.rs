@@ -4,6 +4,7 @@
 //! same. Nothing is applied that was written after the wanted moment.
 
 use crate::choice::{Plan, Target};
+use crate::horizon::{NEAR_S_MAX, SKEW_S_MAX};
 use crate::names::LogName;
 use crate::piece::{PieceError, take_message};
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use quorate_proto::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, RangeR
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupPiece, Command, CommandBatch, LeaseExpire, LogEntry};
 use quorate_store::error::DiskError;
-use quorate_store::meta::times::{after, newest_at};
+use quorate_store::meta::times::after;
 use quorate_store::store::Store;
 use std::collections::VecDeque;
 
@@ -33,6 +34,8 @@ pub struct Reached {
     pub compared: u64,
     /// Those of them that differed.
     pub differing: u64,
+    /// Whether the log has called entries later than the wanted time that a stamp called earlier.
+    pub is_time_contradicted: bool,
 }
 
 /// Why no further piece is taken.
@@ -62,6 +65,10 @@ pub(crate) struct Replay {
     target: Target,
     /// The time up to which the backup has every change.
     latest_s: i64,
+    /// Behind `certain_index`, a stamp below this comes from a clock that was behind, and vouches for nothing.
+    floor_s: i64,
+    /// Whether the clocks passed the wanted time a second time.
+    is_set_back: bool,
     /// The names of objects show that entries up to here belong to the moment, whatever the entries say.
     certain_index: u64,
     /// Entries of which it is not known whether they were written in time: the next note of the time will tell.
@@ -76,10 +83,16 @@ pub(crate) struct Replay {
 
 impl Replay {
     pub(crate) fn new(plan: &Plan, accepts_differences: bool) -> Self {
+        let (certain_index, floor_s, is_set_back) = plan
+            .horizon
+            .as_ref()
+            .map_or((0, i64::MIN, false), |horizon| (horizon.index, horizon.floor_s, horizon.is_set_back));
         Self {
             target: plan.target,
-            latest_s: plan.stretch.latest_s,
-            certain_index: 0,
+            latest_s: if plan.doubt.is_some() { plan.stretch.until_s.max(after(floor_s)) } else { i64::MAX },
+            floor_s: floor_s.saturating_sub(SKEW_S_MAX),
+            is_set_back,
+            certain_index,
             waiting: VecDeque::new(),
             unmatched: None,
             stamp_s: Some(plan.base.unix_s),
@@ -93,22 +106,14 @@ impl Replay {
         self.waiting.back().map_or_else(|| store.reader().applied_index(), |entry| entry.index)
     }
 
-    /// Learns from the names of the objects that follow. `all` also has those that others overlap.
+    /// Learns from the names of the objects that follow. `all` also has those that others overlap. A time has its horizon instead.
     pub(crate) fn look_ahead(&mut self, logs: &[LogName], all: &[LogName]) {
-        let certain = match self.target {
-            Target::End => return,
-            Target::Revision(wanted) => logs.iter().rposition(|log| (1..=wanted).contains(&log.revision)),
-            Target::Time(unix_s) => newest_at(logs.iter().map(|log| log.unix_s), unix_s),
-        };
-        self.certain_index = certain.map_or(self.certain_index, |position| logs[position].last);
+        let Target::Revision(wanted) = self.target else { return };
+        let is_in_time = |log: &&LogName| (1..=wanted).contains(&log.revision);
+        self.certain_index = logs.iter().rfind(is_in_time).map_or(self.certain_index, |log| log.last);
 
         // A member that stopped has uploaded its last entries in time. The next uploader repeats them in a later object.
         let Some(next) = logs.iter().find(|log| log.last > self.certain_index) else { return };
-        let is_in_time = |log: &&LogName| match self.target {
-            Target::End => false,
-            Target::Revision(wanted) => (1..=wanted).contains(&log.revision),
-            Target::Time(unix_s) => log.unix_s < unix_s,
-        };
         let within = all.iter().filter(|log| (next.first..next.last).contains(&log.last)).filter(is_in_time);
         self.certain_index = within.map(|log| log.last).fold(self.certain_index, u64::max);
     }
@@ -125,10 +130,10 @@ impl Replay {
 
     /// Takes a piece of the log.
     pub(crate) fn take(&mut self, head: &BackupPiece, mut body: Bytes, store: &mut Store) -> Result<(), Stop> {
-        let is_certain = match self.target {
+        let mut is_certain = match self.target {
             Target::End => true,
             Target::Revision(wanted) => (1..=wanted).contains(&head.revision),
-            Target::Time(wanted) => head.unix_s < wanted,
+            Target::Time(wanted) => !self.is_set_back && (self.floor_s..wanted).contains(&head.unix_s),
         };
 
         let mut entries = Vec::new();
@@ -137,6 +142,15 @@ impl Replay {
         }
         // Parts overlap.
         entries.retain(|entry| entry.index > self.position(store));
+
+        // The leader's note of the time comes before the stamp of an uploader that calls it earlier.
+        if let Target::Time(wanted) = self.target {
+            let is_later = |stamp_s: i64| (wanted..=wanted.saturating_add(NEAR_S_MAX)).contains(&stamp_s);
+            let mut vouched = entries.iter().filter(|entry| is_certain || entry.index <= self.certain_index);
+            if vouched.any(|entry| noted_time(entry).is_some_and(is_later)) {
+                (is_certain, self.certain_index, self.reached.is_time_contradicted) = (false, 0, true);
+            }
+        }
 
         for (number, entry) in entries.iter().enumerate() {
             if entry.index != self.position(store) + 1 {
@@ -159,7 +173,11 @@ impl Replay {
         if head.revision != 0 {
             self.stamp_s.get_or_insert(head.unix_s);
         }
-        self.compare(head, store)
+        self.compare(head, store)?;
+
+        // Later notes of the time would be those of the second passage.
+        let has_passed = matches!(self.target, Target::Time(wanted) if head.revision != 0 && head.unix_s >= wanted);
+        if self.is_set_back && has_passed && head.last > self.certain_index { Err(Stop::Reached) } else { Ok(()) }
     }
 
     fn take_entry(&mut self, entry: &LogEntry, is_certain: bool, store: &mut Store) -> Result<(), Stop> {
@@ -168,7 +186,7 @@ impl Replay {
             Target::Time(wanted) if !is_certain => {
                 self.waiting.push_back(entry.clone());
                 match noted_time(entry) {
-                    Some(stamp_s) if stamp_s >= wanted => return Err(Stop::Reached),
+                    Some(stamp_s) if !(self.floor_s..wanted).contains(&stamp_s) => return Err(Stop::Reached),
                     Some(_) => {}
                     None => return Ok(()),
                 }

@@ -94,7 +94,7 @@ impl Pruning {
     }
 }
 
-/// Whether another order is over. One that goes on belongs to a cluster that was copied or restored while it ran.
+/// Whether another order is over. An order that goes on belongs to a cluster that was copied or restored while it ran.
 fn has_ended_before(run: &Run, order: &BackupOrder, now_s: i64) -> bool {
     let is_silent = |covered_s| covered_s <= order.unix_s && now_s > order.unix_s + SILENCE_S_MAX;
     run.manifest.as_ref().is_some_and(|manifest| manifest.has_ended || is_silent(manifest.covered_unix_s))

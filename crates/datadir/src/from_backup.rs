@@ -6,7 +6,7 @@ use crate::build::{Built, Plan as FolderPlan, build};
 use crate::initial_cluster::NewCluster;
 use crate::layout::Folders;
 use quorate_backup::catalog::{Run, survey};
-use quorate_backup::choice::{Plan, Selector, owner, time};
+use quorate_backup::choice::{Plan, Selector, WRONG_CLOCKS, owner, time};
 use quorate_backup::key::Key;
 use quorate_backup::restore::{Reached, ReadError, Source};
 use quorate_backup::storage::ObjectStorage;
@@ -45,13 +45,18 @@ impl Outcome {
         format!("revision {revision} as of {}, of {}, from order {}", time(unix_s), owner(run), run.folder)
     }
 
+    /// Why the result may not be all that was wanted.
+    pub fn doubt(&self) -> Option<String> {
+        self.plan.doubt.clone().or_else(|| self.reached.is_time_contradicted.then(|| WRONG_CLOCKS.to_owned()))
+    }
+
     /// Sentences on what the user may not expect.
     pub fn notes(&self) -> Vec<String> {
         let Reached { compared, differing, .. } = self.reached;
         let differs = (differing > 0).then(|| {
             format!("Compared with the members' data at {}: it differs at {differing}.", counted(compared, "moment"))
         });
-        [differs, self.plan.doubt.clone(), self.plan.others.clone()].into_iter().flatten().collect()
+        [differs, self.doubt(), self.plan.others.clone()].into_iter().flatten().collect()
     }
 }
 

@@ -3,7 +3,7 @@
 //! Objects that the newest moment needs are read at once, and so are those that the listing shows as changed. Older ones follow
 //! slowly, newest first. After that all are read again and again, ever more rarely, since not every damage shows in a listing.
 //!
-//! An object is damaged only if its bytes are wrong. One that the storage does not give is of no use now, but may be later.
+//! An object is damaged only if its bytes are wrong. An object that the storage does not give may be readable later.
 
 use super::Work;
 use crate::catalog::{Run, Stretch};

@@ -28,7 +28,7 @@ impl Pace {
         self.turn.iter_mut().for_each(|(_, moved)| *moved += bytes);
     }
 
-    /// Learns from the turn before. One that moved little says nothing about the line.
+    /// Learns from the turn before. A turn that moved little says nothing about the line.
     pub(super) fn begin_turn(&mut self, now_ms: u64) {
         if let Some((begun_ms, moved)) = self.turn.replace((now_ms, 0)).filter(|(_, moved)| *moved >= BYTES_MIN) {
             let took_ms = now_ms.saturating_sub(begun_ms).max(1);

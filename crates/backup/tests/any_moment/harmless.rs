@@ -99,6 +99,21 @@ fn a_member_that_may_lag_dates_no_change_back() {
 }
 
 #[test]
+fn an_upload_under_a_clock_that_is_behind_dates_no_change_back() {
+    for behind_s in [12, 900] {
+        let (mut scene, mut random) = running(1, false);
+        let (before, then_s) = (scene.newest().digest, scene.unix_s + 2);
+        scene.unix_s += 4;
+        (0..5).for_each(|_| scene.change(&mut random));
+        scene.note_time();
+
+        scene.ahead_s = -behind_s;
+        work(&mut scene, &mut random, 2);
+        assert_eq!(scene.restore(Target::Time(then_s)).map(|known| known.digest), Ok(before), "{behind_s} s behind");
+    }
+}
+
+#[test]
 fn a_change_of_limits_is_uploaded() {
     let (mut scene, mut random) = running(1, false);
     let before = scene.newest().digest;

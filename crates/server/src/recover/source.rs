@@ -125,7 +125,7 @@ pub(super) fn prepare(
                 found.build(&prepared, &cluster, beginning(Some(source.place.clone())), tell, &mut |bytes, _| {
                     progress(bytes)
                 })?;
-            notes.extend(outcome.plan.doubt);
+            notes.extend(outcome.doubt());
             built
         }
     };

@@ -82,7 +82,7 @@ fn told(reply: &BackupResponse, action: Action) -> String {
         ));
     }
     if order.run != 0 && action == Action::Status {
-        lines.extend(progress(reply, &mark, order.unix_s));
+        lines.extend(progress(reply, &mark));
     }
     lines.extend(reply.warnings.iter().map(|warning| format!("Warning: {warning}")));
     lines.iter().flat_map(|line| [line, "\n"]).collect()
@@ -113,7 +113,7 @@ fn settings(order: &BackupOrder, mark: &BackupMark) -> Vec<String> {
 }
 
 /// What can be restored, and what is still on its way.
-fn progress(reply: &BackupResponse, mark: &BackupMark, begun_s: i64) -> Vec<String> {
+fn progress(reply: &BackupResponse, mark: &BackupMark) -> Vec<String> {
     if mark.is_superseded {
         return Vec::new();
     }
@@ -127,9 +127,7 @@ fn progress(reply: &BackupResponse, mark: &BackupMark, begun_s: i64) -> Vec<Stri
         format!("Can be restored: any moment since {since} (revision {}); checked at {checked}", copy.revision)
     });
     let waiting = if reply.waiting_entries > 0 {
-        let age = Duration::from_secs(
-            u64::try_from(reply.unix_s - reply.waiting_since_unix_s.max(begun_s)).unwrap_or(0).max(1),
-        );
+        let age = Duration::from_secs(u64::try_from(reply.unix_s - reply.waiting_since_unix_s).unwrap_or(0).max(1));
         Some(format!(
             "Not uploaded yet: up to {} of the last {}",
             counted(reply.waiting_entries, "change"),
