@@ -32,6 +32,7 @@ use crate::v2::{Action, Fault, Image, StatsCounts, Wake, WatchSpec, Watcher};
 use crate::watch::WatchHub;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, Member, RangeRequest};
+use quorate_proto::quoratepb::History;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Caller, LimitStatus};
 use std::sync::Arc;
@@ -127,12 +128,12 @@ impl StoreReader {
             applied: state.boundary(),
             has_tokens: state.feature_level >= FeatureLevel::V0_3,
             history: state.history,
-            began_empty: state.seed == crate::store::EMPTY_SEED,
+            seed: state.seed,
         }
     }
 
     /// Returns the history that the store belongs to.
-    pub fn cluster_history(&self) -> quorate_proto::quoratepb::History {
+    pub fn cluster_history(&self) -> History {
         self.core.state.read().history
     }
 

@@ -17,7 +17,7 @@ func TestNoSettingOrAnswerOfAStorageEndsAMember(t *testing.T) {
 	t.Cleanup(storage.Close)
 
 	for name, slip := range map[string]struct{ url, variable, wanted string }{
-		"brackets":  {"s3://<bucket>/place", "AWS_REGION=a", "the name of a bucket"},
+		"brackets":     {"s3://<bucket>/place", "AWS_REGION=a", "the name of a bucket"},
 		"no scheme":    {"s3://bucket/place", "AWS_ENDPOINT=" + strings.TrimPrefix(storage.URL, "http://"), "must begin with https://"},
 		"newline":      {"s3://bucket/place", "AWS_ACCESS_KEY_ID=test\n", "403 Forbidden"},
 		"two lines":    {"s3://bucket/place", "AWS_SESSION_TOKEN=one\ntwo", "check the URL, the endpoint and the credentials"},

@@ -17,6 +17,7 @@ use crate::storage::StorageError;
 use quorate_go_compat::counted;
 use quorate_proto::quoratepb::{BackupCopy, BackupManifest, BackupMark, BackupOrder, BackupRetention};
 use quorate_store::meta::backup::note_unwatched;
+use quorate_store::store::EMPTY_SEED;
 use rand::Rng;
 
 /// Between two uploads while there are changes, ms.
@@ -443,7 +444,7 @@ impl Uploader {
             damaged: self.inventory.damaged().take(DAMAGED_MAX).map(str::to_owned).collect(),
             ancestors: work.order.ancestors.clone(),
             history: Some(work.view.history),
-            began_empty: work.view.began_empty && work.order.ancestors.is_empty(),
+            began_empty: work.view.seed == EMPTY_SEED && work.order.ancestors.is_empty(),
         };
         manifest::write(work.storage, work.folder, &manifest)?;
         (self.written, self.written_ms) = (manifest, work.now.ms);

@@ -75,8 +75,8 @@ pub struct BackupView {
     pub has_tokens: bool,
     /// The cluster's history.
     pub history: History,
-    /// Whether the cluster was founded without data.
-    pub began_empty: bool,
+    /// The fingerprint of the data that the cluster began with.
+    pub seed: u64,
 }
 
 impl BackupView {
