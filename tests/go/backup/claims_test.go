@@ -120,7 +120,8 @@ func TestLostObjectsAreToldAndMadeUpFor(t *testing.T) {
 		return nil
 	})
 
-	Must(t, os.RemoveAll(p.path))
+	// The place goes in one step, since the member may write to it meanwhile.
+	Must(t, os.Rename(p.path, filepath.Join(t.TempDir(), "gone")))
 	put(t, s, "k", "fourth")
 	p.await(s, 1, "No such file")
 	if _, metrics := Page(t, s.ClientURL+"/metrics"); !strings.Contains(metrics, "\nquorate_backup_problem 1\n") {
