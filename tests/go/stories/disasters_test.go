@@ -106,6 +106,7 @@ func TestDisasters(t *testing.T) {
 
 	section("All disks are lost")
 	s.succeeds("quorate ctl put instance up --lease=$(quorate ctl lease grant 60 | cut -d' ' -f2)")
+	s.await("ETCDCTL_CERT=prod/web/client.crt ETCDCTL_KEY=prod/web/client.key quorate ctl lease revoke 7061757365", "permission denied")
 	if said := s.run("timeout 3 etcdctl lock lost echo taken"); strings.Contains(said, "taken") {
 		t.Error("a lock is granted while its holder may not have noticed")
 	}

@@ -79,6 +79,11 @@ pub(super) async fn run_grant(call: &Authorized, request: LeaseGrantRequest) -> 
 }
 
 pub(super) async fn revoke(call: &Authorized, request: LeaseRevokeRequest) -> Result<Bytes, Status> {
+    // Any user may revoke a lease without keys, but this one guards the locks of all. It needs root, as a compaction does.
+    if request.id == PAUSE_LEASE && call.reader().are_locks_paused() {
+        call.check(Act::Compact)?;
+    }
+
     let keys = call.reader().lease_key_count(request.id);
     let applied = call.propose(Operation::LeaseRevoke(request)).await?;
     call.request().note_keys_touched(keys as u64);
