@@ -105,6 +105,11 @@ impl Run {
         self.manifest.as_ref().is_some_and(|manifest| manifest.ancestors.contains(&lineage))
     }
 
+    /// Whether it is of one of these lineages, or descends from one.
+    pub fn is_kin_to(&self, lineages: &[u64]) -> bool {
+        lineages.iter().any(|&lineage| self.lineage() == lineage || self.descends_from(lineage))
+    }
+
     /// The object with a name of this order.
     pub fn object(&self, name: Name) -> &Listed {
         &self.objects[&name.path(&self.folder)]

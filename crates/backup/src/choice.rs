@@ -50,6 +50,21 @@ pub struct Plan {
     pub others: Option<String>,
 }
 
+impl Plan {
+    /// Whether the wanted revision is only guessed to be in the open end of the stretch, and a later recovery has begun below it.
+    /// A recovery begins beyond every revision before it, so the guess is then wrong.
+    fn is_overtaken(&self, runs: &[&Run]) -> bool {
+        let Target::Revision(wanted) = self.target else { return false };
+        let has_begun_below = |run: &&Run| {
+            let history = run.manifest.as_ref().and_then(|manifest| manifest.history);
+            let is_between = |base: &BaseName| self.stretch.revision < base.revision && base.revision <= wanted;
+            let is_next = run.folder > self.run.folder && run.lineage() != self.run.lineage();
+            is_next && history.is_some_and(|history| history.is_recovery) && run.bases.first().is_some_and(is_between)
+        };
+        runs.iter().any(has_begun_below)
+    }
+}
+
 impl Selector {
     /// For a moment of any order.
     pub fn new(target: Target, now_s: i64) -> Self {
@@ -73,7 +88,11 @@ impl Selector {
 
         let lineage = found.as_ref().map_or(newest, |plan| &plan.run).lineage();
         let is_named = found.as_ref().is_some_and(|plan| plan.run.manifest.is_some());
-        let has_it_too = |run: &&Run| run.lineage() != lineage && run.manifest.is_some() && plan_in(run).is_some();
+        let has_it_too = |run: &&Run| {
+            run.lineage() != lineage
+                && run.manifest.is_some()
+                && plan_in(run).is_some_and(|plan| !plan.is_overtaken(&runs))
+        };
         // A restored cluster has the revision that it began with, and goes on with the numbers of its original.
         let is_twice = is_named && self.target != Target::End && runs.iter().any(has_it_too);
         // Members that lost their volumes may have founded an empty cluster under another token.
@@ -186,10 +205,13 @@ fn covers(run: &Run, stretch: &Stretch, horizon: &Horizon, wanted_s: i64) -> boo
 
 /// Whether another cluster was backed up at the same time as a lineage. One that follows its end is its successor.
 pub fn has_rival(runs: &[&Run], lineage: u64, now_s: i64) -> bool {
-    // A child knocks at its parent's order, so a parent that is silent has ended.
-    let is_parent = |run: &Run| runs.iter().any(|other| other.descends_from(run.lineage()));
+    // A restored cluster knocks at the earlier orders of its kin, so those that are silent have ended.
+    let was_asked = |run: &Run| {
+        let later = runs.iter().filter(|other| other.folder > run.folder && other.lineage() != run.lineage());
+        later.filter_map(|other| other.manifest.as_ref()).any(|manifest| run.is_kin_to(&manifest.ancestors))
+    };
     let span = |runs: &mut dyn Iterator<Item = &&Run>| {
-        let stamps = runs.flat_map(|run| signs_of_life(run, if is_parent(run) { i64::MAX } else { now_s }));
+        let stamps = runs.flat_map(|run| signs_of_life(run, if was_asked(run) { i64::MAX } else { now_s }));
         stamps.fold((i64::MAX, i64::MIN), |(first, last), stamp| (first.min(stamp), last.max(stamp)))
     };
     let span_of = |lineage: u64| span(&mut runs.iter().filter(|run| run.lineage() == lineage));
@@ -245,7 +267,7 @@ fn moment(revision: i64, unix_s: i64) -> String {
 mod tests {
     use super::*;
     use crate::catalog::tests::{FOLDER, base, log, run_in};
-    use quorate_proto::quoratepb::BackupManifest;
+    use quorate_proto::quoratepb::{BackupManifest, History};
 
     const LATER: &str = "2026-11-22T14-30-01.000-00000000000000cd";
 
@@ -316,6 +338,27 @@ mod tests {
         assert!(end(&[parent(509), child], 510).is_err(), "the parent still runs");
         let stranger = second(|manifest| manifest.began_empty = true);
         assert!(end(&[parent(200), stranger], 90_000).unwrap_err().contains("up to revision 10"));
+    }
+
+    #[test]
+    fn recoveries_that_follow_each_other_need_no_choice() {
+        let recovered = |folder, lineage, index, covered_unix_s| {
+            let mut run = told(run_in(folder, &[base(index)]), lineage, covered_unix_s);
+            let manifest = run.manifest.as_mut().unwrap();
+            (manifest.ancestors, manifest.history) =
+                (vec![1], Some(History { is_recovery: true, ..History::default() }));
+            run
+        };
+        // The last member has uploaded without a quorum, so the name does not tell the last revision.
+        let open_end = Name::Log(crate::names::LogName { first: 11, last: 12, revision: 0, unix_s: 490 });
+        let parent = told(run_in(FOLDER, &[base(10), open_end]), 1, 490);
+        let third = "2026-11-23T14-30-01.000-00000000000000ef";
+        let runs = |covered_s| [parent.clone(), recovered(LATER, 2, 50, covered_s), recovered(third, 3, 60, 605)];
+        let index = |runs: &[Run], target| Selector::new(target, 610).plan(runs).map(|plan| plan.base.index);
+
+        let targets = [Target::End, Target::Revision(60), Target::Revision(50), Target::Revision(11)];
+        assert_eq!(targets.map(|target| index(&runs(590), target)), [60, 60, 50, 10].map(Ok));
+        assert!(index(&runs(609), Target::End).is_err(), "the first recovery still runs");
     }
 
     #[test]

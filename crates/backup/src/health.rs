@@ -1,9 +1,10 @@
 //! Whether the backup is safe, by what the members agree on. `ctl backup status` and the metrics both go by this.
 
 use crate::choice::time;
-use crate::horizon::SKEW_S_MAX;
+
 use quorate_proto::quoratepb::{BackupMark, BackupOrder, BackupReport};
 use quorate_store::meta::backup::BackupView;
+use quorate_store::meta::times::SKEW_S_MAX;
 
 /// The storage must have been checked within this time, s. Members repeat their reports within it, too.
 const CHECKED_S_MAX: i64 = 75;

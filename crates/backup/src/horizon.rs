@@ -4,11 +4,10 @@
 //! reaches the time ends the search. Where clocks passed the time twice, the earlier state is taken.
 
 use crate::catalog::Run;
+use quorate_store::meta::times::SKEW_S_MAX;
 
-/// The clocks of two uploaders may differ by so much without having been set, s.
-pub(crate) const SKEW_S_MAX: i64 = 5;
 /// A stamp that is further beyond the time may come from a clock that was ahead, so the search goes on behind it, s. Otherwise one
-/// such stamp would hide every moment up to its date.
+/// such stamp would hide every moment up to its date. The manifest tells where the clocks have really passed the time.
 pub(crate) const NEAR_S_MAX: i64 = 300;
 
 /// The place in a lineage up to which every entry is earlier than a time.
@@ -18,6 +17,8 @@ pub struct Horizon {
     pub(crate) folder: String,
     /// The last such entry.
     pub(crate) index: u64,
+    /// Behind this entry, the clocks pass the time again.
+    pub(crate) last_index: u64,
     /// The latest time that the clocks had shown by then. A lower stamp on a later entry comes from a clock that was behind.
     pub(crate) floor_s: i64,
     /// Whether later objects claim to be earlier than the time, too.
@@ -40,7 +41,12 @@ pub(crate) fn find<'a>(runs: impl Iterator<Item = &'a Run>, wanted_s: i64) -> Op
     let mut found: Option<Horizon> = None;
     let (mut floor_s, mut has_passed, mut has_jumped) = (i64::MIN, false, false);
     for run in runs {
-        for (index, stamp_s, is_complete) in stamps(run) {
+        let spans = run.manifest.iter().flat_map(|manifest| &manifest.repeated_spans);
+        let last_index =
+            spans.filter(|span| span.from_s < wanted_s && wanted_s <= span.to_s).map(|span| span.index).min();
+        let is_of_first_passage = |&(index, ..): &(u64, i64, bool)| last_index.is_none_or(|last| index <= last);
+
+        for (index, stamp_s, is_complete) in stamps(run).into_iter().filter(is_of_first_passage) {
             let is_rising = stamp_s.saturating_add(SKEW_S_MAX) >= floor_s;
             if stamp_s >= wanted_s {
                 // An object that waited for its upload says nothing about the time of its entries.
@@ -51,6 +57,7 @@ pub(crate) fn find<'a>(runs: impl Iterator<Item = &'a Run>, wanted_s: i64) -> Op
                 found = Some(Horizon {
                     folder: run.folder.clone(),
                     index,
+                    last_index: u64::MAX,
                     floor_s,
                     is_set_back: false,
                     follows_jump: has_jumped,
@@ -59,6 +66,11 @@ pub(crate) fn find<'a>(runs: impl Iterator<Item = &'a Run>, wanted_s: i64) -> Op
                 // A clock that fell far behind after the time had passed leaves no doubt about that time.
                 found.is_set_back |= !has_passed || is_rising && stamp_s + 1 < wanted_s;
             }
+        }
+
+        if let Some(last_index) = last_index {
+            let limit = |found: Horizon| Horizon { last_index, is_set_back: found.is_set_back || !has_passed, ..found };
+            return found.map(|found| if found.folder == run.folder { limit(found) } else { found });
         }
     }
     found

@@ -4,7 +4,7 @@
 //! same. Nothing is applied that was written after the wanted moment.
 
 use crate::choice::{Plan, Target};
-use crate::horizon::{NEAR_S_MAX, SKEW_S_MAX};
+use crate::horizon::NEAR_S_MAX;
 use crate::names::LogName;
 use crate::piece::{PieceError, take_message};
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use quorate_proto::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, RangeR
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupPiece, Command, CommandBatch, LeaseExpire, LogEntry};
 use quorate_store::error::DiskError;
-use quorate_store::meta::times::after;
+use quorate_store::meta::times::{SKEW_S_MAX, after};
 use quorate_store::store::Store;
 use std::collections::VecDeque;
 
@@ -71,6 +71,8 @@ pub(crate) struct Replay {
     is_set_back: bool,
     /// The names of objects show that entries up to here belong to the moment, whatever the entries say.
     certain_index: u64,
+    /// No later entry belongs to the moment, whatever it says.
+    last_index: u64,
     /// Entries of which it is not known whether they were written in time: the next note of the time will tell.
     waiting: VecDeque<LogEntry>,
     /// The digest and revision that release 0.2.0 noted, if they must be from the middle of the next entry.
@@ -93,6 +95,7 @@ impl Replay {
             floor_s: floor_s.saturating_sub(SKEW_S_MAX),
             is_set_back,
             certain_index,
+            last_index: plan.horizon.as_ref().map_or(u64::MAX, |horizon| horizon.last_index),
             waiting: VecDeque::new(),
             unmatched: None,
             stamp_s: Some(plan.base.unix_s),
@@ -182,6 +185,7 @@ impl Replay {
 
     fn take_entry(&mut self, entry: &LogEntry, is_certain: bool, store: &mut Store) -> Result<(), Stop> {
         match self.target {
+            _ if entry.index > self.last_index => return Err(Stop::Reached),
             Target::Revision(wanted) if !is_certain => return self.apply_up_to(wanted, entry, store),
             Target::Time(wanted) if !is_certain => {
                 self.waiting.push_back(entry.clone());

@@ -82,17 +82,18 @@ pub(super) fn knock(work: &mut Work<'_>, folder: &str) -> Result<(), StorageErro
     work.storage.put(&names::knock(folder), vec![0; length].into())
 }
 
-/// Knocks at the orders that this cluster was restored from. A restore follows the child unless its parent answers.
-pub(super) fn knock_at_parents(work: &mut Work<'_>) -> Result<(), StorageError> {
+/// Knocks at the orders that this cluster was restored from, and at other restores of those. A restore follows this cluster unless
+/// one of them answers.
+pub(super) fn knock_at_kin(work: &mut Work<'_>) -> Result<(), StorageError> {
     if work.order.ancestors.is_empty() {
         return Ok(());
     }
 
-    let (ancestors, now_s) = (&work.order.ancestors, work.now.unix_s);
-    let may_go_on = |manifest: &BackupManifest| {
-        ancestors.contains(&manifest.lineage) && !manifest.has_ended && now_s <= manifest.covered_unix_s + SILENCE_S_MAX
-    };
+    let (own, now_s) = (names::lineage(work.order), work.now.unix_s);
+    let may_go_on = |manifest: &BackupManifest| !manifest.has_ended && now_s <= manifest.covered_unix_s + SILENCE_S_MAX;
     let mut runs = catalog::survey(work.storage)?;
-    runs.retain(|run| run.manifest.as_ref().is_some_and(may_go_on));
+    runs.retain(|run| {
+        run.lineage() != own && run.is_kin_to(&work.order.ancestors) && run.manifest.as_ref().is_some_and(may_go_on)
+    });
     runs.iter().try_for_each(|run| knock(work, &run.folder))
 }

@@ -16,7 +16,7 @@ use crate::retention::{self, Pruned, Pruning};
 use crate::storage::StorageError;
 use quorate_go_compat::counted;
 use quorate_proto::quoratepb::{BackupCopy, BackupManifest, BackupMark, BackupOrder, BackupRetention};
-use quorate_store::meta::backup::note_unwatched;
+use quorate_store::meta::backup::{note_set_back, note_unwatched};
 use quorate_store::store::EMPTY_SEED;
 use rand::Rng;
 
@@ -169,7 +169,7 @@ impl Uploader {
         Turn { proposal: self.next_mark(work, mark).map(|next| work.proposal(mark, next)), is_behind }
     }
 
-    /// Notes the time that the clock shows to have passed, but that no uploader has lived through.
+    /// Notes the time that the clock has skipped, or will show a second time.
     fn watch_clock(&mut self, work: &Work<'_>) {
         let Now { ms, unix_s, .. } = work.now;
         let expected_s = match self.watched.replace((ms, unix_s)) {
@@ -177,7 +177,13 @@ impl Uploader {
             None if self.done.checked_unix_s == 0 => work.order.unix_s,
             None => self.done.checked_unix_s,
         };
+        let known = self.done.repeated_spans.last().copied();
+        // The order has not seen the time before its beginning.
+        note_set_back(&mut self.done, expected_s, unix_s.max(work.order.unix_s));
         note_unwatched(&mut self.done.unwatched, expected_s, unix_s);
+        if self.done.repeated_spans.last() != known.as_ref() {
+            self.survey_ms = 0;
+        }
         self.done.checked_unix_s = self.done.checked_unix_s.min(unix_s);
     }
 
@@ -230,7 +236,8 @@ impl Uploader {
             }
         }
         let is_reading = self.is_surveyed && self.checks.failures == 0 && self.inventory.is_reading();
-        if !self.holds || now_ms < self.uploads.next_ms {
+        // Under a clock that was set back, stamps mislead until the manifest says so.
+        if !self.holds || now_ms < self.uploads.next_ms || self.has_unwritten_spans() {
             return Ok(is_reading);
         }
 
@@ -341,7 +348,7 @@ impl Uploader {
         (self.moved_until_ms, self.done.home, self.is_surveyed) = (None, work.member.home, true);
         if self.done.checked_unix_s == 0 {
             // Without the knock, a parent that runs shows with its next manifest.
-            let _ = hold::knock_at_parents(work);
+            let _ = hold::knock_at_kin(work);
         }
 
         self.inventory.replace(run, self.done.index, &known_damaged, work.now.ms);
@@ -372,7 +379,12 @@ impl Uploader {
             || self.written.retention != Some(retention_of(work))
             || self.written.history != Some(work.view.history)
             || self.has_unwritten_damage()
+            || self.has_unwritten_spans()
             || work.now.ms >= self.written_ms + pause_ms
+    }
+
+    fn has_unwritten_spans(&self) -> bool {
+        self.written.repeated_spans != self.done.repeated_spans
     }
 
     fn has_unwritten_damage(&self) -> bool {
@@ -444,6 +456,7 @@ impl Uploader {
             damaged: self.inventory.damaged().take(DAMAGED_MAX).map(str::to_owned).collect(),
             ancestors: work.order.ancestors.clone(),
             history: Some(work.view.history),
+            repeated_spans: self.done.repeated_spans.clone(),
             began_empty: work.view.seed == EMPTY_SEED && work.order.ancestors.is_empty(),
         };
         manifest::write(work.storage, work.folder, &manifest)?;

@@ -2,7 +2,7 @@
 
 use crate::claims::{running, work};
 use crate::scene::Scene;
-use quorate_backup::choice::Target;
+use quorate_backup::choice::{Selector, Target, WRONG_CLOCKS};
 use quorate_backup::memory_storage::Fault;
 use quorate_backup::names::{Name, manifest};
 use quorate_backup::storage::StorageError;
@@ -110,6 +110,28 @@ fn an_upload_under_a_clock_that_is_behind_dates_no_change_back() {
         scene.ahead_s = -behind_s;
         work(&mut scene, &mut random, 2);
         assert_eq!(scene.restore(Target::Time(then_s)).map(|known| known.digest), Ok(before), "{behind_s} s behind");
+    }
+}
+
+#[test]
+fn clocks_that_fall_back_into_an_idle_time_bring_no_later_write() {
+    for (idle_s, is_restarted) in [(100, false), (3_000, false), (3_000, true)] {
+        let (mut scene, mut random) = running(1, false);
+        let (before, then_s) = (scene.newest().digest, scene.unix_s + idle_s / 2);
+        scene.pass(idle_s, &mut random);
+
+        scene.ahead_s = -idle_s * 3 / 4;
+        if is_restarted {
+            restart(&mut scene);
+        }
+        work(&mut scene, &mut random, 5);
+        scene.pass(idle_s + 400, &mut random);
+
+        assert_eq!(scene.restore(Target::Time(then_s)).map(|known| known.digest), Ok(before), "{idle_s} s");
+        let plan = Selector::new(Target::Time(then_s), scene.unix_s).plan(&[scene.run()]);
+        assert_eq!(plan.unwrap().doubt.as_deref(), Some(WRONG_CLOCKS));
+        let end = scene.restore(Target::Time(then_s + idle_s / 2 + 30));
+        assert_eq!(end.map(|known| known.digest), Ok(scene.newest().digest));
     }
 }
 

@@ -2,12 +2,15 @@
 //!
 //! Uploads nothing. Invariant: the position of a backup never goes back, so that what a member gives up of its log is uploaded.
 
-use quorate_proto::quoratepb::{BackupMark, BackupOrder, BackupReport, BackupState, BackupTrial, History, TimeSpan};
+use crate::meta::times::SKEW_S_MAX;
+use quorate_proto::quoratepb::{
+    BackupMark, BackupOrder, BackupReport, BackupState, BackupTrial, History, RepeatedSpan, TimeSpan,
+};
 
 /// A restart or a takeover leaves the clock unwatched for less than this, s.
 const UNWATCHED_S_MIN: i64 = 120;
-/// A mark keeps so many unwatched spans. Older ones are joined.
-const UNWATCHED_MAX: usize = 32;
+/// A mark keeps so many spans of each kind. Older ones are joined.
+const SPANS_MAX: usize = 32;
 /// An order names so many of its ancestors.
 const ANCESTORS_MAX: usize = 16;
 
@@ -21,9 +24,28 @@ pub fn note_unwatched(spans: &mut Vec<TimeSpan>, expected_s: i64, now_s: i64) {
     if now_s.saturating_sub(from_s) >= UNWATCHED_S_MIN {
         spans.push(TimeSpan { from_s, to_s: now_s });
     }
-    if spans.len() > UNWATCHED_MAX {
+    if spans.len() > SPANS_MAX {
         let oldest = spans.remove(0);
         spans[0].from_s -= oldest.to_s - oldest.from_s;
+    }
+}
+
+/// Notes that the clock was set back from `expected_s` to `now_s`. Only time that an uploader has lived through comes a second time,
+/// so a clock that returns from a short trip into the future puts no other moment in doubt.
+pub fn note_set_back(mark: &mut BackupMark, expected_s: i64, now_s: i64) {
+    let end = TimeSpan { from_s: expected_s, to_s: expected_s };
+    let (spans, mut from_s) = (&mut mark.repeated_spans, now_s);
+    for unwatched in mark.unwatched.iter().chain([&end]) {
+        let to_s = unwatched.from_s.min(expected_s);
+        if to_s.saturating_sub(from_s) > SKEW_S_MAX {
+            spans.push(RepeatedSpan { from_s, to_s, index: mark.index });
+        }
+        from_s = from_s.max(unwatched.to_s);
+    }
+
+    while spans.len() > SPANS_MAX {
+        let (oldest, next) = (spans.remove(0), &mut spans[0]);
+        *next = RepeatedSpan { from_s: oldest.from_s.min(next.from_s), to_s: oldest.to_s.max(next.to_s), ..oldest };
     }
 }
 
@@ -193,7 +215,7 @@ mod tests {
         let mut spans = Vec::new();
         (0..100).for_each(|day| note_unwatched(&mut spans, day * 1_000, day * 1_000 + 300));
         note_unwatched(&mut spans, 100_000, 100_050);
-        assert_eq!((spans.len(), spans.iter().map(|span| span.to_s - span.from_s).sum()), (UNWATCHED_MAX, 30_000));
+        assert_eq!((spans.len(), spans.iter().map(|span| span.to_s - span.from_s).sum()), (SPANS_MAX, 30_000));
 
         note_unwatched(&mut spans, 100_100, 9_000_000);
         note_unwatched(&mut spans, 9_000_005, 100_105);

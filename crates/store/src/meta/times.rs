@@ -8,8 +8,8 @@ use quorate_proto::quoratepb::TimeMark;
 /// Marks at the most. At one a second that is five hours to the second, and days to the minute.
 const MARKS_MAX: usize = 20_000;
 
-/// The clocks of two leaders may differ by so much without having been set, s.
-const SKEW_S_MAX: i64 = 5;
+/// The clocks of two members may differ by so much without having been set, s.
+pub const SKEW_S_MAX: i64 = 5;
 
 /// The first whole second at which everything had happened that was stamped with this time. Stamps are rounded down.
 pub fn after(stamp_s: i64) -> i64 {
