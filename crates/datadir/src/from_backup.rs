@@ -115,7 +115,10 @@ impl RestorePoint {
         progress: &mut dyn FnMut(u64, Option<u64>),
     ) -> anyhow::Result<(Built, Outcome)> {
         // An old moment must not bring an old retention back.
-        let retention = self.lineage("").filter_map(|run| run.manifest.as_ref()?.retention).last();
+        let mut lineages = self.plan.run.manifest.as_ref().map_or_else(Vec::new, |manifest| manifest.ancestors.clone());
+        lineages.push(self.plan.run.lineage());
+        let kin = self.runs.iter().filter(|run| run.is_kin_to(&lineages));
+        let retention = kin.rev().find_map(|run| run.manifest.as_ref()?.retention);
         let (beginning, progress) = (Beginning { retention, ..beginning }, &RefCell::new(progress));
 
         self.restore(tell, |source| {

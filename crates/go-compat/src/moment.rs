@@ -57,6 +57,14 @@ impl Moment {
         format!("{}T{hour:02}-{minute:02}-{second:02}.{milliseconds:03}", self.date())
     }
 
+    /// Reads a text of [`Self::for_file_name`] as seconds since 1970.
+    pub fn unix_s_of_file_name(text: &str) -> Option<i64> {
+        let number = |at: usize| text.get(at..at + 2)?.parse::<u8>().ok();
+        let (year, month) = (text.get(..4)?.parse().ok()?, time::Month::try_from(number(5)?).ok()?);
+        let date = time::Date::from_calendar_date(year, month, number(8)?).ok()?;
+        Some(date.with_hms(number(11)?, number(14)?, number(17)?).ok()?.assume_utc().unix_timestamp())
+    }
+
     /// Whether a text has the form of [`Self::for_file_name`].
     pub fn is_for_file_name(text: &str) -> bool {
         let form = b"0000-00-00T00-00-00.000";
@@ -71,6 +79,12 @@ impl Moment {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_name_is_read_back() {
+        let name = Moment::of_unix_s(1_798_480_123).for_file_name();
+        assert_eq!([&name, "2026-13"].map(Moment::unix_s_of_file_name), [Some(1_798_480_123), None]);
+    }
 
     #[test]
     fn lines_have_microseconds() {

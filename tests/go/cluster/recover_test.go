@@ -123,6 +123,49 @@ func TestARecoveryNeedsTheTokenAndTakesASnapshotFile(t *testing.T) {
 	}
 }
 
+// The source gives only the data. The place, the retention and the lowest new revision are those of the backup in the settings.
+func TestARecoveryFromAnOldMomentGoesOnWithTheNewestBackup(t *testing.T) {
+	place, copied := t.TempDir(), t.TempDir()
+	a := newAutomatic(t, 1, "--initial-cluster-token=recovery", "--quorate-backup-to="+place)
+	a.found()
+	first := a.Members[0]
+	status := func(wanted ...string) {
+		t.Helper()
+		Eventually(t, 2*ReadyLimit, "the backup", func() error {
+			said, _ := quorate(t, "ctl", "--endpoints", first.ClientURL, "backup", "status")
+			for _, text := range append(wanted, "Everything is uploaded", place) {
+				if !strings.Contains(said, text) {
+					return Wanted("no %q in %s", text, said)
+				}
+			}
+			return nil
+		})
+	}
+	recovers := func(flag string) {
+		t.Helper()
+		a.wipe(first)
+		a.start(first)
+		a.recovers("The cluster serves again", "--yes", "--quorate-backup-to="+place, flag)
+	}
+
+	a.put(first, "key/1")
+	status()
+	Must(t, os.CopyFS(copied, os.DirFS(place)))
+	recovers("--from=" + copied)
+	status()
+
+	_, err := quorate(t, "ctl", "--endpoints", first.ClientURL, "backup", "start", "--keep=99h")
+	Must(t, err)
+	Eventually(t, ReadyLimit, "the retention in the place", func() error {
+		if said, _ := quorate(t, "backup", "list", place); !strings.Contains(said, "99h") {
+			return Wanted("%s", said)
+		}
+		return nil
+	})
+	recovers("--to=2")
+	status("everything for 99h")
+}
+
 func TestOldMembersThatReturnTogetherFormNoSecondCluster(t *testing.T) {
 	a := newAutomatic(t, 3, "--initial-cluster-token=recovery")
 	a.found()

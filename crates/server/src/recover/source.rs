@@ -3,7 +3,7 @@
 use crate::config::Config;
 use crate::join::first_members;
 use anyhow::{Context, ensure};
-use quorate_backup::catalog::survey;
+use quorate_backup::catalog::{Run, survey};
 use quorate_backup::choice::{Selector, owner};
 use quorate_backup::key::{describe, id_of};
 use quorate_backup::target::Target;
@@ -13,10 +13,10 @@ use quorate_datadir::initial_cluster::NewCluster;
 use quorate_datadir::recover::survey_in_use;
 use quorate_datadir::restore::{HashCheck, restore};
 use quorate_datadir::switch;
-use quorate_go_compat::counted;
+use quorate_go_compat::{Moment, counted};
 use quorate_object_storage::{Purpose, open};
 use quorate_proto::etcdserverpb::Member;
-use quorate_proto::quoratepb::{BackupRetention, Holding, RecoveryPlan, RecoverySource};
+use quorate_proto::quoratepb::{Holding, RecoveryPlan, RecoverySource};
 use quorate_store::meta::history::{Beginning, Loss, NextOrder, PAUSE_LEASE};
 use std::path::Path;
 use std::time::SystemTime;
@@ -96,11 +96,20 @@ pub(super) fn prepare(
     let (folders, mut notes) = (config.folders(), Vec::new());
     switch::discard(&folders)?;
     let prepared = switch::prepared(&folders);
-    let loss = Loss { known_revision: plan.known_revision, unix_s: now_s(), lock_pause_s: plan.lock_pause_s };
+    // Only the data comes from the source. The backup may know of later revisions, orders and retentions.
+    let known = known_orders(config, plan);
+    let revisions = known.iter().flat_map(Run::stretches).map(|stretch| stretch.revision);
+    let loss = Loss {
+        known_revision: revisions.fold(plan.known_revision, i64::max),
+        unix_s: now_s(),
+        lock_pause_s: plan.lock_pause_s,
+    };
+    let begun = known.iter().filter_map(|run| Moment::unix_s_of_file_name(&run.folder));
+    let unix_s = begun.map(|begun_s| begun_s + 1).fold(loss.unix_s, i64::max);
     let beginning = |url| Beginning {
         parent_term: plan.known_term,
         loss: Some(loss),
-        backup: Some(next_order(config, url)),
+        backup: Some(NextOrder { unix_s, ..next_order(config, url) }),
         ..Beginning::default()
     };
 
@@ -114,7 +123,10 @@ pub(super) fn prepare(
             &prepared,
             &alone(config, 0),
             HashCheck::Required,
-            Beginning { retention: last_retention(config), ..beginning(None) },
+            Beginning {
+                retention: known.iter().rev().find_map(|run| run.manifest.as_ref()?.retention),
+                ..beginning(None)
+            },
             progress,
         )?,
         Some(source) => {
@@ -133,10 +145,13 @@ pub(super) fn prepare(
     Ok(notes)
 }
 
-/// The retention of the newest order in the place of the flags. A snapshot file has none.
-fn last_retention(config: &Config) -> Option<BackupRetention> {
-    let runs = survey(&open(Some(&config.backup.to).filter(|url| !url.is_empty())?, Purpose::Upload).ok()?).ok()?;
-    runs.iter().rev().find_map(|run| run.manifest.as_ref()?.retention)
+/// The orders in the place of the flags and in that of the source, as far as they can be read now. Each place has its oldest first.
+fn known_orders(config: &Config, plan: &RecoveryPlan) -> Vec<Run> {
+    let mut places = vec![config.backup.to.as_str()];
+    places.extend(plan.source.iter().map(|source| source.place.as_str()));
+    places.retain(|place| !place.is_empty() && !Path::new(place).is_file());
+    places.dedup();
+    places.into_iter().filter_map(|place| survey(&open(place, Purpose::Upload).ok()?).ok()).flatten().collect()
 }
 
 /// The cluster of this member alone. It has a new id, since its old one may have voted. A `cluster_id` of 0 is not known.

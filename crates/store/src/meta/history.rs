@@ -138,8 +138,13 @@ fn next_backup(state: BackupState, beginning: &Beginning, index: u64) -> Option<
     };
     let mut backup = Backup::load(Some(&state(stopped.clone())));
     if last.run != 0 {
-        let is_new_flag = !next.flag_url.is_empty() && next.flag_url != last.flag_url;
-        let url = if is_new_flag { next.flag_url.clone() } else { next.url.clone().unwrap_or(last.url) };
+        // Members without data look only in the place of the flag, so a copy that was restored from must not replace it.
+        let was_moved = next.flag_url == last.flag_url && last.url != last.flag_url;
+        let url = if !next.flag_url.is_empty() && !was_moved {
+            next.flag_url.clone()
+        } else {
+            next.url.clone().unwrap_or(last.url)
+        };
         backup.begin(&BackupOrder { url, ..successor(&stopped, next.run, next.unix_s) }, index);
     }
     backup.record()
@@ -244,6 +249,26 @@ mod tests {
         let order = state.order.unwrap();
         assert_eq!((order.run, order.lineage, order.key_id, order.url.as_str()), (8, 8, 9, "/b"));
         assert_eq!((order.retention.unwrap().all_s, order.ancestors, state.mark.unwrap().index), (5, vec![2], 40));
+    }
+
+    #[test]
+    fn a_backup_goes_on_in_the_place_of_the_flag_unless_it_was_moved() {
+        let url = |followed: &str, flag_url: &str| {
+            let mut checkpoint = parent();
+            checkpoint.backup.as_mut().unwrap().order.as_mut().unwrap().flag_url = followed.to_owned();
+            let next =
+                NextOrder { run: 8, unix_s: NOW_S, url: Some("/copy".to_owned()), flag_url: flag_url.to_owned() };
+            begun(checkpoint, Beginning { backup: Some(next), ..Beginning::default() })
+                .backup
+                .unwrap()
+                .order
+                .unwrap()
+                .url
+        };
+        assert_eq!(
+            [url("/b", "/b"), url("/b", "/new"), url("/a", "/a"), url("", "")],
+            ["/b", "/new", "/copy", "/copy"]
+        );
     }
 
     #[test]
