@@ -45,7 +45,7 @@ const EDGES: [(&str, &[&str]); 22] = [
     ("quorate-backup", &["quorate-go-compat", "quorate-proto", "quorate-store", "quorate-node"]),
     ("quorate-object-storage", &["quorate-backup", "quorate-go-compat", "quorate-net"]),
     // Connections: of the store it knows how deep messages may nest, and what failures there are.
-    ("quorate-net", &["quorate-go-compat", "quorate-proto"]),
+    ("quorate-net", &["quorate-dns", "quorate-go-compat", "quorate-proto"]),
     // Metrics describe calls, the store and the disk, and spans are sent over gRPC.
     (
         "quorate-telemetry",

@@ -1,4 +1,4 @@
-//! Asks the system's name servers for the SRV records of a service.
+//! Asks the system's name servers for the SRV records of a service, and for the names of an address.
 //!
 //! This is a stub resolver with the error texts of Go's. `hickory-proto` writes and reads the messages. A response counts only if
 //! it repeats the query's random id and its question.
@@ -8,7 +8,7 @@ use hickory_proto::op::{Header, Message, MessageType, Query, ResponseCode};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder};
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream, UdpSocket};
+use std::net::{IpAddr, SocketAddr, TcpStream, UdpSocket};
 use std::time::Duration;
 
 /// The largest response over UDP without EDNS. A server truncates a longer one, and the query is repeated over TCP.
@@ -31,7 +31,9 @@ pub struct Srv {
 #[derive(Debug, PartialEq)]
 enum Response {
     Records(Vec<Srv>),
-    /// The name does not exist, or it has no SRV records.
+    /// The targets of PTR records.
+    Names(Vec<String>),
+    /// The name does not exist, or it has no records of the wanted type.
     NoRecords,
     /// The response did not fit into a datagram.
     Truncated,
@@ -43,15 +45,43 @@ enum Response {
 /// # Errors
 /// The reason why there are no records, in Go's words.
 pub fn look_up(name: &str) -> Result<Vec<Srv>, String> {
-    look_up_by(&Configuration::read(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default()), name)
+    look_up_by(&system_configuration(), name)
+}
+
+/// Returns all names of an address: those in `/etc/hosts`, or else its PTR records. The C library's lookup gives only the first.
+pub fn names_of(address: IpAddr) -> Vec<String> {
+    let listed = names_in_hosts(&std::fs::read_to_string("/etc/hosts").unwrap_or_default(), address);
+    if !listed.is_empty() {
+        return listed;
+    }
+
+    match ask_all(&system_configuration(), &Name::from(address).to_ascii(), RecordType::PTR) {
+        Ok(Response::Names(names)) => names,
+        _ => Vec::new(),
+    }
+}
+
+fn names_in_hosts(hosts: &str, address: IpAddr) -> Vec<String> {
+    let mut names = Vec::new();
+    for line in hosts.lines() {
+        let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
+        if words.next().and_then(|word| word.parse().ok()) == Some(address) {
+            names.extend(words.map(str::to_owned));
+        }
+    }
+    names
+}
+
+fn system_configuration() -> Configuration {
+    Configuration::read(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
 }
 
 fn look_up_by(configuration: &Configuration, name: &str) -> Result<Vec<Srv>, String> {
     let mut failure = None;
     for whole in configuration.whole_names(name) {
-        match ask_all(configuration, &whole) {
-            Ok(Some(records)) => return Ok(records),
-            Ok(None) => {}
+        match ask_all(configuration, &whole, RecordType::SRV) {
+            Ok(Response::Records(records)) => return Ok(records),
+            Ok(_) => {}
             Err(reason) => failure = failure.or(Some(reason)),
         }
     }
@@ -60,15 +90,14 @@ fn look_up_by(configuration: &Configuration, name: &str) -> Result<Vec<Srv>, Str
     Err(format!("lookup {name} {reason}"))
 }
 
-/// Asks one server after the other until one gives a valid response. Returns `None` if the name has no records.
-fn ask_all(configuration: &Configuration, name: &str) -> Result<Option<Vec<Srv>>, String> {
+/// Asks one server after the other until one gives a valid response.
+fn ask_all(configuration: &Configuration, name: &str, kind: RecordType) -> Result<Response, String> {
     let mut last = String::new();
     for _ in 0..configuration.attempts {
         for &server in &configuration.servers {
-            let reason = match ask(server, name, configuration.timeout) {
-                Ok(Response::Records(records)) => return Ok(Some(records)),
-                Ok(Response::NoRecords) => return Ok(None),
+            let reason = match ask(server, name, kind, configuration.timeout) {
                 Ok(Response::ServerFailure | Response::Truncated) => "server misbehaving".to_owned(),
+                Ok(response) => return Ok(response),
                 Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
                     "i/o timeout".to_owned()
                 }
@@ -80,8 +109,8 @@ fn ask_all(configuration: &Configuration, name: &str) -> Result<Option<Vec<Srv>>
     Err(last)
 }
 
-fn ask(server: SocketAddr, name: &str, timeout: Duration) -> io::Result<Response> {
-    let query = query(name).ok_or_else(|| io::Error::new(ErrorKind::InvalidInput, "no such host"))?;
+fn ask(server: SocketAddr, name: &str, kind: RecordType, timeout: Duration) -> io::Result<Response> {
+    let query = query(name, kind).ok_or_else(|| io::Error::new(ErrorKind::InvalidInput, "no such host"))?;
 
     let any: SocketAddr = if server.is_ipv4() { ([0, 0, 0, 0], 0).into() } else { ([0_u16; 8], 0).into() };
     let socket = UdpSocket::bind(any)?;
@@ -117,12 +146,12 @@ fn ask_by_tcp(server: SocketAddr, query: &Message, timeout: Duration) -> io::Res
 }
 
 /// Returns a query with a random id, or `None` if the text is no domain name.
-fn query(name: &str) -> Option<Message> {
+fn query(name: &str, kind: RecordType) -> Option<Message> {
     let name = Name::from_labels(name.trim_end_matches('.').split('.').map(str::as_bytes)).ok()?;
 
     let mut message = Message::query();
     message.metadata.recursion_desired = true;
-    message.add_query(Query::query(name, RecordType::SRV));
+    message.add_query(Query::query(name, kind));
     Some(message)
 }
 
@@ -143,14 +172,28 @@ fn read_response(bytes: &[u8], query: &Message) -> Option<Response> {
         _ => return Some(Response::ServerFailure),
     }
 
-    let mut records = Vec::new();
+    let text = |name: &Name| name.iter().map(|label| format!("{}.", String::from_utf8_lossy(label))).collect();
+    let (mut records, mut names) = (Vec::new(), Vec::new());
     for _ in 0..counts.answers {
-        if let Record { dns_class: DNSClass::IN, data: RData::SRV(srv), .. } = Record::read(&mut decoder).ok()? {
-            let target = srv.target.iter().map(|label| format!("{}.", String::from_utf8_lossy(label))).collect();
-            records.push(Srv { priority: srv.priority, weight: srv.weight, port: srv.port, target });
+        match Record::read(&mut decoder).ok()? {
+            Record { dns_class: DNSClass::IN, data: RData::SRV(srv), .. } => {
+                records.push(Srv {
+                    priority: srv.priority,
+                    weight: srv.weight,
+                    port: srv.port,
+                    target: text(&srv.target),
+                });
+            }
+            Record { dns_class: DNSClass::IN, data: RData::PTR(name), .. } => names.push(text(&name)),
+            _ => {}
         }
     }
-    Some(if records.is_empty() { Response::NoRecords } else { Response::Records(records) })
+
+    Some(match (records.is_empty(), names.is_empty()) {
+        (false, _) => Response::Records(records),
+        (true, false) => Response::Names(names),
+        (true, true) => Response::NoRecords,
+    })
 }
 
 #[cfg(test)]
@@ -169,8 +212,28 @@ mod tests {
     }
 
     #[test]
+    fn an_address_has_all_of_its_names() {
+        let address = IpAddr::from([10, 0, 0, 1]);
+        assert_eq!(
+            names_in_hosts("10.0.0.1 a b # c\r\n10.0.0.11 d\n#10.0.0.1 e\n\n10.0.0.1\tf", address),
+            ["a", "b", "f"]
+        );
+
+        let query = query(&Name::from(address).to_ascii(), RecordType::PTR).unwrap();
+        assert_eq!(query.queries[0].name().to_ascii(), "1.0.0.10.in-addr.arpa.");
+        let mut response = query.clone();
+        response.metadata.message_type = MessageType::Response;
+        let names = ["a.test.", "b.test."].map(str::to_owned);
+        for name in &names {
+            let target = hickory_proto::rr::rdata::PTR(Name::from_ascii(name).unwrap());
+            response.add_answer(Record::from_rdata(Name::from(address), 5, RData::PTR(target)));
+        }
+        assert_eq!(read_response(&response.to_vec().unwrap(), &query), Some(Response::Names(names.into())));
+    }
+
+    #[test]
     fn responses_are_read() {
-        let query = query(SERVICE).unwrap();
+        let query = query(SERVICE, RecordType::SRV).unwrap();
         let record = Srv { priority: 1, weight: 2, port: 2379, target: format!("m1.{SERVICE}.") };
         let whole = response(&query.to_vec().unwrap());
         assert_eq!(read_response(&whole, &query), Some(Response::Records(vec![record])));
@@ -198,8 +261,8 @@ mod tests {
 
     #[test]
     fn empty_and_long_labels_are_refused() {
-        assert_eq!(query("a..b"), None);
-        assert_eq!(query(&"x".repeat(64)), None);
+        assert_eq!(query("a..b", RecordType::SRV), None);
+        assert_eq!(query(&"x".repeat(64), RecordType::SRV), None);
     }
 
     #[test]

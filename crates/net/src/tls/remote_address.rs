@@ -17,8 +17,12 @@ pub(super) struct SystemResolver;
 
 impl Resolver for SystemResolver {
     async fn names_of(&self, address: IpAddr) -> Vec<String> {
-        let looked_up = tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&address)).await;
-        looked_up.ok().and_then(Result::ok).into_iter().collect()
+        // The system knows all sources of names, but gives only the first name. Without one, a second lookup would only wait again.
+        let look_up = move || match dns_lookup::lookup_addr(&address) {
+            Ok(first) => [vec![first], quorate_dns::names_of(address)].concat(),
+            Err(_) => Vec::new(),
+        };
+        tokio::task::spawn_blocking(look_up).await.unwrap_or_default()
     }
 
     async fn addresses_of(&self, name: &str) -> Result<Vec<IpAddr>, String> {
