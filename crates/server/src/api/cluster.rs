@@ -131,7 +131,17 @@ pub(crate) async fn remove(call: &Authorized, id: u64) -> Result<Vec<Member>, St
     if call.gate().settings.strict_reconfig {
         Quorum(call).may_remove(id)?;
     }
-    change(call, change_of(Action::Remove, Member { id, ..Member::default() })).await
+    let removal = change(call, change_of(Action::Remove, Member { id, ..Member::default() }));
+
+    // The others may drop this member before it hears that its own removal is committed. They then tell it at its next attempt.
+    let peers = call.peers().config();
+    tokio::select! {
+        biased;
+        members = removal => members,
+        () = peers.removal.posted(), if id == peers.member_id => {
+            Ok(call.reader().members().into_iter().filter(|member| member.id != id).collect())
+        }
+    }
 }
 
 pub(super) async fn member_update(call: &Authorized, request: MemberUpdateRequest) -> Result<Bytes, Status> {

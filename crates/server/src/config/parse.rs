@@ -137,7 +137,12 @@ fn read_arguments(arguments: &[String]) -> Result<Arguments, ConfigError> {
                     message: written.refused(is_bool, text, &reason),
                     flag: Some(flag),
                 })?;
-                values.insert(flag.name, settled(flag, text.to_owned()));
+                // Each `--feature-gates` adds to those before it, as in etcd.
+                let text = match values.get(flag.name) {
+                    Some(earlier) if flag.name == "feature-gates" => format!("{earlier},{text}"),
+                    _ => text.to_owned(),
+                };
+                values.insert(flag.name, settled(flag, text));
             }
         }
     }

@@ -88,7 +88,8 @@ fn spans_go_where_they_are_asked_for() {
 
 #[test]
 fn gates_that_change_nothing_are_told() {
-    let notes = read(&["--feature-gates=LeaseCheckpoint=true,FastLeaseKeepAlive=true"]).expect("good").notes;
+    let notes =
+        read(&["--feature-gates=LeaseCheckpoint=true", "--feature-gates=FastLeaseKeepAlive=true"]).expect("good").notes;
     let subjects: Vec<(bool, &str)> = notes.iter().map(|note| (note.is_warning, note.subject.as_str())).collect();
     assert_eq!(subjects, [(true, "--feature-gates"), (false, "--feature-gates LeaseCheckpoint")]);
 }
