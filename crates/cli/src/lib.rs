@@ -21,6 +21,7 @@ mod retention;
 pub mod utl;
 pub mod v2;
 
+pub use child::guard;
 pub use command_line::Called;
 pub use command_line::complete::{BRIEF_QUESTION, Offer, QUESTION};
 pub use command_line::manual::{Page, write as write_manual};

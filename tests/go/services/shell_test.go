@@ -218,3 +218,50 @@ func TestALockIsHeldUntilProcessesThatStartAtTheEndHaveEnded(t *testing.T) {
 	Must(t, one.Process.Signal(syscall.SIGTERM))
 	s.awaitFile("log", "one\nlate\ntwo\n")
 }
+
+func TestSignalsForTheCommandArePassedOn(t *testing.T) {
+	s := newScene(t)
+	s.write("job", "for s in USR1 USR2; do trap \"echo $s >> log\" $s; done; trap 'echo QUIT >> log; exit 7' QUIT; echo one >> log; while :; do sleep 0.05; done")
+	one := s.start("elect", "e", "one", "--", "sh", "job")
+	s.awaitFile("log", "one\n")
+	two := s.start("elect", "e", "two", "--", "sh", "-c", "echo two >> log")
+	s.awaitCount("e/", 2)
+
+	Must(t, two.Process.Signal(syscall.SIGUSR1))
+	Must(t, one.Process.Signal(syscall.SIGUSR1))
+	s.awaitFile("log", "one\nUSR1\n")
+	Must(t, one.Process.Signal(syscall.SIGUSR2))
+	s.awaitFile("log", "one\nUSR1\nUSR2\n")
+	Must(t, one.Process.Signal(syscall.SIGQUIT))
+	one.endsWith(7, "")
+	s.awaitFile("log", "one\nUSR1\nUSR2\nQUIT\ntwo\n")
+}
+
+// The worker is a grandchild that ignores SIGTERM. It holds a lock on a file, which ends only with it.
+func TestACommandEndsWithItsTurn(t *testing.T) {
+	t.Parallel()
+	for name, end := range map[string]func(*scene, *process){
+		"SIGKILL":  func(s *scene, p *process) { Must(s.t, p.Process.Kill()) },
+		"deletion": func(s *scene, p *process) { s.delete("e/"); p.endsWith(1, "was deleted") },
+	} {
+		for _, line := range []string{"elect e one --ttl=600", "lock e --ttl=600"} {
+			t.Run(name+"/"+line, func(t *testing.T) {
+				s := newScene(t)
+				s.write("job", "trap '' TERM; exec 9> running; flock 9; echo one > log; sleep 90")
+				p := s.start(append(strings.Fields(line), "--", "sh", "-c", "sh job; true")...)
+				s.awaitFile("log", "one\n")
+
+				end(s, p)
+				s.run(0, "", "lock", "other", "--", "flock", "running", "true")
+			})
+		}
+	}
+}
+
+func TestAHolderWithoutACommandEndsWhenItsKeyIsDeleted(t *testing.T) {
+	s := newScene(t)
+	p := s.start("lock", "e")
+	p.says("e/", 1)
+	s.delete("e/")
+	p.endsWith(1, "was deleted")
+}

@@ -3,18 +3,23 @@
 //! Not here: when they run. The invariants: a child writes to this process's outputs, and has nothing on its input; one that is to
 //! end takes with it what it started.
 
+pub mod guard;
+mod process;
+
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use std::{fs, io};
 
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, waitpid};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 
+use guard::Guard;
+use process::{Process, all_pids};
 use quorate_go_compat::word;
 use quorate_go_compat::{duration_text, io_text};
 
@@ -27,12 +32,16 @@ pub(crate) struct ChildFault {
     pub(crate) message: String,
 }
 
-/// A signal that asks this process to end while it runs a command.
+/// A signal that reaches this process while it runs a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stop {
     /// Ctrl-C. A terminal sends it to the command, too, so it is not passed on.
     Interrupt,
     Terminate,
+    /// SIGQUIT is passed on, since programs take it for a graceful end or for a request to print their threads.
+    Quit,
+    /// A signal that only the command knows the meaning of, such as SIGUSR1 to reopen its log.
+    Foreign(Signal),
 }
 
 /// The children that run now. Any other child of this process is an orphan that it has adopted.
@@ -100,7 +109,8 @@ pub(crate) async fn run_until(
 }
 
 /// Works like [`run_until`], for the one command that a process is there to run. After a signal from `stops` the command may take its
-/// time, and has ended only when all that it started has. This includes processes whose parent has ended.
+/// time, and has ended only when all that it started has. This includes processes whose parent has ended. If this process is killed,
+/// a [`guard`] ends the command.
 ///
 /// # Errors
 /// It could not be started, or ended by itself without success.
@@ -132,6 +142,8 @@ async fn attend(
     let [program, ..] = words else { return Ok(true) };
     let (mut child, _started) = start(words, variables)?;
 
+    let _guard = pid_of(&child).filter(|_| orphans == Orphans::Adopted).and_then(start_guard);
+
     let mut family = Vec::new();
     let ended = async {
         let mut is_asked = false;
@@ -139,10 +151,15 @@ async fn attend(
             tokio::select! {
                 biased;
                 stop = stops() => {
-                    is_asked = true;
-                    if stop == Stop::Terminate {
-                        terminate(&child);
-                        break child.wait().await;
+                    is_asked |= !matches!(stop, Stop::Foreign(_));
+                    match stop {
+                        Stop::Interrupt => {}
+                        Stop::Quit => send(&child, Signal::QUIT),
+                        Stop::Foreign(signal) => send(&child, signal),
+                        Stop::Terminate => {
+                            terminate(&child);
+                            break child.wait().await;
+                        }
                     }
                 }
                 status = child.wait() => break status,
@@ -200,6 +217,14 @@ fn start(words: &[String], variables: &[(&str, String)]) -> Result<(Child, Optio
     let pid = pid_of(&child).map(|pid| pid.as_raw_nonzero().get());
     started.extend(pid);
     Ok((child, pid.map(Started)))
+}
+
+fn start_guard(command: Pid) -> Option<(Guard, Started)> {
+    let mut started = started();
+    let guard = Guard::start(command)?;
+    let entry = Started(guard.pid());
+    started.insert(guard.pid());
+    Some((guard, entry))
 }
 
 fn not_run(program: &str, error: &io::Error) -> ChildFault {
@@ -308,57 +333,9 @@ async fn reap_orphans() -> Infallible {
     std::future::pending().await
 }
 
-fn all_pids() -> impl Iterator<Item = i32> {
-    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok())
-}
-
 async fn all_ended(family: &[Process]) {
     while family.iter().any(Process::is_alive) {
         tokio::time::sleep(LOOK_PAUSE).await;
-    }
-}
-
-/// A process that a child started. Its number may belong to another one later, which begins at another time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Process {
-    pid: Pid,
-    parent: i32,
-    begun: u64,
-}
-
-impl Process {
-    /// What `/proc` says of it (Linux); `None`: it is gone, or only its exit code is left.
-    fn read(pid: i32) -> Option<Self> {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The name before it may hold anything.
-        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-        let ends = matches!(*fields.first()?, "Z" | "X");
-        let (parent, begun) = (fields.get(1)?.parse().ok()?, fields.get(19)?.parse().ok()?);
-        Pid::from_raw(pid).filter(|_| !ends).map(|pid| Self { pid, parent, begun })
-    }
-
-    /// All that a process started, and what those started.
-    fn below(root: Pid) -> Vec<Self> {
-        let all: Vec<Self> = all_pids().filter_map(Self::read).collect();
-        let mut found: Vec<Self> = Vec::new();
-        let mut parents = vec![root];
-        while let Some(parent) = parents.pop() {
-            let children = all.iter().filter(|process| process.parent == parent.as_raw_nonzero().get());
-            let children: Vec<Self> = children.filter(|process| !found.contains(process)).copied().collect();
-            parents.extend(children.iter().map(|process| process.pid));
-            found.extend(children);
-        }
-        found
-    }
-
-    fn is_alive(&self) -> bool {
-        Self::read(self.pid.as_raw_nonzero().get()).is_some_and(|process| process.begun == self.begun)
-    }
-
-    fn send(&self, signal: Signal) {
-        if self.is_alive() {
-            let _ = kill_process(self.pid, signal);
-        }
     }
 }
 
@@ -386,6 +363,7 @@ fn start_error(program: &str, error: &io::Error) -> String {
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use super::*;
+    use std::fs;
 
     /// Processes that were started with this argument.
     fn count(argument: &str) -> usize {

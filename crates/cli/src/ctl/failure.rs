@@ -72,6 +72,14 @@ impl CallError {
         format!("rpc error: code = {:?} desc = {}", self.code, self.message)
     }
 
+    /// Reads the reason of a cancelled watch, which is a status in the form of [`Self::as_grpc`], or only its message.
+    pub(crate) fn of_reason(reason: &str) -> Self {
+        let status = reason.strip_prefix("rpc error: code = ").and_then(|rest| rest.split_once(" desc = "));
+        let (name, message) = status.unwrap_or(("", reason));
+        let code = (0..=16).map(tonic::Code::from).find(|code| format!("{code:?}") == name);
+        Self { code: code.unwrap_or(tonic::Code::Unknown), message: message.to_owned() }
+    }
+
     /// Whether history was asked for that is compacted.
     pub(crate) fn is_of_compaction(&self) -> bool {
         self.message.contains("required revision has been compacted")
@@ -104,6 +112,16 @@ impl From<CallError> for Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_reason_of_a_cancelled_watch_is_read_as_a_status() {
+        let error = CallError { code: tonic::Code::Unavailable, message: "a desc = b".to_owned() };
+        assert_eq!(CallError::of_reason(&error.as_grpc()), error);
+        assert_eq!(
+            CallError::of_reason("plain"),
+            CallError { code: tonic::Code::Unknown, message: "plain".to_owned() }
+        );
+    }
 
     #[test]
     fn errors_read_like_the_go_clients() {

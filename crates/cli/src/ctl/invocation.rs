@@ -1,6 +1,9 @@
 //! The input of every command: its flags and arguments, and the client and printer that the global flags describe.
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::client::{Call, Client, check_names};
 use super::failure::Failure;
@@ -64,6 +67,22 @@ impl Invocation {
         let settings = self.settings()?;
         let client = Client::new(&settings).await?;
         Ok((client, printer(&settings)))
+    }
+
+    /// Works like [`Invocation::client`], for a command that may start before its cluster: its login waits, too, for at most
+    /// `limit`. Under etcd's name it does not, since etcdctl's does not.
+    ///
+    /// # Errors
+    /// As [`Invocation::client`].
+    pub(crate) async fn waiting_client(&mut self, limit: Option<Duration>) -> Result<(Client, Printer), Failure> {
+        if self.program != OWN_PROGRAM {
+            return self.client().await;
+        }
+
+        let settings = self.settings()?;
+        let deadline =
+            limit.and_then(|limit| Instant::now().checked_add(limit.saturating_add(settings.command_timeout)));
+        Ok((Client::waiting(&settings, deadline).await?, printer(&settings)))
     }
 
     /// Sends the one request of a command about users or roles, if its `names` are text; gives the reply and a printer for it.

@@ -15,9 +15,9 @@ use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 use tokio_rustls::{TlsConnector, TlsStream};
 
 /// What is spoken over a connection, as both sides agree on it while hands are shaken.
@@ -103,15 +103,37 @@ fn verifies(settings: &TlsSettings) -> bool {
     !settings.trusts_everybody && settings.generated.is_none()
 }
 
-/// Reads the files of a connecting side once.
-pub fn client_config(
-    settings: &TlsSettings,
-    protocol: Protocol,
-    read_authorities: fn(Option<&Path>) -> Result<Authorities, TlsError>,
-) -> Result<ClientConfig, TlsError> {
-    let own = read_own(settings)?;
-    let authorities = verifies(settings).then(|| read_authorities(settings.trusted_ca_file.as_deref())).transpose()?;
-    make(settings, protocol, own, authorities)
+/// The configuration of a tool's connections. It follows the files, so that a command that runs for long uses a renewed certificate.
+pub struct ToolConfig(Reloading<ClientConfig>);
+
+impl ToolConfig {
+    /// Reads the files.
+    pub fn read(settings: TlsSettings, protocol: Protocol) -> Result<Self, TlsError> {
+        let files = [&settings.cert_file, &settings.key_file, &settings.trusted_ca_file];
+        let mut files: Vec<PathBuf> = files.into_iter().flatten().cloned().collect();
+        // A pipe, such as `<(command)`, can be read only once.
+        if !files.iter().all(|file| file.is_file()) {
+            files.clear();
+        }
+
+        let load = move || {
+            let own = read_own(&settings)?;
+            let authorities = verifies(&settings).then(|| Authorities::of_tool(settings.trusted_ca_file.as_deref()));
+            make(&settings, protocol, own, authorities.transpose()?)
+        };
+        Reloading::new(files, load).map(Self)
+    }
+
+    /// Returns the configuration of the newest good files.
+    pub fn current(&self) -> Arc<ClientConfig> {
+        self.0.current(Instant::now())
+    }
+}
+
+impl std::fmt::Debug for ToolConfig {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("ToolConfig").finish_non_exhaustive()
+    }
 }
 
 fn make(

@@ -32,7 +32,7 @@ mod tests;
 pub use accept::{Accepted, Endpoint, Security, TlsAcceptor};
 pub use certificate::CertificateNames;
 pub use credential::Credential;
-pub use dial::{Protocol, TlsDialer, client_config};
+pub use dial::{Protocol, TlsDialer, ToolConfig};
 pub use failure::handshake_text;
 pub use files::{Authorities, TlsError};
 pub use handshakes::{Handshakes, handshakes_max};

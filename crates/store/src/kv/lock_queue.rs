@@ -190,6 +190,26 @@ impl Place {
         let stands = own.kvs.first().is_some_and(|own| own.create_revision == self.revision);
         Ok(stands.then_some(own))
     }
+
+    /// Waits until the place's own key is gone.
+    ///
+    /// # Errors
+    /// Those of the store.
+    pub async fn await_end<A: Access>(&self, store: &mut A) -> Result<(), A::Error> {
+        loop {
+            let own = store.read(get(&self.key)).await?;
+            if own.kvs.first().is_none_or(|own| own.create_revision != self.revision) {
+                return Ok(());
+            }
+
+            let mut changes = store.follow(following(self.key.clone(), Bytes::new(), revision(own.header.as_ref())));
+            while let Some((_, events)) = changes.next().await? {
+                if events.iter().any(is_deletion) {
+                    return Ok(());
+                }
+            }
+        }
+    }
 }
 
 /// Follows keys behind what was seen of them.

@@ -43,11 +43,11 @@ pub(crate) async fn elect(mut run: Invocation) -> Result<(), Failure> {
         None => COMMAND_TTL_SECONDS,
     };
 
-    let (client, printer) = run.client().await?;
+    let (client, printer) = run.waiting_client(None).await?;
     match proposal {
         None if !listen => Err(Failure::arguments("no proposal argument but -l not set")),
         Some(_) if listen => Err(Failure::arguments("proposal given but -l is set")),
-        Some(proposal) => campaign(client, printer, &name, &proposal, ttl_seconds, &command).await,
+        Some(proposal) => campaign(client, printer, &name, &proposal, ttl_seconds, &command, is_own).await,
         None => {
             let mut interrupt = Interrupt::listen()?;
             tokio::select! {
@@ -65,9 +65,10 @@ async fn campaign(
     proposal: &str,
     ttl_seconds: i64,
     command: &[String],
+    is_own: bool,
 ) -> Result<(), Failure> {
     let mut session = Session::start(client, ttl_seconds).await?;
-    let mut interrupt = Interrupt::listen_with_hangup()?;
+    let mut interrupt = Interrupt::listen_for_all()?;
     let turn = tokio::select! {
         turn = await_turn(name, &mut session, proposal, None) => turn,
         () = interrupt.wait() => Err(canceled()),
@@ -78,7 +79,7 @@ async fn campaign(
             run_command(&mut session, &place, command, Some((&mut interrupt, expired()))).await
         }
         Ok(Some((place, own))) => match printer.print(Printable::Get(&own)) {
-            Ok(()) => hold(&mut session, &mut interrupt, &place, expired()).await,
+            Ok(()) => hold(&mut session, &mut interrupt, &place, is_own, expired()).await,
             unread => unread,
         },
         Ok(None) => Err(expired()),

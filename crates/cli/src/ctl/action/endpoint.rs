@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::alarm;
 use super::interrupt::Interrupt;
-use crate::ctl::client::{Call, Client};
+use crate::ctl::client::{Call, Client, OWN_ERROR};
 use crate::ctl::failure::{self, Failure};
 use crate::ctl::invocation::OWN_PROGRAM;
 use crate::ctl::invocation::{Invocation, printer};
@@ -166,7 +166,7 @@ fn one_cluster(probed: Vec<(EndpointHealth, Option<u64>)>) -> Vec<EndpointHealth
     probed.into_iter().map(judge).collect()
 }
 
-/// Finds out whether an endpoint can read at its cluster's newest state and has no alarm; then also which cluster that is.
+/// Finds out whether an endpoint can read at its cluster's newest state and takes writes; then also which cluster that is.
 async fn probe(settings: &Arc<Settings>, endpoint: &str) -> (EndpointHealth, Option<u64>) {
     let started = Instant::now();
     let (cluster, error) = match ask_health(settings, endpoint).await {
@@ -187,7 +187,12 @@ async fn ask_health(settings: &Arc<Settings>, endpoint: &str) -> Result<u64, Str
         _ => {}
     }
     match client.call(alarm::request(AlarmAction::Get, pb::AlarmMember::default()), deadline).await {
-        Ok(reply) if reply.alarms.is_empty() => Ok(reply.header.map_or(0, |header| header.cluster_id)),
+        Ok(reply) if reply.alarms.is_empty() => {
+            // etcd gives its status only to root, and has no refusals of this kind.
+            let errors = client.call(pb::StatusRequest {}, deadline).await.map(|status| status.errors);
+            let refusal = errors.unwrap_or_default().into_iter().find(|error| error.starts_with(OWN_ERROR));
+            refusal.map_or(Ok(reply.header.map_or(0, |header| header.cluster_id)), Err)
+        }
         Ok(reply) => {
             let names = reply.alarms.iter().map(|alarm| format!("{} ", alarm.alarm().as_str_name()));
             Err(format!("Active Alarm(s): {}", names.collect::<String>()))

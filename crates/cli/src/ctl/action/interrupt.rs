@@ -2,16 +2,28 @@
 //!
 //! While an [`Interrupt`] exists, its signals do not end the process, so the caller can put things in order first.
 
+use std::future::poll_fn;
+use std::task::Poll;
+
+use rustix::process::Signal as Number;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::child::Stop;
 use crate::ctl::failure::Failure;
 
-/// Listens for SIGINT and SIGTERM, and on request for SIGHUP.
+/// The signals beyond SIGINT and SIGTERM that operators send to a service, and that would end this process on the spot.
+const OTHERS: [(SignalKind, Stop); 4] = [
+    (SignalKind::hangup(), Stop::Terminate),
+    (SignalKind::quit(), Stop::Quit),
+    (SignalKind::user_defined1(), Stop::Foreign(Number::USR1)),
+    (SignalKind::user_defined2(), Stop::Foreign(Number::USR2)),
+];
+
+/// Listens for SIGINT and SIGTERM, and on request for the [`OTHERS`].
 pub(crate) struct Interrupt {
     interrupt: Signal,
     terminate: Signal,
-    hangup: Option<Signal>,
+    others: Vec<(Signal, Stop)>,
 }
 
 impl Interrupt {
@@ -23,30 +35,38 @@ impl Interrupt {
         Ok(Self {
             interrupt: listen(SignalKind::interrupt())?,
             terminate: listen(SignalKind::terminate())?,
-            hangup: None,
+            others: Vec::new(),
         })
     }
 
-    /// Also listens for SIGHUP, unless `nohup` has made it harmless. A command that leaves a key or a child behind needs this.
+    /// Also listens for the [`OTHERS`], except for a SIGHUP that `nohup` has made harmless. A
+    /// command that leaves a key or a child behind needs this.
     ///
     /// # Errors
     /// The system does not let this process listen.
-    pub(crate) fn listen_with_hangup() -> Result<Self, Failure> {
-        let hangup = (!is_ignored(SignalKind::hangup())).then(|| listen(SignalKind::hangup())).transpose()?;
-        Ok(Self { hangup, ..Self::listen()? })
+    pub(crate) fn listen_for_all() -> Result<Self, Failure> {
+        let heeded = OTHERS.into_iter().filter(|&(kind, _)| kind != SignalKind::hangup() || !is_ignored(kind));
+        let others = heeded.map(|(kind, stop)| Ok((listen(kind)?, stop))).collect::<Result<_, Failure>>()?;
+        Ok(Self { others, ..Self::listen()? })
     }
 
-    /// Waits for a signal.
+    /// Waits for a signal that asks for the end.
     pub(crate) async fn wait(&mut self) {
-        self.next().await;
+        while matches!(self.next().await, Stop::Foreign(_)) {}
     }
 
     /// Waits for a signal, and returns what it means for a child.
     pub(crate) async fn next(&mut self) -> Stop {
+        let other = poll_fn(|context| {
+            let mut others = self.others.iter_mut();
+            others
+                .find_map(|(signal, stop)| signal.poll_recv(context).is_ready().then_some(*stop))
+                .map_or(Poll::Pending, Poll::Ready)
+        });
         tokio::select! {
             _ = self.interrupt.recv() => Stop::Interrupt,
             _ = self.terminate.recv() => Stop::Terminate,
-            Some(()) = async { self.hangup.as_mut()?.recv().await } => Stop::Terminate,
+            stop = other => stop,
         }
     }
 }

@@ -16,8 +16,6 @@ use quorate_go_compat::{lease_text, parse_int};
 
 /// Replies that wait to be printed at the most.
 const REPLIES_MAX: usize = 1_000;
-/// Pause after a renewal that no member took.
-const FAILED_PAUSE: Duration = Duration::from_millis(500);
 
 /// `lease grant`
 pub(crate) async fn grant(mut run: Invocation) -> Result<(), Failure> {
@@ -93,10 +91,6 @@ async fn renew(client: Client, lease: i64, renewed: mpsc::Sender<pb::LeaseKeepAl
             Ok(reply) => reply,
             // Nobody renewed it for as long as it lives.
             Err(_) if Instant::now() >= ends => return Ok(()),
-            Err(error) if error.code == tonic::Code::Unavailable => {
-                tokio::time::sleep(FAILED_PAUSE).await;
-                continue;
-            }
             Err(error) => return Err(unanswered(error)),
         };
         if reply.ttl <= 0 {

@@ -5,7 +5,7 @@
 //! command run on).
 
 use super::interrupt::Interrupt;
-use super::queue::{await_turn, leave};
+use super::queue::{await_deletion, await_turn, leave};
 use crate::child;
 use crate::ctl::client::{Session, before};
 use crate::ctl::failure::Failure;
@@ -29,13 +29,13 @@ pub(crate) async fn lock(mut run: Invocation) -> Result<(), Failure> {
     let stops_command = run.program == OWN_PROGRAM;
     let ttl_seconds = Some(run.values.int("ttl")).filter(|ttl| *ttl > 0).unwrap_or(SESSION_TTL_SECONDS);
     let wait = run.values.is_given("wait").then(|| run.values.duration("wait"));
-    let (client, printer) = run.client().await?;
 
     // A command that may wait only so long does not wait for ever for the cluster either.
     let deadline = wait.and_then(|wait| Instant::now().checked_add(wait));
+    let (client, printer) = run.waiting_client(wait).await?;
     let last = deadline.and_then(|deadline| deadline.checked_add(client.settings().command_timeout));
     let mut session = before(last, Session::start(client, ttl_seconds)).await??;
-    let mut interrupt = if stops_command { Interrupt::listen_with_hangup()? } else { Interrupt::listen()? };
+    let mut interrupt = if stops_command { Interrupt::listen_for_all()? } else { Interrupt::listen()? };
     let turn = tokio::select! {
         turn = before(last, await_turn(&name, &mut session, "", deadline)) => turn.unwrap_or_else(|late| Err(late.into())),
         () = interrupt.wait() => Err(canceled()),
@@ -43,7 +43,7 @@ pub(crate) async fn lock(mut run: Invocation) -> Result<(), Failure> {
 
     let result = match turn {
         Ok(Some((place, own))) if command.is_empty() => match printer.print(Printable::Get(&own)) {
-            Ok(()) => hold(&mut session, &mut interrupt, &place, expired()).await,
+            Ok(()) => hold(&mut session, &mut interrupt, &place, stops_command, expired()).await,
             unread => unread,
         },
         Ok(Some((place, _))) => {
@@ -62,21 +62,34 @@ pub(crate) fn canceled() -> Failure {
     Failure::failed("context canceled")
 }
 
-/// Keeps the lock until interrupted.
+/// Waits until the turn is lost, and returns why. `expired` is the failure for the end of the session.
+async fn loss(session: &mut Session, place: &Place, heeds_key: bool, expired: Failure) -> Failure {
+    let deletion = await_deletion(session, place.clone());
+    tokio::select! {
+        () = session.lost() => expired,
+        is_lease_gone = deletion, if heeds_key => match is_lease_gone {
+            true => expired,
+            false => Failure::failed(format!("{} was deleted, so another client may have the turn", word::from_bytes(&place.key))),
+        },
+    }
+}
+
+/// Keeps the lock until interrupted. Without `heeds_key`, the deletion of its key goes unnoticed, as under etcdctl.
 pub(super) async fn hold(
     session: &mut Session,
     interrupt: &mut Interrupt,
     place: &Place,
-    lost: Failure,
+    heeds_key: bool,
+    expired: Failure,
 ) -> Result<(), Failure> {
     tokio::select! {
         () = interrupt.wait() => Ok(leave(&mut session.client(), place).await?),
-        () = session.lost() => Err(lost),
+        lost = loss(session, place, heeds_key, expired) => Err(lost),
     }
 }
 
-/// Keeps the turn until the command is done. With `stops`, its signals end the command, and so does the loss of the session, which
-/// gives its failure. Without it the command runs on, as under etcdctl.
+/// Keeps the turn until the command is done. With `stops`, its signals end the command, and so does the loss of the session or
+/// the key. Without it the command runs on, as under etcdctl.
 pub(super) async fn run_command(
     session: &mut Session,
     place: &Place,
@@ -87,11 +100,14 @@ pub(super) async fn run_command(
     let variables = [("ETCD_LOCK_KEY", key.clone()), ("ETCD_LOCK_REV", place.revision.to_string())];
 
     let ran = match stops {
-        Some((interrupt, lost)) => {
-            match child::supervise(command, &variables, async || interrupt.next().await, session.lost()).await {
-                Ok(false) => return Err(lost),
-                ran => ran.map(drop),
+        Some((interrupt, expired)) => {
+            let mut lost = None;
+            let over = async { lost = Some(loss(session, place, true, expired).await) };
+            let ran = child::supervise(command, &variables, async || interrupt.next().await, over).await;
+            if let Some(lost) = lost {
+                return Err(lost);
             }
+            ran.map(drop)
         }
         None => child::run(command, &variables).await,
     };

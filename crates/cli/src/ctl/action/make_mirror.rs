@@ -26,8 +26,6 @@ use quorate_go_compat::word;
 
 /// How often the number of copied changes is shown.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
-/// Pause before a destination that is not there is tried again.
-const WRITE_PAUSE: Duration = Duration::from_millis(500);
 /// How servers and clients refuse a transaction of which a part would be taken.
 const TOO_MUCH: [&str; 3] = ["request is too large", "too many operations in txn request", "message larger than max"];
 /// Whether a transaction was refused of which a part would be taken.
@@ -169,12 +167,7 @@ impl Mirror<'_> {
 
     /// Writes to the destination, for as long as it takes to be there: twice written is the same.
     async fn write<R: Call + Clone>(&mut self, request: R) -> Result<(), CallError> {
-        loop {
-            match self.destination.call(request.clone(), None).await {
-                Err(error) if error.code == tonic::Code::Unavailable => tokio::time::sleep(WRITE_PAUSE).await,
-                written => return written.map(drop),
-            }
-        }
+        self.destination.insist(request, None).await.map(drop)
     }
 
     /// Makes changes in one transaction, or in as few as the destination takes.

@@ -3,14 +3,23 @@
 //! [`quorate_store::kv::lock_queue`] decides whose turn it is. Here a turn also needs a session that lives for certain.
 
 use bytes::Bytes;
-use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, WatchCreateRequest};
+use quorate_proto::etcdserverpb::{
+    LeaseTimeToLiveRequest, RangeRequest, RangeResponse, ResponseHeader, WatchCreateRequest,
+};
 use quorate_proto::mvccpb::Event;
 use quorate_store::kv::lock_queue::{Access, Changes, Place, Queue};
 
 use crate::ctl::client::{Client, Deadline, Session, Watch};
 use crate::ctl::failure::{self, CallError, Failure};
+use crate::notice;
 use quorate_go_compat::word;
-use tokio::time::timeout_at;
+use std::time::Duration;
+use tokio::time::{sleep, timeout, timeout_at};
+
+/// The pause after the cluster has refused to show a key to its holder.
+const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+/// How long a holder asks why its key is gone.
+const REASON_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Access for Client {
     type Error = Failure;
@@ -65,16 +74,34 @@ pub(crate) async fn await_turn(
     };
 
     // The wait follows the renewals to another member. A place that hung at the old one would keep all later clients waiting.
-    let turn = loop {
-        tokio::select! {
-            () = session.moved() => {}
-            turn = wait_at(session.client()) => break turn?,
-            () = session.lost() => break None,
-        }
+    let turn = tokio::select! {
+        turn = session.following(&wait_at) => turn?,
+        () = session.lost() => None,
     };
 
     // This process may have stood still since the server answered.
     Ok(turn.filter(|_| session.is_certain()))
+}
+
+/// Waits until the key of a place is gone. Returns whether the session's lease is known to have ended, too.
+pub(crate) fn await_deletion(session: &Session, place: Place) -> impl Future<Output = bool> + use<> {
+    let id = session.lease;
+    session.following(move |mut client| {
+        let place = place.clone();
+        async move {
+            let mut is_told = false;
+            while let Err(failure) = place.await_end(&mut client).await {
+                if !std::mem::replace(&mut is_told, true) {
+                    notice::warn(format!("{} is not looked after: {}", word::from_bytes(&place.key), failure.message));
+                }
+                sleep(REFUSED_PAUSE).await;
+            }
+
+            // The answer only chooses the error's text, and the command must stop soon.
+            let lease = client.call(LeaseTimeToLiveRequest { id, keys: false }, None);
+            matches!(timeout(REASON_TIMEOUT, lease).await, Ok(Ok(lease)) if lease.ttl < 0)
+        }
+    })
 }
 
 /// Makes a key on a lease. If it is there already it stays as it is, whosesoever it is.
@@ -82,7 +109,7 @@ pub(crate) async fn await_turn(
 /// # Errors
 /// The server's refusal, or no answer.
 pub(crate) async fn take(client: &mut Client, key: Bytes, value: &str, lease: i64) -> Result<Place, CallError> {
-    let reply = client.call(Place::take(&key, word::bytes(value).into(), lease), None).await?;
+    let reply = client.insist(Place::take(&key, word::bytes(value).into(), lease), None).await?;
     Ok(Place::taken(key, &reply).0)
 }
 
@@ -91,5 +118,5 @@ pub(crate) async fn take(client: &mut Client, key: Bytes, value: &str, lease: i6
 /// # Errors
 /// The server's refusal, or no answer.
 pub(crate) async fn leave(client: &mut Client, place: &Place) -> Result<(), CallError> {
-    client.ask(place.leave()).await.map(drop)
+    client.insist(place.leave(), client.command_deadline()).await.map(drop)
 }

@@ -91,7 +91,7 @@ pub(crate) async fn observe(mut run: Invocation) -> Result<(), Failure> {
     };
     let only_changes = run.values.is_set("changes-only");
     let (client, printer) = run.client().await?;
-    let mut interrupt = Interrupt::listen_with_hangup()?;
+    let mut interrupt = Interrupt::listen_for_all()?;
 
     let (mut live, read) = Live::start(client, &prefix).await?;
     let mut changes = if only_changes { WatchReply::default() } else { as_events(&read) };

@@ -35,7 +35,7 @@ pub(crate) async fn watch(mut run: Invocation) -> Result<(), Failure> {
     let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     if run.values.is_set("interactive") {
         check_variables(&variable)?;
-        let (client, printer) = run.client().await?;
+        let (client, printer) = run.waiting_client(None).await?;
         return interactive(client, printer, run.etcdctl_root.child("watch").flags, &variable).await;
     }
     let wish = match WatchCommand::read(&run.values, &variable) {
@@ -43,7 +43,7 @@ pub(crate) async fn watch(mut run: Invocation) -> Result<(), Failure> {
         Err(failure) if !RANGE_FAULTS.contains(&failure.message.as_str()) => return Err(failure),
         wish => wish,
     };
-    let (client, printer) = run.client().await?;
+    let (client, printer) = run.waiting_client(None).await?;
     let wish = wish?;
     let watch = Watch::new(client, wish.create);
     follow(watch, printer, &wish.command).await

@@ -7,6 +7,7 @@ use std::error::Error;
 
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::request_op::Request::RequestRange;
 use quorate_proto::method::Method;
 use quorate_proto::quoratepb::{self as own, BackupRequest, BackupResponse, MomentAnswer, MomentQuestion};
 use tonic::client::Grpc;
@@ -25,6 +26,16 @@ pub(crate) enum Repeat {
     Never,
 }
 
+/// Whether a member without a leader can answer a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Leader {
+    Needed,
+    /// It answers late.
+    Preferred,
+    /// It answers, or the request is meant for this very member.
+    Needless,
+}
+
 /// A request with one reply.
 pub(crate) trait Call: Message + Clone + 'static {
     /// What the server answers.
@@ -33,6 +44,9 @@ pub(crate) trait Call: Message + Clone + 'static {
     const METHOD: Method;
     /// Whether it may be sent again.
     const REPEAT: Repeat;
+
+    /// Whether it is of use to ask a member without a leader.
+    fn leader(&self) -> Leader;
 
     /// Sends it.
     async fn send(
@@ -47,24 +61,29 @@ pub(crate) trait Call: Message + Clone + 'static {
 }
 
 macro_rules! calls {
-    ($($request:ty => $reply:ty: $method:ident, $repeat:ident;)*) => {$(
+    ($($request:ty => $reply:ty: $method:ident, $repeat:ident $(, $leader:expr)?;)*) => {$(
         impl Call for $request {
             type Reply = $reply;
             const METHOD: Method = Method::$method;
             const REPEAT: Repeat = Repeat::$repeat;
+
+            fn leader(&self) -> Leader {
+                let of_request: &[fn(&Self) -> Leader] = &[$($leader)?];
+                of_request.first().map_or(Leader::Needless, |leader| leader(self))
+            }
         }
     )*};
 }
 
 calls! {
-    pb::RangeRequest => pb::RangeResponse: Range, UntilDeadline;
-    pb::PutRequest => pb::PutResponse: Put, Never;
-    pb::DeleteRangeRequest => pb::DeleteRangeResponse: DeleteRange, Never;
-    pb::TxnRequest => pb::TxnResponse: Txn, Never;
-    pb::CompactionRequest => pb::CompactionResponse: Compact, Never;
-    pb::LeaseGrantRequest => pb::LeaseGrantResponse: LeaseGrant, UntilDeadline;
-    pb::LeaseRevokeRequest => pb::LeaseRevokeResponse: LeaseRevoke, UntilDeadline;
-    pb::LeaseTimeToLiveRequest => pb::LeaseTimeToLiveResponse: LeaseTimeToLive, UntilDeadline;
+    pb::RangeRequest => pb::RangeResponse: Range, UntilDeadline, for_range;
+    pb::PutRequest => pb::PutResponse: Put, Never, needed;
+    pb::DeleteRangeRequest => pb::DeleteRangeResponse: DeleteRange, Never, needed;
+    pb::TxnRequest => pb::TxnResponse: Txn, Never, for_txn;
+    pb::CompactionRequest => pb::CompactionResponse: Compact, Never, needed;
+    pb::LeaseGrantRequest => pb::LeaseGrantResponse: LeaseGrant, UntilDeadline, needed;
+    pb::LeaseRevokeRequest => pb::LeaseRevokeResponse: LeaseRevoke, UntilDeadline, needed;
+    pb::LeaseTimeToLiveRequest => pb::LeaseTimeToLiveResponse: LeaseTimeToLive, UntilDeadline, needed;
     pb::LeaseLeasesRequest => pb::LeaseLeasesResponse: LeaseLeases, UntilDeadline;
     pb::MemberListRequest => pb::MemberListResponse: MemberList, UntilDeadline;
     pb::MemberAddRequest => pb::MemberAddResponse: MemberAdd, Never;
@@ -77,23 +96,23 @@ calls! {
     pb::DefragmentRequest => pb::DefragmentResponse: Defragment, Never;
     pb::MoveLeaderRequest => pb::MoveLeaderResponse: MoveLeader, UntilDeadline;
     pb::DowngradeRequest => pb::DowngradeResponse: Downgrade, Never;
-    pb::AuthenticateRequest => pb::AuthenticateResponse: Authenticate, UntilDeadline;
-    pb::AuthEnableRequest => pb::AuthEnableResponse: AuthEnable, Never;
-    pb::AuthDisableRequest => pb::AuthDisableResponse: AuthDisable, Never;
-    pb::AuthStatusRequest => pb::AuthStatusResponse: AuthStatus, UntilDeadline;
-    pb::AuthUserAddRequest => pb::AuthUserAddResponse: UserAdd, Never;
-    pb::AuthUserGetRequest => pb::AuthUserGetResponse: UserGet, UntilDeadline;
-    pb::AuthUserListRequest => pb::AuthUserListResponse: UserList, UntilDeadline;
-    pb::AuthUserDeleteRequest => pb::AuthUserDeleteResponse: UserDelete, Never;
-    pb::AuthUserChangePasswordRequest => pb::AuthUserChangePasswordResponse: UserChangePassword, Never;
-    pb::AuthUserGrantRoleRequest => pb::AuthUserGrantRoleResponse: UserGrantRole, Never;
-    pb::AuthUserRevokeRoleRequest => pb::AuthUserRevokeRoleResponse: UserRevokeRole, Never;
-    pb::AuthRoleAddRequest => pb::AuthRoleAddResponse: RoleAdd, Never;
-    pb::AuthRoleGetRequest => pb::AuthRoleGetResponse: RoleGet, UntilDeadline;
-    pb::AuthRoleListRequest => pb::AuthRoleListResponse: RoleList, UntilDeadline;
-    pb::AuthRoleDeleteRequest => pb::AuthRoleDeleteResponse: RoleDelete, Never;
-    pb::AuthRoleGrantPermissionRequest => pb::AuthRoleGrantPermissionResponse: RoleGrantPermission, Never;
-    pb::AuthRoleRevokePermissionRequest => pb::AuthRoleRevokePermissionResponse: RoleRevokePermission, Never;
+    pb::AuthenticateRequest => pb::AuthenticateResponse: Authenticate, UntilDeadline, |_| Leader::Preferred;
+    pb::AuthEnableRequest => pb::AuthEnableResponse: AuthEnable, Never, needed;
+    pb::AuthDisableRequest => pb::AuthDisableResponse: AuthDisable, Never, needed;
+    pb::AuthStatusRequest => pb::AuthStatusResponse: AuthStatus, UntilDeadline, needed;
+    pb::AuthUserAddRequest => pb::AuthUserAddResponse: UserAdd, Never, needed;
+    pb::AuthUserGetRequest => pb::AuthUserGetResponse: UserGet, UntilDeadline, needed;
+    pb::AuthUserListRequest => pb::AuthUserListResponse: UserList, UntilDeadline, needed;
+    pb::AuthUserDeleteRequest => pb::AuthUserDeleteResponse: UserDelete, Never, needed;
+    pb::AuthUserChangePasswordRequest => pb::AuthUserChangePasswordResponse: UserChangePassword, Never, needed;
+    pb::AuthUserGrantRoleRequest => pb::AuthUserGrantRoleResponse: UserGrantRole, Never, needed;
+    pb::AuthUserRevokeRoleRequest => pb::AuthUserRevokeRoleResponse: UserRevokeRole, Never, needed;
+    pb::AuthRoleAddRequest => pb::AuthRoleAddResponse: RoleAdd, Never, needed;
+    pb::AuthRoleGetRequest => pb::AuthRoleGetResponse: RoleGet, UntilDeadline, needed;
+    pb::AuthRoleListRequest => pb::AuthRoleListResponse: RoleList, UntilDeadline, needed;
+    pb::AuthRoleDeleteRequest => pb::AuthRoleDeleteResponse: RoleDelete, Never, needed;
+    pb::AuthRoleGrantPermissionRequest => pb::AuthRoleGrantPermissionResponse: RoleGrantPermission, Never, needed;
+    pb::AuthRoleRevokePermissionRequest => pb::AuthRoleRevokePermissionResponse: RoleRevokePermission, Never, needed;
     MomentQuestion => MomentAnswer: Status, UntilDeadline;
     BackupRequest => BackupResponse: Backup, UntilDeadline;
     own::ActivityRequest => own::ActivityResponse: Activity, UntilDeadline;
@@ -101,6 +120,20 @@ calls! {
     own::LimitRequest => own::LimitResponse: Limit, Never;
     own::UsageRequest => own::UsageResponse: Usage, UntilDeadline;
     own::HistoryRequest => own::HistoryResponse: History, UntilDeadline;
+}
+
+fn needed<Request>(_: &Request) -> Leader {
+    Leader::Needed
+}
+
+fn for_range(range: &pb::RangeRequest) -> Leader {
+    if range.serializable { Leader::Needless } else { Leader::Needed }
+}
+
+fn for_txn(txn: &pb::TxnRequest) -> Leader {
+    let is_local =
+        |operation: &pb::RequestOp| matches!(&operation.request, Some(RequestRange(range)) if range.serializable);
+    if txn.success.iter().chain(&txn.failure).all(is_local) { Leader::Needless } else { Leader::Needed }
 }
 
 /// Reads a status, and whether it says that the connection is no good any more.

@@ -6,6 +6,7 @@
 mod call;
 mod connect;
 mod metrics;
+mod recovery;
 mod session;
 mod watch;
 
@@ -14,6 +15,7 @@ use std::time::Duration;
 
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::method::Method;
 use tokio::time::Instant;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::Channel;
@@ -24,7 +26,8 @@ pub(crate) use metrics::{metric, metrics_page};
 pub(crate) use session::{KeepAlive, NO_LEASE, Session};
 pub(crate) use watch::Watch;
 
-use self::call::Repeat;
+use self::call::{Leader, Repeat};
+use self::recovery::{Remedy, Setbacks, is_turned_away};
 use super::failure::{self, CallError, Failure, NO_ANSWER};
 use super::settings::{Identity, Settings};
 use super::transport::{DialError, Target};
@@ -32,8 +35,6 @@ use crate::notice;
 use quorate_go_compat::quote;
 use quorate_go_compat::word;
 
-/// How long to wait before a reading call is repeated.
-const REPEAT_PAUSE: Duration = Duration::from_millis(25);
 /// How long a command that may give up early tries to reach endpoints where nobody listens: a server may just be starting.
 const REFUSED_TIMEOUT: Duration = Duration::from_secs(1);
 /// The metadata key under which etcd looks for a token.
@@ -41,14 +42,12 @@ pub(crate) const TOKEN_KEY: &str = "token";
 /// The metadata that members count their clients' versions by, and what etcdctl 3.7 says there.
 const API_VERSION_KEY: &str = "client-api-version";
 pub(crate) const API_VERSION: &str = "3.7";
-/// The metadata by which a stream asks to be ended when its member loses the leader.
+/// The metadata by which a request asks to be refused, and a stream to be ended, if its member has no leader.
 const LEADER_KEY: &str = "hasleader";
 /// What a server says of a login while it asks nobody for a name.
 pub(crate) const AUTH_IS_OFF: &str = "etcdserver: authentication is not enabled";
-/// The start of what a member says to a client that is blocked.
-const BLOCKED: &str = "quorate: an operator has blocked";
-/// What a server says of a token that it does not know or no longer takes.
-const TOKEN_IS_STALE: [&str; 2] = ["etcdserver: invalid auth token", "etcdserver: revision of auth store is old"];
+/// The start of the errors that etcd does not have, such as the one for a client that is blocked.
+pub(crate) const OWN_ERROR: &str = "quorate: ";
 
 /// The time at which a call gives up; None is never.
 pub(crate) type Deadline = Option<Instant>;
@@ -77,15 +76,28 @@ impl Client {
         Self::of_endpoints(settings, settings.endpoints.clone()).await
     }
 
+    /// Works like [`Client::new`], for a command that waits for its cluster: the login has time until `deadline`.
+    ///
+    /// # Errors
+    /// As [`Client::new`].
+    pub(crate) async fn waiting(settings: &Arc<Settings>, deadline: Deadline) -> Result<Self, Failure> {
+        Self::logged_in(settings, &settings.endpoints, deadline).await
+    }
+
     /// A client of other endpoints than those of the settings.
     ///
     /// # Errors
     /// As [`Client::new`].
     pub(crate) async fn of_endpoints(settings: &Arc<Settings>, endpoints: Vec<String>) -> Result<Self, Failure> {
+        let deadline = deadline_after(settings.dial_timeout).filter(|_| !settings.dial_timeout.is_zero());
+        Self::logged_in(settings, &endpoints, deadline).await
+    }
+
+    async fn logged_in(settings: &Arc<Settings>, endpoints: &[String], deadline: Deadline) -> Result<Self, Failure> {
         if endpoints.is_empty() {
             return Err(Failure::new(failure::CONNECTION, "etcdclient: no available endpoints"));
         }
-        let route = Route::read(&endpoints, settings.tls.as_ref());
+        let route = Route::read(endpoints, settings.tls.as_ref());
         let route = route.map_err(Failure::failed)?;
         let mut client = Self {
             settings: Arc::clone(settings),
@@ -96,17 +108,10 @@ impl Client {
             unreachable: None,
             was_connected: false,
         };
-        match &settings.identity {
-            Identity::Nobody => {}
-            Identity::Token(token) => client.token = Some(ascii(token)?),
-            Identity::Login { name, password } => {
-                let deadline = deadline_after(settings.dial_timeout).filter(|_| !settings.dial_timeout.is_zero());
-                client
-                    .log_in(name, password, deadline)
-                    .await
-                    .map_err(|error| Failure::new(failure::CONNECTION, error.to_string()))?;
-            }
+        if let Identity::Token(token) = &settings.identity {
+            client.token = Some(ascii(token)?);
         }
+        client.log_in(deadline).await.map_err(|error| Failure::new(failure::CONNECTION, error.to_string()))?;
         Ok(client)
     }
 
@@ -152,9 +157,30 @@ impl Client {
         request: Request,
         deadline: Deadline,
     ) -> Result<Request::Reply, CallError> {
+        self.call_as(Request::REPEAT, request, deadline).await
+    }
+
+    /// Works like [`Client::call`], for a write that does no harm if it is carried out twice.
+    ///
+    /// # Errors
+    /// As [`Client::call`].
+    pub(crate) async fn insist<Request: Call>(
+        &mut self,
+        request: Request,
+        deadline: Deadline,
+    ) -> Result<Request::Reply, CallError> {
+        self.call_as(Repeat::UntilDeadline, request, deadline).await
+    }
+
+    async fn call_as<Request: Call>(
+        &mut self,
+        repeat: Repeat,
+        request: Request,
+        deadline: Deadline,
+    ) -> Result<Request::Reply, CallError> {
         self.measure(&request)?;
         let mut refusal = None;
-        let result = self.repeat(request, deadline, &mut refusal).await;
+        let result = self.repeat(repeat, request, deadline, &mut refusal).await;
         let Some(refusal) =
             refusal.filter(|_| matches!(result, Err(CallError { code: tonic::Code::DeadlineExceeded, .. })))
         else {
@@ -162,7 +188,7 @@ impl Client {
         };
 
         // A timeout would make the user look for a fault of the cluster.
-        if refusal.message.starts_with(BLOCKED) {
+        if refusal.message.starts_with(OWN_ERROR) {
             return Err(refusal);
         }
         if !self.settings.is_quiet {
@@ -174,35 +200,49 @@ impl Client {
     /// Sends a request until it has a reply that counts. What was answered last instead is left in `refusal`.
     async fn repeat<Request: Call>(
         &mut self,
+        repeat: Repeat,
         request: Request,
         deadline: Deadline,
         refusal: &mut Option<CallError>,
     ) -> Result<Request::Reply, CallError> {
-        let mut logged_in_again = false;
+        let mut setbacks = Setbacks::default();
         loop {
             let channel = self.connection(deadline).await?;
-            let request = self.request(request.clone(), deadline);
-            let receive_bytes_max = self.settings.receive_bytes_max;
-            let status = match before(deadline, Request::send(channel, request, receive_bytes_max)).await? {
-                Ok(reply) => return Ok(reply.into_inner()),
-                Err(status) => status,
+            let mut attempt = self.request(request.clone(), deadline);
+            // A member that is cut off would keep the request until its time is over, although another one could serve it.
+            let endpoints = self.route.targets.len();
+            let asks_for_leader = match request.leader() {
+                Leader::Needed => endpoints > 1,
+                Leader::Preferred => setbacks.count() + 1 < endpoints,
+                Leader::Needless => false,
             };
-            let error = self.classify(&status, deadline);
-            if TOKEN_IS_STALE.contains(&error.message.as_str()) && !logged_in_again {
-                logged_in_again = true;
-                self.renew_token(error).await?;
-                continue;
+            if asks_for_leader {
+                attempt.metadata_mut().insert(LEADER_KEY, MetadataValue::from_static("true"));
             }
-            // The time that a server gives itself may be over before the caller's.
-            let is_servers_time = || {
-                error.code == tonic::Code::DeadlineExceeded && deadline.is_none_or(|deadline| Instant::now() < deadline)
+
+            let status =
+                match before(deadline, Request::send(channel, attempt, self.settings.receive_bytes_max)).await? {
+                    Ok(reply) => {
+                        setbacks.end();
+                        return Ok(reply.into_inner());
+                    }
+                    Err(status) => status,
+                };
+
+            let error = self.classify(&status, deadline);
+            let may_repeat = match self.remedy(&error, deadline) {
+                Some(Remedy::LogIn) => Request::METHOD != Method::Authenticate,
+                Some(Remedy::NextMember) => {
+                    *refusal = Some(error.clone());
+                    repeat == Repeat::UntilDeadline || asks_for_leader && is_turned_away(&error)
+                }
+                None => false,
             };
-            if Request::REPEAT == Repeat::Never || error.code != tonic::Code::Unavailable && !is_servers_time() {
+            if !may_repeat {
+                refusal.take_if(|refusal| *refusal == error);
                 return Err(error);
             }
-            *refusal = Some(error);
-            self.leave_endpoint();
-            before(deadline, tokio::time::sleep(REPEAT_PAUSE)).await?;
+            self.recover(error, &mut setbacks, deadline).await?;
         }
     }
 
@@ -315,33 +355,16 @@ impl Client {
         self.preferred = (self.preferred + 1) % self.route.targets.len();
     }
 
-    /// Logs in anew if an error says that the token is too old and there is a name to log in with.
-    ///
-    /// # Errors
-    /// The error itself, or that of the login.
-    pub(crate) async fn renew_token(&mut self, error: CallError) -> Result<(), CallError> {
-        let has_login = matches!(self.settings.identity, Identity::Login { .. });
-        if has_login && TOKEN_IS_STALE.contains(&error.message.as_str()) {
-            self.log_in_again().await
-        } else {
-            Err(error)
-        }
-    }
-
     /// Gets a new token if there is a name to log in with.
     ///
     /// # Errors
     /// That of the login.
-    pub(crate) async fn log_in_again(&mut self) -> Result<(), CallError> {
-        match &Arc::clone(&self.settings).identity {
-            Identity::Login { name, password } => self.log_in(name, password, self.command_deadline()).await,
-            Identity::Nobody | Identity::Token(_) => Ok(()),
-        }
-    }
-
-    async fn log_in(&mut self, name: &str, password: &str, deadline: Deadline) -> Result<(), CallError> {
+    pub(crate) async fn log_in(&mut self, deadline: Deadline) -> Result<(), CallError> {
+        let settings = Arc::clone(&self.settings);
+        let Identity::Login { name, password } = &settings.identity else { return Ok(()) };
         self.token = None;
         check_names(&[name, password])?;
+
         let request = pb::AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
         // Boxed because a call may log in again.
         match Box::pin(self.call(request, deadline)).await {

@@ -14,6 +14,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::Streaming;
 
+use super::recovery::Setbacks;
 use super::{Client, Deadline, before};
 use crate::ctl::failure::CallError;
 
@@ -21,8 +22,8 @@ use crate::ctl::failure::CallError;
 pub(crate) const NO_LEASE: &str = "etcdserver: requested lease not found";
 /// How many renewals may be on their way to the server at once.
 const RENEWALS_IN_FLIGHT_MAX: usize = 1;
-/// How long to wait after a renewal that failed.
-const FAILED_PAUSE: Duration = Duration::from_millis(200);
+/// How long to wait after a renewal that was refused.
+const REFUSED_PAUSE: Duration = Duration::from_millis(200);
 
 /// How long a session waits for one member before it also asks the next.
 const HEDGE_DELAY: Duration = Duration::from_secs(1);
@@ -45,23 +46,18 @@ impl KeepAlive {
     /// # Errors
     /// What the server said, or that the deadline passed.
     pub(crate) async fn renew(&mut self, deadline: Deadline) -> Result<pb::LeaseKeepAliveResponse, CallError> {
-        let renewed = before(deadline, self.renew_logged_in()).await.and_then(|renewed| renewed);
-        if renewed.is_err() {
+        let mut setbacks = Setbacks::default();
+        loop {
+            let error = match before(deadline, self.renew_over_stream()).await.and_then(|renewed| renewed) {
+                Ok(reply) => {
+                    setbacks.end();
+                    return Ok(reply);
+                }
+                Err(error) => error,
+            };
             self.stream = None;
+            self.client.recover(error, &mut setbacks, deadline).await?;
         }
-        renewed
-    }
-
-    /// A lease can outlive the token with which it was granted, so a refused token is replaced once.
-    async fn renew_logged_in(&mut self) -> Result<pb::LeaseKeepAliveResponse, CallError> {
-        let error = match self.renew_over_stream().await {
-            Err(error) => error,
-            renewed => return renewed,
-        };
-
-        self.stream = None;
-        self.client.renew_token(error).await?;
-        self.renew_over_stream().await
     }
 
     async fn renew_over_stream(&mut self) -> Result<pb::LeaseKeepAliveResponse, CallError> {
@@ -145,14 +141,21 @@ impl Session {
         self.client.borrow().clone()
     }
 
-    /// Returns a future that is ready when the renewals have turned to another member.
-    pub(crate) fn moved(&self) -> impl Future<Output = ()> + use<> {
-        let mut client = self.client.clone();
-        client.mark_unchanged();
+    /// Repeats `work` with a client of the member that renews the lease, whenever that is another one. So a member that hangs holds
+    /// up no work of the session.
+    pub(crate) fn following<T, F: Future<Output = T>, W: FnMut(Client) -> F>(
+        &self,
+        mut work: W,
+    ) -> impl Future<Output = T> + use<T, F, W> {
+        let mut clients = self.client.clone();
         async move {
-            // The renewals have ended if this fails, which `lost` reports.
-            if client.changed().await.is_err() {
-                std::future::pending().await
+            loop {
+                let client = clients.borrow_and_update().clone();
+                tokio::select! {
+                    // The renewals have ended if this fails, which `lost` reports.
+                    Ok(()) = clients.changed() => {}
+                    done = work(client) => return done,
+                }
             }
         }
     }
@@ -263,10 +266,8 @@ async fn renew_until_lost(
                 sleep_until(asked + ttl / 3).await;
             }
             Err(_) if Instant::now() >= ends => return,
-            Err(_) => {
-                keep_alive.client.leave_endpoint();
-                sleep(FAILED_PAUSE).await;
-            }
+            // The lease still lives, and a password or a right may come back in time.
+            Err(_) => sleep(REFUSED_PAUSE).await,
         }
     }
 }

@@ -3,8 +3,6 @@
 //! Not here: showing events. The invariant: no event is delivered twice and none is left out, whichever endpoint the
 //! watch is at.
 
-use std::time::Duration;
-
 use futures::SinkExt;
 use futures::channel::mpsc;
 use quorate_proto::etcdserverpb::{self as pb, watch_client::WatchClient, watch_request::RequestUnion};
@@ -12,13 +10,12 @@ use tokio::sync::broadcast;
 use tonic::Streaming;
 
 use super::Client;
+use super::recovery::Setbacks;
 use crate::ctl::failure::CallError;
 use crate::ctl::watch_reply::WatchReply;
 
 /// How many requests of one watch may wait to be sent.
 const REQUESTS_WAITING_MAX: usize = 4;
-/// How long to wait before a broken watch is made again.
-const RESUME_PAUSE: Duration = Duration::from_millis(100);
 /// The reason for a watch that begins below the compaction.
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 /// The reason for a watch that the server ended without saying why.
@@ -37,6 +34,9 @@ pub(crate) struct Watch {
     repeats_last: bool,
     reports_resumption: bool,
     was_created: bool,
+    /// The error that the next stream must recover from. It is kept here, since [`Self::next`] may be dropped meanwhile.
+    error: Option<CallError>,
+    setbacks: Setbacks,
 }
 
 impl Watch {
@@ -50,6 +50,8 @@ impl Watch {
             repeats_last: false,
             reports_resumption: false,
             was_created: false,
+            error: None,
+            setbacks: Setbacks::default(),
         }
     }
 
@@ -79,53 +81,49 @@ impl Watch {
     /// This may be dropped at any time: no reply is lost by it.
     pub(crate) async fn next(&mut self) -> WatchReply {
         loop {
-            if self.stream.is_none() {
-                match self.open().await {
-                    Ok(stream) => self.stream = Some(stream),
-                    Err(error) => match self.recover(error).await {
-                        Ok(()) => continue,
-                        Err(error) => return WatchReply { ended: Some(error.to_string()), ..WatchReply::default() },
-                    },
+            if let Some(error) = self.error.clone() {
+                self.stream = None;
+                if let Err(error) = self.client.recover(error, &mut self.setbacks, None).await {
+                    return WatchReply { ended: Some(error.to_string()), ..WatchReply::default() };
                 }
+                self.error = None;
             }
-            let (requests, replies) = self.stream.as_mut().expect("opened above");
-            let reply = tokio::select! {
-                reply = replies.message() => reply,
-                () = asked(&mut self.questions) => {
-                    let request_union = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
-                    // A stream that has ended is noticed, and made again, by the next reading.
-                    let _ = requests.send(pb::WatchRequest { request_union }).await;
-                    continue;
-                }
-            };
-            match reply {
-                Ok(Some(reply)) => {
+
+            match self.receive().await {
+                Ok(reply) => {
                     if let Some(reply) = self.read(reply) {
                         return reply;
                     }
                 }
-                Ok(None) => self.stream = None,
-                Err(status) => {
-                    self.stream = None;
-                    let error = self.client.classify(&status, None);
-                    if error.code == tonic::Code::Unavailable {
-                        self.client.leave_endpoint();
-                    }
-                    if let Err(error) = self.recover(error).await {
-                        return WatchReply { ended: Some(error.to_string()), ..WatchReply::default() };
-                    }
-                }
+                Err(error) => self.error = Some(error),
             }
         }
     }
 
-    /// Gets ready to make the watch again, if another attempt may fare better.
-    async fn recover(&mut self, error: CallError) -> Result<(), CallError> {
-        if error.code != tonic::Code::Unavailable {
-            self.client.renew_token(error).await?;
+    /// Waits for a reply of the stream, which it opens if there is none. A cancellation that a remedy can end is an error.
+    async fn receive(&mut self) -> Result<pb::WatchResponse, CallError> {
+        if self.stream.is_none() {
+            self.stream = Some(self.open().await?);
         }
-        tokio::time::sleep(RESUME_PAUSE).await;
-        Ok(())
+
+        let (requests, replies) = self.stream.as_mut().expect("opened above");
+        let reply = loop {
+            tokio::select! {
+                reply = replies.message() => break reply,
+                () = asked(&mut self.questions) => {
+                    let request_union = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+                    // A stream that has ended is noticed, and made again, by the next reading.
+                    let _ = requests.send(pb::WatchRequest { request_union }).await;
+                }
+            }
+        };
+
+        let ended = || CallError { code: tonic::Code::Unavailable, message: "the stream of events ended".to_owned() };
+        let reply = reply.map_err(|status| self.client.classify(&status, None))?.ok_or_else(ended)?;
+        match reply.canceled.then(|| CallError::of_reason(&reply.cancel_reason)) {
+            Some(error) if self.client.remedy(&error, None).is_some() => Err(error),
+            _ => Ok(reply),
+        }
     }
 
     async fn open(&mut self) -> Result<Stream, CallError> {
@@ -158,6 +156,7 @@ impl Watch {
             return Some(WatchReply { header, events: Vec::new(), compact_revision, ended: Some(ended) });
         }
         if reply.created {
+            self.setbacks.end();
             if self.create.start_revision == 0 {
                 self.create.start_revision = revision + 1;
             }

@@ -5,13 +5,12 @@
 
 use std::sync::Arc;
 
-use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
 use super::stream::{Stream, Transport};
 use quorate_go_compat::word;
-use quorate_net::tls::{Authorities, Protocol, TlsSettings, client_config, handshake_text};
+use quorate_net::tls::{Protocol, TlsSettings, ToolConfig, handshake_text};
 
 /// What flags say about TLS.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,7 +41,8 @@ impl TlsFiles {
 /// How to speak TLS.
 #[derive(Clone, Debug)]
 pub(crate) struct Tls {
-    config: Arc<ClientConfig>,
+    config: Arc<ToolConfig>,
+    speaks_http1: bool,
     server_name: String,
 }
 
@@ -60,15 +60,13 @@ impl Tls {
             trusts_everybody: files.verification == Verification::Skipped,
             ..TlsSettings::default()
         };
-        let config = client_config(&settings, Protocol::Http2, Authorities::of_tool).map_err(|error| error.text)?;
-        Ok(Self { config: Arc::new(config), server_name: files.server_name.clone() })
+        let config = ToolConfig::read(settings, Protocol::Http2).map_err(|error| error.text)?;
+        Ok(Self { config: Arc::new(config), speaks_http1: false, server_name: files.server_name.clone() })
     }
 
     /// The same for a connection over which HTTP/1.1 is spoken.
     pub(crate) fn for_http1(&self) -> Self {
-        let mut config = ClientConfig::clone(&self.config);
-        config.alpn_protocols = vec![b"http/1.1".to_vec()];
-        Self { config: Arc::new(config), server_name: self.server_name.clone() }
+        Self { speaks_http1: true, ..self.clone() }
     }
 
     /// Protects a stream to the server of this name.
@@ -78,7 +76,12 @@ impl Tls {
     pub(crate) async fn protect(&self, stream: impl Transport + 'static, host_name: &str) -> Result<Stream, String> {
         let name = if self.server_name.is_empty() { host_name } else { &self.server_name };
         let name = ServerName::try_from(name.to_owned()).map_err(|_| format!("tls: {name:?} is no server name"))?;
-        let stream = TlsConnector::from(Arc::clone(&self.config)).connect(name, stream).await;
+        let mut config = self.config.current();
+        if self.speaks_http1 {
+            Arc::make_mut(&mut config).alpn_protocols = vec![b"http/1.1".to_vec()];
+        }
+
+        let stream = TlsConnector::from(config).connect(name, stream).await;
         let stream = stream.map_err(|error| format!("authentication handshake failed: {}", handshake_text(&error)))?;
         Ok(Box::new(stream))
     }

@@ -86,7 +86,7 @@ impl Source {
             let result = {
                 let mut running = pin!(async {
                     if std::mem::take(&mut self.needs_login) {
-                        self.client.log_in_again().await?;
+                        self.client.log_in(self.client.command_deadline()).await?;
                     }
                     attempt(&mut self.client).await
                 });

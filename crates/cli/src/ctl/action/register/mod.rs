@@ -66,8 +66,8 @@ pub(crate) async fn register(mut run: Invocation) -> Result<(), Failure> {
         ));
     }
     let command = command.to_vec();
-    let (client, _) = run.client().await?;
-    let mut interrupt = Interrupt::listen_with_hangup()?;
+    let (client, _) = run.waiting_client(None).await?;
+    let mut interrupt = Interrupt::listen_for_all()?;
 
     // A command with checks must run before they can pass. Any other starts only when its instance is listed.
     let mut registration = Registration {
@@ -156,10 +156,9 @@ impl Registration {
                 continue;
             };
 
+            let (key, value, lease) = (&self.key, &self.value, session.lease);
             tokio::select! {
-                // The watch of the key must leave a member that hangs, too.
-                () = session.moved() => continue,
-                never = restore(session.client(), &self.key, &self.value, session.lease) => match never {},
+                never = session.following(|client| restore(client, key, value, lease)) => match never {},
                 () = session.lost() => notice::warn(format!("lost {}, registering again", self.key)),
             }
             self.session = None;
@@ -192,7 +191,8 @@ impl Registration {
 
         let key = word::bytes(&self.key).into();
         let value = word::bytes(&self.value).into();
-        client.ask(pb::PutRequest { key, value, lease: session.lease, ..Default::default() }).await.map(drop)
+        let put = pb::PutRequest { key, value, lease: session.lease, ..Default::default() };
+        client.insist(put, client.command_deadline()).await.map(drop)
     }
 
     /// Revokes the lease, which removes the key unless another process has taken it over.
@@ -222,7 +222,7 @@ async fn restore(mut client: Client, key: &str, value: &str, lease: i64) -> Infa
 
 async fn restore_until_error(client: &mut Client, key: &str, value: &str, lease: i64) -> Result<Infallible, Failure> {
     let range = pb::RangeRequest { key: word::bytes(key).into(), ..Default::default() };
-    let (mut live, read) = Live::of_range(client.clone(), range, client.command_deadline()).await?;
+    let (mut live, read) = Live::of_range(client.clone(), range, None).await?;
     let mut holder = read.kvs.first().map(|kv| kv.lease);
     loop {
         match holder {

@@ -80,10 +80,10 @@ pub(crate) async fn render(mut run: Invocation) -> Result<(), Failure> {
 
     let (ending, is_ending) = watch::channel(false);
     let commands = Commands::read(&run.values, is_ending)?;
-    let (client, _) = run.client().await?;
+    let (client, _) = if is_once { run.client().await? } else { run.waiting_client(None).await? };
 
     // A signal does not interrupt a round, except for its commands, so that no half-written file remains.
-    let mut interrupt = Interrupt::listen_with_hangup()?;
+    let mut interrupt = Interrupt::listen_for_all()?;
     tokio::spawn(async move {
         interrupt.wait().await;
         ending.send_replace(true);

@@ -66,12 +66,16 @@ fn lines<'a>(look: &'a Look, before: Option<&Look>) -> Vec<Line<'a>> {
 /// In one word, how the cluster is.
 fn state(look: &Look) -> String {
     let away = look.members.iter().filter(|member| member.status.is_err()).count();
+    let has_errors = |member: &&MemberLook| member.status.as_ref().is_ok_and(|status| !status.errors.is_empty());
+    let hindered = look.members.iter().filter(has_errors).count();
     if look.leader().is_none() {
         "no leader".to_owned()
     } else if look.alarms.as_ref().is_some_and(|alarms| !alarms.is_empty()) {
         "alarm".to_owned()
     } else if away > 0 {
         format!("{away} of {} members do not answer", look.members.len())
+    } else if hindered > 0 {
+        format!("{hindered} of {} members cannot write", look.members.len())
     } else {
         "healthy".to_owned()
     }

@@ -1,0 +1,53 @@
+//! The processes of this machine, as Linux shows them in `/proc`.
+
+use std::fs;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+pub(super) fn all_pids() -> impl Iterator<Item = i32> {
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
+/// A process that a child started. Its number may belong to another one later, which begins at another time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Process {
+    pub(super) pid: Pid,
+    pub(super) parent: i32,
+    begun: u64,
+}
+
+impl Process {
+    /// What `/proc` says of it (Linux); `None`: it is gone, or only its exit code is left.
+    pub(super) fn read(pid: i32) -> Option<Self> {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        // The name before it may hold anything.
+        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
+        let ends = matches!(*fields.first()?, "Z" | "X");
+        let (parent, begun) = (fields.get(1)?.parse().ok()?, fields.get(19)?.parse().ok()?);
+        Pid::from_raw(pid).filter(|_| !ends).map(|pid| Self { pid, parent, begun })
+    }
+
+    /// All that a process started, and what those started.
+    pub(super) fn below(root: Pid) -> Vec<Self> {
+        let all: Vec<Self> = all_pids().filter_map(Self::read).collect();
+        let mut found: Vec<Self> = Vec::new();
+        let mut parents = vec![root];
+        while let Some(parent) = parents.pop() {
+            let children = all.iter().filter(|process| process.parent == parent.as_raw_nonzero().get());
+            let children: Vec<Self> = children.filter(|process| !found.contains(process)).copied().collect();
+            parents.extend(children.iter().map(|process| process.pid));
+            found.extend(children);
+        }
+        found
+    }
+
+    pub(super) fn is_alive(&self) -> bool {
+        Self::read(self.pid.as_raw_nonzero().get()).is_some_and(|process| process.begun == self.begun)
+    }
+
+    pub(super) fn send(&self, signal: Signal) {
+        if self.is_alive() {
+            let _ = kill_process(self.pid, signal);
+        }
+    }
+}
