@@ -100,6 +100,11 @@ impl StoreReader {
         self.core.revision.load(Acquire)
     }
 
+    /// Returns the term of the last applied entry. A read that begins afterwards sees all entries of earlier terms.
+    pub fn applied_term(&self) -> u64 {
+        self.core.applied_term.load(Acquire)
+    }
+
     /// Returns the newest revision for which the store has recorded a wall-clock time, or 0 if there is none.
     pub fn marked_revision(&self) -> i64 {
         self.core.state.read().times.newest()

@@ -217,8 +217,26 @@ func TestAnAuditLogThatFailsDropsOrRefuses(t *testing.T) {
 				t.Errorf("the deletion of a key that is no lock ended with %v", err)
 			}
 
+			isHealthy := func(wanted bool) {
+				t.Helper()
+				_, code := d.try("health")
+				top, _ := d.try("top", "--once")
+				says := map[string]bool{"ctl health": code == 0, "top": strings.Contains(top, " healthy ")}
+				for _, page := range []string{"/health", "/readyz"} {
+					code, _ := Page(t, d.server.ClientURL+page)
+					says[page] = code == 200
+				}
+				for who, said := range says {
+					if said != wanted {
+						t.Errorf("healthy for %s: %v", who, said)
+					}
+				}
+			}
+			isHealthy(mode == "drop")
+
 			Must(t, os.Rename(folder+".away", folder))
 			d.server.AwaitLog("the audit log is written again")
+			isHealthy(true)
 			d.run("put last v")
 			inSequence(t, audited(t, folder+"/audit.log", `"event":"dropped","lines":\d+`, `"key":"last"`))
 		})

@@ -50,7 +50,7 @@ pub(super) async fn range(call: &Authorized, request: &RangeRequest) -> Result<R
 
 async fn answer_range(call: &Authorized, request: &RangeRequest) -> Result<Reply, Status> {
     let reply = call.confirmed(Act::Range(request), read(call, request).await)?;
-    answer(&call.header(reply.revision), reply, call.connection())
+    answer(&call.header_of_read(reply.revision), reply, call.connection())
 }
 
 /// Retries a range request that failed because a stored record has a wrong checksum. Keeps retrying while the member
@@ -69,7 +69,7 @@ async fn range_when_repaired(call: &Authorized, request: &RangeRequest) -> Resul
 
 pub(super) async fn range_stream(call: &Authorized, request: RangeRequest) -> Result<Reply, Status> {
     let reply = call.confirmed(Act::Range(&request), read(call, &request).await)?;
-    Ok(answer_in_messages(call.header(reply.revision), reply, call.connection()))
+    Ok(answer_in_messages(call.header_of_read(reply.revision), reply, call.connection()))
 }
 
 /// Reads a key or a range of keys.
@@ -155,7 +155,8 @@ pub(super) async fn delete_range(call: &Authorized, request: DeleteRangeRequest)
 }
 
 pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply, Status> {
-    let answered = if writes_nothing(&request) {
+    let is_read = writes_nothing(&request);
+    let answered = if is_read {
         let read = read_txn(call, |reader| Some(reader.begin_txn(&request))).await;
         call.confirmed(Act::Txn(&request), read)?.expect("it was begun")
     } else {
@@ -172,7 +173,8 @@ pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply,
     };
 
     call.request().note_txn(&answered);
-    answer_fields(&call.header(answered.revision), answered.into_fields(), call.connection()).await
+    let header = if is_read { call.header_of_read(answered.revision) } else { call.header(answered.revision) };
+    answer_fields(&header, answered.into_fields(), call.connection()).await
 }
 
 /// Returns whether a put in any branch names a lease for which `is_meant` holds.

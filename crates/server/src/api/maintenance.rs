@@ -2,7 +2,7 @@
 
 use crate::api::header::header_only;
 use crate::api::kv::unexpected;
-use crate::request::Authorized;
+use crate::request::{Authorized, Obstacle};
 use bytes::Bytes;
 use quorate_go_compat::duration_text;
 use quorate_member::Defragmented;
@@ -112,11 +112,12 @@ pub(super) async fn status(call: &Authorized, question: MomentQuestion, _: Statu
     let applied_index = reader.applied_index();
     let node = call.member().status();
     let downgrade_target = reader.downgrade_target();
-    let mut errors = Vec::new();
-    if node.leader == 0 {
-        errors.push(NO_LEADER.message.into_owned());
-    }
-    errors.extend(reader.alarms().iter().map(alarm_text));
+    let text = |obstacle| match obstacle {
+        Obstacle::NoLeader => NO_LEADER.message.into_owned(),
+        Obstacle::Alarm(alarm) => alarm_text(&alarm),
+        Obstacle::Refusal(status) => status.message.into_owned(),
+    };
+    let errors = call.gate().obstacles().into_iter().map(text).collect();
     Ok(framed(&StatusResponse {
         header: Some(call.header(stats.revision)),
         version: version::reported().to_owned(),

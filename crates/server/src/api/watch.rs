@@ -158,6 +158,7 @@ pub(super) fn watch<B>(request: Arc<Request>, reader: MessageReader<B>) -> Reply
 where
     B: Body<Data = Bytes> + Unpin + Send + 'static,
 {
+    request.keep_identity();
     Reply::Stream(Box::pin(WatchCall {
         reader,
         half_closed: false,
@@ -489,6 +490,8 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             self.eager.subscribe(watch_id);
         }
         if call.is_identified() {
+            // The token may have been ahead of this member when the stream was opened.
+            self.request.keep_identity();
             self.authorized.insert(watch_id, WatcherAuth { call, key, range_end, checked_revision: 0 });
         }
     }

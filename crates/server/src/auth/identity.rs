@@ -25,6 +25,11 @@ pub(crate) enum Standing {
 }
 
 impl Identity {
+    /// Whether the user still exists, with the password by which this identity was proven.
+    pub(crate) fn is_current(&self, view: &AuthView) -> bool {
+        view.user(&self.name).is_some_and(|user| user.identity_revision() <= self.proven)
+    }
+
     /// Whom the store is to judge, as of a view. Another password, or another user of the same name, ends it.
     pub(crate) fn caller(&self, view: &AuthView) -> Caller {
         let holds = || view.user(&self.name).is_none_or(|user| user.identity_revision() <= self.proven);

@@ -64,11 +64,8 @@ impl Tokens {
                     return Err(Unidentified::Ahead);
                 }
                 let session = checked.ok_or(Unidentified::Invalid)?;
-                let user = view.user(&session.name).ok_or(Unidentified::Invalid)?;
-                if session.revision < user.identity_revision() {
-                    return Err(Unidentified::Invalid);
-                }
-                Ok(Identity { name: session.name, proven: session.revision, standing: Standing::Follows })
+                let identity = Identity { name: session.name, proven: session.revision, standing: Standing::Follows };
+                if identity.is_current(view) { Ok(identity) } else { Err(Unidentified::Invalid) }
             }
             Self::Jwt(tokens) => {
                 let session = tokens.check(token, now).ok_or(Unidentified::Invalid)?;

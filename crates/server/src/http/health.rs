@@ -198,7 +198,10 @@ async fn linearizable_read(server: &ServerState) -> Result<(), String> {
         handle.write_barrier().await
     };
     match tokio::time::timeout(handle.call_timeout(), confirming).await.unwrap_or(Err(CallError::TimedOut)) {
-        Ok(()) => serializable_read(server),
+        Ok(()) => {
+            serializable_read(server)?;
+            server.gate.write_refusal().map_or(Ok(()), |refusal| Err(refusal.message.into_owned()))
+        }
         Err(error) if has_read => Err(format!("reads work, but a write failed: {}", Status::from(error).message)),
         Err(error) => Err(read_failure(error, leader_before, handle.status().leader)),
     }

@@ -25,10 +25,6 @@ use std::time::{Duration, Instant};
 /// they recover by themselves when the block ends.
 const BLOCKED: Status =
     Status { code: Code::Unavailable, message: Cow::Borrowed("quorate: an operator has blocked this user or address") };
-const UNAUDITED: Status = Status {
-    code: Code::Unavailable,
-    message: Cow::Borrowed("quorate: this member refuses writes, because it cannot write its audit log"),
-};
 
 /// The key that `etcdctl endpoint health` reads. Reads of this key are exempt from the operator's limits, so that a
 /// limit cannot make the member look unhealthy.
@@ -100,13 +96,12 @@ impl Authorized {
             client.count(self.request.user(), &Counts::default());
         }
 
-        if gate.handle.reader().limits_mark() == 0 { self.unaudited(demand) } else { self.admit_limited(demand, act) }
+        if gate.handle.reader().limits_mark() == 0 { self.refusal(demand) } else { self.admit_limited(demand, act) }
     }
 
-    fn unaudited(&self, demand: Demand) -> Option<Admission> {
-        let is_refused =
-            demand == Demand::Write && self.gate().audit.as_ref().is_some_and(|audit| audit.refuses_writes());
-        is_refused.then(|| ready(Err(UNAUDITED)).boxed())
+    fn refusal(&self, demand: Demand) -> Option<Admission> {
+        let refusal = if demand == Demand::Write { self.gate().write_refusal() } else { None };
+        refusal.map(|status| ready(Err(status)).boxed())
     }
 
     fn admit_limited(&self, demand: Demand, act: Act<'_>) -> Option<Admission> {
@@ -139,7 +134,7 @@ impl Authorized {
                 ahead.push(throttle.clone());
             }
         }
-        if ahead.is_empty() { self.unaudited(demand) } else { Some(self.clone().wait_for(ahead, demand).boxed()) }
+        if ahead.is_empty() { self.refusal(demand) } else { Some(self.clone().wait_for(ahead, demand).boxed()) }
     }
 
     async fn wait_for(self, throttles: Vec<Arc<Throttle>>, demand: Demand) -> Result<(), Status> {
@@ -160,7 +155,7 @@ impl Authorized {
         };
         self.request.unless_stopped(passing).await?;
 
-        match self.unaudited(demand) {
+        match self.refusal(demand) {
             _ if self.is_blocked() => Err(BLOCKED),
             Some(refusal) => refusal.await,
             None => Ok(()),

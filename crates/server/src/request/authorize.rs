@@ -126,6 +126,17 @@ impl Request {
         Ok(Authorized::new(self, who, mark))
     }
 
+    /// Lets the user of a simple token stay identified for as long as this request lasts and the password stays the same. A client
+    /// cannot give an open stream another token. A JSON Web Token still ends at the time that it names.
+    pub(crate) fn keep_identity(&self) {
+        if self.proven.get().is_none()
+            && self.gate.handle.reader().auth_enabled()
+            && let Ok(Principal::User(identity @ Identity { standing: Standing::Follows, .. })) = self.identify()
+        {
+            let _ = self.proven.set(Box::new(identity));
+        }
+    }
+
     /// Identifies the user of a call that failed before it was authorized, so that operators can see who sent the call.
     pub(super) fn identify_late(&self) {
         if self.gate.handle.reader().auth_enabled()
@@ -152,12 +163,10 @@ impl Request {
 
         let view = self.gate.handle.reader().auth();
         if let Some(token) = credentials.token() {
-            return self
-                .gate
-                .authenticator
-                .tokens
-                .identify(token, &view, Moment::now(&self.gate.handle))
-                .map(Principal::User);
+            let identity = self.gate.authenticator.tokens.identify(token, &view, Moment::now(&self.gate.handle));
+            let proven =
+                || self.proven.get().filter(|proven| proven.is_current(&view)).map(|proven| Identity::clone(proven));
+            return identity.or_else(|reason| proven().ok_or(reason)).map(Principal::User);
         }
         Ok(match credentials.common_name() {
             Some(name) => {

@@ -48,11 +48,13 @@ pub(crate) struct Authorized {
     /// The value of [`StoreReader::auth_mark`] when the request was authorized. A different value later means that
     /// users or roles have changed since then.
     mark: u64,
+    /// The term of the store when the request was authorized.
+    term: u64,
 }
 
 impl Authorized {
     pub(super) fn new(request: &Arc<Request>, who: Principal, mark: u64) -> Self {
-        Self { request: request.clone(), who, mark }
+        Self { request: request.clone(), who, mark, term: request.gate.handle.reader().applied_term() }
     }
 
     pub(crate) fn request(&self) -> &Arc<Request> {
@@ -98,6 +100,11 @@ impl Authorized {
     /// Returns a response header with the given revision.
     pub(crate) fn header(&self, revision: i64) -> ResponseHeader {
         self.gate().header(revision)
+    }
+
+    /// Returns the header for data that the call has read. The store may have reached a later term since, which the data lacks.
+    pub(crate) fn header_of_read(&self, revision: i64) -> ResponseHeader {
+        ResponseHeader { raft_term: self.term, ..self.header(revision) }
     }
 
     /// Returns whether authorization looked for the client's credentials, even if it found none. It does not look for

@@ -18,6 +18,7 @@ mod authorized;
 mod ending;
 mod fair_queue;
 mod keys;
+mod obstacle;
 mod origin;
 mod record;
 mod slow;
@@ -32,6 +33,7 @@ pub(crate) use admit::{Admission, Demand};
 pub(crate) use authorize::Freshness;
 pub(crate) use authorized::Authorized;
 pub(crate) use ending::{Ending, every};
+pub(crate) use obstacle::Obstacle;
 pub(crate) use origin::{ClientProtocol, Origin};
 pub(crate) use record::{Record, Reply};
 pub(crate) use slow::log_if_slow_range;
@@ -39,7 +41,7 @@ pub(crate) use v2::V2Request;
 
 use crate::activity::Activity;
 use crate::audit::AuditLog;
-use crate::auth::{Authenticator, Credentials};
+use crate::auth::{Authenticator, Credentials, Identity};
 use crate::backup::Backup;
 use fair_queue::FairQueue;
 use http::HeaderMap;
@@ -56,8 +58,8 @@ use quorate_store::apply::cost::WORK_MAX;
 use quorate_store::error::Error;
 use quorate_telemetry::metrics::Metrics;
 use quorate_telemetry::spans::Tracer;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::sync::watch::Receiver;
@@ -181,14 +183,15 @@ impl Gate {
         self.limits().txn_operations_max.saturating_add(1)
     }
 
-    /// Returns a response header with the given revision.
+    /// Returns a response header with the given revision. Its term is that of the last applied entry, as in etcd: Patroni takes it
+    /// for the age of the data, and a member that catches up knows the newest term long before it has the newest data.
     pub(crate) fn header(&self, revision: i64) -> ResponseHeader {
         let identity = self.handle.identity();
         ResponseHeader {
             cluster_id: identity.cluster_id,
             member_id: identity.member_id,
             revision,
-            raft_term: self.handle.term(),
+            raft_term: self.handle.reader().applied_term(),
         }
     }
 
@@ -214,6 +217,8 @@ pub(crate) struct Request {
     gate: Arc<Gate>,
     origin: Origin,
     credentials: Option<Box<Credentials>>,
+    /// The user that the token of a watch stream has proven. It outlives the token's TTL.
+    proven: OnceLock<Box<Identity>>,
     /// Whether the request must fail if this member knows no leader.
     require_leader: bool,
     /// Id of the last command that the request proposed, or 0 if it proposed none.
@@ -241,6 +246,7 @@ impl Request {
             gate: gate.clone(),
             origin,
             credentials,
+            proven: OnceLock::new(),
             require_leader,
             command: AtomicU64::new(0),
             reads_only: AtomicBool::new(false),

@@ -275,7 +275,7 @@ fn success(call: &Authorized, index: u64, status: StatusCode, body: ReplyBody) -
     headers.insert(CONTENT_TYPE, JSON);
     headers.insert(ETCD_INDEX, HeaderValue::from(index));
     headers.insert(RAFT_INDEX, HeaderValue::from(call.reader().applied_index()));
-    headers.insert(RAFT_TERM, HeaderValue::from(call.member().term()));
+    headers.insert(RAFT_TERM, HeaderValue::from(call.reader().applied_term()));
     response
 }
 

@@ -130,6 +130,7 @@ pub(crate) struct Core {
     /// serve reads only at recent revisions.
     pub(crate) backfill: Backfill,
     pub(crate) applied_index: AtomicU64,
+    pub(crate) applied_term: AtomicU64,
     pub(crate) revision: AtomicI64,
     pub(crate) feature_level: AtomicU32,
     pub(crate) counters: Counters,

@@ -200,6 +200,7 @@ impl Store {
         let core = Arc::new(Core {
             disk: disk.clone(),
             applied_index: AtomicU64::new(state.applied_index),
+            applied_term: AtomicU64::new(state.applied_term),
             revision: AtomicI64::new(revision),
             feature_level: AtomicU32::new(state.feature_level.0),
             auth_mark: AtomicU64::new(auth_mark(&state.auth)),
@@ -457,6 +458,7 @@ impl Store {
             state.revision
         };
 
+        self.core.applied_term.store(term, Release);
         self.hub.publish(revision, events);
         self.core.applied_index.store(index, Release);
         self.count_sizes();
@@ -523,7 +525,7 @@ impl Store {
         let Loaded { log, index, leases, .. } = loading.map_or_else(read_now, Ok)?.finish(self.config.revlog)?;
         let state = state_of(&checkpoint, &log, index, leases);
         let revision = state.revision;
-        let applied_index = state.applied_index;
+        let (applied_index, applied_term) = (state.applied_index, state.applied_term);
 
         self.unfinished = None;
         self.compaction = Compaction::resume(state.compact_revision);
@@ -552,6 +554,7 @@ impl Store {
         self.bytes_since_checkpoint = 0;
 
         self.core.revision.store(revision, Release);
+        self.core.applied_term.store(applied_term, Release);
         self.hub.reset(revision);
         self.core.v2_hub.end_all();
         self.core.applied_index.store(applied_index, Release);

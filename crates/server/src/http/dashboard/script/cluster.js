@@ -116,6 +116,10 @@ function showCluster() {
   for (const { member } of unlinked) {
     warnings.push(`Member ${nameOf(present(home).member.ID)} has no connection to member ${nameOf(member.ID)}.`);
   }
+  const hindered = leader && !alarms.length ? known.filter(({ status }) => status.errors?.length) : [];
+  for (const { member, status } of hindered) {
+    warnings.push(`Member ${nameOf(member.ID)} cannot write (${status.errors?.join("; ")}).`);
+  }
   if (isHomeStrange) warnings.push(STRANGE_HOME);
   for (const seen of known) {
     const share = inUse(seen) / quotaOf(seen);
@@ -137,7 +141,8 @@ function showCluster() {
   else if (alarms.length) showState("alarm", "bad");
   else if (away.length || unlinked.length) {
     showState(`${away.length + unlinked.length} of ${all.length} not reachable`, "warn");
-  } else if (isHomeStrange) showState("reload needed", "warn");
+  } else if (hindered.length) showState(`${hindered.length} of ${all.length} cannot write`, "warn");
+  else if (isHomeStrange) showState("reload needed", "warn");
   else if (all.some(seen => !seen.status && !isLinked(seen))) showState("connecting", "warn");
   else showState("healthy", "good");
 

@@ -1,0 +1,27 @@
+package dashboard
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	. "quorate/tests/harness"
+)
+
+func TestAMemberThatRefusesWritesIsNotHealthy(t *testing.T) {
+	folder := filepath.Join(t.TempDir(), "logs")
+	Must(t, os.Mkdir(folder, 0o700))
+	s := Single(t, Programs(t).Server, "--quorate-audit-log="+folder+"/audit.log", "--quorate-audit-on-full=refuse")
+	p := open(t, s, "")
+	p.await("#state", "healthy")
+
+	Must(t, os.Rename(folder, folder+".away"))
+	// The line of this write is the first that fails, unless that of the start was.
+	Client(t, s).Put(within(t), "k", "v")
+	p.await("#state", "1 of 1 cannot write")
+	p.await("#warnings", "m0 cannot write", "audit log")
+	p.photograph("cannot-write")
+
+	Must(t, os.Rename(folder+".away", folder))
+	p.await("#state", "healthy")
+}
