@@ -54,7 +54,8 @@ impl Namespace {
             apply(&mut entries, &prefix, Change::Put(Entry::of(self, kv)));
         }
         // The observer's own reading knows the keys again, so that a compaction in between is bridged.
-        let mut observer = Observer::start_after(self, Range::prefix(folder.as_bytes()), kvs.0, &kvs.1, Vec::new());
+        let mut observer =
+            Observer::start_after(self, Range::prefix(folder.as_bytes()), kvs.0, Some(&kvs.1), Vec::new());
         let (sender, view) = watch::channel(View { entries: Arc::new(entries), is_connected: true, failure: None });
         let task = Task::spawn(async move {
             let mut connection = observer.connection();

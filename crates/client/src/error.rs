@@ -187,6 +187,12 @@ pub(crate) fn is_too_much(error: &etcd_client::Error) -> bool {
         if REFUSALS.iter().any(|text| status.message().contains(text)))
 }
 
+/// Whether the store has not reached the revision that was asked for.
+pub(crate) fn is_in_future(error: &Error) -> bool {
+    matches!(error, Error::Refused(cause)
+        if matches!(&**cause, etcd_client::Error::GRpcStatus(status) if status.message().contains("future revision")))
+}
+
 /// Whether the revision that was asked for is compacted.
 pub(crate) fn is_compacted(error: &Error) -> bool {
     matches!(error, Error::Refused(cause)

@@ -190,7 +190,7 @@ async fn watch_own_key(store: Store, key: Vec<u8>, token: i64, from: i64, gone: 
     loop {
         let is_gone = match watch.next().await {
             Ok(Batch::Events(events)) => events.iter().any(is_deletion),
-            Ok(Batch::Compacted) => match store.get(&key, etcd_client::GetOptions::new()).await {
+            Ok(Batch::Compacted | Batch::Resumed) => match store.get(&key, etcd_client::GetOptions::new()).await {
                 Ok(got) => {
                     watch.restart(revision_of(got.header()) + 1);
                     got.kvs().first().is_none_or(|kv| kv.create_revision() != token)

@@ -141,7 +141,7 @@ impl Copying {
         self.write(differences).await?;
         self.reached(revision);
 
-        let mut observer = Observer::start_after(&self.namespace, range, revision, &source, Vec::new());
+        let mut observer = Observer::start_after(&self.namespace, range, revision, Some(&source), Vec::new());
         let prefix = self.namespace.path_of(self.source.as_bytes()).to_vec();
         loop {
             let (mut changes, mut newest) = (BTreeMap::new(), 0);

@@ -1,12 +1,13 @@
 //! Changes of a key or of all keys under a path, from any revision on, without a gap.
 //!
-//! It owns the bridge over compactions: it knows which keys live, so that after a gap it can say what changed and what is
+//! It owns the bridge over compactions and restores: it knows which keys live, so that after a gap it can say what changed and what is
 //! gone. What it cannot know are the versions in between: they are compacted away.
 //!
 //! Invariant: what is reported, put together in order, is what the store holds at each revision reported.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -14,7 +15,7 @@ use etcd_client::{Event, EventType, KeyValue};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::Stream;
 
-use crate::error::{Error, Result, is_compacted};
+use crate::error::{Error, Result, is_compacted, is_in_future};
 use crate::namespace::Namespace;
 use crate::resume::{Batch, Resuming};
 use crate::store::{Range, Store, revision_of};
@@ -88,7 +89,8 @@ pub enum Change {
         /// The revision that deleted it; after a compaction the one at which it was seen missing.
         revision: i64,
     },
-    /// Changes are lost to a compaction. What follows, up to and with the revision `until`, is the difference between the
+    /// Changes are lost to a compaction, or undone by a restore; `until` may then be below `after`.
+    /// What follows, up to and with the revision `until`, is the difference between the
     /// last state reported and the state at `until`: one change for each key, without the versions in between.
     Compacted {
         /// The last revision of which all was reported.
@@ -144,7 +146,9 @@ impl Observer {
     async fn start(namespace: &Namespace, range: Range, from: Start) -> Result<Self> {
         let store = namespace.store();
         let (revision, state) = match from {
-            Start::Now | Start::State => store.range(&range, None).await?,
+            Start::Now | Start::State => {
+                store.range(&range, None).await.map(|(revision, state)| (revision, Some(state)))?
+            }
             Start::Revision(revision) if revision < 1 => {
                 return Err(Error::InvalidSetting("an observer's first revision is less than 1"));
             }
@@ -152,35 +156,36 @@ impl Observer {
             Start::Revision(revision) => {
                 let count = etcd_client::GetOptions::new().with_count_only();
                 let newest = revision_of(store.get(&range.first, count).await?.header());
-                let mut state = Vec::new();
+                let mut state = (revision == 1).then(Vec::new);
                 if revision > 1 && revision - 1 <= newest {
                     match store.range(&range, Some(revision - 1)).await {
                         // The watch says the same in a moment, and all keys count as unknown.
                         Err(error) if is_compacted(&error) => {}
-                        read => state = read?.1,
+                        read => state = Some(read?.1),
                     }
                 }
                 (revision - 1, state)
             }
         };
-        let first = if from == Start::State { puts(namespace, &state, 0) } else { Vec::new() };
-        Ok(Self::start_after(namespace, range, revision, &state, first))
+        let first = state.as_ref().filter(|_| from == Start::State).map(|state| puts(namespace, state.iter()));
+        Ok(Self::start_after(namespace, range, revision, state.as_deref(), first.unwrap_or_default()))
     }
 
-    /// Reports `first`, and then what comes after a state that was read at a revision.
+    /// Reports `first`, and then what comes after a state that was read at a revision. `None`: the store did not have that state.
     pub(crate) fn start_after(
         namespace: &Namespace,
         range: Range,
         revision: i64,
-        state: &[KeyValue],
+        state: Option<&[KeyValue]>,
         first: Vec<Change>,
     ) -> Self {
-        let known = revisions_by_key(state);
+        let (known, knows_all) = (versions_by_key(state.unwrap_or_default()), state.is_some());
         let (sender, batches) = mpsc::channel(BATCHES_WAITING_MAX);
         let store = namespace.store().patient();
         let watch = Resuming::new(store.clone(), range.clone(), revision + 1);
         let connected = watch.connected();
-        let observation = Observation { namespace: namespace.clone(), store, range, known, watch, batches: sender };
+        let observation =
+            Observation { namespace: namespace.clone(), store, range, known, knows_all, watch, batches: sender };
         let task = Task::spawn(observation.run(first));
         Self { batches, rest: Vec::new().into_iter(), connected, revision, _task: task }
     }
@@ -239,8 +244,10 @@ struct Observation {
     namespace: Namespace,
     store: Store,
     range: Range,
-    /// The keys that live, with the revision of each value.
-    known: BTreeMap<Vec<u8>, i64>,
+    /// The keys that live, with the [`version_of`] each.
+    known: BTreeMap<Vec<u8>, u64>,
+    /// Whether `known` also has the keys from before the first revision that was observed.
+    knows_all: bool,
     watch: Resuming,
     batches: mpsc::Sender<Result<Vec<Change>>>,
 }
@@ -264,11 +271,32 @@ impl Observation {
     async fn next(&mut self) -> Result<Vec<Change>> {
         match self.watch.next().await? {
             Batch::Events(events) => Ok(events.iter().filter_map(|event| self.change(event)).collect()),
-            Batch::Compacted => match self.difference().await {
-                // Compacted again while it was read page by page.
-                Err(error) if is_compacted(&error) => Ok(Vec::new()),
-                changes => changes,
+            Batch::Resumed if self.is_confirmed().await? => Ok(Vec::new()),
+            Batch::Compacted | Batch::Resumed => loop {
+                match self.difference().await {
+                    // Compacted again while it was read page by page.
+                    Err(error) if is_compacted(&error) => {}
+                    changes => return changes,
+                }
             },
+        }
+    }
+
+    /// Whether the store has what was reported, at the revision up to which it was.
+    async fn is_confirmed(&self) -> Result<bool> {
+        let revision = self.watch.next_revision() - 1;
+        if revision == 0 || !self.knows_all && self.known.is_empty() {
+            return Ok(true);
+        }
+
+        match self.store.range(&self.range, Some(revision)).await {
+            Ok((_, kvs)) => {
+                let mut stored = versions_by_key(&kvs);
+                stored.retain(|key, _| self.knows_all || self.known.contains_key(key));
+                Ok(stored == self.known)
+            }
+            Err(error) if is_compacted(&error) || is_in_future(&error) => Ok(false),
+            Err(error) => Err(error),
         }
     }
 
@@ -276,7 +304,7 @@ impl Observation {
         let kv = event.kv()?;
         match event.event_type() {
             EventType::Put => {
-                self.known.insert(kv.key().to_vec(), kv.mod_revision());
+                self.known.insert(kv.key().to_vec(), version_of(kv));
                 Some(Change::Put(Entry::of(&self.namespace, kv)))
             }
             EventType::Delete => {
@@ -290,24 +318,38 @@ impl Observation {
     async fn difference(&mut self) -> Result<Vec<Change>> {
         let after = self.watch.next_revision() - 1;
         let (until, kvs) = self.store.range(&self.range, None).await?;
-        let before = std::mem::replace(&mut self.known, revisions_by_key(&kvs));
+        let before = std::mem::replace(&mut self.known, versions_by_key(&kvs));
         let mut changes = vec![Change::Compacted { after, until }];
         for key in before.keys().filter(|key| !self.known.contains_key(*key)) {
             changes.push(Change::Delete { path: self.namespace.path_of(key).to_vec(), revision: until });
         }
-        changes.extend(puts(&self.namespace, &kvs, after));
+
+        // A restore brings back values of earlier revisions.
+        let is_news = |kv: &&KeyValue| match before.get(kv.key()) {
+            Some(&version) => version != version_of(kv),
+            None => self.knows_all || kv.mod_revision() > after,
+        };
+        changes.extend(puts(&self.namespace, kvs.iter().filter(is_news)));
+        self.knows_all = true;
         self.watch.restart(until + 1);
         Ok(changes)
     }
 }
 
-fn revisions_by_key(kvs: &[KeyValue]) -> BTreeMap<Vec<u8>, i64> {
-    kvs.iter().map(|kv| (kv.key().to_vec(), kv.mod_revision())).collect()
+/// Tells the values of a key apart. The revision alone does not, since a restored cluster may give it out again.
+fn version_of(kv: &KeyValue) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (kv.mod_revision(), kv.lease(), kv.value()).hash(&mut hasher);
+    hasher.finish()
 }
 
-/// The keys that were written after a revision, in the order of these writes.
-fn puts(namespace: &Namespace, kvs: &[KeyValue], after: i64) -> Vec<Change> {
-    let mut written: Vec<&KeyValue> = kvs.iter().filter(|kv| kv.mod_revision() > after).collect();
+fn versions_by_key(kvs: &[KeyValue]) -> BTreeMap<Vec<u8>, u64> {
+    kvs.iter().map(|kv| (kv.key().to_vec(), version_of(kv))).collect()
+}
+
+/// The keys as changes, in the order in which they were written.
+fn puts<'a>(namespace: &Namespace, kvs: impl Iterator<Item = &'a KeyValue>) -> Vec<Change> {
+    let mut written: Vec<&KeyValue> = kvs.collect();
     written.sort_by_key(|kv| kv.mod_revision());
     written.into_iter().map(|kv| Change::Put(Entry::of(namespace, kv))).collect()
 }

@@ -13,7 +13,8 @@ use tokio::time::timeout;
 use crate::error::{Error, Result, is_transient};
 use crate::store::{ANSWER_BYTES_MAX, Backoff, Range, Store, revision_of};
 
-/// Waits for a wanted change of some key of the range, at or after a revision. After a compaction it returns too: then the caller
+/// Waits for a wanted change of some key of the range, at or after a revision. After a compaction or a broken connection it
+/// returns too: then the caller
 /// looks again.
 pub(crate) async fn changed(store: &Store, range: Range, from: i64, wanted: impl Fn(&Event) -> bool) -> Result<()> {
     let mut watch = Resuming::new(store.patient(), range, from);
@@ -36,6 +37,8 @@ pub(crate) enum Batch {
     Events(Vec<Event>),
     /// The events from the wanted revision on are no more to be had.
     Compacted,
+    /// The watch goes on over a new stream. The cluster may have been restored meanwhile, and lack what was reported.
+    Resumed,
 }
 
 /// A watch on a range, from a revision on.
@@ -70,7 +73,7 @@ impl Resuming {
     /// Begins again at another revision, as after a compaction.
     pub(crate) fn restart(&mut self, next_revision: i64) {
         self.next_revision = next_revision;
-        self.stream = None;
+        (self.stream, self.reopening) = (None, false);
     }
 
     /// Whether the store answers at the moment.
@@ -131,6 +134,10 @@ impl Resuming {
             self.lost_connection();
             return Ok(None);
         }
+        if response.created() && self.reopening {
+            return Ok(Some(Batch::Resumed));
+        }
+
         let newest = response.events().iter().filter_map(Event::kv).map(|kv| kv.mod_revision()).max();
         match newest {
             Some(newest) => {

@@ -15,6 +15,7 @@ on_both!(
     an_observer_reports_from_where_it_is_told,
     an_observer_goes_on_after_a_cut_and_a_restart,
     a_compaction_under_a_lagging_observer_leaves_the_difference,
+    an_observer_follows_a_cluster_that_went_back,
     an_observer_from_a_compacted_revision_starts_with_the_state,
     calls_given_up_in_a_cut_cost_no_watch,
     an_ephemeral_key_lives_with_its_session,
@@ -122,6 +123,42 @@ async fn a_compaction_under_a_lagging_observer_leaves_the_difference(kind: Kind)
     }
     put(&mut client, "app/d/same", "2").await;
     assert_eq!(next(&mut observer).await, "d/same=2");
+}
+
+/// The cluster comes back with fewer revisions, with other values at the same ones, and with more that are compacted.
+async fn an_observer_follows_a_cluster_that_went_back(kind: Kind) {
+    for (others, is_compacted) in [(0, false), (5, false), (5, true)] {
+        let mut cluster = Cluster::start(kind, 1).await;
+        let proxy = Proxy::to(&cluster.members[0].address).await;
+        let namespace = namespace_at(std::slice::from_ref(&proxy.address)).await;
+        let mut client = cluster.client().await;
+        for name in ["same", "other", "lost"] {
+            put(&mut client, &format!("app/d/{name}"), "1").await;
+        }
+        let mut observer = namespace.observe_under("d", Start::Now).await.unwrap();
+        put(&mut client, "app/d/lost", "2").await;
+        assert_eq!(next(&mut observer).await, "d/lost=2");
+
+        proxy.set(Mode::Cut);
+        cluster.members[0].start_empty();
+        cluster.ready(0).await;
+        let mut client = cluster.client().await;
+        put(&mut client, "app/d/same", "1").await;
+        let mut newest = put(&mut client, "app/d/other", "2").await;
+        for _ in 0..others {
+            newest = put(&mut client, "elsewhere", "1").await;
+        }
+        if is_compacted {
+            client.compact(newest, None).await.unwrap();
+        }
+        proxy.set(Mode::Pass);
+
+        for expected in ["compacted", "-d/lost", "d/other=2"] {
+            assert_eq!(next(&mut observer).await, expected, "{others} {is_compacted}");
+        }
+        put(&mut client, "app/d/same", "2").await;
+        assert_eq!(next(&mut observer).await, "d/same=2");
+    }
 }
 
 async fn an_observer_from_a_compacted_revision_starts_with_the_state(kind: Kind) {

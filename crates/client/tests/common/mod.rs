@@ -85,6 +85,13 @@ impl Member {
         }
     }
 
+    /// Kills the member, and starts it without its data.
+    pub fn start_empty(&mut self) {
+        self.kill();
+        std::fs::remove_dir_all(self.folder.join("data")).expect("it had data");
+        self.start();
+    }
+
     /// The processor time that the server has used (Linux).
     pub fn processor_time(&self) -> Duration {
         let id = self.process.as_ref().expect("it runs").id();
