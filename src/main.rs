@@ -59,7 +59,7 @@ fn main() -> ExitCode {
             quorate_cli::v2::main(&arguments, Called::AsEtcd)
         }
         "etcdctl" => quorate_cli::ctl::main(arguments, Called::AsEtcd),
-        quorate_cli::guard::NAME => quorate_cli::guard::main(&arguments),
+        quorate_cli::guard::NAME => quorate_cli::guard::main(),
         "etcdutl" => quorate_cli::utl::main(arguments, Called::AsEtcd),
         _ => {
             let command = if arguments.is_empty() { String::new() } else { arguments.remove(0) };

@@ -258,6 +258,27 @@ func TestACommandEndsWithItsTurn(t *testing.T) {
 	}
 }
 
+// One worker has left its parent, and the other its environment.
+func TestTheGuardFindsDaemonsAndCommandsWithoutTheirVariables(t *testing.T) {
+	t.Parallel()
+	for name, line := range map[string]string{"daemon": "(setsid sh job &); sleep 90", "bare": "exec env -i sh job"} {
+		t.Run(name, func(t *testing.T) {
+			s := newScene(t)
+			s.write("job", "trap '' TERM; trap 'echo two > log' USR1; exec 9> running; flock 9; echo one > log; for i in $(seq 900); do sleep 0.1; done")
+			p := s.start("lock", "e", "--", "sh", "-c", line)
+			s.awaitFile("log", "one\n")
+			if name == "bare" {
+				// A signal is passed on only after the guard was told of the command.
+				Must(t, p.Process.Signal(syscall.SIGUSR1))
+				s.awaitFile("log", "two\n")
+			}
+
+			Must(t, p.Process.Kill())
+			s.run(0, "", "lock", "other", "--", "flock", "running", "true")
+		})
+	}
+}
+
 func TestAHolderWithoutACommandEndsWhenItsKeyIsDeleted(t *testing.T) {
 	s := newScene(t)
 	p := s.start("lock", "e")

@@ -1,33 +1,48 @@
 //! A second process that ends a command if this process is killed, since the command's lock or lease is then given to another.
 //!
 //! The guard reads a pipe, which the kernel closes however this process ends. A signal at the parent's death would reach only a
-//! shell, and not the program that it runs.
+//! shell, and not the program that it runs. The guard starts before the command, which carries its mark in the environment. So a
+//! command is found even if this process is killed before it could name it.
 
-use std::io::Read;
+use std::io::{Read, Write};
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
 use rustix::process::{Pid, Signal};
 
-use super::process::Process;
+use super::process::{Process, all_pids};
 use super::{GRACE, LOOK_PAUSE};
 
 /// The name under which the program is a guard.
 pub const NAME: &str = "quorate-guard";
 
+/// The variable by which a guard knows the processes of its command.
+const MARK: &str = "QUORATE_GUARD";
+
 /// A running guard. Dropping it ends the guard, and spares the command.
 pub(super) struct Guard(Child);
 
 impl Guard {
-    /// Starts the guard of a command. Returns `None` on a system without Linux's `/proc`.
-    pub(super) fn start(command: Pid) -> Option<Self> {
+    /// Starts a guard. Returns `None` on a system without Linux's `/proc`.
+    pub(super) fn start() -> Option<Self> {
         // The link leads to this program even after an upgrade has replaced its file.
         let mut guard = Command::new("/proc/self/exe");
-        guard.arg0(NAME).arg(command.as_raw_nonzero().to_string());
         // In a group of its own, it gets no Ctrl-C.
-        guard.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        guard.arg0(NAME).process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         guard.spawn().ok().map(Self)
+    }
+
+    /// Returns the variable that the command is to get.
+    pub(super) fn mark(&self) -> Option<(&'static str, String)> {
+        Some((MARK, Process::read(self.pid())?.name()))
+    }
+
+    /// Names the command, which may clear its environment as `sudo` does.
+    pub(super) fn assign(&mut self, command: Pid) {
+        if let (Some(pipe), Some(command)) = (&mut self.0.stdin, Process::read(command.as_raw_nonzero().get())) {
+            let _ = pipe.write_all(command.name().as_bytes());
+        }
     }
 
     pub(super) fn pid(&self) -> i32 {
@@ -42,12 +57,16 @@ impl Drop for Guard {
     }
 }
 
-/// The guard's `main`. Its one argument is the command's process id.
-pub fn main(arguments: &[String]) -> i32 {
-    let Some(command) = arguments.first().and_then(|pid| Process::read(pid.parse().ok()?)) else { return 1 };
-    let _ = std::io::stdin().read_to_end(&mut Vec::new());
+/// The guard's `main`.
+pub fn main() -> i32 {
+    let Some(own) = Process::read(std::process::id().cast_signed()) else { return 1 };
+    let mut command = String::new();
+    let _ = std::io::stdin().read_to_string(&mut command);
 
-    let mut family = freeze(vec![command]);
+    let mark = format!("{MARK}={}", own.name());
+    let is_guarded = |process: &Process| process.name() == command || process.has_variable(&mark);
+    let guarded = || all_pids().filter_map(Process::read).filter(is_guarded);
+    let mut family = freeze(guarded());
     for signal in [Signal::TERM, Signal::CONT] {
         family.iter().for_each(|process| process.send(signal));
     }
@@ -56,14 +75,14 @@ pub fn main(arguments: &[String]) -> i32 {
     while family.iter().any(Process::is_alive) && asked.elapsed() < GRACE {
         std::thread::sleep(LOOK_PAUSE);
     }
-    family = freeze(family);
+    family = freeze(family.into_iter().chain(guarded()));
     family.iter().for_each(|process| process.send(Signal::KILL));
     0
 }
 
 /// Pauses processes and all that they have started, so that none of them can start another one unseen. Returns them all.
-fn freeze(mut family: Vec<Process>) -> Vec<Process> {
-    family.retain(Process::is_alive);
+fn freeze(roots: impl Iterator<Item = Process>) -> Vec<Process> {
+    let mut family: Vec<Process> = roots.filter(Process::is_alive).collect();
     loop {
         family.iter().for_each(|process| process.send(Signal::STOP));
         let known = family.len();

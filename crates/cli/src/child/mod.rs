@@ -140,9 +140,12 @@ async fn attend(
     over: impl Future<Output = ()>,
 ) -> Result<bool, ChildFault> {
     let [program, ..] = words else { return Ok(true) };
-    let (mut child, _started) = start(words, variables)?;
-
-    let _guard = pid_of(&child).filter(|_| orphans == Orphans::Adopted).and_then(start_guard);
+    let mut guard = (orphans == Orphans::Adopted).then(start_guard).flatten();
+    let mark = guard.as_ref().and_then(|(guard, _)| guard.mark());
+    let (mut child, _started) = start(words, &[variables, mark.as_slice()].concat())?;
+    if let (Some((guard, _)), Some(command)) = (&mut guard, pid_of(&child)) {
+        guard.assign(command);
+    }
 
     let mut family = Vec::new();
     let ended = async {
@@ -219,9 +222,9 @@ fn start(words: &[String], variables: &[(&str, String)]) -> Result<(Child, Optio
     Ok((child, pid.map(Started)))
 }
 
-fn start_guard(command: Pid) -> Option<(Guard, Started)> {
+fn start_guard() -> Option<(Guard, Started)> {
     let mut started = started();
-    let guard = Guard::start(command)?;
+    let guard = Guard::start()?;
     let entry = Started(guard.pid());
     started.insert(guard.pid());
     Some((guard, entry))

@@ -41,6 +41,17 @@ impl Process {
         found
     }
 
+    /// Returns a name that no other process has until the machine restarts.
+    pub(super) fn name(&self) -> String {
+        format!("{}-{}", self.pid.as_raw_nonzero(), self.begun)
+    }
+
+    /// Returns whether the process was started with this `NAME=VALUE`.
+    pub(super) fn has_variable(&self, variable: &str) -> bool {
+        let variables = fs::read(format!("/proc/{}/environ", self.pid.as_raw_nonzero())).unwrap_or_default();
+        variables.split(|byte| *byte == 0).any(|each| each == variable.as_bytes())
+    }
+
     pub(super) fn is_alive(&self) -> bool {
         Self::read(self.pid.as_raw_nonzero().get()).is_some_and(|process| process.begun == self.begun)
     }
