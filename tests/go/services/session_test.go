@@ -3,10 +3,12 @@ package services
 import (
 	"bytes"
 	"encoding/binary"
+	"fmt"
 	"io"
 	"net"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -90,4 +92,50 @@ func TestALateReplyDoesNotDelayTheNextRenewal(t *testing.T) {
 	awaitTTL("less than a third of the TTL", func(left int64) bool { return left <= 8 })
 	close(released)
 	awaitTTL("a renewal", func(left int64) bool { return left > 15 })
+}
+
+func TestKeepAliveLeavesAMemberThatFallsSilent(t *testing.T) {
+	s := newScene(t)
+	lease, err := s.client.Grant(t.Context(), 6)
+	Must(t, err)
+
+	var isSilent atomic.Bool
+	hold := func([]byte) {
+		if isSilent.Load() {
+			<-t.Context().Done()
+		}
+	}
+	p := s.prepare("lease", "keep-alive", fmt.Sprintf("%x", lease.ID), "--dial-timeout=20s")
+	p.Args[3] = s.relay(hold, hold) + "," + s.server.Endpoint()
+	p.launch().says("keepalived", 1)
+	isSilent.Store(true)
+	p.says("keepalived", 4)
+}
+
+func TestAQuietWatchOutlivesACompactionAndARestart(t *testing.T) {
+	s := newScene(t)
+	var replies atomic.Int64
+	p := s.prepare("watch", "quiet", "--rev=1", "--keepalive-time=1m")
+	p.Args[3] = s.relay(func([]byte) {}, func([]byte) { replies.Add(1) })
+	s.put("quiet", "before")
+	p.launch().says("before", 1)
+
+	s.put("busy", "1")
+	s.put("busy", "2")
+	_, err := s.client.Compact(t.Context(), s.put("busy", "3"))
+	Must(t, err)
+	wanted := replies.Load() + 3
+	Eventually(t, ReadyLimit, "news of the revision", func() error {
+		if replies.Load() < wanted {
+			return Wanted("%d replies", replies.Load())
+		}
+		return nil
+	})
+
+	s.restart()
+	s.run(0, "OK", "put", "quiet", "after")
+	p.says("after", 1)
+	if said := p.said.Text(); strings.Contains(said, "progress") {
+		t.Errorf("the watch shows answers that nobody has asked for: %s", said)
+	}
 }

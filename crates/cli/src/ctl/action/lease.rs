@@ -84,10 +84,11 @@ pub(crate) async fn keep_alive(mut run: Invocation) -> Result<(), Failure> {
 
 /// Renews a lease until it is gone.
 async fn renew(client: Client, lease: i64, renewed: mpsc::Sender<pb::LeaseKeepAliveResponse>) -> Result<(), Failure> {
-    let mut ends = Instant::now() + first_renewal_limit(client.settings().dial_timeout);
+    let mut ttl = first_renewal_limit(client.settings().dial_timeout);
+    let mut ends = Instant::now() + ttl;
     let mut renewals = KeepAlive::new(client, lease);
     loop {
-        let reply = match renewals.renew(Some(ends)).await {
+        let reply = match renewals.renew_anywhere(ttl, ends).await {
             Ok(reply) => reply,
             // Nobody renewed it for as long as it lives.
             Err(_) if Instant::now() >= ends => return Ok(()),
@@ -96,7 +97,7 @@ async fn renew(client: Client, lease: i64, renewed: mpsc::Sender<pb::LeaseKeepAl
         if reply.ttl <= 0 {
             return Ok(());
         }
-        let ttl = Duration::from_secs(reply.ttl.unsigned_abs());
+        ttl = Duration::from_secs(reply.ttl.unsigned_abs());
         ends = Instant::now() + ttl;
         // A reply that nobody has read for so long is not missed.
         let _ = renewed.try_send(reply);

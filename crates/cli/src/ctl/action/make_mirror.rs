@@ -123,7 +123,7 @@ impl Mirror<'_> {
         let revision = if start_revision == 0 { self.copy_all().await? } else { start_revision };
         let (key, range_end) = range_of(&self.renaming.prefix);
         let create = pb::WatchCreateRequest { key, range_end, start_revision: revision + 1, ..Default::default() };
-        let mut watch = Watch::new(self.source.clone(), create);
+        let mut watch = Watch::new(self.source.clone(), create).keeping_up();
         loop {
             let reply = watch.next().await;
             if let Some(reason) = reply.ended {

@@ -45,7 +45,7 @@ pub(crate) async fn watch(mut run: Invocation) -> Result<(), Failure> {
     };
     let (client, printer) = run.waiting_client(None).await?;
     let wish = wish?;
-    let watch = Watch::new(client, wish.create);
+    let watch = Watch::new(client, wish.create).keeping_up();
     follow(watch, printer, &wish.command).await
 }
 
@@ -182,7 +182,7 @@ async fn interactive(
         let line = line.map_err(|fault| Failure::input(format!("error reading watch request line: {fault}")))?;
         match Typed::read(&line, flags, variable)? {
             Typed::Watch(wish) => {
-                let watch = Watch::new(client.clone(), wish.create).asked_by(progress.subscribe());
+                let watch = Watch::new(client.clone(), wish.create).keeping_up().asked_by(progress.subscribe());
                 watches.push(async move { follow(watch, printer, &wish.command).await });
             }
             // Nobody listens while nothing is watched.

@@ -60,6 +60,31 @@ impl KeepAlive {
         }
     }
 
+    /// Works like [`KeepAlive::renew`] for a lease of about this `ttl`. If the member is silent, others are asked beside it, and the
+    /// renewals stay with the one that answers.
+    ///
+    /// # Errors
+    /// As [`KeepAlive::renew`].
+    pub(crate) async fn renew_anywhere(
+        &mut self,
+        ttl: Duration,
+        deadline: Instant,
+    ) -> Result<pb::LeaseKeepAliveResponse, CallError> {
+        let (client, lease) = (self.client.clone(), self.lease);
+        let first = async { Ok((self.renew(Some(deadline)).await?, None)) };
+        let again = |client| async move {
+            let mut other = Self::new(client, lease);
+            Ok((other.renew(Some(deadline)).await?, Some(other)))
+        };
+
+        let (reply, other) = hedged(&client, HEDGE_DELAY.min(ttl / 8), first, again).await?;
+        // The first stream is dropped if it lost, so its late reply cannot pass for that of the next renewal.
+        if let Some(other) = other {
+            *self = other;
+        }
+        Ok(reply)
+    }
+
     async fn renew_over_stream(&mut self) -> Result<pb::LeaseKeepAliveResponse, CallError> {
         let request = pb::LeaseKeepAliveRequest { id: self.lease };
         self.client.measure(&request)?;
@@ -244,18 +269,9 @@ async fn renew_until_lost(
 ) {
     loop {
         let (asked, ends) = (Instant::now(), *certain.borrow());
-        let (client, lease) = (keep_alive.client.clone(), keep_alive.lease);
-        let first = async { Ok((keep_alive.renew(Some(ends)).await?, None)) };
-        let again = |client| async move {
-            let mut other = KeepAlive::new(client, lease);
-            Ok((other.renew(Some(ends)).await?, Some(other)))
-        };
-
-        match hedged(&client, HEDGE_DELAY.min(ttl / 8), first, again).await {
-            Ok((reply, _)) if reply.ttl <= 0 => return,
-            Ok((reply, other)) => {
-                // The first stream is dropped if it lost, so its late reply cannot pass for that of the next renewal.
-                keep_alive = other.unwrap_or(keep_alive);
+        match keep_alive.renew_anywhere(ttl, ends).await {
+            Ok(reply) if reply.ttl <= 0 => return,
+            Ok(reply) => {
                 if moves.borrow().preferred != keep_alive.client.preferred {
                     moves.send_replace(keep_alive.client.clone());
                 }

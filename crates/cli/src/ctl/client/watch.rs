@@ -3,10 +3,13 @@
 //! Not here: showing events. The invariant: no event is delivered twice and none is left out, whichever endpoint the
 //! watch is at.
 
+use std::time::Duration;
+
 use futures::SinkExt;
 use futures::channel::mpsc;
 use quorate_proto::etcdserverpb::{self as pb, watch_client::WatchClient, watch_request::RequestUnion};
 use tokio::sync::broadcast;
+use tokio::time::sleep;
 use tonic::Streaming;
 
 use super::Client;
@@ -16,6 +19,10 @@ use crate::ctl::watch_reply::WatchReply;
 
 /// How many requests of one watch may wait to be sent.
 const REQUESTS_WAITING_MAX: usize = 4;
+/// A watch that keeps up asks for its revision after so long without a reply.
+const QUIET_MAX: Duration = Duration::from_secs(1);
+/// The id in the answer to a request for progress.
+const ALL_WATCHES: i64 = -1;
 /// The reason for a watch that begins below the compaction.
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 /// The reason for a watch that the server ended without saying why.
@@ -31,6 +38,9 @@ pub(crate) struct Watch {
     stream: Option<Stream>,
     /// Each message asks how far the watch is.
     questions: Option<broadcast::Receiver<()>>,
+    /// How many of them wait for an answer.
+    unanswered: u32,
+    keeps_up: bool,
     repeats_last: bool,
     reports_resumption: bool,
     was_created: bool,
@@ -47,6 +57,8 @@ impl Watch {
             create,
             stream: None,
             questions: None,
+            unanswered: 0,
+            keeps_up: false,
             repeats_last: false,
             reports_resumption: false,
             was_created: false,
@@ -59,6 +71,12 @@ impl Watch {
     /// events. What is asked while there is no stream waits for one.
     pub(crate) fn asked_by(self, questions: broadcast::Receiver<()>) -> Self {
         Self { questions: Some(questions), ..self }
+    }
+
+    /// The same watch, which follows the store's revision while its keys do not change. Otherwise it would resume at its last event,
+    /// which a compaction may have passed. Under etcd's name it does not, since etcdctl's does not.
+    pub(crate) fn keeping_up(self) -> Self {
+        Self { keeps_up: self.client.settings().speaks_plainly, ..self }
     }
 
     /// The same watch, which delivers its last revision again after each broken connection, so that its reader can compare them.
@@ -110,12 +128,12 @@ impl Watch {
         let reply = loop {
             tokio::select! {
                 reply = replies.message() => break reply,
-                () = asked(&mut self.questions) => {
-                    let request_union = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
-                    // A stream that has ended is noticed, and made again, by the next reading.
-                    let _ = requests.send(pb::WatchRequest { request_union }).await;
-                }
+                () = asked(&mut self.questions) => self.unanswered = self.unanswered.saturating_add(1),
+                () = sleep(QUIET_MAX), if self.keeps_up => {}
             }
+            let request_union = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+            // A stream that has ended is noticed, and made again, by the next reading.
+            let _ = requests.send(pb::WatchRequest { request_union }).await;
         };
 
         let ended = || CallError { code: tonic::Code::Unavailable, message: "the stream of events ended".to_owned() };
@@ -167,6 +185,10 @@ impl Watch {
             self.create.start_revision = last.mod_revision + i64::from(!self.repeats_last);
         } else if !self.repeats_last {
             self.create.start_revision = self.create.start_revision.max(revision + 1);
+        }
+        if reply.watch_id == ALL_WATCHES && self.keeps_up {
+            // The reader gets only as many answers as it has asked for.
+            self.unanswered = self.unanswered.checked_sub(1)?;
         }
         Some(WatchReply { header: reply.header, events: reply.events, compact_revision: 0, ended: None })
     }
