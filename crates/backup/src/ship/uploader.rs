@@ -295,8 +295,7 @@ impl Uploader {
     /// Lists the storage, writes the manifest once its token is committed, and reads objects back. Returns whether a whole round
     /// has succeeded.
     fn check(&mut self, work: &mut Work<'_>, mark: &BackupMark) -> Result<bool, Failure> {
-        let retention = retention_of(work);
-        let is_due = work.now.ms >= self.survey_ms || self.holds && self.written.retention != Some(retention);
+        let is_due = work.now.ms >= self.survey_ms || self.holds && self.has_unwritten_settings(work);
         if is_due && (self.token.is_none() || work.now.ms >= self.survey_ms) {
             self.survey(work, mark)?;
         }
@@ -376,11 +375,15 @@ impl Uploader {
             ((self.written_ms - self.begun_ms.min(self.written_ms)) / 2).min(longest_ms)
         };
         !self.holds
-            || self.written.retention != Some(retention_of(work))
-            || self.written.history != Some(work.view.history)
+            || self.has_unwritten_settings(work)
             || self.has_unwritten_damage()
             || self.has_unwritten_spans()
             || work.now.ms >= self.written_ms + pause_ms
+    }
+
+    /// A recovery needs the history to compare the backup with the members' data. It changes when an upgraded cluster names it.
+    fn has_unwritten_settings(&self, work: &Work<'_>) -> bool {
+        self.written.retention != Some(retention_of(work)) || self.written.history != Some(work.view.history)
     }
 
     fn has_unwritten_spans(&self) -> bool {
