@@ -1,4 +1,4 @@
-//! Thousands of worlds: every seed is green, every seed is the same twice, and seeds that were red stay.
+//! Thousands of worlds: every seed is green, and every seed is the same twice. `cargo xtask soak` runs many more.
 
 use quorate_sim::world::{Counts, Options, Report, run};
 
@@ -247,69 +247,6 @@ fn a_broken_member_among_changing_ones_costs_nothing_while_there_is_a_quorum() {
         changes += report.counts.changes;
     }
     assert!(noticed > 100 && changes > 250, "{noticed} broken files noticed, {changes} changes");
-}
-
-/// Each seed meets a rare case, and is red when the rule that its comment names is taken out of the code. After a change in what
-/// seeds draw, find new ones: take out each rule in turn, and look for a red seed.
-#[test]
-fn seeds_that_were_red_stay_green() {
-    // 138: a crash takes the first frame of a new log segment: every first frame names the position, so that older segments
-    // stay.
-    // 166: a crash while a member installs a snapshot: store and log must agree on where the log begins.
-    // 214: a read error while a previous value is fetched: the watcher hears of it, and gets no event without the value.
-    // 233: a notice of progress waits when its watcher is cancelled: it goes with the watcher.
-    // 332: a read error within a transaction: the member stops, since to skip the transaction would make it differ.
-    // 2170: a lease is granted under the id of an earlier one, whose expiry was proposed twice: grants and renewals share one
-    // count.
-    // 102224: the rename of `CURRENT` is not synced when a start removes older generations: the names are synced first.
-    // 108265: a checkpoint falls between the steps that mark forgotten records as dead: the oldest are marked first, so that
-    // no deletion is dead before what it deleted.
-    for seed in [138, 166, 214, 233, 332, 2_170, 102_224, 108_265] {
-        green(&run(seed, Options::default()), "");
-    }
-    // A cluster shrinks from two members to one. Raft does not sync the commit index, so a removal is applied only when it is
-    // durably known as committed, and a removed member goes only when another one that has applied the removal says so.
-    for seed in [87, 114, 223] {
-        green(&run(seed, Options { members: true, ..Options::default() }), " --members");
-    }
-    // A watcher that reads history beside others that have news, clients that are still reading when all others are done, and a
-    // lone voter that forgets in a crash what it began.
-    for seed in [100_878, 20_286, 20_921] {
-        green(&run(seed, Options { busy: true, ..Options::default() }), " --busy");
-    }
-    // Two members with slow disks ask for votes at the same moment, again and again: the one that grants a pre-vote waits.
-    green(&run(1328, Options { slow: true, ..Options::default() }), " --slow");
-    // A member is removed while its store is full, and its alarm is still on its way: alarms of removed members count for nothing.
-    let options = Options { admin: true, busy: true, members: true, ..Options::default() };
-    green(&run(40_090, options), " --members --admin --busy");
-    // 203: a member was away when digests were compared, and the cluster rests since then: digests are compared when it is
-    // back.
-    // 236: entries behind a round of digests may be something else than the members' reports.
-    // 1318: all members stop right after a repair: a repaired store still holds the alarm, and must not be replaced for it.
-    for seed in [203, 236, 1318] {
-        green(&run(seed, Options { integrity: true, ..Options::default() }), " --integrity");
-    }
-    // A queued event of a watcher needs a broken record: the watcher begins there again, and not behind its queue.
-    green(&run(911, Options { integrity: true, rot: true, ..Options::default() }), " --rot --integrity");
-    // A read fails while a compressed file is opened: that is no damage, and the next start succeeds.
-    green(&run(33, Options { locks: true, ..Options::default() }), " --locks");
-    // Only a learner has written that the last but one voter is removed: the leader writes its commit index first.
-    green(&run(20_610, Options { rot: true, members: true, ..Options::default() }), " --rot --members");
-    // Members know another one by the URL that it had before that was corrected.
-    for seed in [20_821, 20_961] {
-        green(&run(seed, Options { rot: true, members: true, ..Options::default() }), " --rot --members");
-    }
-    // 62: a member with broken data is alone, though its last checkpoint knows others: it stops and says so.
-    // 215: the same, and its only companion has just joined and has no data yet.
-    // 2060: a snapshot holds a record that is broken and that no client reads: the sender finds it, and sends another
-    // snapshot.
-    // 52387: only one voter has the newest entries, and its store waits to be replaced. A change of members that waits with it
-    // counts as applied for raft, which would not let the voter campaign.
-    // 502984: the only member that can lead waits for a broken record: it asks for it without a leader, too.
-    for seed in [62, 215, 2_060, 52_387, 502_984] {
-        let options = Options { members: true, integrity: true, rot: true, ..Options::default() };
-        green(&run(seed, options), " --rot --members --integrity");
-    }
 }
 
 /// Stores come to differ behind the members' backs: whoever differs is named, and no other; serves nobody; and is like

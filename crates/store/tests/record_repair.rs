@@ -349,6 +349,29 @@ fn an_entry_waits_for_its_record_and_goes_on_where_it_stopped() {
     members.agree();
 }
 
+/// The other members apply the command, so a member that refused it would differ from them.
+#[test]
+fn a_read_that_fails_within_a_command_is_never_its_outcome() {
+    let compare = Compare {
+        target: CompareTarget::Value as i32,
+        key: key_of(1),
+        target_union: Some(TargetUnion::Value("other".into())),
+        ..Compare::default()
+    };
+    let keeps_value = PutRequest { key: key_of(1), ignore_value: true, ..PutRequest::default() };
+    let compares = TxnRequest { compare: vec![compare], ..TxnRequest::default() };
+
+    for operation in [Operation::Txn(compares), Operation::Put(keeps_value)] {
+        let mut members = Members::new(SEGMENT_BYTES);
+        (1..40).for_each(|key| members.apply(vec![put(key, key)]));
+        members.stores[0].checkpoint().unwrap();
+
+        members.disk.fail_read_after(0);
+        let outcome = members.stores[0].apply_commands(members.index + 1, 1, batch(vec![operation]), &|_| true);
+        assert!(outcome.is_err(), "{:?}", outcome.map(|outcome| outcome.replies));
+    }
+}
+
 /// Sends one store's snapshot to another that tells what it has; answers the bytes on the way, and those that were there.
 fn send(from: &mut Store, to: &mut Store) -> (usize, u64) {
     let mut sink = to.receive().unwrap();

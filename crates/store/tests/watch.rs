@@ -553,3 +553,23 @@ fn a_stream_that_takes_nothing_while_much_is_queued_loses_no_event() {
     }
     assert_eq!(revisions, [2, 143]);
 }
+
+/// With a slow client, the stream's queue is never empty.
+#[test]
+fn a_watcher_gets_its_history_while_others_on_its_stream_have_news() {
+    let mut writer = Writer::new();
+    writer.put("old", "1");
+    let history_reader = writer.store.reader().watch_hub().keep(Arc::new(|| {}));
+    let stream = writer.stream(ROOMY);
+    stream.create(spec(KeyRange::new("busy".into(), Bytes::new()), 0)).unwrap();
+    (0..5).for_each(|_| writer.put("busy", "1"));
+    let (late, _) = stream.create(spec(KeyRange::new("old".into(), Bytes::new()), 1)).unwrap();
+
+    let is_history = |delivery: &Delivery| matches!(delivery, Delivery::Events { watch_id, .. } if *watch_id == late);
+    let has_arrived = (0..50).any(|_| {
+        writer.put("busy", "1");
+        history_reader.work();
+        stream.next(1).iter().any(is_history)
+    });
+    assert!(has_arrived);
+}

@@ -3,9 +3,11 @@
 use super::*;
 use bytes::Bytes;
 use prost::Message;
-use quorate_proto::etcdserverpb::{Member, PutRequest, RangeRequest};
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType, Member, PutRequest, RangeRequest};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch, ConfState};
+use quorate_store::auth::cluster_caller;
 use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, StoreConfig};
 use quorate_testing::MemoryDisk;
@@ -110,4 +112,39 @@ fn tasks_wait_behind_an_entry_that_waits_for_a_record() {
     let next = apply_loop.next_postponed().expect("entries");
     assert!(matches!(apply_loop.admit(next), Some(Step::Apply)));
     assert_eq!((apply_all(&mut apply_loop), keys(&apply_loop)), (Some(2), 2));
+}
+
+/// Applies an alarm that the cluster raises for a member.
+fn raise(apply_loop: &mut ApplyLoop<&'static str>, member_id: u64, alarm: AlarmType) {
+    let request = AlarmRequest { action: AlarmAction::Activate as i32, member_id, alarm: alarm as i32 };
+    let operation = Some(Operation::Alarm(request));
+    let batch = CommandBatch {
+        commands: vec![Command { id: 1, operation, caller: Some(cluster_caller()), ..Command::default() }],
+    };
+    let index = apply_loop.store.reader().applied_index() + 1;
+    let entry = CommittedEntry { index, term: 1, payload: Payload::Commands(batch.encode_to_vec().into()) };
+    apply_loop.admit(Task::Entries(vec![entry]));
+    apply_all(apply_loop);
+}
+
+/// A store that has just replaced a broken one still holds the alarm. If all members stop then, none has a better one.
+#[test]
+fn a_sound_store_that_holds_its_members_alarm_is_trusted_at_a_start() {
+    let mut before = apply_loop(3);
+    raise(&mut before, 1, AlarmType::Corrupt);
+
+    let mut restarted = ApplyLoop::new(before.store, 1);
+    restarted.begin();
+    assert_eq!(reported(&mut restarted), ["Node(OwnAlarm { stands: true })"]);
+}
+
+/// Such an alarm was on its way when its member was removed, and nobody would take it back.
+#[test]
+fn the_cluster_raises_no_alarm_for_a_member_that_it_no_longer_has() {
+    let mut apply_loop = apply_loop(3);
+    raise(&mut apply_loop, 4, AlarmType::Nospace);
+    assert!(apply_loop.store.reader().alarms().is_empty());
+
+    raise(&mut apply_loop, 3, AlarmType::Nospace);
+    assert_eq!(apply_loop.store.reader().alarms().len(), 1);
 }

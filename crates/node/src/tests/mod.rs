@@ -2,6 +2,7 @@
 
 mod acks;
 mod cluster;
+mod integrity;
 mod last_voter;
 mod leases;
 mod rejoining;

@@ -8,7 +8,7 @@ use crate::storage::revlog::{Record, RevLog, RevLogConfig, SegmentSet};
 use prost::Message;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::quoratepb::{Checkpoint, LeaseRecord};
-use quorate_testing::{MemoryDisk, SeededRandom};
+use quorate_testing::{Loss, MemoryDisk, SeededRandom};
 use std::sync::Arc;
 
 const ROOT: &str = "data";
@@ -710,6 +710,35 @@ fn on_nfs_a_crash_at_any_step_of_an_installation_leaves_a_whole_store() {
         }
     }
     assert!(old > 10 && new > 10, "{old} old, {new} new");
+}
+
+/// A killed process leaves names that only the operating system's memory has. A start removes what they have replaced.
+#[test]
+fn what_a_start_has_found_after_a_kill_outlives_a_power_cut() {
+    let sender = Fixture::new(2);
+    for installs in [true, false] {
+        for operation in 0.. {
+            assert!(operation < 100, "the work never ends");
+            let mut own = Fixture::new(3);
+            let received = installs.then(|| receive(&own.home, &sender.stream()).unwrap());
+            own.disk.halt_after(operation);
+            let is_done = match received {
+                Some(received) => own.home.promote(&received).is_ok(),
+                None => own.home.write_checkpoint(&Checkpoint { applied_index: 18, ..own.checkpoint.clone() }).is_ok(),
+            };
+            if is_done {
+                break;
+            }
+
+            own.disk.end_life(Loss::Nothing);
+            let found = open(&own.disk).unwrap().1;
+            for seed in 0..8 {
+                let disk = own.disk.fork();
+                disk.crash(seed);
+                assert_eq!(open(&disk).unwrap().1, found, "operation {operation}, seed {seed}");
+            }
+        }
+    }
 }
 
 /// Its folder outlives its removal, so that a sink that was given up notices nothing.
