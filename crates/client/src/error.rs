@@ -152,6 +152,7 @@ pub(crate) fn is_transient(error: &etcd_client::Error) -> bool {
     const UNKNOWN: i32 = 2;
     const DEADLINE_EXCEEDED: i32 = 4;
     const RESOURCE_EXHAUSTED: i32 = 8;
+    const FAILED_PRECONDITION: i32 = 9;
     const INTERNAL: i32 = 13;
     const UNAVAILABLE: i32 = 14;
     match error {
@@ -161,6 +162,8 @@ pub(crate) fn is_transient(error: &etcd_client::Error) -> bool {
             UNKNOWN | RESOURCE_EXHAUSTED if status.message().contains("too many requests") => true,
             // A connection that breaks is `Unknown`, as is a server's error without a code.
             UNKNOWN => !status.message().starts_with("etcdserver:"),
+            // Another endpoint may be a voter.
+            FAILED_PRECONDITION => status.message().contains("not supported for learner"),
             // With a cause beneath it, it is no answer of the store: the server ended the connection as too busy.
             RESOURCE_EXHAUSTED => status.source().is_some(),
             _ => false,
@@ -202,6 +205,13 @@ pub(crate) fn is_compacted(error: &Error) -> bool {
 #[cfg(test)]
 mod tests {
     use tonic::{Code, Status};
+
+    #[test]
+    fn a_learners_refusal_is_no_final_answer() {
+        let is_transient = |text: &str| super::is_transient(&Status::failed_precondition(text).into());
+        assert!(is_transient("etcdserver: rpc not supported for learner"));
+        assert!(!is_transient("etcdserver: lease already exists"));
+    }
 
     // etcd and Quorate send this refusal with different codes.
     #[test]

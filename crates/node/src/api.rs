@@ -399,6 +399,8 @@ pub struct NodeStatus {
     /// - Its store has applied every write that a client may have seen. That includes writes that clients saw on other
     ///   members before those members were removed.
     pub is_newest: bool,
+    /// Whether this member's disk or store has had work and finished none for an election timeout.
+    pub is_stalled: bool,
     /// The highest committed index known.
     pub commit: u64,
     /// The last index in the log.

@@ -443,6 +443,7 @@ impl Node {
             is_learner: self.consensus.is_learner(),
             sole_voter: self.consensus.is_leader() && self.consensus.is_sole_voter(),
             is_newest: self.alone_since.is_some_and(|index| self.applied >= index) && self.consensus.applied_in_term(),
+            is_stalled: self.is_stalled() && !self.is_store_broken(),
             commit: self.consensus.commit(),
             last_index: self.consensus.last_index(),
             last_term: self.consensus.last_term(),

@@ -7,7 +7,10 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	. "quorate/tests/harness"
 )
@@ -115,6 +118,31 @@ func TestAHealthyMemberLeadsWhenTwoStoresHang(t *testing.T) {
 	}
 }
 
+const hangs = "quorate: this member's disk or store hangs"
+
+func TestAWatchThatRequiresALeaderLeavesAFollowerWhoseDiskHangs(t *testing.T) {
+	if !OursIsQuorate(t) {
+		t.Skip("etcd keeps such a watch")
+	}
+	t.Parallel()
+	f := newField(t, Programs(t).Server, 1, nemesis{disks: true})
+	follower := f.others(f.Leader())[0]
+	ctx, cancel := context.WithTimeout(clientv3.WithRequireLeader(t.Context()), ReadyLimit)
+	defer cancel()
+	stream, err := pb.NewWatchClient(follower.Conn()).Watch(ctx)
+	Must(t, err)
+	Must(t, stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte("quiet")}}}))
+	_, err = stream.Recv()
+	Must(t, err)
+
+	defer f.disks[follower].hang()()
+	client := connect(t, f.observer, f.others(follower)...)
+	Eventually(t, ReadyLimit, "a write", func() error { _, err := client.Put(limited(t), "k", "v"); return err })
+	if _, err := stream.Recv(); status.Code(err) != codes.Unavailable || status.Convert(err).Message() != hangs {
+		t.Errorf("the watch ends with %v", err)
+	}
+}
+
 // Writes wait for the disks, and the members say so. Renewals through every member go on for several TTLs.
 func TestSessionsLiveWhileAllDisksHang(t *testing.T) {
 	t.Parallel()
@@ -153,6 +181,9 @@ func TestSessionsLiveWhileAllDisksHang(t *testing.T) {
 	}
 	if <-health == nil {
 		t.Error("a member says that it is healthy while no write can succeed")
+	}
+	if reply, err := f.Members[0].Status(); err != nil || !slices.Contains(reply.Errors, hangs) {
+		t.Errorf("the status, which top and the dashboard show, is %v, %v", reply, err)
 	}
 
 	for _, release := range releases {

@@ -90,7 +90,7 @@ impl Handover {
 }
 
 impl Node {
-    fn is_stalled(&self) -> bool {
+    pub(super) fn is_stalled(&self) -> bool {
         self.handover.stalled_ticks >= self.config.election_ticks as u64
     }
 

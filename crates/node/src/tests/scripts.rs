@@ -305,12 +305,13 @@ pub(super) fn words(id: u64, effect: &Effect) -> String {
         Effect::NoRepairSource => format!("{id}: nobody to repair it"),
         Effect::Refused { ids, reason } => format!("{id}: refuse {ids:?}: {reason:?}"),
         Effect::Status(status) => format!(
-            "{id}: status term={} leader={} changes={}{}{}",
+            "{id}: status term={} leader={} changes={}{}{}{}",
             status.term,
             status.leader,
             status.leader_changes,
             if status.is_learner { " learner" } else { "" },
-            if status.is_newest { " newest" } else { "" }
+            if status.is_newest { " newest" } else { "" },
+            if status.is_stalled { " stalled" } else { "" }
         ),
     }
 }

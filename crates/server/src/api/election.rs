@@ -87,5 +87,5 @@ pub(super) fn observe(call: &Authorized, request: LeaderRequest) -> Reply {
         let response = LeaderResponse { header: Some(header), kv: Some(kv) };
         Ok(Some((Chunk { bytes: framed(&response), messages: 1 }, (observer, name))))
     });
-    Ending::new(call.request()).limit(stream.map_err(|status| dispatch::failed(Method::Observe, status)).boxed())
+    Ending::of_events(call.request()).limit(stream.map_err(|status| dispatch::failed(Method::Observe, status)).boxed())
 }

@@ -176,7 +176,7 @@ where
         read_ahead: Vec::new(),
         unsent_held: None,
         turn: None,
-        ending: Ending::new(&request),
+        ending: Ending::of_events(&request),
         request,
     }))
 }

@@ -1,6 +1,7 @@
 //! Ends calls that could otherwise run forever, such as watches. Such a call ends when the server stops, or when the
-//! client requires a leader and this member has none.
+//! client requires a leader and this member has none. A call that waits for events then also ends if the member hangs.
 
+use super::obstacle::STALLED;
 use super::{Gate, Reply, Request};
 use futures::stream::poll_fn;
 use quorate_net::grpc::body::ChunkStream;
@@ -26,6 +27,8 @@ pub(crate) struct Ending {
     /// leader.
     leader_checks: Option<Interval>,
     checks_without_leader: u32,
+    /// How many checks in a row have found this member left behind. It is `None` if the call needs no events.
+    checks_left_behind: Option<u32>,
 }
 
 /// Waits until the server stops.
@@ -59,12 +62,20 @@ impl Ending {
             stopped: Box::pin(stopped(request.stopping())),
             leader_checks: request.require_leader.then(|| every(request.gate.settings.election_timeout)),
             checks_without_leader: 0,
+            checks_left_behind: None,
         }
+    }
+
+    /// Works like [`Ending::new`], for a call that waits for events. A member that hangs has none, so a client that requires a
+    /// leader is sent to another one. Renewals need no disk, and stay.
+    pub(crate) fn of_events(request: &Request) -> Self {
+        Self { checks_left_behind: Some(0), ..Self::new(request) }
     }
 
     /// Polls for the error that ends the call:
     /// - `STOPPED` when the server stops.
     /// - `NO_LEADER` when the client requires a leader and this member has had none for too long.
+    /// - `STALLED` when such a client waits for events, and this member has been left behind for as long.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
         if self.stopped.as_mut().poll(cx).is_ready() {
             return Poll::Ready(STOPPED);
@@ -76,6 +87,13 @@ impl Ending {
                 self.checks_without_leader = if leaderless { self.checks_without_leader + 1 } else { 0 };
                 if self.checks_without_leader >= CHECKS_WITHOUT_LEADER_MAX {
                     return Poll::Ready(NO_LEADER);
+                }
+
+                if let Some(checks) = &mut self.checks_left_behind {
+                    *checks = if self.gate.is_left_behind() { *checks + 1 } else { 0 };
+                    if *checks >= CHECKS_WITHOUT_LEADER_MAX {
+                        return Poll::Ready(STALLED);
+                    }
                 }
             }
         }

@@ -33,7 +33,7 @@ pub(crate) use admit::{Admission, Demand};
 pub(crate) use authorize::Freshness;
 pub(crate) use authorized::Authorized;
 pub(crate) use ending::{Ending, every};
-pub(crate) use obstacle::Obstacle;
+pub(crate) use obstacle::{Obstacle, STALLED};
 pub(crate) use origin::{ClientProtocol, Origin};
 pub(crate) use record::{Record, Reply};
 pub(crate) use slow::log_if_slow_range;

@@ -12,9 +12,15 @@ const UNAUDITED: Status = Status {
     message: Cow::Borrowed("quorate: this member refuses writes, because it cannot write its audit log"),
 };
 
+/// What a member says whose disk or store makes no progress.
+pub(crate) const STALLED: Status =
+    Status { code: Code::Unavailable, message: Cow::Borrowed("quorate: this member's disk or store hangs") };
+
 /// A reason why writes through this member fail.
 pub(crate) enum Obstacle {
     NoLeader,
+    /// Writes are taken, but they wait for this member's disk or store.
+    Stall,
     /// An alarm of any member. The store decides which writes it stops.
     Alarm(AlarmMember),
     /// This member turns writes away that others may take.
@@ -22,11 +28,18 @@ pub(crate) enum Obstacle {
 }
 
 impl Gate {
-    /// Returns every obstacle that is known without trying a write. A disk that hangs shows only when one is tried.
+    /// Returns every obstacle that is known without trying a write. A disk that hangs shows once an entry has waited for it.
     pub(crate) fn obstacles(&self) -> Vec<Obstacle> {
-        let no_leader = (self.handle.status().leader == 0).then_some(Obstacle::NoLeader);
+        let status = self.handle.status();
+        let own = [(status.leader == 0).then_some(Obstacle::NoLeader), status.is_stalled.then_some(Obstacle::Stall)];
         let alarms = self.handle.reader().alarms().into_iter().map(Obstacle::Alarm);
-        no_leader.into_iter().chain(alarms).chain(self.write_refusal().map(Obstacle::Refusal)).collect()
+        own.into_iter().flatten().chain(alarms).chain(self.write_refusal().map(Obstacle::Refusal)).collect()
+    }
+
+    /// Returns whether this member hangs while other members apply entries without it.
+    pub(crate) fn is_left_behind(&self) -> bool {
+        let status = self.handle.status();
+        status.is_stalled && !status.sole_voter && status.commit > self.handle.reader().applied_index()
     }
 
     /// Returns the obstacle that the log and the store do not enforce. It takes no lock, since every write asks.

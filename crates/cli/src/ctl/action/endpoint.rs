@@ -88,21 +88,28 @@ pub(crate) async fn health(mut run: Invocation) -> Result<(), Failure> {
 /// `health`: all endpoints in one word, again and again with `--watch`.
 pub(crate) async fn cluster_health(mut run: Invocation) -> Result<(), Failure> {
     let settings = settings(&mut run)?;
-    let endpoints = endpoints(&run, &settings).await?;
+    let mut endpoints = endpoints(&run, &settings).await?;
+    let follows_members = run.values.is_set("watch") && run.values.is_set("cluster");
     let printer = printer(&settings);
     let mut interrupt = Interrupt::listen()?;
     let quiet = Arc::new(settings.quiet());
-    let mut shown: Option<Vec<bool>> = None;
+    let mut shown: Option<Vec<(String, bool)>> = None;
     loop {
-        let probes = futures::future::join_all(endpoints.iter().enumerate().map(|(place, endpoint)| {
+        let probes = futures::future::join_all(endpoints.iter().map(|endpoint| {
             // Why one cannot be reached is told as it goes down, and not in each round until it is back.
-            let was_down = shown.as_ref().is_some_and(|news| !news[place]);
+            let was_down = shown.iter().flatten().any(|(known, is_well)| known == endpoint && !is_well);
             probe(if was_down { &quiet } else { &settings }, endpoint)
         }));
-        let probed = tokio::select! {
-            probed = probes => probed,
+        let listing = async { if follows_members { advertised(&quiet, &endpoints).await } else { None } };
+        let (probed, listed) = tokio::select! {
+            answers = futures::future::join(probes, listing) => answers,
             () = interrupt.wait() => return Ok(()),
         };
+        if let Some(listed) = listed.filter(|listed| *listed != endpoints) {
+            endpoints = listed;
+            continue;
+        }
+
         let healths = one_cluster(probed);
         let state: Vec<Option<&str>> = healths.iter().map(|health| health.error.as_deref()).collect();
         let word = match state.iter().filter(|error| error.is_none()).count() {
@@ -111,7 +118,7 @@ pub(crate) async fn cluster_health(mut run: Invocation) -> Result<(), Failure> {
             _ => "healthy",
         };
         // Reasons name times and addresses; only who is well and who is not is news.
-        let news: Vec<bool> = state.iter().map(Option::is_none).collect();
+        let news: Vec<_> = healths.iter().map(|health| (health.endpoint.clone(), health.error.is_none())).collect();
         if shown.as_ref() != Some(&news) {
             printer.print(Printable::EndpointHealth(&healths))?;
             print_warnings(&quiet, &healths).await;
@@ -129,6 +136,13 @@ pub(crate) async fn cluster_health(mut run: Invocation) -> Result<(), Failure> {
             () = interrupt.wait() => return Ok(()),
         }
     }
+}
+
+/// Asks these endpoints for those of today's members. Returns `None` if no quorum answers.
+async fn advertised(settings: &Arc<Settings>, endpoints: &[String]) -> Option<Vec<String>> {
+    let mut client = Client::of_endpoints(settings, endpoints.to_vec()).await.ok()?;
+    let list = client.ask(pb::MemberListRequest { linearizable: true }).await.ok()?;
+    Some(list.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
 }
 
 /// Prints the dangers that healthy members see in their settings, each once. They do not make a cluster unhealthy.

@@ -234,7 +234,7 @@ impl Client {
                 Some(Remedy::LogIn) => Request::METHOD != Method::Authenticate,
                 Some(Remedy::NextMember) => {
                     *refusal = Some(error.clone());
-                    repeat == Repeat::UntilDeadline || asks_for_leader && is_turned_away(&error)
+                    repeat == Repeat::UntilDeadline || endpoints > 1 && is_turned_away(&error)
                 }
                 None => false,
             };

@@ -1,0 +1,45 @@
+package services
+
+import (
+	"strings"
+	"testing"
+
+	. "quorate/tests/harness"
+)
+
+// addLearner starts a learner beside the scene's member, and returns it with its id.
+func (s *scene) addLearner() (*Server, uint64) {
+	learner := NewServer(s.t, Programs(s.t).Server, "learner")
+	added, err := s.client.MemberAddAsLearner(s.t.Context(), []string{learner.PeerURL})
+	Must(s.t, err)
+	learner.Start(s.server.Name+"="+s.server.PeerURL+",learner="+learner.PeerURL, "existing")
+	s.awaitOutput("the learner", learner.ClientURL, []string{"member", "list"})
+	return learner, added.Member.ID
+}
+
+func TestCommandsPassOverALearner(t *testing.T) {
+	s := newScene(t)
+	learner, _ := s.addLearner()
+	voter := s.server
+
+	s.server = &Server{ClientURL: learner.ClientURL + "," + voter.ClientURL}
+	for _, line := range []string{"put c/a 1", "get c/a", "lock job -- true", "register web a a:1 -- true", "role add r"} {
+		s.run(0, "", strings.Fields(line)...)
+	}
+
+	s.server = &Server{ClientURL: learner.ClientURL}
+	s.run(1, "not supported for learner", "put", "c/a", "2")
+}
+
+func TestHealthFollowsTheMembers(t *testing.T) {
+	s := newScene(t)
+	p := s.start("health", "--watch", "--cluster", "--interval=100ms")
+	p.says("cluster is healthy", 1)
+
+	learner, id := s.addLearner()
+	p.says(learner.ClientURL, 1)
+	before := strings.Count(p.said.Text(), "cluster is healthy")
+	_, err := s.client.MemberRemove(t.Context(), id)
+	Must(t, err)
+	p.says("cluster is healthy", before+1)
+}
