@@ -121,6 +121,20 @@ func TestCommandsOutliveAuthEnableTheirTokensAndARestart(t *testing.T) {
 	}
 }
 
+func TestAHolderThatMayNoLongerSeeItsKeyEnds(t *testing.T) {
+	s := newScene(t, "--bcrypt-cost=4")
+	for _, line := range []string{"user add app:a", "role add app", "role grant-permission app --prefix readwrite job", "user grant-role app app"} {
+		s.run(0, "", strings.Fields(line)...)
+	}
+	s.enableAuth()
+	p := s.start("--user=app:a", "lock", "job", "--ttl=8", "--", "sh", "-c", "echo one > log; sleep 90")
+	s.awaitFile("log", "one\n")
+
+	s.run(0, "", s.root("user revoke-role app app")...)
+	s.run(0, "1", s.root("del --prefix job/")...)
+	p.endsWith(1, "")
+}
+
 func TestCommandsWithALoginWaitForTheirCluster(t *testing.T) {
 	s := newScene(t, "--bcrypt-cost=4")
 	s.enableAuth()

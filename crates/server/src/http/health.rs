@@ -10,7 +10,7 @@ use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::status::Status;
 use quorate_net::reply::{TEXT, content, refusal};
 use quorate_node::api::Refusal;
-use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, RangeRequest};
+use quorate_proto::etcdserverpb::{AlarmType, RangeRequest};
 use serde_json::json;
 use std::fmt::Write;
 
@@ -45,7 +45,7 @@ fn excluded(query: &str) -> Vec<&str> {
 }
 
 async fn unhealthy(server: &ServerState, serializable: bool, excluded: &[&str]) -> Option<String> {
-    for alarm in concerning(server) {
+    for alarm in server.gate.alarms() {
         let name = AlarmType::try_from(alarm.alarm).map_or("UNKNOWN", |kind| kind.as_str_name());
         if !excluded.contains(&name) {
             tracing::warn!(alarm = alarm_text(&alarm), "serving /health false due to an alarm");
@@ -159,22 +159,6 @@ fn report(results: &[(&str, Result<(), String>)], verbose: bool) -> (bool, Strin
     (healthy, text)
 }
 
-/// The alarms that concern this member: all, but for those that the cluster raised over another one's data.
-fn concerning(server: &ServerState) -> Vec<AlarmMember> {
-    let reader = server.handle.reader();
-    let (own_id, own_alarms) = (server.handle.identity().member_id, reader.own_alarms());
-    let corrupt = AlarmType::Corrupt as i32;
-    let concerns_another = |alarm: &AlarmMember| {
-        alarm.alarm == corrupt && alarm.member_id != 0 && alarm.member_id != own_id && own_alarms.contains(alarm)
-    };
-    let mut alarms = reader.alarms();
-    alarms.retain(|alarm| !concerns_another(alarm));
-    if reader.is_quarantined() && !alarms.iter().any(|alarm| alarm.alarm == corrupt) {
-        alarms.push(AlarmMember { member_id: own_id, alarm: corrupt });
-    }
-    alarms
-}
-
 fn serializable_read(server: &ServerState) -> Result<(), String> {
     let request = RangeRequest { key: HEALTH_KEY.into(), limit: 1, serializable: true, ..Default::default() };
     server.handle.reader().range(&request).map(drop).map_err(|error| error.to_string())
@@ -218,7 +202,7 @@ fn read_failure(error: CallError, leader_before: u64, leader: u64) -> String {
 }
 
 fn no_corruption(server: &ServerState) -> Result<(), String> {
-    let corrupt = concerning(server).iter().any(|alarm| alarm.alarm == AlarmType::Corrupt as i32);
+    let corrupt = server.gate.alarms().iter().any(|alarm| alarm.alarm == AlarmType::Corrupt as i32);
     if corrupt { Err("alarm activated: CORRUPT".to_owned()) } else { Ok(()) }
 }
 

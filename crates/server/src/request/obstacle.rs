@@ -4,7 +4,7 @@
 
 use super::Gate;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_proto::etcdserverpb::AlarmMember;
+use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
 use std::borrow::Cow;
 
 const UNAUDITED: Status = Status {
@@ -21,7 +21,7 @@ pub(crate) enum Obstacle {
     NoLeader,
     /// Writes are taken, but they wait for this member's disk or store.
     Stall,
-    /// An alarm of any member. The store decides which writes it stops.
+    /// One of [`Gate::alarms`]. The store decides which writes it stops.
     Alarm(AlarmMember),
     /// This member turns writes away that others may take.
     Refusal(Status),
@@ -32,8 +32,25 @@ impl Gate {
     pub(crate) fn obstacles(&self) -> Vec<Obstacle> {
         let status = self.handle.status();
         let own = [(status.leader == 0).then_some(Obstacle::NoLeader), status.is_stalled.then_some(Obstacle::Stall)];
-        let alarms = self.handle.reader().alarms().into_iter().map(Obstacle::Alarm);
+        let alarms = self.alarms().into_iter().map(Obstacle::Alarm);
         own.into_iter().flatten().chain(alarms).chain(self.write_refusal().map(Obstacle::Refusal)).collect()
+    }
+
+    /// Returns the alarms that concern this member: all, but for those that the cluster raised over another one's data.
+    pub(crate) fn alarms(&self) -> Vec<AlarmMember> {
+        let reader = self.handle.reader();
+        let (own_id, own_alarms) = (self.handle.identity().member_id, reader.own_alarms());
+        let corrupt = AlarmType::Corrupt as i32;
+        let concerns_another = |alarm: &AlarmMember| {
+            alarm.alarm == corrupt && alarm.member_id != 0 && alarm.member_id != own_id && own_alarms.contains(alarm)
+        };
+
+        let mut alarms = reader.alarms();
+        alarms.retain(|alarm| !concerns_another(alarm));
+        if reader.is_quarantined() && !alarms.iter().any(|alarm| alarm.alarm == corrupt) {
+            alarms.push(AlarmMember { member_id: own_id, alarm: corrupt });
+        }
+        alarms
     }
 
     /// Returns whether this member hangs while other members apply entries without it.

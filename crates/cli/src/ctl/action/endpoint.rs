@@ -200,19 +200,22 @@ async fn ask_health(settings: &Arc<Settings>, endpoint: &str) -> Result<u64, Str
         Err(error) if error.message != PERMISSION_DENIED => return Err(error.to_string()),
         _ => {}
     }
-    match client.call(alarm::request(AlarmAction::Get, pb::AlarmMember::default()), deadline).await {
-        Ok(reply) if reply.alarms.is_empty() => {
-            // etcd gives its status only to root, and has no refusals of this kind.
-            let errors = client.call(pb::StatusRequest {}, deadline).await.map(|status| status.errors);
-            let refusal = errors.unwrap_or_default().into_iter().find(|error| error.starts_with(OWN_ERROR));
-            refusal.map_or(Ok(reply.header.map_or(0, |header| header.cluster_id)), Err)
-        }
-        Ok(reply) => {
-            let names = reply.alarms.iter().map(|alarm| format!("{} ", alarm.alarm().as_str_name()));
-            Err(format!("Active Alarm(s): {}", names.collect::<String>()))
-        }
-        Err(_) => Err("Unable to fetch the alarm list".to_owned()),
+    let listed = client.call(alarm::request(AlarmAction::Get, pb::AlarmMember::default()), deadline).await;
+    let listed = listed.map_err(|_| "Unable to fetch the alarm list".to_owned())?;
+
+    // etcd gives its status only to root.
+    let obstacles = client.call(pb::StatusRequest {}, deadline).await.ok().map(|status| status.errors);
+    hindrance(&listed.alarms, obstacles.as_deref()).map_or(Ok(listed.header.map_or(0, |header| header.cluster_id)), Err)
+}
+
+/// Returns why a member takes no writes, given the cluster's alarms and the errors of its status. A member that names none is not
+/// hindered by the alarm of another one that repairs itself.
+fn hindrance(alarms: &[pb::AlarmMember], obstacles: Option<&[String]>) -> Option<String> {
+    if alarms.is_empty() || obstacles.is_some_and(<[String]>::is_empty) {
+        return obstacles?.iter().find(|error| error.starts_with(OWN_ERROR)).cloned();
     }
+    let names = alarms.iter().map(|alarm| format!("{} ", alarm.alarm().as_str_name()));
+    Some(format!("Active Alarm(s): {}", names.collect::<String>()))
 }
 
 /// `endpoint status`
@@ -309,4 +312,19 @@ pub(crate) async fn move_leader(mut run: Invocation) -> Result<(), Failure> {
     }
     let message = format!("no leader endpoint given at [{}]", settings.endpoints.join(" "));
     Err(Failure::arguments(message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_alarm_hinders_a_member_unless_its_status_says_otherwise() {
+        let alarms = [pb::AlarmMember { member_id: 1, alarm: pb::AlarmType::Corrupt as i32 }];
+        let named = ["memberID:1 alarm:CORRUPT".to_owned()];
+        assert_eq!(hindrance(&alarms, Some(&[])), None);
+        for obstacles in [None, Some(&named[..])] {
+            assert_eq!(hindrance(&alarms, obstacles).as_deref(), Some("Active Alarm(s): CORRUPT "));
+        }
+    }
 }

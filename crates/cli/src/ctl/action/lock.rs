@@ -68,8 +68,9 @@ async fn loss(session: &mut Session, place: &Place, heeds_key: bool, expired: Fa
     tokio::select! {
         () = session.lost() => expired,
         is_lease_gone = deletion, if heeds_key => match is_lease_gone {
-            true => expired,
-            false => Failure::failed(format!("{} was deleted, so another client may have the turn", word::from_bytes(&place.key))),
+            Ok(true) => expired,
+            Err(unseen) => unseen,
+            Ok(false) => Failure::failed(format!("{} was deleted, so another client may have the turn", word::from_bytes(&place.key))),
         },
     }
 }

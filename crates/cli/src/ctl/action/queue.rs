@@ -14,7 +14,7 @@ use crate::ctl::failure::{self, CallError, Failure};
 use crate::notice;
 use quorate_go_compat::word;
 use std::time::Duration;
-use tokio::time::{sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// The pause after the cluster has refused to show a key to its holder.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
@@ -84,22 +84,34 @@ pub(crate) async fn await_turn(
 }
 
 /// Waits until the key of a place is gone. Returns whether the session's lease is known to have ended, too.
-pub(crate) fn await_deletion(session: &Session, place: Place) -> impl Future<Output = bool> + use<> {
-    let id = session.lease;
+///
+/// # Errors
+/// The cluster has refused to show the key for a whole TTL, so it may be gone unnoticed.
+pub(crate) fn await_deletion(session: &Session, place: Place) -> impl Future<Output = Result<bool, Failure>> + use<> {
+    let (id, ttl) = (session.lease, session.ttl);
     session.following(move |mut client| {
         let place = place.clone();
         async move {
-            let mut is_told = false;
-            while let Err(failure) = place.await_end(&mut client).await {
-                if !std::mem::replace(&mut is_told, true) {
-                    notice::warn(format!("{} is not looked after: {}", word::from_bytes(&place.key), failure.message));
+            // A right that is taken and given again, as a script may do, ends no turn.
+            let mut refused_since = None;
+            loop {
+                let asked = Instant::now();
+                let Err(failure) = place.await_end(&mut client).await else { break };
+                let message = format!("{} is not looked after: {}", word::from_bytes(&place.key), failure.message);
+                match refused_since.filter(|_| asked.elapsed() < ttl) {
+                    Some(since) if asked >= since + ttl => return Err(Failure::failed(message)),
+                    Some(_) => {}
+                    None => {
+                        refused_since = Some(Instant::now());
+                        notice::warn(message);
+                    }
                 }
                 sleep(REFUSED_PAUSE).await;
             }
 
             // The answer only chooses the error's text, and the command must stop soon.
             let lease = client.call(LeaseTimeToLiveRequest { id, keys: false }, None);
-            matches!(timeout(REASON_TIMEOUT, lease).await, Ok(Ok(lease)) if lease.ttl < 0)
+            Ok(matches!(timeout(REASON_TIMEOUT, lease).await, Ok(Ok(lease)) if lease.ttl < 0))
         }
     })
 }

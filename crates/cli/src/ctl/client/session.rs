@@ -126,7 +126,7 @@ pub(crate) struct Session {
     client: watch::Receiver<Client>,
     /// The lease's ID.
     pub(crate) lease: i64,
-    ttl: Duration,
+    pub(crate) ttl: Duration,
     renewing: JoinHandle<()>,
     /// Until when the lease is certain.
     ends: watch::Receiver<Instant>,
