@@ -3,6 +3,7 @@ package faults
 import (
 	"context"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -118,9 +119,7 @@ func TestAHealthyMemberLeadsWhenTwoStoresHang(t *testing.T) {
 	}
 }
 
-const hangs = "quorate: this member's disk or store hangs"
-
-func TestAWatchThatRequiresALeaderLeavesAFollowerWhoseDiskHangs(t *testing.T) {
+func TestCallsThatRequireALeaderLeaveAFollowerWhoseDiskHangs(t *testing.T) {
 	if !OursIsQuorate(t) {
 		t.Skip("etcd keeps such a watch")
 	}
@@ -138,8 +137,12 @@ func TestAWatchThatRequiresALeaderLeavesAFollowerWhoseDiskHangs(t *testing.T) {
 	defer f.disks[follower].hang()()
 	client := connect(t, f.observer, f.others(follower)...)
 	Eventually(t, ReadyLimit, "a write", func() error { _, err := client.Put(limited(t), "k", "v"); return err })
-	if _, err := stream.Recv(); status.Code(err) != codes.Unavailable || status.Convert(err).Message() != hangs {
-		t.Errorf("the watch ends with %v", err)
+	_, watchErr := stream.Recv()
+	_, putErr := pb.NewKVClient(follower.Conn()).Put(ctx, &pb.PutRequest{Key: []byte("k")})
+	for _, err := range []error{watchErr, putErr} {
+		if status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "this member is left behind") {
+			t.Errorf("a call ends with %v", err)
+		}
 	}
 }
 
@@ -182,7 +185,7 @@ func TestSessionsLiveWhileAllDisksHang(t *testing.T) {
 	if <-health == nil {
 		t.Error("a member says that it is healthy while no write can succeed")
 	}
-	if reply, err := f.Members[0].Status(); err != nil || !slices.Contains(reply.Errors, hangs) {
+	if reply, err := f.Members[0].Status(); err != nil || !slices.Contains(reply.Errors, "quorate: this member's disk or store hangs") {
 		t.Errorf("the status, which top and the dashboard show, is %v, %v", reply, err)
 	}
 

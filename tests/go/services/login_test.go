@@ -183,7 +183,8 @@ func TestCommandsLeaveAMemberWithoutALeader(t *testing.T) {
 	})
 
 	s.server = &Server{ClientURL: alone.ClientURL + "," + s.server.ClientURL}
-	for _, line := range []string{"put c/a 1", "get c/a", "lock job --wait=0 -- true", "register web a a:1 -- true", "render c --to-folder=out --once"} {
+	for _, line := range []string{"put c/a 1", "get c/a", "lock job --wait=0 -- true", "register web a a:1 -- true", "render c --to-folder=out --once",
+		"member list", "health --cluster", "endpoint status --cluster", "alarm list", "history c/a", "lease list", "backup status", "du"} {
 		s.run(0, "", strings.Fields(line)...)
 	}
 

@@ -43,3 +43,11 @@ func TestHealthFollowsTheMembers(t *testing.T) {
 	Must(t, err)
 	p.says("cluster is healthy", before+1)
 }
+
+func TestHealthCountsAVoterThatHasNeverStarted(t *testing.T) {
+	s := newScene(t)
+	c := StartCluster(t, Programs(t).Server, 3)
+	s.server = c.Members[0]
+	s.awaitOutput("a fourth voter", "added to cluster", []string{"member", "add", "late", "--peer-urls", NewServer(t, Programs(t).Server, "late").PeerURL})
+	s.run(1, "has never started", "health", "--cluster")
+}

@@ -2,7 +2,7 @@
 
 use crate::api::header::header_only;
 use crate::api::kv::unexpected;
-use crate::request::{Authorized, Obstacle, STALLED};
+use crate::request::{Authorized, Obstacle};
 use bytes::Bytes;
 use quorate_go_compat::duration_text;
 use quorate_member::Defragmented;
@@ -114,7 +114,7 @@ pub(super) async fn status(call: &Authorized, question: MomentQuestion, _: Statu
     let downgrade_target = reader.downgrade_target();
     let text = |obstacle| match obstacle {
         Obstacle::NoLeader => NO_LEADER.message.into_owned(),
-        Obstacle::Stall => STALLED.message.into_owned(),
+        Obstacle::Stall => "quorate: this member's disk or store hangs".to_owned(),
         Obstacle::Alarm(alarm) => alarm_text(&alarm),
         Obstacle::Refusal(status) => status.message.into_owned(),
     };

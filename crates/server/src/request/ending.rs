@@ -1,7 +1,7 @@
 //! Ends calls that could otherwise run forever, such as watches. Such a call ends when the server stops, or when the
-//! client requires a leader and this member has none. A call that waits for events then also ends if the member hangs.
+//! client requires a leader and this member has none. A call that waits for events then also ends if the member is left behind.
 
-use super::obstacle::STALLED;
+use super::obstacle::LEFT_BEHIND;
 use super::{Gate, Reply, Request};
 use futures::stream::poll_fn;
 use quorate_net::grpc::body::ChunkStream;
@@ -66,8 +66,8 @@ impl Ending {
         }
     }
 
-    /// Works like [`Ending::new`], for a call that waits for events. A member that hangs has none, so a client that requires a
-    /// leader is sent to another one. Renewals need no disk, and stay.
+    /// Works like [`Ending::new`], for a call that waits for events. A member that is left behind has none, so a client that
+    /// requires a leader is sent to another one. Renewals need no disk, and stay.
     pub(crate) fn of_events(request: &Request) -> Self {
         Self { checks_left_behind: Some(0), ..Self::new(request) }
     }
@@ -75,7 +75,7 @@ impl Ending {
     /// Polls for the error that ends the call:
     /// - `STOPPED` when the server stops.
     /// - `NO_LEADER` when the client requires a leader and this member has had none for too long.
-    /// - `STALLED` when such a client waits for events, and this member has been left behind for as long.
+    /// - `LEFT_BEHIND` when such a client waits for events, and this member has been left behind for as long.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
         if self.stopped.as_mut().poll(cx).is_ready() {
             return Poll::Ready(STOPPED);
@@ -92,7 +92,7 @@ impl Ending {
                 if let Some(checks) = &mut self.checks_left_behind {
                     *checks = if self.gate.is_left_behind() { *checks + 1 } else { 0 };
                     if *checks >= CHECKS_WITHOUT_LEADER_MAX {
-                        return Poll::Ready(STALLED);
+                        return Poll::Ready(LEFT_BEHIND);
                     }
                 }
             }

@@ -33,7 +33,7 @@ pub(crate) use admit::{Admission, Demand};
 pub(crate) use authorize::Freshness;
 pub(crate) use authorized::Authorized;
 pub(crate) use ending::{Ending, every};
-pub(crate) use obstacle::{Obstacle, STALLED};
+pub(crate) use obstacle::Obstacle;
 pub(crate) use origin::{ClientProtocol, Origin};
 pub(crate) use record::{Record, Reply};
 pub(crate) use slow::log_if_slow_range;
@@ -283,10 +283,14 @@ impl Request {
     }
 
     /// Checks that this member can serve the method in its current state. Fails if the client requires a leader and
-    /// none is known, or if the member is a learner or in quarantine and the method is not allowed there.
+    /// none is known or this member is left behind, or if the member is a learner or in quarantine and the method is not allowed there.
     pub(crate) fn check_member(&self, method: Method) -> Result<(), Status> {
         if self.require_leader && self.gate.handle.status().leader == 0 {
             return Err(NO_LEADER);
+        }
+        // Renewals need neither the disk nor the store.
+        if self.require_leader && method != Method::LeaseKeepAlive && self.gate.is_left_behind() {
+            return Err(obstacle::LEFT_BEHIND);
         }
         if self.gate.is_learner() && !method.has(Property::Learner) {
             return Err(NOT_FOR_LEARNERS);

@@ -12,9 +12,11 @@ const UNAUDITED: Status = Status {
     message: Cow::Borrowed("quorate: this member refuses writes, because it cannot write its audit log"),
 };
 
-/// What a member says whose disk or store makes no progress.
-pub(crate) const STALLED: Status =
-    Status { code: Code::Unavailable, message: Cow::Borrowed("quorate: this member's disk or store hangs") };
+/// The answer to a caller that requires a leader, and so would rather turn to another member than wait.
+pub(super) const LEFT_BEHIND: Status = Status {
+    code: Code::Unavailable,
+    message: Cow::Borrowed("quorate: this member is left behind: its disk hangs, or its store is being repaired"),
+};
 
 /// A reason why writes through this member fail.
 pub(crate) enum Obstacle {
@@ -53,10 +55,11 @@ impl Gate {
         alarms
     }
 
-    /// Returns whether this member hangs while other members apply entries without it.
+    /// Returns whether this member applies nothing while the others may go on without it.
     pub(crate) fn is_left_behind(&self) -> bool {
         let status = self.handle.status();
-        status.is_stalled && !status.sole_voter && status.commit > self.handle.reader().applied_index()
+        let hangs = status.is_stalled && !status.sole_voter && status.commit > self.handle.reader().applied_index();
+        hangs || self.is_quarantined()
     }
 
     /// Returns the obstacle that the log and the store do not enforce. It takes no lock, since every write asks.

@@ -89,7 +89,7 @@ pub(crate) async fn health(mut run: Invocation) -> Result<(), Failure> {
 pub(crate) async fn cluster_health(mut run: Invocation) -> Result<(), Failure> {
     let settings = settings(&mut run)?;
     let mut endpoints = endpoints(&run, &settings).await?;
-    let follows_members = run.values.is_set("watch") && run.values.is_set("cluster");
+    let follows_members = run.values.is_set("cluster");
     let printer = printer(&settings);
     let mut interrupt = Interrupt::listen()?;
     let quiet = Arc::new(settings.quiet());
@@ -100,17 +100,20 @@ pub(crate) async fn cluster_health(mut run: Invocation) -> Result<(), Failure> {
             let was_down = shown.iter().flatten().any(|(known, is_well)| known == endpoint && !is_well);
             probe(if was_down { &quiet } else { &settings }, endpoint)
         }));
-        let listing = async { if follows_members { advertised(&quiet, &endpoints).await } else { None } };
+        let listing = async { if follows_members { members(&quiet, &endpoints).await } else { None } };
         let (probed, listed) = tokio::select! {
             answers = futures::future::join(probes, listing) => answers,
             () = interrupt.wait() => return Ok(()),
         };
-        if let Some(listed) = listed.filter(|listed| *listed != endpoints) {
-            endpoints = listed;
+        let listed = listed.unwrap_or_default();
+        let advertised: Vec<String> = listed.iter().flat_map(|member| member.client_ur_ls.clone()).collect();
+        if !advertised.is_empty() && advertised != endpoints {
+            endpoints = advertised;
             continue;
         }
 
-        let healths = one_cluster(probed);
+        let mut healths = one_cluster(probed);
+        healths.extend(listed.iter().filter_map(unstarted_voter));
         let state: Vec<Option<&str>> = healths.iter().map(|health| health.error.as_deref()).collect();
         let word = match state.iter().filter(|error| error.is_none()).count() {
             0 => "unhealthy",
@@ -138,11 +141,19 @@ pub(crate) async fn cluster_health(mut run: Invocation) -> Result<(), Failure> {
     }
 }
 
-/// Asks these endpoints for those of today's members. Returns `None` if no quorum answers.
-async fn advertised(settings: &Arc<Settings>, endpoints: &[String]) -> Option<Vec<String>> {
+/// Asks these endpoints for today's members. Returns `None` if no quorum answers.
+async fn members(settings: &Arc<Settings>, endpoints: &[String]) -> Option<Vec<pb::Member>> {
     let mut client = Client::of_endpoints(settings, endpoints.to_vec()).await.ok()?;
-    let list = client.ask(pb::MemberListRequest { linearizable: true }).await.ok()?;
-    Some(list.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
+    Some(client.ask(pb::MemberListRequest { linearizable: true }).await.ok()?.members)
+}
+
+/// Such a member has no endpoint yet, but the quorum counts it.
+fn unstarted_voter(member: &pb::Member) -> Option<EndpointHealth> {
+    (member.client_ur_ls.is_empty() && !member.is_learner).then(|| EndpointHealth {
+        endpoint: member.peer_ur_ls.join(","),
+        took: Duration::ZERO,
+        error: Some("this voter was added, and has never started".to_owned()),
+    })
 }
 
 /// Prints the dangers that healthy members see in their settings, each once. They do not make a cluster unhealthy.

@@ -30,7 +30,7 @@ pub(crate) enum Repeat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Leader {
     Needed,
-    /// It answers late.
+    /// It answers late, or only some of these requests. So it is asked last.
     Preferred,
     /// It answers, or the request is meant for this very member.
     Needless,
@@ -84,19 +84,19 @@ calls! {
     pb::LeaseGrantRequest => pb::LeaseGrantResponse: LeaseGrant, UntilDeadline, needed;
     pb::LeaseRevokeRequest => pb::LeaseRevokeResponse: LeaseRevoke, UntilDeadline, needed;
     pb::LeaseTimeToLiveRequest => pb::LeaseTimeToLiveResponse: LeaseTimeToLive, UntilDeadline, needed;
-    pb::LeaseLeasesRequest => pb::LeaseLeasesResponse: LeaseLeases, UntilDeadline;
-    pb::MemberListRequest => pb::MemberListResponse: MemberList, UntilDeadline;
-    pb::MemberAddRequest => pb::MemberAddResponse: MemberAdd, Never;
-    pb::MemberRemoveRequest => pb::MemberRemoveResponse: MemberRemove, Never;
-    pb::MemberUpdateRequest => pb::MemberUpdateResponse: MemberUpdate, Never;
-    pb::MemberPromoteRequest => pb::MemberPromoteResponse: MemberPromote, Never;
-    pb::AlarmRequest => pb::AlarmResponse: Alarm, UntilDeadline;
+    pb::LeaseLeasesRequest => pb::LeaseLeasesResponse: LeaseLeases, UntilDeadline, preferred;
+    pb::MemberListRequest => pb::MemberListResponse: MemberList, UntilDeadline, for_member_list;
+    pb::MemberAddRequest => pb::MemberAddResponse: MemberAdd, Never, preferred;
+    pb::MemberRemoveRequest => pb::MemberRemoveResponse: MemberRemove, Never, preferred;
+    pb::MemberUpdateRequest => pb::MemberUpdateResponse: MemberUpdate, Never, preferred;
+    pb::MemberPromoteRequest => pb::MemberPromoteResponse: MemberPromote, Never, preferred;
+    pb::AlarmRequest => pb::AlarmResponse: Alarm, UntilDeadline, preferred;
     pb::StatusRequest => pb::StatusResponse: Status, UntilDeadline;
     pb::HashKvRequest => pb::HashKvResponse: HashKv, UntilDeadline;
     pb::DefragmentRequest => pb::DefragmentResponse: Defragment, Never;
     pb::MoveLeaderRequest => pb::MoveLeaderResponse: MoveLeader, UntilDeadline;
-    pb::DowngradeRequest => pb::DowngradeResponse: Downgrade, Never;
-    pb::AuthenticateRequest => pb::AuthenticateResponse: Authenticate, UntilDeadline, |_| Leader::Preferred;
+    pb::DowngradeRequest => pb::DowngradeResponse: Downgrade, Never, preferred;
+    pb::AuthenticateRequest => pb::AuthenticateResponse: Authenticate, UntilDeadline, preferred;
     pb::AuthEnableRequest => pb::AuthEnableResponse: AuthEnable, Never, needed;
     pb::AuthDisableRequest => pb::AuthDisableResponse: AuthDisable, Never, needed;
     pb::AuthStatusRequest => pb::AuthStatusResponse: AuthStatus, UntilDeadline, needed;
@@ -113,21 +113,29 @@ calls! {
     pb::AuthRoleDeleteRequest => pb::AuthRoleDeleteResponse: RoleDelete, Never, needed;
     pb::AuthRoleGrantPermissionRequest => pb::AuthRoleGrantPermissionResponse: RoleGrantPermission, Never, needed;
     pb::AuthRoleRevokePermissionRequest => pb::AuthRoleRevokePermissionResponse: RoleRevokePermission, Never, needed;
-    MomentQuestion => MomentAnswer: Status, UntilDeadline;
-    BackupRequest => BackupResponse: Backup, UntilDeadline;
+    MomentQuestion => MomentAnswer: Status, UntilDeadline, preferred;
+    BackupRequest => BackupResponse: Backup, UntilDeadline, preferred;
     own::ActivityRequest => own::ActivityResponse: Activity, UntilDeadline;
     own::KillRequest => own::KillResponse: Kill, Never;
-    own::LimitRequest => own::LimitResponse: Limit, Never;
-    own::UsageRequest => own::UsageResponse: Usage, UntilDeadline;
-    own::HistoryRequest => own::HistoryResponse: History, UntilDeadline;
+    own::LimitRequest => own::LimitResponse: Limit, Never, preferred;
+    own::UsageRequest => own::UsageResponse: Usage, UntilDeadline, preferred;
+    own::HistoryRequest => own::HistoryResponse: History, UntilDeadline, preferred;
 }
 
 fn needed<Request>(_: &Request) -> Leader {
     Leader::Needed
 }
 
+fn preferred<Request>(_: &Request) -> Leader {
+    Leader::Preferred
+}
+
 fn for_range(range: &pb::RangeRequest) -> Leader {
     if range.serializable { Leader::Needless } else { Leader::Needed }
+}
+
+fn for_member_list(list: &pb::MemberListRequest) -> Leader {
+    if list.linearizable { Leader::Preferred } else { Leader::Needless }
 }
 
 fn for_txn(txn: &pb::TxnRequest) -> Leader {

@@ -23,11 +23,13 @@ const LOGIN_IS_DUE: [&str; 3] =
 const PERMISSION_DENIED: &str = "etcdserver: permission denied";
 const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
 /// The beginnings of refusals that come before a write is proposed, and that another member may not give.
-const MEMBER_CANNOT_WRITE: [&str; 3] =
-    ["etcdserver: no leader", "quorate: this member refuses writes", NOT_FOR_LEARNERS];
+const MEMBER_CANNOT_WRITE: [&str; 4] = [
+    "etcdserver: no leader",
+    "quorate: this member refuses writes",
+    "quorate: this member is left behind",
+    NOT_FOR_LEARNERS,
+];
 const NOT_FOR_LEARNERS: &str = "etcdserver: rpc not supported for learner";
-/// A member says this while it replaces its damaged store.
-const CORRUPT: &str = "etcdserver: corrupt cluster";
 
 /// The step that may end an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,10 +77,8 @@ impl Client {
             return matches!(self.settings.identity, Identity::Login { .. }).then_some(Remedy::LogIn);
         }
 
-        let has_others = self.route.targets.len() > 1;
         let may_pass = match error.code {
-            _ if error.message == NOT_FOR_LEARNERS => has_others,
-            _ if error.message == CORRUPT => has_others && deadline.is_none(),
+            _ if error.message == NOT_FOR_LEARNERS => self.route.targets.len() > 1,
             Code::Unavailable => true,
             // The time that a server gives itself may be over before the caller's.
             Code::DeadlineExceeded => deadline.is_none_or(|deadline| Instant::now() < deadline),
