@@ -5,6 +5,7 @@
 
 mod clients;
 mod crates;
+mod drill;
 mod failures;
 mod go;
 mod last_release;
@@ -30,6 +31,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   test PART [PATTERN]
                  the tests of one crate (store) or Go suite (cluster) whose names match; go/backup names the suite
   soak MINUTES   the simulator, random requests and real faults, for about so long and with new seeds
+  drill [DURATION]
+                 runs the cluster of the production checklist through an operator's days, for 10m or so long (90s, 1h)
   performance [PART...]
                  measures the release build beside etcd and prints the tables of docs/performance.md
   ci             the same as test --lints
@@ -49,6 +52,8 @@ fn main() -> ExitCode {
         ["test", part] => steps::test_part(part, None),
         ["test", part, pattern] => steps::test_part(part, Some(pattern)),
         ["soak", minutes] => minutes.parse().context("soak takes a number of minutes").and_then(soak::soak),
+        ["drill"] => drill::drill("10m"),
+        ["drill", duration] => drill::drill(duration),
         ["performance", rest @ ..] => match performance::measure(rest) {
             Ok(()) => return ExitCode::SUCCESS,
             Err(error) => Err(error),
