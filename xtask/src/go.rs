@@ -4,7 +4,7 @@
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
@@ -102,10 +102,18 @@ pub(crate) fn build(suites: &[&str]) -> Result<()> {
                 .current_dir(folder(suite)),
         )?;
     }
-    OLD_PROGRAMS.iter().try_for_each(|program| program.provide(&bin))
+    // `tools` names the suites that cannot run without them.
+    let _ = (old_etcdctl(), old_etcd());
+    Ok(())
 }
 
-/// Provides etcd 3.4 alone, and returns its path.
+/// Provides etcdctl 3.4.
+pub(crate) fn old_etcdctl() -> Result<()> {
+    let [etcdctl, _] = &OLD_PROGRAMS;
+    etcdctl.provide(&test_bin())
+}
+
+/// Provides etcd 3.4, and returns its path.
 pub(crate) fn old_etcd() -> Result<PathBuf> {
     let [_, etcd] = &OLD_PROGRAMS;
     etcd.provide(&test_bin())?;
@@ -152,6 +160,7 @@ impl OldProgram {
     fn provide(&self, bin: &Path) -> Result<()> {
         let Self { name, package, .. } = self;
         let folder = bin.join(package);
+        std::fs::create_dir_all(&folder).with_context(|| format!("creating {}", folder.display()))?;
         let candidates = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())
             .map(|folder| folder.join(name))
             .chain([folder.join("usr/bin").join(name)])
@@ -159,10 +168,9 @@ impl OldProgram {
         let found = || candidates.iter().find(|path| self.is_at(path));
         if found().is_none() {
             eprintln!("unpacking Debian's {package}");
-            std::fs::create_dir_all(&folder).with_context(|| format!("creating {}", folder.display()))?;
             let unpack =
                 format!("apt-get download -q {package} && dpkg-deb -x {package}_*.deb . && rm {package}_*.deb");
-            let unpacked = Command::new("sh").args(["-c", &unpack]).current_dir(&folder).status();
+            let unpacked = Command::new("sh").args(["-c", &unpack]).current_dir(&folder).stdout(Stdio::null()).status();
             ensure!(
                 unpacked.is_ok_and(|status| status.success()) && found().is_some(),
                 "the tests need the {name} 3.4 that distributions ship: install Debian's or Ubuntu's package {package}"

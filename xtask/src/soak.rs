@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::run::{Show, Total, check, root, target_dir, tests};
 use crate::tools::LeftOut;
-use crate::{crates, go};
+use crate::{crates, go, steps};
 
 /// The simulator's flags for each kind of world.
 const WORLDS: [&str; 10] =
@@ -47,6 +47,10 @@ pub(crate) fn soak(minutes: u64) -> Result<Total> {
             suite.envs(settings.map(|(variable, number)| (variable, number.to_string())));
             total = total.and(tests(&format!("go/{name}"), &mut suite, Show::Failures)?);
         }
+    }
+
+    if has_go {
+        total = total.and(steps::test_on_etcd()?);
     }
 
     left_out.tell();

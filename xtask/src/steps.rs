@@ -9,8 +9,8 @@ use crate::rust_clients::{build_protoc, recipes_of_rust, rust_client};
 use crate::tools::LeftOut;
 use crate::{clients, crates, go, last_release};
 
-/// The programs that the command line's golden cases run against: real etcd, from which they were recorded, and ours.
-const GOLDEN_SERVERS: [&str; 2] = ["etcd-peer", "etcd"];
+/// The names of the tests that run a recipe under a fault on real etcd. They show that the tests are right, and only a soak runs them.
+const RECIPES_ON_ETCD: &str = "::etcd";
 
 /// The test of what users install.
 const PACKAGES: &str = "packages for users";
@@ -101,10 +101,7 @@ fn test_all(left_out: &mut LeftOut, beside: Vec<Suite>) -> Result<Total> {
 }
 
 fn test_processes(left_out: &mut LeftOut) -> Result<Total> {
-    let mut total = Total::default();
-    for server in GOLDEN_SERVERS {
-        total = total.and(check(&format!("golden cases on {server}"), &mut golden(server))?);
-    }
+    let total = check("golden cases", &mut golden("etcd"))?;
 
     let suites: Vec<&str> = go::SUITES.into_iter().filter(|name| left_out.allows(name)).collect();
     let languages = clients::LANGUAGES.into_iter().filter(|name| left_out.allows(name)).collect();
@@ -146,10 +143,25 @@ fn clients(languages: Vec<&str>) -> Result<Vec<Suite>> {
         command.args(arguments);
         (name.to_owned(), command)
     };
-    let mut suites = vec![suite("recipes", tested, &recipes), suite("rust client", rust_client("test"), &published)];
+    let on_ours = [&recipes[..], &["--", "--skip", RECIPES_ON_ETCD]].concat();
+    let mut suites = vec![suite("recipes", tested, &on_ours), suite("rust client", rust_client("test"), &published)];
     suites.extend(clients::prepare(&languages)?);
     suites.sort_by_key(|(name, _)| LONG_CLIENTS.iter().position(|long| long == name).unwrap_or(LONG_CLIENTS.len()));
     Ok(suites)
+}
+
+/// Runs those tests on real etcd that the ordinary run has only on Quorate. The Go programs must have been built.
+pub(crate) fn test_on_etcd() -> Result<Total> {
+    build_protoc()?;
+    let mut recipes = recipes_of_rust("test");
+    recipes
+        .args(["--quiet", "--locked", "--test", "faults", "--", RECIPES_ON_ETCD])
+        .env("RUST_TEST_THREADS", RECIPES_AT_A_TIME);
+    Ok(check("golden cases on etcd", &mut golden("etcd-peer"))?.and(tests(
+        "recipes on etcd",
+        &mut recipes,
+        Show::Failures,
+    )?))
 }
 
 /// `cargo xtask test-programs`

@@ -23,7 +23,11 @@ macro_rules! command {
 const GO: Tool =
     Tool { name: "Go 1.26 or later (https://go.dev/doc/install)", package: "", is_there: crate::go::is_there };
 const ROOT: Tool = Tool { name: "root's rights", package: "", is_there: || answers("id", &["-u"], "0") };
-const OLD_CLIENT: Tool = command!("etcdctl", "etcd-client");
+const OLD_CLIENT: Tool =
+    Tool { name: "etcdctl 3.4", package: "etcd-client", is_there: || crate::go::old_etcdctl().is_ok() };
+/// Installing its package would start a server, so that is only ever unpacked.
+const OLD_SERVER: Tool =
+    Tool { name: "etcd 3.4 (Debian's etcd-server)", package: "", is_there: || crate::go::old_etcd().is_ok() };
 const IP: Tool = command!("ip", "iproute2");
 const CURL: Tool = command!("curl", "curl");
 const OPENSSL: Tool = command!("openssl", "openssl");
@@ -44,14 +48,15 @@ const POSTGRES: Tool = Tool {
 };
 
 /// What every test with real processes needs.
-const ALL: [Tool; 2] = [GO, OLD_CLIENT];
+const ALL: [Tool; 1] = [GO];
 
 /// What single parts need beyond that.
-const PARTS: [(&str, &[Tool]); 18] = [
+const PARTS: [(&str, &[Tool]); 20] = [
     ("apiserver", &[ROOT, CURL, command!("kube-apiserver", ""), command!("helm", "")]),
+    ("backup", &[OLD_SERVER]),
     ("cluster", &[ROOT, IP]),
     ("dashboard", &[command!("chromium", "chromium"), command!("certutil", "libnss3-tools"), OPENSSL]),
-    ("etcdctl", &[command!("zsh", "zsh"), command!("fish", "fish")]),
+    ("etcdctl", &[OLD_CLIENT, command!("zsh", "zsh"), command!("fish", "fish")]),
     ("faults", &[ROOT, IP, command!("mkfs.ext4", "e2fsprogs"), command!("cc", "gcc")]),
     (
         "stories",
@@ -60,6 +65,7 @@ const PARTS: [(&str, &[Tool]); 18] = [
             IP,
             CURL,
             VENV,
+            OLD_CLIENT,
             command!("unshare", "util-linux"),
             command!("dig", "bind9-dnsutils"),
             command!("haproxy", "haproxy"),
@@ -70,11 +76,12 @@ const PARTS: [(&str, &[Tool]); 18] = [
         &[Tool { name: "the repository's history", package: "", is_there: crate::last_release::is_there }],
     ),
     ("moments", &[command!("weed", "")]),
-    ("node", &[command!("node", "nodejs"), command!("npm", "npm")]),
+    ("node", &[OLD_SERVER, command!("node", "nodejs"), command!("npm", "npm")]),
     ("java", &[command!("javac", "openjdk-17-jdk-headless"), command!("mvn", "maven")]),
-    ("python", &[VENV, POSTGRES, command!("promtool", "prometheus"), OPENSSL, CURL, command!("jq", "jq")]),
+    ("python", &[OLD_SERVER, VENV, POSTGRES, command!("promtool", "prometheus"), OPENSSL, CURL, command!("jq", "jq")]),
     ("services", &[ROOT]),
     ("tls", &[OPENSSL]),
+    ("v2", &[OLD_CLIENT, OLD_SERVER]),
     (
         "packages for users",
         &[
@@ -96,9 +103,6 @@ const PARTS: [(&str, &[Tool]); 18] = [
     ("workflows", &[command!("actionlint", "")]),
     ("dependencies", &[command!("cargo-deny", "")]),
 ];
-
-/// Parts that need what Debian does not have: CI does without them where it cannot get it.
-const OPTIONAL: [&str; 5] = ["apiserver", "moments", "rolling upgrade", "workflows", "dependencies"];
 
 fn is_command(name: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -142,9 +146,9 @@ impl LeftOut {
         false
     }
 
-    /// How many parts were left out, but for those that any machine may leave out.
+    /// How many parts were left out.
     pub(crate) fn count(&self) -> usize {
-        self.parts.iter().filter(|(part, _)| !OPTIONAL.contains(&part.as_str())).count()
+        self.parts.len()
     }
 
     /// Says what was left out, and what to do about it.
@@ -174,10 +178,10 @@ fn install_command(packages: &[&'static str]) -> Option<String> {
 /// Debian's packages that any test needs and this machine lacks.
 pub(crate) fn missing_packages() -> Vec<&'static str> {
     let all = ALL.iter().chain(PARTS.iter().flat_map(|(_, tools)| *tools));
-    let mut packages: Vec<&str> = missing(all).iter().map(|tool| tool.package).collect();
+    let mut packages: Vec<&str> =
+        missing(all.filter(|tool| !tool.package.is_empty())).iter().map(|tool| tool.package).collect();
     packages.sort_unstable();
     packages.dedup();
-    packages.retain(|package| !package.is_empty());
     packages
 }
 
@@ -198,7 +202,7 @@ mod tests {
         assert!(!left_out.note("b", missing(&[ABSENT])) && !left_out.note("c", missing(&[ABSENT])));
         assert_eq!(left_out.count(), 2);
         assert!(!left_out.note("apiserver", missing(&[ABSENT])));
-        assert_eq!(left_out.count(), 2);
+        assert_eq!(left_out.count(), 3);
         let command = install_command(&left_out.packages).expect("a package");
         assert!(command.ends_with("apt-get install --no-install-recommends no-such-package"), "{command}");
     }

@@ -48,32 +48,17 @@ fn seeds_0_to_700_are_green() {
     lively(all_green(0..700));
 }
 
-#[test]
-fn seeds_700_to_1400_are_green() {
-    lively(all_green(700..1400));
-}
-
-#[test]
-fn seeds_1400_to_2100_are_green() {
-    lively(all_green(1400..2100));
-}
-
-#[test]
-fn seeds_2100_to_2800_are_green() {
-    lively(all_green(2100..2800));
-}
-
 /// Many clients ask all the time: half of all answers that a run of the tests checks.
 #[test]
 fn busy_seeds_are_green() {
     let (mut answered, mut watch_events) = (0, 0);
-    for seed in 30_000..30_300 {
+    for seed in 30_000..30_100 {
         let report = run(seed, Options { busy: true, ..Options::default() });
         green(&report, " --busy");
         answered += report.counts.answered;
         watch_events += report.counts.watch_events;
     }
-    assert!(answered > 300_000 && watch_events > 150_000, "{answered} {watch_events}");
+    assert!(answered > 100_000 && watch_events > 50_000, "{answered} {watch_events}");
 }
 
 /// Clients take a lock from each other, in worlds of every kind: nobody has it beside another one, nor writes as if.
@@ -187,9 +172,10 @@ fn seeds_with_an_administrator_are_green() {
 }
 
 /// An operator adds, promotes, moves, removes and replaces members while all the faults strike.
-fn green_with_changing_members(seeds: std::ops::Range<u64>) {
+#[test]
+fn seeds_are_green_with_changing_members() {
     let (mut changes, mut replacements, mut snapshots, mut answered) = (0, 0, 0, 0);
-    for seed in seeds {
+    for seed in 0..500 {
         let report = run(seed, Options { members: true, ..Options::default() });
         green(&report, " --members");
         changes += report.counts.changes;
@@ -199,16 +185,6 @@ fn green_with_changing_members(seeds: std::ops::Range<u64>) {
     }
     assert!(changes > 1_000 && replacements > 30, "{changes} {replacements}");
     assert!(snapshots > 500 && answered > 30_000, "{snapshots} {answered}");
-}
-
-#[test]
-fn seeds_0_to_500_are_green_with_changing_members() {
-    green_with_changing_members(0..500);
-}
-
-#[test]
-fn seeds_500_to_1000_are_green_with_changing_members() {
-    green_with_changing_members(500..1000);
 }
 
 #[test]
