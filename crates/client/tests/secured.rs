@@ -6,15 +6,15 @@ use common::{Cluster, Kind, LIMIT, eventually, soon, value};
 use quorate_client::etcd_client::{Certificate, Client, Permission, TlsOptions};
 use quorate_client::{Error, Instance, Namespace, Session, SessionOptions, connect_options};
 
-on_both!(a_user_of_one_namespace_coordinates_within_it);
+on_both!(a_user_of_one_namespace_coordinates_within_it, recipes_outlive_their_token_and_a_restart);
 
 /// Whom the certificate names: each member has an address of its own.
 const NAME: &str = "store.test";
 
 /// A cluster of one member with TLS, and users: `root`, and `app` for the keys under `app/`.
-async fn secured(kind: Kind) -> Cluster {
+async fn secured(kind: Kind, token_ttl: &str) -> Cluster {
     let issued = rcgen::generate_simple_self_signed([NAME.to_owned()]).unwrap();
-    let folder = std::env::temp_dir().join(format!("quorate-certificate-{}-{kind:?}", std::process::id()));
+    let folder = std::env::temp_dir().join(format!("quorate-certificate-{}-{kind:?}-{token_ttl}", std::process::id()));
     std::fs::create_dir_all(&folder).unwrap();
     let (certificate, key) = (folder.join("server.pem"), folder.join("server-key.pem"));
     std::fs::write(&certificate, issued.cert.pem()).unwrap();
@@ -26,6 +26,7 @@ async fn secured(kind: Kind) -> Cluster {
         // Whoever logged in does so again after the restart, and each try has a second: a busy etcd takes longer than that for
         // the usual cost, and the tries pile up.
         ("--bcrypt-cost", "4"),
+        ("--auth-token-ttl", token_ttl),
     ];
     let mut cluster = Cluster::start_with(kind, 1, "https", &arguments, connect_options().with_tls(tls)).await;
 
@@ -42,7 +43,7 @@ async fn secured(kind: Kind) -> Cluster {
 }
 
 async fn a_user_of_one_namespace_coordinates_within_it(kind: Kind) {
-    let mut cluster = secured(kind).await;
+    let mut cluster = secured(kind, "300").await;
     let wrong = cluster.options.clone().with_user("app", "another word");
     assert!(Client::connect(cluster.endpoints(), Some(wrong)).await.is_err());
 
@@ -78,4 +79,28 @@ async fn a_user_of_one_namespace_coordinates_within_it(kind: Kind) {
     assert!(leadership.is_held());
     registered.deregister().await;
     soon("the instance goes", instances.wait_for(|present| present.by_name.is_empty())).await.unwrap();
+}
+
+async fn recipes_outlive_their_token_and_a_restart(kind: Kind) {
+    let mut cluster = secured(kind, "3").await;
+    let namespace = cluster.namespace().await;
+    let mut instances = namespace.discover("web").await.unwrap();
+    let instance = Instance::at("10.0.0.1:80");
+    let registered = namespace.register("web", "1", &instance, SessionOptions::ttl(LIMIT)).await.unwrap();
+    soon("the instance", instances.wait_for(|present| present.by_name.len() == 1)).await.unwrap();
+
+    // A lease that is longer than a token's life serves as the clock.
+    let lease = cluster.client().await.lease_grant(5, None).await.unwrap().id();
+    eventually("the end of the lease", || async {
+        cluster.client().await.lease_time_to_live(lease, None).await.is_ok_and(|left| left.ttl() < 0)
+    })
+    .await;
+    cluster.members[0].kill();
+    cluster.members[0].start();
+    cluster.ready(0).await;
+
+    let _second = namespace.register("web", "2", &instance, SessionOptions::ttl(LIMIT)).await.unwrap();
+    soon("both instances", instances.wait_for(|present| present.by_name.len() == 2)).await.unwrap();
+    registered.deregister().await;
+    soon("the first one goes", instances.wait_for(|present| present.by_name.len() == 1)).await.unwrap();
 }
