@@ -64,6 +64,16 @@ func (a *automatic) awaitVoters(through *Server, names ...string) {
 		if found := voters(a.t, client); !slices.Equal(found, names) || learner(a.t, client) != "" {
 			return Wanted("they are %v", found)
 		}
+
+		// A member applies its promotion a moment after the leader, and refuses calls until then.
+		for _, s := range a.Members {
+			if !slices.Contains(names, s.Name) || s.Ended() {
+				continue
+			}
+			if status, err := s.Status(); err == nil && status.IsLearner {
+				return Wanted("%s has not applied its promotion", s.Name)
+			}
+		}
 		return nil
 	})
 }
