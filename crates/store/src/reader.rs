@@ -13,7 +13,6 @@ pub use crate::mvcc::scan::{KeptFiles, LongRange, RangeItems, RangeReply, Ranged
 pub use txns::{Turn, TxnReading};
 
 use crate::apply::cost::{self, Cost};
-use crate::apply::txn::awaits_history;
 use crate::auth::{Act, AuthError, AuthView};
 use crate::error::Error;
 use crate::kv::range::KeyRange;
@@ -22,7 +21,6 @@ use crate::meta::downgrade;
 use crate::meta::feature_level::FeatureLevel;
 use crate::meta::lease::Leases;
 use crate::meta::times::Unknown;
-use crate::mvcc::backfill::WHOLE_HISTORY;
 use crate::mvcc::compaction_hashes::HashKv;
 use crate::mvcc::hash;
 use crate::mvcc::scan;
@@ -62,7 +60,7 @@ pub struct StoreStats {
     pub disk_bytes: u64,
     /// The part of `disk_bytes` that holds live data.
     pub live_bytes: u64,
-    /// Size of the store after compression, plus the size of the saved key index files, in bytes.
+    /// Size of the store after compression, plus the size of the saved key index, in bytes.
     pub file_bytes: u64,
     /// Number of sealed segment files (no longer appended to) that wait for compression or are being compressed.
     pub pending_compressions: u64,
@@ -197,23 +195,6 @@ impl StoreReader {
     /// which the caller can run on another thread.
     pub fn begin_range(&self, request: &RangeRequest) -> Result<Ranged, Error> {
         scan::begin(&self.core, request, None)
-    }
-
-    /// Returns whether the store has yet to load its older versions, as is the case just after a start.
-    pub fn lacks_history(&self) -> bool {
-        self.core.backfill.lacks(WHOLE_HISTORY)
-    }
-
-    /// Returns whether applying an operation would have to wait until the store has loaded its older versions. That can
-    /// happen just after a start.
-    pub fn awaits_history(&self, operation: &Operation) -> bool {
-        awaits_history(&self.core, operation)
-    }
-
-    /// Loads the older versions that the store still lacks after a start. This reads files, so do not call it on a network
-    /// thread.
-    pub fn load_history(&self) -> Result<(), Error> {
-        self.core.load_history(WHOLE_HISTORY).map_err(|error| self.core.broken(&error))
     }
 
     /// Estimates the cost of a write on the applied state. Returns `None` if its work exceeds `work_max`.

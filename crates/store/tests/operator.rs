@@ -131,7 +131,7 @@ fn exactly_the_writes_that_grow_beyond_a_limit_are_refused() {
                 reader.limits().iter().zip(used).all(|(status, used)| status.used == used),
                 "seed {seed}, step {step}"
             );
-            let total = reader.usage(&"a/".into()).unwrap().total.unwrap();
+            let total = reader.usage(&"a/".into()).total.unwrap();
             assert_eq!([total.bytes, total.keys], used);
         }
     }

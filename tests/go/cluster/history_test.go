@@ -1,22 +1,20 @@
 package cluster
 
-// A member with a long history serves before it has loaded that history.
+// A member starts with its whole history, also on the index files of release 0.3.
 
 import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"testing"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	. "quorate/tests/harness"
 )
 
-// These rounds of puts to 128 keys fill more than one data file, and make the history count as long.
+// These rounds of puts to 128 keys fill more than one data file, and make release 0.3 write the file KEYS.
 const historyRounds = 600
 
 func valueOfRound(round int) string { return fmt.Sprintf("%0200d", round) }
@@ -29,9 +27,14 @@ func stopCleanly(t *testing.T, s *Server) {
 	}
 }
 
-// stoppedWithHistory returns a member that has written round n at revision n+2, and the folder of its data files.
-func stoppedWithHistory(t *testing.T) (*Server, string) {
-	s := Single(t, Programs(t).Server)
+func TestALongHistoryAfterAStart(t *testing.T) {
+	needsQuorate(t)
+	old := os.Getenv("LAST_RELEASE")
+	if old == "" {
+		t.Skip("LAST_RELEASE names no release")
+	}
+	t.Parallel()
+	s := Single(t, old)
 	s.AwaitLog("raised the cluster's feature level: older releases cannot take part")
 	client := Client(t, s)
 	for round := range historyRounds {
@@ -44,61 +47,21 @@ func stoppedWithHistory(t *testing.T) (*Server, string) {
 	}
 	stopCleanly(t, s)
 
-	folder := filepath.Join(s.DataDir, "member", "store", "00000001")
-	_, err := os.Stat(filepath.Join(folder, "KEYS"))
-	Must(t, err)
-	return s, folder
-}
-
-func TestALongHistoryAfterAStart(t *testing.T) {
-	needsQuorate(t)
-	t.Parallel()
-	s, folder := stoppedWithHistory(t)
-	get := func(revision int64) *pb.RangeRequest {
-		return &pb.RangeRequest{Key: []byte("key/7"), Revision: revision}
-	}
-	writeAndRead := &pb.TxnRequest{Success: []*pb.RequestOp{
-		{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte("other")}}},
-		{Request: &pb.RequestOp_RequestRange{RequestRange: get(12)}},
-	}}
-	start := func() pb.KVClient {
-		s.Start("", "new")
-		// A damaged member serves, but is not healthy.
-		Eventually(t, ReadyLimit, "a read", func() error {
-			_, err := pb.NewKVClient(s.Conn()).Range(within(t), get(0))
-			return err
-		})
-		return pb.NewKVClient(s.Conn())
-	}
-
-	kv := start()
-	if reply, err := kv.Range(within(t), get(5)); err != nil || string(reply.Kvs[0].Value) != valueOfRound(3) {
-		t.Fatalf("an old version: %v, %v", reply, err)
-	}
-	stopCleanly(t, s)
-
-	// Without the saved history, one broken record and a broken footer in the same file keep it from being loaded.
-	Must(t, os.Remove(filepath.Join(folder, "INDEX")))
-	files, err := filepath.Glob(filepath.Join(folder, "*.seg"))
-	Must(t, err)
-	content, err := os.ReadFile(files[0])
-	Must(t, err)
-	content[1000] ^= 1
-	content[len(content)-1] ^= 1
-	Must(t, os.WriteFile(files[0], content, 0o600))
-
-	kv = start()
-	if _, err := kv.Txn(within(t), writeAndRead); err == nil || !strings.Contains(err.Error(), "corrupt cluster") {
-		t.Errorf("a transaction that needs the history is answered with %v", err)
-	}
-	if reply, err := kv.Range(within(t), get(0)); err != nil || string(reply.Kvs[0].Value) != valueOfRound(historyRounds-1) {
-		t.Errorf("the current version: %v, %v", reply, err)
-	}
-	_, err = kv.Put(within(t), &pb.PutRequest{Key: []byte("other")})
+	keys := filepath.Join(s.DataDir, "member", "store", "00000001", "KEYS")
+	_, err := os.Stat(keys)
 	Must(t, err)
 
-	_, err = pb.NewMaintenanceClient(s.Conn()).Defragment(within(t), &pb.DefragmentRequest{})
-	if err == nil || !strings.Contains(err.Error(), "corrupt cluster") {
-		t.Errorf("a defragmentation that can do nothing is answered with %v", err)
+	s.Binary = Programs(t).Server
+	s.Start("", "new")
+	s.AwaitReady()
+	client = Client(t, s)
+	for _, round := range []int{0, 3, historyRounds / 2, historyRounds - 1} {
+		reply, err := client.Get(within(t), "key/", clientv3.WithPrefix(), clientv3.WithRev(int64(round+2)))
+		if err != nil || reply.Count != 128 || string(reply.Kvs[7].Value) != valueOfRound(round) {
+			t.Fatalf("round %d: %v, %v", round, reply, err)
+		}
+	}
+	if _, err := os.Stat(keys); err == nil {
+		t.Error("KEYS still takes space")
 	}
 }

@@ -13,8 +13,6 @@ use quorate_store::error::Error;
 const SEARCH_BYTES_MAX: usize = 1_024;
 
 pub(super) async fn history(call: &Authorized, request: HistoryRequest) -> Result<Bytes, Status> {
-    call.await_history().await?;
-
     let mut repair = RepairWait::default();
     let read = loop {
         let (reader, request) = (call.reader().clone(), request.clone());
@@ -47,8 +45,7 @@ pub(super) async fn browse(call: &Authorized, request: BrowseRequest) -> Result<
 }
 
 pub(super) async fn usage(call: &Authorized, request: UsageRequest) -> Result<Bytes, Status> {
-    call.await_history().await?;
     let reader = call.reader().clone();
-    let response = call.read_on_blocking_thread(false, move || reader.usage(&request.prefix)).await?;
+    let response = call.read_on_blocking_thread(false, move || reader.usage(&request.prefix)).await;
     Ok(framed(&UsageResponse { header: Some(call.gate().newest_header()), ..response }))
 }

@@ -90,7 +90,7 @@ pub(super) async fn read(call: &Authorized, request: &RangeRequest) -> Result<Ra
     rest.await
 }
 
-/// Finishes the read of one key that has a large value, or that has to wait until the store has loaded its history.
+/// Finishes the read of one key that has a large value.
 async fn finish_key(call: &Authorized, ranged: Ranged) -> Result<RangeReply, Error> {
     let reply = match ranged {
         Ranged::Done(reply) => reply,
@@ -127,9 +127,6 @@ async fn read_many(call: &Authorized, request: &RangeRequest) -> Result<RangeRep
 /// Runs a long range scan on another thread. Returns `None` if the scan is part of a transaction, and compaction has
 /// removed the revision at which that transaction reads.
 async fn read_long(call: &Authorized, long: LongRange) -> Result<Option<RangeReply>, Error> {
-    if long.awaits_history() {
-        call.await_history().await?;
-    }
     call.read_on_blocking_thread(long.holds_contents(), move || long.run()).await
 }
 

@@ -149,8 +149,6 @@ pub(crate) fn alarm_text(alarm: &AlarmMember) -> String {
 pub(super) async fn defragment(call: &Authorized, _: DefragmentRequest) -> Result<Bytes, Status> {
     let started = Instant::now();
     tracing::info!("starting defragment");
-    // The store frees nothing without its history. If a damaged file keeps that from loading, the caller must be told.
-    call.await_history().await?;
     let is_done = match timeout(DEFRAGMENT_WAIT, call.member().defragment()).await {
         Ok(Ok(Defragmented::Wholly)) => true,
         Ok(Ok(Defragmented::AsFarAsItFits)) => return Err(Status::new(Code::ResourceExhausted, NO_ROOM_TO_DEFRAGMENT)),
@@ -169,7 +167,6 @@ pub(super) async fn defragment(call: &Authorized, _: DefragmentRequest) -> Resul
 async fn hash_history(call: &Authorized, revision: i64, seconds: &Histogram) -> Result<HashKv, Status> {
     let reader = call.reader().clone();
     let started = Instant::now();
-    call.await_history().await?;
     let hashed = call.read_on_blocking_thread(false, move || reader.hash_kv(revision)).await;
     seconds.observe(started.elapsed().as_secs_f64());
     Ok(hashed?)

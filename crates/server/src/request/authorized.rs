@@ -140,26 +140,6 @@ impl Authorized {
         Ok(read?)
     }
 
-    /// Waits until the store has loaded its older versions, which it does just after a start.
-    ///
-    /// A request that needs them calls this before [`Self::read_on_blocking_thread`]. It would otherwise wait there, and
-    /// keep long reads of the current revision out of the queue.
-    pub(crate) async fn await_history(&self) -> Result<(), Error> {
-        // The box keeps the future of every call small.
-        if self.reader().lacks_history() { Box::pin(self.load_history()).await } else { Ok(()) }
-    }
-
-    async fn load_history(&self) -> Result<(), Error> {
-        // Only one blocking thread loads at a time. It keeps the lock even if the client cancels the call.
-        let loading = self.gate().history_loading.clone().lock_owned().await;
-        let reader = self.reader().clone();
-        match tokio::task::spawn_blocking(move || (reader.load_history(), loading)).await {
-            Ok((loaded, _loading)) => loaded,
-            // The runtime is shutting down, and will drop this future.
-            Err(_) => std::future::pending().await,
-        }
-    }
-
     /// Runs a long read on a blocking thread, after waiting in the fair queue of long reads. `is_large` marks a read
     /// that needs so much memory that no other long read may run beside it.
     pub(crate) async fn read_on_blocking_thread<T: Send + 'static>(

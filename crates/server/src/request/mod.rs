@@ -121,8 +121,6 @@ pub(crate) struct Gate {
     /// Fair queue for long reads, which run on blocking threads. The number of such reads that run at the same time is
     /// limited to `Settings::client_threads`.
     long_reads: Arc<FairQueue>,
-    /// Held by the request that is loading the store's older versions after a start. Other requests wait for this lock.
-    history_loading: Arc<tokio::sync::Mutex<()>>,
     pub(crate) settings: Settings,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) activity: Arc<Activity>,
@@ -159,7 +157,6 @@ impl Gate {
             write_window: write_window::WriteWindow::new(),
             costly_writes: FairQueue::new(WRITES_WORK_MAX),
             long_reads: FairQueue::new(settings.client_threads as u64),
-            history_loading: Arc::default(),
             settings,
             metrics,
             snapshots: Arc::new(Semaphore::new(SNAPSHOTS_KIB_MAX)),

@@ -41,25 +41,10 @@ impl Authorized {
     /// This method and [`Self::send`] are not `async fn`, in order to keep the future of every put small. An `async fn`
     /// stores its arguments in its future, so each of the two methods would add the size of an `Operation`.
     pub(crate) fn propose(&self, operation: Operation) -> impl Future<Output = Result<Reply, CallError>> + Send {
-        if cost::needs_allowance(&operation) || self.reader().awaits_history(&operation) {
-            Either::Left(Box::pin(self.prepare_and_propose(operation)))
+        if cost::needs_allowance(&operation) {
+            Either::Left(Box::pin(self.propose_measured(Arc::new(operation))))
         } else {
             Either::Right(self.send(operation, None))
-        }
-    }
-
-    /// Proposes a write that first needs the store's history loaded, or its cost measured, or both.
-    async fn prepare_and_propose(&self, operation: Operation) -> Result<Reply, CallError> {
-        // The apply loop would load the history itself, but all later writes would wait for it. And if a damaged file
-        // keeps the history from loading, only a write that is not in the log yet can still be refused.
-        if self.reader().awaits_history(&operation) {
-            self.await_history().await?;
-        }
-
-        if cost::needs_allowance(&operation) {
-            self.propose_measured(Arc::new(operation)).await
-        } else {
-            self.send(operation, None).await
         }
     }
 

@@ -15,14 +15,11 @@ use crate::apply::reply::{
 use crate::error::{DiskError, Error};
 use crate::kv::range::KeyRange;
 use crate::kv::union::KeyUnion;
-use crate::mvcc::backfill::WHOLE_HISTORY;
 use crate::mvcc::scan::{RangeItems, range_in};
 use crate::mvcc::state::{Core, State, decode_key_value, visible};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::range_request::SortTarget;
-use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
-use quorate_proto::quoratepb::command::Operation;
 use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -67,26 +64,6 @@ pub(crate) fn choose_ranges<'a>(state: &State, request: &'a TxnRequest) -> Optio
     let steps = if state.alarms.is_empty() { choose(state, request).ok()? } else { return None };
     let writes = steps.iter().any(|step| matches!(step, Step::Put(_) | Step::DeleteRange(_)));
     (!writes).then_some(steps)
-}
-
-/// Returns whether an operation can be applied only after the store has loaded its older versions, which it does just
-/// after a start. The caller must not hold the state's lock.
-///
-/// This concerns a transaction that reads at a specific revision, even a recent one. The cost of such a read includes
-/// visiting the deleted keys, which are loaded with the older versions, and every member must compute the same cost.
-pub(crate) fn awaits_history(core: &Core, operation: &Operation) -> bool {
-    let Operation::Txn(request) = operation else { return false };
-    core.backfill.lacks(WHOLE_HISTORY) && names_revision(request, core.state.read().compact_revision)
-}
-
-/// Returns whether any range request in a transaction names a revision at or above `compact_revision`. Looks at both
-/// branches and at all nested transactions.
-fn names_revision(request: &TxnRequest, compact_revision: i64) -> bool {
-    request.success.iter().chain(&request.failure).any(|operation| match &operation.request {
-        Some(Request::RequestRange(range)) => range.revision >= compact_revision.max(1),
-        Some(Request::RequestTxn(nested)) => names_revision(nested, compact_revision),
-        Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => false,
-    })
 }
 
 /// Checks that every step can be executed, and returns the error of the first step that cannot.

@@ -19,7 +19,6 @@
 use crate::error::Error;
 use crate::kv::range::{KeyRange, RangeEnd};
 use crate::kv::revision::Revision;
-use crate::mvcc::backfill::WHOLE_HISTORY;
 use crate::mvcc::compaction_hashes::HashKv;
 use crate::mvcc::state::{Core, State, visible};
 use crate::storage::checksum::joined;
@@ -206,7 +205,6 @@ impl HashRun {
 /// Serves HashKV for the history up to revision `asked`, where 0 means the newest revision. If `asked` is negative, no
 /// record is hashed, as in etcd. A concurrent compaction restarts the computation.
 pub(crate) fn hash_kv(core: &Core, asked: i64) -> Result<HashKv, Error> {
-    core.load_history(WHOLE_HISTORY).map_err(|error| core.broken(&error))?;
     for _ in 0..RUNS_MAX {
         if let Some(answer) = hash_once(core, asked)? {
             return Ok(answer);

@@ -1,6 +1,5 @@
 //! The state in memory, and the work that reads its history: scans of ranges, hashes, compaction and scrubbing.
 
-pub(crate) mod backfill;
 pub(crate) mod compaction;
 pub mod compaction_hashes;
 pub(crate) mod hash;

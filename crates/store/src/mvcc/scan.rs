@@ -80,11 +80,6 @@ impl LongRange {
         self.request.keys_only || Plan::new(&self.request).sorts_values()
     }
 
-    /// Returns whether [`Self::run`] would first have to load the store's older versions.
-    pub fn awaits_history(&self) -> bool {
-        self.core.lacks_history(self.request.revision)
-    }
-
     /// Runs the range request to its end.
     ///
     /// If the request is part of a transaction, a compaction may remove the revision that the transaction reads. This
@@ -354,16 +349,6 @@ pub(crate) fn begin(core: &Arc<Core>, request: &RangeRequest, current: Option<i6
 /// Serves a range request, and releases the store's lock after every few thousand keys so that writes can proceed.
 /// Gives up with `Stop::Long` when the estimated CPU time exceeds `work_max`.
 fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work_max: u64) -> Result<RangeReply, Stop> {
-    if core.lacks_history(request.revision) {
-        // The read needs older versions that are not loaded yet after startup, and loading them can take long. A small
-        // `work_max` means that this thread also serves other requests. In that case give up, so that the caller runs
-        // the request on another thread.
-        if work_max <= SHORT_WORK_MAX {
-            return Err(Stop::Long);
-        }
-        core.load_history(request.revision).map_err(|error| core.broken(&error))?;
-    }
-
     let overtaken = || if request.revision > 0 { Stop::Failed(Error::Compacted) } else { Stop::Overtaken };
     let mut state = core.state.read();
     let current = current.unwrap_or(state.revision);

@@ -16,7 +16,6 @@ use crate::meta::limits::Limits;
 use crate::meta::members::Membership;
 use crate::meta::quota::LEASE_BYTES;
 use crate::meta::times::Times;
-use crate::mvcc::backfill::Backfill;
 use crate::mvcc::compaction_hashes::CompactionHashes;
 use crate::storage::damage::Damage;
 use crate::storage::disk::Disk;
@@ -72,8 +71,7 @@ impl Alarm {
 
 /// The replicated state that commands change.
 pub(crate) struct State {
-    /// The versions of all keys. After startup, the older versions may still be loading. So code that reads at a
-    /// revision from before startup must first call [`Core::load_history`].
+    /// The versions of all keys.
     pub(crate) index: KeyIndex,
     pub(crate) view: Arc<SegmentSet>,
     /// The newest revision; an empty store is at 1.
@@ -126,9 +124,6 @@ pub(crate) struct Core {
     /// The disk that holds the store's files. Only the writer changes which files there are.
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) state: RwLock<State>,
-    /// Loads the older versions of the keys into the key index after startup. Until it has finished, the index can
-    /// serve reads only at recent revisions.
-    pub(crate) backfill: Backfill,
     pub(crate) applied_index: AtomicU64,
     pub(crate) applied_term: AtomicU64,
     pub(crate) revision: AtomicI64,

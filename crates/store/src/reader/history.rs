@@ -18,7 +18,6 @@ impl StoreReader {
     /// Returns the versions that compaction has left, newest first. The header holds only the revision. Reads from disk.
     pub fn history(&self, request: &HistoryRequest) -> Result<HistoryResponse, Error> {
         let limit = if request.limit == 0 { VERSIONS_MAX } else { VERSIONS_MAX.min(request.limit as usize) };
-        self.load_history()?;
         let state = self.core.state.read();
         let all = state.index.get(&request.key);
         // The index may still hold compacted versions, since compaction runs in the background.

@@ -3,7 +3,6 @@
 //! The walk releases the lock between turns, so under writes the figures are not those of one revision.
 
 use super::StoreReader;
-use crate::error::Error;
 use crate::kv::range::KeyRange;
 use crate::mvcc::state::{TURN_WORK, key_work};
 use crate::storage::key_index::Versions;
@@ -30,9 +29,7 @@ struct Folders {
 
 impl StoreReader {
     /// Returns the largest folders below a prefix, largest first. This visits every key there, so do not call it on a network thread.
-    pub fn usage(&self, prefix: &Bytes) -> Result<UsageResponse, Error> {
-        self.load_history()?;
-
+    pub fn usage(&self, prefix: &Bytes) -> UsageResponse {
         let mut folders = Folders::default();
         let mut range = KeyRange::of_prefix(prefix);
         loop {
@@ -47,7 +44,7 @@ impl StoreReader {
                 ControlFlow::Continue(())
             });
 
-            let Some(next) = resume else { return Ok(folders.finish(prefix)) };
+            let Some(next) = resume else { return folders.finish(prefix) };
             range.start = next;
         }
     }

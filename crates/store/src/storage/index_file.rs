@@ -1,47 +1,36 @@
-//! Copies of the key index on disk, which spare a start from inserting every version of the log one by one.
+//! `INDEX` is a copy of the key index on disk, which spares a start from inserting every version of the log one by one.
 //!
-//! There are two files with the same layout. `INDEX` has all versions. `KEYS` has only the newest version of each key
-//! that is not deleted. It exists only for a long history: a start reads it in place of `INDEX`, and loads the rest later.
-//!
-//! A file covers the segments that were sealed when it was begun, and a start reads only the later ones. It is a
+//! The file covers the segments that were sealed when it was begun, and a start reads only the later ones. It is a
 //! cache: if it is missing or broken, or if a compaction has changed a covered segment, the start builds the index from
 //! the footers instead. So no failure here is an error.
 //!
 //! ```text
-//! "QKEY" or "QNEW" | version u32 | frames: length u32 | crc32c u32 (of all payloads so far) | payload
+//! "QKEY" | version u32 | frames: length u32 | crc32c u32 (of all payloads so far) | payload
 //! ```
 //! The first frame describes the covered segments, the following ones hold the index, and the last one is empty.
 
 use crate::kv::encode::u32_at;
 use crate::storage::disk::{Disk, DiskFile, read_exact_at};
-use crate::storage::key_index::{Depth, Export, Import, KeyIndex};
+use crate::storage::key_index::{Export, Import, KeyIndex};
 use crate::storage::revlog::{Coverage, Description, RevLog};
 use quorate_proto::quoratepb::SegmentRef;
 use std::io;
 use std::sync::Arc;
 
-/// The name of either file while it is being written.
+/// The name of the file while it is being written.
 const UNFINISHED_NAME: &str = "INDEX.new";
-const HEADER_BYTES: usize = 8;
+/// A second cache that release 0.3 writes. It holds nothing that the segments lack.
+const OBSOLETE_NAME: &str = "KEYS";
+const HEADER: &[u8] = b"QKEY\x01\0\0\0";
+const HEADER_BYTES: usize = HEADER.len();
 const FRAME_HEAD_BYTES: usize = 8;
 /// A frame is written when it has this many bytes.
 const FRAME_BYTES: usize = 256 << 10;
 /// Exporting a leaf uses this many bytes of a step's budget, in addition to the bytes that it yields.
 const LEAF_COST_BYTES: usize = 4 << 10;
 
-fn path_of(folder: &str, depth: Depth) -> String {
-    match depth {
-        Depth::All => format!("{folder}/INDEX"),
-        Depth::Newest => format!("{folder}/KEYS"),
-    }
-}
-
-/// Returns the first bytes of a file. They differ, so that a renamed `KEYS` does not pass for the whole history.
-fn header_of(depth: Depth) -> &'static [u8; HEADER_BYTES] {
-    match depth {
-        Depth::All => b"QKEY\x01\0\0\0",
-        Depth::Newest => b"QNEW\x01\0\0\0",
-    }
+fn path_of(folder: &str) -> String {
+    format!("{folder}/INDEX")
 }
 
 /// An index file that is being written. The index must not be pruned or relocated until the last step.
@@ -49,7 +38,6 @@ pub(crate) struct IndexWriter {
     disk: Arc<dyn Disk>,
     folder: String,
     file: Arc<dyn DiskFile>,
-    pub(crate) depth: Depth,
     pub(crate) coverage: Coverage,
     export: Export,
     /// The next frame, beginning with room for its head.
@@ -60,14 +48,14 @@ pub(crate) struct IndexWriter {
 
 impl IndexWriter {
     /// Begins a file that covers all sealed segments. Every version that is not in the index must be marked dead.
-    pub(crate) fn begin(disk: Arc<dyn Disk>, folder: String, depth: Depth, log: &RevLog) -> io::Result<Self> {
+    pub(crate) fn begin(disk: Arc<dyn Disk>, folder: String, log: &RevLog) -> io::Result<Self> {
         let file = disk.create(&format!("{folder}/{UNFINISHED_NAME}"))?;
-        file.write_at(header_of(depth), 0)?;
+        file.write_at(HEADER, 0)?;
 
         let mut frame = vec![0; FRAME_HEAD_BYTES];
         let coverage = log.describe_sealed(&mut frame);
-        let (export, written) = (Export::new(depth), HEADER_BYTES as u64);
-        let mut writer = Self { disk, folder, file, depth, coverage, export, frame, written, checksum: 0 };
+        let (export, written) = (Export::new(), HEADER_BYTES as u64);
+        let mut writer = Self { disk, folder, file, coverage, export, frame, written, checksum: 0 };
         writer.write_frame().map(|()| writer)
     }
 
@@ -104,62 +92,55 @@ impl IndexWriter {
     /// Syncs the finished file and replaces the previous one. The new file is of use only with a checkpoint that lists
     /// all covered segments, so the caller first makes such a checkpoint durable.
     pub(crate) fn publish(self) {
-        let Self { disk, folder, file, depth, .. } = self;
-        let rename = || disk.rename(&format!("{folder}/{UNFINISHED_NAME}"), &path_of(&folder, depth));
+        let Self { disk, folder, file, .. } = self;
+        let rename = || disk.rename(&format!("{folder}/{UNFINISHED_NAME}"), &path_of(&folder));
         if file.sync().and_then(|()| rename()).is_err() {
-            remove_unfinished(&*disk, &folder);
+            remove_unused(&*disk, &folder);
         }
     }
 }
 
-/// Removes a file that was never published. If that fails, the next file takes its place.
-pub(crate) fn remove_unfinished(disk: &dyn Disk, folder: &str) {
-    let _ = disk.remove(&format!("{folder}/{UNFINISHED_NAME}"));
+/// Removes the files that no start reads. If that fails, they only take space.
+pub(crate) fn remove_unused(disk: &dyn Disk, folder: &str) {
+    for name in [UNFINISHED_NAME, OBSOLETE_NAME] {
+        let _ = disk.remove(&format!("{folder}/{name}"));
+    }
 }
 
-/// Removes a published file. If that fails, the file does no harm, because a start checks whether it is still valid.
-pub(crate) fn remove(disk: &dyn Disk, folder: &str, depth: Depth) {
-    let _ = disk.remove(&path_of(folder, depth));
-}
-
-/// Returns the size of the published files, whether or not they are valid.
+/// Returns the size of the published file, whether or not it is valid.
 pub(crate) fn file_bytes(disk: &dyn Disk, folder: &str) -> u64 {
-    let bytes_of = |depth| disk.open(&path_of(folder, depth)).and_then(|file| file.len()).unwrap_or(0);
-    bytes_of(Depth::All) + bytes_of(Depth::Newest)
+    disk.open(&path_of(folder)).and_then(|file| file.len()).unwrap_or(0)
 }
 
 /// An index file that is being read.
 pub(crate) struct IndexReader {
     pub(crate) description: Description,
     frames: Frames,
-    import: Import,
 }
 
 impl IndexReader {
     /// Opens a file and reads its first frame. Returns `None` unless the file covers the first of `references`.
-    pub(crate) fn open(disk: &dyn Disk, folder: &str, depth: Depth, references: &[SegmentRef]) -> Option<Self> {
-        let file = disk.open(&path_of(folder, depth)).ok()?;
-        if read_exact_at(&*file, 0, HEADER_BYTES).ok()? != header_of(depth) {
+    pub(crate) fn open(disk: &dyn Disk, folder: &str, references: &[SegmentRef]) -> Option<Self> {
+        let file = disk.open(&path_of(folder)).ok()?;
+        if read_exact_at(&*file, 0, HEADER_BYTES).ok()? != HEADER {
             return None;
         }
 
         let length = file.len().ok()?;
         let mut frames = Frames { file, length, position: HEADER_BYTES as u64, checksum: 0, payload: Vec::new() };
         let description = Description::decode(frames.next()?, references)?;
-        Some(Self { description, frames, import: Import::new(length) })
+        Some(Self { description, frames })
     }
 
-    /// Reads the next frame, and calls `leased` with each key in it that has a lease. Returns whether frames are left, or
-    /// `None` if the file is broken.
-    pub(crate) fn step(&mut self, leased: &mut dyn FnMut(&[u8], i64)) -> Option<bool> {
-        let items = self.frames.next()?;
-        self.import.read(items, leased)?;
-        Some(!items.is_empty())
-    }
-
-    /// Returns the index after the last step, or `None` if the file is broken.
-    pub(crate) fn finish(self) -> Option<KeyIndex> {
-        self.import.finish()
+    /// Reads the index, and calls `leased` with each key that has a lease. Returns `None` if the file is broken.
+    pub(crate) fn read(mut self, leased: &mut dyn FnMut(&[u8], i64)) -> Option<KeyIndex> {
+        let mut import = Import::new(self.frames.length);
+        loop {
+            match self.frames.next()? {
+                [] => return import.finish(),
+                items => import.read(items, leased)?,
+            }
+        }
     }
 }
 

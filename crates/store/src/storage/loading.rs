@@ -1,15 +1,14 @@
 //! Builds the key index and the keys of the leases from the segments of a checkpoint.
 //!
-//! A member that starts takes what it can from an index file, and reads the remaining segments. A member that receives
-//! a snapshot reads each segment as it arrives. The result is the same either way, except that the index lacks the older
-//! versions if the file had only the newest ones.
+//! A member that starts takes what it can from the index file, and reads the remaining segments. A member that receives
+//! a snapshot reads each segment as it arrives. The result is the same either way.
 
 use crate::error::DiskError;
 use crate::kv::range::KeyRange;
 use crate::meta::lease::Leases;
 use crate::storage::disk::Disk;
 use crate::storage::index_file::{self, IndexReader};
-use crate::storage::key_index::{Depth, KeyIndex, Version};
+use crate::storage::key_index::{KeyIndex, Version};
 use crate::storage::revlog::{Fingerprint, Opening, RevLog, RevLogConfig};
 use quorate_proto::quoratepb::{Checkpoint, SegmentRef};
 use std::ops::ControlFlow;
@@ -22,16 +21,7 @@ pub(crate) struct Loading {
     leases: Leases,
     /// How many keys there are whose newest version names a lease that does not exist.
     unclaimed: u64,
-    source: Option<Source>,
-}
-
-/// The index file from which the first segments were loaded.
-pub(crate) struct Source {
-    pub(crate) depth: Depth,
-    /// The fingerprints of the segments that the file covers.
-    pub(crate) covered: Vec<Fingerprint>,
-    /// The newest main revision in those segments.
-    pub(crate) last_main: i64,
+    covered: Vec<Fingerprint>,
 }
 
 /// The result of loading all segments of a checkpoint.
@@ -39,7 +29,8 @@ pub(crate) struct Loaded {
     pub(crate) log: RevLog,
     pub(crate) index: KeyIndex,
     pub(crate) leases: Leases,
-    pub(crate) source: Option<Source>,
+    /// The first segments, as far as they were loaded from the index file.
+    pub(crate) covered: Vec<Fingerprint>,
 }
 
 impl Loading {
@@ -50,20 +41,19 @@ impl Loading {
             index: KeyIndex::new(),
             leases: Leases::load(&checkpoint.leases, checkpoint.lease_count),
             unclaimed: 0,
-            source: None,
+            covered: Vec::new(),
         }
     }
 
-    /// Loads all segments of a checkpoint, with the help of the smallest index file that is valid.
+    /// Loads all segments of a checkpoint, with the help of the index file if it is valid.
     pub(crate) fn all(disk: &Arc<dyn Disk>, folder: &str, checkpoint: &Checkpoint) -> Result<Self, DiskError> {
-        index_file::remove_unfinished(&**disk, folder);
-        let from_file = |depth| Self::from_index_file(disk, folder, depth, checkpoint);
-        let loading = from_file(Depth::Newest).or_else(|| from_file(Depth::All));
+        index_file::remove_unused(&**disk, folder);
+        let loading = Self::from_index_file(disk, folder, checkpoint);
         loading.unwrap_or_else(|| Self::begin(disk.clone(), folder, checkpoint)).read_uncovered(checkpoint)
     }
 
-    fn from_index_file(disk: &Arc<dyn Disk>, folder: &str, depth: Depth, checkpoint: &Checkpoint) -> Option<Self> {
-        let mut reader = IndexReader::open(&**disk, folder, depth, &checkpoint.segments)?;
+    fn from_index_file(disk: &Arc<dyn Disk>, folder: &str, checkpoint: &Checkpoint) -> Option<Self> {
+        let reader = IndexReader::open(&**disk, folder, &checkpoint.segments)?;
         let Self { mut log, mut leases, mut unclaimed, .. } = Self::begin(disk.clone(), folder, checkpoint);
         log.open_described(&reader.description, &checkpoint.segments)?;
 
@@ -71,16 +61,14 @@ impl Loading {
             leases.move_attached(key, 0, lease);
             unclaimed += u64::from(leases.is_missing(lease));
         };
-        while reader.step(&mut attach)? {}
-
-        let description = &reader.description;
-        let source = Source { depth, covered: description.fingerprints(), last_main: description.last_main() };
-        Some(Self { log, index: reader.finish()?, leases, unclaimed, source: Some(source) })
+        let covered = reader.description.fingerprints();
+        let index = reader.read(&mut attach)?;
+        Some(Self { log, index, leases, unclaimed, covered })
     }
 
-    /// Reads the segments of a checkpoint that did not come from an index file. None of them may have been read yet.
+    /// Reads the segments of a checkpoint that did not come from the index file. None of them may have been read yet.
     pub(crate) fn read_uncovered(mut self, checkpoint: &Checkpoint) -> Result<Self, DiskError> {
-        let covered = self.source.as_ref().map_or(0, |source| source.covered.len());
+        let covered = self.covered.len();
         checkpoint.segments[covered..].iter().try_for_each(|reference| self.read(reference))?;
         Ok(self)
     }
@@ -107,7 +95,7 @@ impl Loading {
             log: RevLog::opened(self.log, config)?,
             index: self.index,
             leases: self.leases,
-            source: self.source,
+            covered: self.covered,
         })
     }
 

@@ -11,7 +11,6 @@ pub mod salvage;
 pub mod seed;
 
 use crate::apply::outcome::{Outcome, Reply, ReplyBody};
-use crate::apply::txn::awaits_history;
 use crate::apply::{AppliedCompaction, Applier};
 use crate::auth::AuthView;
 use crate::error::{DiskError, Error};
@@ -23,7 +22,6 @@ use crate::meta::limits::Limits;
 use crate::meta::members::{Membership, decode_change};
 use crate::meta::quota::SHORTAGE;
 use crate::meta::times::Times;
-use crate::mvcc::backfill::WHOLE_HISTORY;
 use crate::mvcc::compaction::Compaction;
 use crate::mvcc::compaction_hashes::CompactionHashes;
 use crate::mvcc::state::{Alarm, Core, Counters, State, auth_mark};
@@ -181,19 +179,18 @@ impl Store {
         });
 
         let loaded = Loading::all(&disk, &home.folder(), &checkpoint).and_then(|loading| loading.finish(config.revlog));
-        let (Loaded { log, index, leases, source }, broken) = match loaded {
+        let (Loaded { log, index, leases, covered }, broken) = match loaded {
             Ok(loaded) => (loaded, None),
             Err(error @ DiskError::Corrupt { .. })
                 if on_broken == OnBroken::Quarantine && checkpoint.members.len() > 1 =>
             {
                 let log = RevLog::without_records(disk.clone(), &home.folder(), config.revlog, &checkpoint.segments);
                 let leases = Leases::load(&checkpoint.leases, checkpoint.lease_count);
-                (Loaded { log, index: KeyIndex::new(), leases, source: None }, Some(error))
+                (Loaded { log, index: KeyIndex::new(), leases, covered: Vec::new() }, Some(error))
             }
             Err(error) => return Err(error),
         };
         let state = state_of(&checkpoint, &log, index, leases);
-        let (saving, backfill) = index_saving::resume(&*disk, &state.view, &checkpoint.segments, source);
 
         let revision = state.revision;
         let compact_revision = state.compact_revision;
@@ -206,7 +203,6 @@ impl Store {
             auth_mark: AtomicU64::new(auth_mark(&state.auth)),
             auth: RwLock::new(state.auth.clone()),
             state: RwLock::new(state),
-            backfill,
             counters: Counters::default(),
             corrupt: AtomicBool::new(false),
             corrupt_reason: Mutex::new(None),
@@ -234,7 +230,7 @@ impl Store {
             bytes_since_checkpoint: 0,
             is_checkpoint_under_way: false,
             compaction: Compaction::resume(compact_revision),
-            saving,
+            saving: IndexSaving::found(covered),
             unfinished: None,
         };
 
@@ -306,11 +302,6 @@ impl Store {
         // Decoding should not fail: a member encoded the entry in this format, and the log's checksum has verified it.
         let batch = CommandBatch::decode(batch)
             .map_err(|error| DiskError::corrupt("log", index, format!("entry {index} is no command batch: {error}")))?;
-
-        let mut operations = batch.commands.iter().filter_map(|command| command.operation.as_ref());
-        if operations.any(|operation| awaits_history(&self.core, operation)) {
-            self.core.load_history(WHOLE_HISTORY)?;
-        }
 
         let resumed = self.unfinished.take();
         // `resumed` is set if an earlier call failed partway through this entry. That call's watch events are lost, so
@@ -533,7 +524,7 @@ impl Store {
         *self.core.compaction_hashes.lock() = CompactionHashes::default();
         self.log = log;
         (self.saving, self.index_file_bytes) = (IndexSaving::default(), 0);
-        self.core.backfill.cancel(|| {
+        {
             // `damage` lists the records that wait for repair in the old store's files. Clear it together with the old
             // state.
             let mut damage = self.core.damage.lock();
@@ -544,7 +535,7 @@ impl Store {
             *shared = state;
             *damage = Damage::default();
             self.core.installs.fetch_add(1, Release);
-        });
+        }
 
         self.core.corrupt.store(false, Release);
         self.core.quarantined.store(false, Release);
@@ -570,15 +561,10 @@ impl Store {
         self.core.quarantined.store(true, Release);
     }
 
-    /// Does one bounded step of background work: deletes an obsolete file, loads older versions after a start, advances
-    /// compaction, or saves a part of the key index. Returns whether there is more to do.
+    /// Does one bounded step of background work: deletes an obsolete file, advances compaction, or saves a part of the
+    /// key index. Returns whether there is more to do.
     pub fn maintain(&mut self, bytes_max: usize) -> Result<bool, DiskError> {
         let compresses = self.may_compress();
-
-        // Compaction needs the older versions of the keys, so it waits until they are loaded.
-        if self.lacks_history() {
-            return self.core.advance_backfill(bytes_max);
-        }
 
         // Each of these tasks runs only if the tasks before it have nothing to do. So compaction pauses while the key
         // index is being saved. It must pause, because it would remove or move records that the saved index refers to.
@@ -588,11 +574,6 @@ impl Store {
             || self.begin_saving_if_due();
         self.count_sizes();
         Ok(more)
-    }
-
-    /// Returns whether the older versions of the keys are not loaded yet. [`Self::maintain`] frees no space until they are.
-    fn lacks_history(&self) -> bool {
-        self.core.backfill.lacks(WHOLE_HISTORY)
     }
 
     /// Returns `Some` if [`Self::maintain`] has postponed the rewriting of segment files because the disk is too full.

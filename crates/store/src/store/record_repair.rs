@@ -12,7 +12,6 @@
 use crate::error::DiskError;
 use crate::kv::range::KeyRange;
 use crate::kv::revision::Revision;
-use crate::mvcc::backfill::WHOLE_HISTORY;
 use crate::mvcc::state::Core;
 use crate::reader::StoreReader;
 use crate::storage::damage::{RecordPosition, Wanted};
@@ -69,9 +68,7 @@ impl StoreReader {
             view.suspects().filter(|segment| segment.is_lost()).map(|segment| segment.id()).collect();
         drop(view);
 
-        // Load the history even if the result is already clear. Its loading in the background has paused because of the
-        // damage, and compaction waits for it.
-        if self.core.load_history(WHOLE_HISTORY).is_err() || is_foreign {
+        if is_foreign {
             return Examined::TooMany;
         }
 

@@ -131,11 +131,7 @@ fn scan(core: &Core, view: &Arc<SegmentSet>, from: i64, to: i64, bytes_max: usiz
 /// or was replaced during the read.
 fn trusted(core: &Core, from: i64, read: impl FnOnce() -> Result<Piece, Missing>) -> Result<Piece, Missing> {
     let installs = core.installs.load(Acquire);
-    // Shortly after a start, the key index may still lack older versions, so load them first. Include the revision
-    // before `from`, because an event can carry the key's previous value.
-    let piece = check(core, from)
-        .and_then(|()| core.load_history(from.saturating_sub(1)).map_err(Missing::Broken))
-        .and_then(|()| read());
+    let piece = check(core, from).and_then(|()| read());
     if core.quarantined.load(Acquire) {
         return Err(Missing::Untrusted);
     }

@@ -269,3 +269,68 @@ fn a_sender_passes_on_no_broken_header() {
     receiver.store.install(sink.finish().unwrap()).unwrap();
     receiver.assert_same(&sender, "received");
 }
+
+#[test]
+fn a_file_that_is_unreadable_only_for_a_moment_is_whole_again() {
+    let mut sound = Member::with(&history(13, 600, 3_000), 16 << 10);
+    sound.maintain().unwrap();
+    sound.compress().unwrap();
+    let (member, path) = (sound.copy().unwrap(), &sound.compressed()[0]);
+    let flip_directories = |member: &Member| {
+        let length = member.disk.contents(path).unwrap().len();
+        [50, length - 20].into_iter().for_each(|byte| member.disk.flip_bit(path, byte, 0));
+    };
+
+    flip_directories(&member);
+    assert!(!member.scrub());
+    assert!(member.store.reader().corrupt_reason().is_some());
+
+    flip_directories(&member);
+    assert_eq!(member.store.reader().examine(), Examined::Whole);
+    member.assert_same(&sound, "readable again");
+}
+
+#[test]
+fn a_file_whose_unread_directories_are_both_broken_comes_back_with_a_snapshot() {
+    let mut sound = Member::with(&history(11, 600, 3_000), 16 << 10);
+    sound.maintain().unwrap();
+    sound.compress().unwrap();
+    let (damaged, path) = (sound.copy().unwrap(), &sound.compressed()[0]);
+    let length = damaged.disk.contents(path).unwrap().len();
+    [50, length - 20].into_iter().for_each(|byte| damaged.disk.flip_bit(path, byte, 0));
+
+    let mut member = damaged.copy().unwrap();
+    let reader = member.store.reader();
+    assert!(!member.scrub() && reader.corrupt_reason().unwrap().contains("both directories"));
+    assert_eq!(reader.examine(), Examined::TooMany);
+
+    member.replace_by(&sound);
+    let restarted = member.copy().unwrap();
+    assert!(restarted.scrub());
+    restarted.assert_same(&sound, "repaired");
+}
+
+#[test]
+fn an_unreadable_file_is_dropped_once_all_its_records_are_compacted() {
+    let mut sound = Member::with(&history(17, 600, 3_000), 16 << 10);
+    sound.maintain().unwrap();
+    sound.compress().unwrap();
+    let path = sound.compressed().swap_remove(0);
+    let length = sound.disk.contents(&path).unwrap().len();
+    let mut member = sound.copy().unwrap();
+    [50, length - 20].into_iter().for_each(|byte| member.disk.flip_bit(&path, byte, 0));
+    assert!(!member.scrub());
+    assert_eq!(member.store.reader().examine(), Examined::TooMany);
+
+    for member in [&mut member, &mut sound] {
+        (0..150).for_each(|number| member.apply(put(format!("key/{number:03}"), "new", 0)).unwrap());
+        member.apply(compact(member.store.reader().revision())).unwrap();
+        member.maintain().unwrap();
+    }
+    assert_eq!(member.store.reader().examine(), Examined::Whole);
+    member.store.renew();
+    member.maintain().unwrap();
+
+    assert!(member.disk.contents(&path).is_none());
+    member.copy().unwrap().assert_same(&sound, "without the file");
+}

@@ -5,13 +5,12 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_store::storage::persist::verify;
 
 pub(crate) const PATH: &str = "store/00000001/INDEX";
-pub(crate) const KEYS: &str = "store/00000001/KEYS";
 /// With segments of this size, the index is saved from 16 versions on.
 const SEGMENT_BYTES: u32 = 4 << 10;
 
 fn saved(log: &[Operation]) -> Member {
     let mut member = Member::with(log, SEGMENT_BYTES);
-    member.settle();
+    member.maintain().unwrap();
     member
 }
 
@@ -38,17 +37,15 @@ fn a_start_reads_only_the_segments_after_the_file() {
 }
 
 #[test]
-fn each_file_is_saved_after_an_eighth_of_its_versions_has_changed() {
+fn the_file_is_saved_after_an_eighth_of_the_versions_has_changed() {
     let log = history(8, 3_500, 100);
-    let mut member = Member::with(&log[..3_000], SEGMENT_BYTES);
-    member.settle();
-    let first = [KEYS, PATH].map(|path| member.disk.contents(path).unwrap());
+    let mut member = saved(&log[..3_000]);
+    let first = member.disk.contents(PATH).unwrap();
 
-    for (end, are_saved) in [(3_010, [false, false]), (3_200, [true, false]), (3_500, [true, true])] {
+    for (end, is_saved) in [(3_200, false), (3_500, true)] {
         member.follow(&log[..end]).unwrap();
-        member.settle();
-        let now = [KEYS, PATH].map(|path| member.disk.contents(path).unwrap());
-        assert_eq!([0, 1].map(|file| now[file] != first[file]), are_saved, "after {end} commands");
+        member.maintain().unwrap();
+        assert_eq!(member.disk.contents(PATH).unwrap() != first, is_saved, "after {end} commands");
     }
 }
 
@@ -68,7 +65,7 @@ fn a_compaction_outdates_the_file_until_it_is_saved_again() {
         member.copy().unwrap().assert_same(&member, "outdated");
 
         member.maintain().unwrap();
-        assert!(starts_from_the_file(&member));
+        assert!(starts_from_the_file(&member) || revision == 30, "only the smallest compaction waits");
         let live_bytes = member.store.reader().live_bytes();
         member.store.close().unwrap();
         member = Member::open(member.disk, SEGMENT_BYTES).unwrap();
@@ -79,11 +76,11 @@ fn a_compaction_outdates_the_file_until_it_is_saved_again() {
 }
 
 #[test]
-fn a_small_compaction_of_a_short_history_is_saved_only_when_the_store_is_closed() {
+fn a_small_compaction_is_saved_only_when_the_store_is_closed() {
     let puts = (0..1_000).chain(0..2).map(|number| put(format!("key/{number}"), "value", 0));
     let mut member = saved(&[RAISE].into_iter().chain(puts).collect::<Vec<_>>());
     member.apply(compact(1_003)).unwrap();
-    member.settle();
+    member.maintain().unwrap();
     assert!(!starts_from_the_file(&member));
 
     member.store.close().unwrap();
@@ -138,12 +135,11 @@ fn a_scrub_repairs_the_footer_that_a_start_did_not_read() {
 }
 
 #[test]
-fn the_files_count_in_the_size_on_disk() {
+fn the_file_counts_in_the_size_on_disk() {
     let member = saved(&history(8, 600, 100));
     for mut member in [member.copy().unwrap(), member] {
         while member.store.maintain(5_000).unwrap() {}
         let stats = member.store.reader().stats();
-        let lengths = [PATH, KEYS].map(|path| member.disk.contents(path).unwrap().len() as u64);
-        assert_eq!(stats.file_bytes - stats.disk_bytes, lengths.iter().sum());
+        assert_eq!(stats.file_bytes - stats.disk_bytes, member.disk.contents(PATH).unwrap().len() as u64);
     }
 }

@@ -1,6 +1,5 @@
 //! Compressed segments and the index file change no answer, whatever crashes and whatever is damaged.
 
-mod backfill;
 mod compression;
 mod index_file;
 mod member;
@@ -17,7 +16,7 @@ use quorate_testing::{MemoryDisk, SeededRandom};
 /// The parts of all background work come in a random order, and the power fails at a random operation of the disk.
 #[test]
 fn a_crash_during_background_work_loses_nothing() {
-    let (mut compressed, mut indexed, mut keyed) = (0, 0, 0);
+    let (mut compressed, mut indexed) = (0, 0);
     for seed in 0..40 {
         let mut random = SeededRandom::new(seed);
         let mut log = history(seed, 500, 2_000);
@@ -31,7 +30,6 @@ fn a_crash_during_background_work_loses_nothing() {
 
             compressed += member.compressed().len();
             indexed += usize::from(member.disk.contents(index_file::PATH).is_some());
-            keyed += usize::from(member.disk.contents(index_file::KEYS).is_some());
             disk = member.disk.clone();
             drop(member);
             disk.crash(random.next_u64());
@@ -43,7 +41,6 @@ fn a_crash_during_background_work_loses_nothing() {
         assert!(!member.disk.paths().iter().any(|path| path.ends_with(".new")), "seed {seed}");
     }
     assert!(compressed > 1_000 && indexed > 200, "{compressed} compressed files, {indexed} index files");
-    assert!(keyed > 20, "{keyed} files with the newest versions");
 }
 
 #[test]

@@ -58,11 +58,6 @@ impl Member {
         self.store.apply_commands(index, 1, batch.encode_to_vec().into(), &|_| false).map(drop)
     }
 
-    /// Does background work until both index files are saved, which takes a checkpoint each.
-    pub(crate) fn settle(&mut self) {
-        (0..2).for_each(|_| self.maintain().unwrap());
-    }
-
     /// Does all background work except compression.
     pub(crate) fn maintain(&mut self) -> Result<(), DiskError> {
         while self.store.maintain(5_000)? {}

@@ -22,17 +22,8 @@ const ITEM_HISTORY: u8 = 2;
 /// The most versions in one history item. A key may have millions, and a step must stay short.
 const ITEM_VERSIONS_MAX: usize = 1_024;
 
-/// The versions of each key that an export has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Depth {
-    All,
-    /// Only the newest version, so the export has no history items. A key whose newest version is a deletion is left out.
-    Newest,
-}
-
 /// The progress of an export.
 pub(crate) struct Export {
-    depth: Depth,
     /// The lower bound of the next leaf, or `None` after the last leaf.
     next: Option<Vec<u8>>,
     /// The histories of the latest leaf that are not completely exported.
@@ -48,8 +39,8 @@ struct Remainder {
 }
 
 impl Export {
-    pub(crate) fn new(depth: Depth) -> Self {
-        Self { depth, next: Some(Vec::new()), histories: VecDeque::new() }
+    pub(crate) fn new() -> Self {
+        Self { next: Some(Vec::new()), histories: VecDeque::new() }
     }
 
     /// Appends the next items to `out`, and returns false if none are left. Only the versions for which `is_included` is
@@ -79,9 +70,6 @@ impl Export {
             if (1..versions.len()).contains(count) {
                 newest.set(position, versions.get(*count - 1));
             }
-            if self.depth == Depth::Newest && newest.get(position).is_deletion() {
-                *count = 0;
-            }
         }
 
         let newest = newest.copy_kept(|position| counts[position] > 0);
@@ -91,9 +79,6 @@ impl Export {
         out.push(ITEM_LEAF);
         leaf.keys.copy_kept(|position| counts[position] > 0).export(out);
         newest.export(0..newest.len(), out);
-        if self.depth == Depth::Newest {
-            return;
-        }
 
         // The histories follow in the order of their keys, so all of them wait behind the first long one.
         let kept = (0..leaf.len()).filter(|&position| counts[position] > 0);

@@ -57,22 +57,6 @@ impl History {
         self.table.append(table);
     }
 
-    /// Inserts the versions in `older` at the front. They must be older than all versions in this history. Call this
-    /// only before the first compaction of this history.
-    pub(super) fn prepend(&mut self, mut older: VersionTable) {
-        assert_eq!(self.forgotten, 0, "compaction waits until the index has all versions");
-        older.append(&self.table);
-        self.table = older;
-    }
-
-    /// Takes the `count` oldest versions, and leaves the history empty.
-    pub(super) fn take_oldest(&mut self, count: usize) -> VersionTable {
-        assert_eq!(self.forgotten, 0, "an index that was only loaded has forgotten nothing");
-        let mut table = mem::take(&mut self.table);
-        table.truncate(count);
-        table
-    }
-
     /// Returns this history without its `forgotten` oldest versions, or `None` if no version remains.
     ///
     /// Usually the remaining versions are copied, and the caller can free `self` later. In two cases the result takes

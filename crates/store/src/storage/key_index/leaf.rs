@@ -67,7 +67,7 @@ impl Leaf {
     }
 
     /// Returns the history of a key. If the key has none, this adds an empty one, which the caller must fill.
-    pub(super) fn history_mut(&mut self, position: usize) -> &mut History {
+    fn history_mut(&mut self, position: usize) -> &mut History {
         let found = self.find_history(position).unwrap_or_else(|missing| {
             make_room(&mut self.histories, 1);
             self.histories.insert(missing, History::new(position, VersionTable::default()));

@@ -10,7 +10,6 @@ mod export;
 mod history;
 mod keys;
 mod leaf;
-mod older;
 mod spent;
 mod table;
 mod tree;
@@ -19,9 +18,8 @@ mod version;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use export::{Depth, Export, Import};
+pub(crate) use export::{Export, Import};
 pub use history::Versions;
-pub(crate) use older::OlderVersions;
 pub use spent::Spent;
 pub use tree::KeyIndex;
 pub use version::Version;

@@ -139,13 +139,6 @@ impl VersionTable {
         self.rows -= rows as u32;
     }
 
-    /// Keeps only the first rows, and frees the room of the others.
-    pub(super) fn truncate(&mut self, rows: usize) {
-        self.bytes.truncate(self.place(0..rows).end);
-        self.bytes.shrink_to_fit();
-        self.rows = rows as u32;
-    }
-
     /// Returns whether adding one more row would require a larger allocation.
     pub(super) fn is_full(&self) -> bool {
         self.bytes.capacity() - self.bytes.len() < self.row_bytes.into()

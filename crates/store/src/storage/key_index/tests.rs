@@ -1,7 +1,7 @@
 //! Compares the index with a plain ordered map, and tests each rule of compaction.
 
 use super::history::History;
-use super::{Depth, Export, Import, KeyIndex, Spent, Version};
+use super::{Export, Import, KeyIndex, Spent, Version};
 use crate::kv::range::{KeyRange, RangeEnd};
 use crate::storage::revlog::Location;
 use bytes::Bytes;
@@ -324,7 +324,7 @@ fn a_key_with_many_versions_is_compacted_again_and_again() {
 
 /// Returns a copy of the versions up to a revision. `between` may append newer ones after each step of the export.
 fn exported_and_imported(index: &mut KeyIndex, revision: i64, mut between: impl FnMut(&mut KeyIndex)) -> KeyIndex {
-    let (mut export, mut items) = (Export::new(Depth::All), Vec::new());
+    let (mut export, mut items) = (Export::new(), Vec::new());
     while export.step(index, |version| version.main <= revision, &mut items) {
         between(index);
     }
@@ -365,7 +365,7 @@ fn no_changed_export_makes_the_import_panic_or_breaks_the_tree() {
     for main in 2..200 {
         index.append(format!("key/{}", main % 90).as_bytes(), put(main, 0));
     }
-    let (mut export, mut items) = (Export::new(Depth::All), Vec::new());
+    let (mut export, mut items) = (Export::new(), Vec::new());
     while export.step(&index, |_| true, &mut items) {}
 
     let mut refused = 0;

@@ -11,7 +11,6 @@ use super::history::Versions;
 use super::keys::{KeyList, make_room, shared_bytes};
 use super::leaf::{LEAF_KEYS_MAX, Leaf};
 use super::spent::Spent;
-use super::table::VersionTable;
 use super::version::Version;
 use crate::kv::range::{KeyRange, RangeEnd};
 use crate::kv::revision::Revision;
@@ -64,13 +63,13 @@ impl KeyIndex {
         self.versions
     }
 
-    /// Returns how many versions were appended since the index was created or read from the index files.
+    /// Returns how many versions were appended since the index was created or read from the index file.
     pub(crate) fn appended(&self) -> u64 {
         self.appended
     }
 
     /// Returns how many versions compaction has dropped (`prune`) or moved (`relocate`) since the index was created or
-    /// read from the index files.
+    /// read from the index file.
     pub(crate) fn compacted(&self) -> u64 {
         self.compacted
     }
@@ -80,11 +79,6 @@ impl KeyIndex {
     /// Panics unless `version` is newer than all versions of the key, because changes arrive in revision order.
     pub fn append(&mut self, key: &[u8], version: Version) -> Option<Version> {
         self.appended += 1;
-        self.insert(key, version)
-    }
-
-    /// Works like [`Self::append`], but does not count the version in [`Self::appended`].
-    pub(super) fn insert(&mut self, key: &[u8], version: Version) -> Option<Version> {
         let appended = self.root.append(key, version, Edge::Right);
         if let Some(split) = appended.split {
             self.root = Node::above(mem::take(&mut self.root), split);
@@ -194,27 +188,6 @@ impl KeyIndex {
         let is_moved = leaf.relocate(position, Revision { main, sub: sub.into() }, from, to);
         self.compacted += u64::from(is_moved);
         is_moved
-    }
-
-    /// Inserts the versions in `older` before the oldest version of `key`. The index must have the key, and `older`
-    /// must not be empty.
-    pub(super) fn prepend(&mut self, key: &[u8], older: VersionTable) {
-        self.versions += older.len() as u64;
-        let leaf = self.root.leaf_mut(key);
-        let position = leaf.keys.search(key).expect("the caller has found the key");
-        leaf.history_mut(position).prepend(older);
-    }
-
-    /// Takes the tree apart, and returns its leaves in the order of the keys.
-    pub(super) fn into_leaves(self) -> Vec<Leaf> {
-        let (mut leaves, mut unvisited) = (Vec::new(), vec![self.root]);
-        while let Some(node) = unvisited.pop() {
-            match node {
-                Node::Leaf(leaf) => leaves.push(leaf),
-                Node::Inner(inner) => unvisited.extend(inner.children.into_iter().rev()),
-            }
-        }
-        leaves
     }
 
     /// Returns the leaf that holds `key` or would hold it. Also returns a lower bound for the keys of the next leaf, or

@@ -103,7 +103,7 @@ impl Description {
     }
 
     /// Returns the newest main revision in the covered segments, or 0 if they have no records.
-    pub(crate) fn last_main(&self) -> i64 {
+    fn last_main(&self) -> i64 {
         self.segments.iter().map(|segment| segment.span.last_main()).max().unwrap_or(0)
     }
 }

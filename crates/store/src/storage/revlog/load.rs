@@ -109,11 +109,29 @@ impl Opening {
     /// Loads a sealed segment from its footer. A damaged footer is first rebuilt from the records.
     fn read_sealed(&mut self, reference: &SegmentRef, visit: &mut Tell<'_>) -> Result<Arc<Segment>, DiskError> {
         let segment = Segment::open(&*self.disk, &self.folder, reference.id, reference.length)?;
-        let mut walk = FooterWalk::begin(segment.clone(), reference)?;
-        walk.step(usize::MAX, &mut self.last, visit)?;
+        let is_complete = segment.written() == reference.length;
+        let footer = match if is_complete { read_footer(&segment) } else { Ok(None) } {
+            Ok(Some(footer)) => footer,
+            Ok(None) | Err(DiskError::Corrupt { .. }) => rebuild_footer(&segment, reference)?,
+            Err(error) => return Err(error),
+        };
 
-        self.take_deaths(&segment, walk.dead)?;
-        segment.set_records(walk.span, walk.footer.records_end, true, Contents::named(&reference.contents));
+        let broken = || segment.corrupt(footer.records_end.into(), "a footer that does not fit the segment");
+        let mut dead = Deaths::of(&segment, reference)?;
+        let (mut cursor, mut span, mut count) = (FooterCursor::new(HEADER_BYTES), Span::default(), 0);
+        while !cursor.is_at_end(&footer.entries) {
+            let entry = cursor.next(&footer.entries).ok_or_else(broken)?;
+            span.push(entry.revision.main, entry.offset);
+            let location = entry.location(segment.id());
+            visit_record(&segment, &mut self.last, entry.revision, location, &entry.fields, &mut dead, visit)?;
+            count += 1;
+        }
+        if cursor.offset() != footer.records_end || count != footer.count {
+            return Err(broken());
+        }
+
+        self.take_deaths(&segment, dead)?;
+        segment.set_records(span, footer.records_end, true, Contents::named(&reference.contents));
         Ok(segment)
     }
 
@@ -162,57 +180,6 @@ impl Opening {
         }
         self.dead.insert(segment.id(), dead.met);
         Ok(())
-    }
-}
-
-/// Reads the records of a sealed segment from its footer, in as many steps as the caller likes.
-pub(crate) struct FooterWalk {
-    segment: Arc<Segment>,
-    footer: Footer,
-    cursor: FooterCursor,
-    /// The number of entries that were read so far.
-    count: u32,
-    span: Span,
-    dead: Deaths,
-}
-
-impl FooterWalk {
-    /// Reads the footer. A damaged footer is first rebuilt from the records.
-    pub(crate) fn begin(segment: Arc<Segment>, reference: &SegmentRef) -> Result<Self, DiskError> {
-        let is_complete = segment.written() == reference.length;
-        let footer = match if is_complete { read_footer(&segment) } else { Ok(None) } {
-            Ok(Some(footer)) => footer,
-            Ok(None) | Err(DiskError::Corrupt { .. }) => rebuild_footer(&segment, reference)?,
-            Err(error) => return Err(error),
-        };
-
-        let dead = Deaths::of(&segment, reference)?;
-        Ok(Self { segment, footer, cursor: FooterCursor::new(HEADER_BYTES), count: 0, span: Span::default(), dead })
-    }
-
-    /// Reads up to `entries_max` entries, and passes the live ones to `visit`. Returns whether entries are left. `last` is
-    /// the revision of the previous record in the log, and is kept up to date. After an error the walk is unusable.
-    pub(crate) fn step(
-        &mut self,
-        entries_max: usize,
-        last: &mut Revision,
-        visit: &mut Tell<'_>,
-    ) -> Result<bool, DiskError> {
-        let Self { segment, footer, cursor, count, span, dead } = self;
-        let broken = || segment.corrupt(footer.records_end.into(), "a footer that does not fit the segment");
-
-        for _ in 0..entries_max {
-            if cursor.is_at_end(&footer.entries) {
-                let fits = cursor.offset() == footer.records_end && *count == footer.count;
-                return if fits { Ok(false) } else { Err(broken()) };
-            }
-
-            let entry = cursor.next(&footer.entries).ok_or_else(broken)?;
-            span.push(entry.revision.main, entry.offset);
-            visit_record(segment, last, entry.revision, entry.location(segment.id()), &entry.fields, dead, visit)?;
-            *count += 1;
-        }
-        Ok(true)
     }
 }
 

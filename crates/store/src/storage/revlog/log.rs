@@ -54,8 +54,6 @@ pub struct RevLog {
     /// segments are rewritten even if they are mostly live. Other segments must normally be more than half dead.
     pub(super) loose: BTreeSet<u32>,
     pub(super) next_id: u32,
-    /// Number of rewrites that have replaced segments since the log was opened.
-    pub(crate) rewrites: u64,
     /// Segments that were sealed since the last sync.
     pub(super) unsynced: Vec<Arc<Segment>>,
     pub(super) uncompressed: Uncompressed,
@@ -185,7 +183,6 @@ impl RevLog {
             retired: Vec::new(),
             leftovers: Leftovers::default(),
             rewriting: None,
-            rewrites: 0,
             loose: BTreeSet::new(),
             next_id: 1,
             sizes: Sizes::default(),

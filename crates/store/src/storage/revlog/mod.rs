@@ -50,7 +50,7 @@ pub use view::SegmentSet;
 pub(crate) use contents::CONTENTS_BYTES;
 pub(crate) use coverage::{Coverage, Description, Fingerprint};
 pub(crate) use header::{FORMAT_VERSION, HEADER_BYTES, encode_header};
-pub(crate) use load::{FooterWalk, Opening};
+pub(crate) use load::Opening;
 pub(crate) use payloads::{Checksums, Payload, Payloads};
 pub(crate) use record::{Reader, decode, key_fields};
 pub(crate) use runs::{RUN_BYTES_MAX, RunDigest, Runs, run_digest};

@@ -382,7 +382,6 @@ impl RevLog {
         let outputs = rewriting.outputs.iter().map(|output| output.segment.clone());
         let replaced = self.sealed.splice(start..start + rewriting.sources.len(), outputs);
         self.retired.extend(replaced.map(Retired::new));
-        self.rewrites += 1;
 
         for source in &rewriting.sources {
             self.dead.remove(&source.id());
