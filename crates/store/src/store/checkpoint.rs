@@ -80,6 +80,26 @@ impl Store {
         Ok(index)
     }
 
+    /// Returns the bytes of the entries applied since the latest checkpoint began. A restart would have to apply these
+    /// entries again.
+    pub fn bytes_since_checkpoint(&self) -> u64 {
+        self.bytes_since_checkpoint
+    }
+
+    /// Closes the store with a final checkpoint, so that the next start has no entries to apply again. The checkpoint
+    /// is skipped if an entry is only partly applied.
+    pub fn close(mut self) -> Result<(), DiskError> {
+        if self.unfinished.is_some() {
+            return Ok(());
+        }
+
+        // Write the checkpoint before the key index file. Saving a large index is slow, and the process may be killed
+        // in the meantime. The index file only speeds up the next start, so losing it is harmless.
+        self.checkpoint()?;
+        self.save_index();
+        Ok(())
+    }
+
     /// Deletes one file that a restart does not need. Returns whether there was such a file.
     pub(crate) fn delete_file(&mut self) -> Result<bool, DiskError> {
         let deleted = self.log.delete_file()?;

@@ -1,0 +1,107 @@
+//! Orders the store's background work, and counts the space that the store takes. The caller sets the pace.
+
+use super::Store;
+use crate::error::DiskError;
+use crate::meta::feature_level::FeatureLevel;
+use crate::meta::quota::SHORTAGE;
+use crate::storage::revlog::{Compressed, Compression, Shortage};
+use std::sync::atomic::Ordering::Relaxed;
+
+impl Store {
+    /// Does one bounded step of background work: deletes an obsolete file, advances compaction, or saves a part of the
+    /// key index. Returns whether there is more to do.
+    pub fn maintain(&mut self, bytes_max: usize) -> Result<bool, DiskError> {
+        let compresses = self.may_compress();
+
+        // Each of these tasks runs only if the tasks before it have nothing to do. So compaction pauses while the key
+        // index is being saved. It must pause, because it would remove or move records that the saved index refers to.
+        let more = self.delete_file()?
+            || self.continue_saving(bytes_max)
+            || self.compaction.step(&self.core, &mut self.log, bytes_max, compresses)?
+            || self.begin_saving_if_due();
+        self.count_sizes();
+        Ok(more)
+    }
+
+    /// Returns `Some` if [`Self::maintain`] has postponed the rewriting of segment files because the disk is too full.
+    /// The value says whether the lack of space is temporary.
+    pub fn shortage(&self) -> Option<Shortage> {
+        self.compaction.shortage
+    }
+
+    /// Returns a task that compresses the next sealed segment (one that is no longer appended to). Returns `None` if no
+    /// segment is ready, or if another such task is running. The caller may run the task on any thread, and must pass
+    /// its result to [`Self::end_compression`].
+    pub fn begin_compression(&mut self) -> Option<Compression> {
+        let task = if self.may_compress() { self.log.begin_compression() } else { None };
+        self.count_sizes();
+        task
+    }
+
+    /// Replaces a segment's file with its compressed copy. After an error, the store keeps using the uncompressed file,
+    /// so the caller only needs to log the error.
+    pub fn end_compression(&mut self, compressed: Compressed) -> Result<(), DiskError> {
+        let outcome = self.log.end_compression(compressed);
+        self.count_sizes();
+        outcome
+    }
+
+    fn may_compress(&self) -> bool {
+        FeatureLevel(self.core.feature_level.load(Relaxed)) >= FeatureLevel::V0_3
+    }
+
+    /// Returns whether any background work must wait for the next checkpoint. Such work is deleting obsolete files,
+    /// putting a newly saved key index file into use, or compressing new segments.
+    pub fn awaits_checkpoint(&self) -> bool {
+        self.log.retired_bytes() > 0
+            || self.saving.written.is_some()
+            || (self.may_compress() && self.log.has_unsynced_segments())
+    }
+
+    /// Returns the bytes of memory that compacted versions still occupy. Only [`Self::give_back`] frees this memory.
+    pub fn spent_bytes(&self) -> usize {
+        self.compaction.spent.bytes()
+    }
+
+    /// Frees about `bytes` of the memory that [`Self::spent_bytes`] reports.
+    pub fn give_back(&mut self, bytes: usize) {
+        self.compaction.spent.give_back(bytes);
+    }
+
+    /// Makes the next steps of [`Self::maintain`] move the live records of damaged segments into new files. Call it
+    /// once the damaged records are repaired, or have turned out to be no longer needed.
+    ///
+    /// The old files are deleted after the next checkpoint. If the member crashes before that checkpoint, it restarts
+    /// with the old, damaged files.
+    pub fn renew(&mut self) {
+        self.compaction.look_for_files();
+    }
+
+    /// Makes the next steps of [`Self::maintain`] reclaim dead space even in segments that are mostly live. Normally a
+    /// segment is rewritten only when half of it is dead.
+    pub fn defragment(&mut self) {
+        self.compaction.defragment();
+    }
+
+    /// Updates the counters that readers load without the state's lock: the store's sizes, the number of pending
+    /// compressions, and whether any member has reached its quota.
+    pub(super) fn count_sizes(&mut self) {
+        let counters = &self.core.counters;
+        // The v2 tree, leases, users and roles are stored in the checkpoint, which holds no dead data. So they count
+        // both as disk bytes and as live bytes.
+        let (beside_log, is_short) = {
+            let state = self.core.state.read();
+            (state.bytes_beside_log(), state.alarms.iter().any(|alarm| alarm.kind == SHORTAGE))
+        };
+        let beside_log = beside_log + counters.auth_bytes.load(Relaxed);
+
+        counters.disk_bytes.store(self.log.disk_bytes() + beside_log, Relaxed);
+        counters
+            .file_bytes
+            .store(self.log.disk_bytes() - self.log.saved_bytes() + self.index_file_bytes + beside_log, Relaxed);
+        let pending = if self.may_compress() { self.log.pending_compressions() } else { 0 };
+        counters.pending_compressions.store(pending as u64, Relaxed);
+        counters.is_short.store(is_short, Relaxed);
+        counters.live_bytes.store(self.log.live_bytes() + beside_log, Relaxed);
+    }
+}

@@ -1,0 +1,259 @@
+//! Builds a store from its files: at a start, and when a snapshot replaces it.
+
+use super::index_saving::IndexSaving;
+use super::{Bootstrap, FIRST_REVISION, Store, StoreConfig};
+use crate::auth::AuthView;
+use crate::error::DiskError;
+use crate::meta::backup::Backup;
+use crate::meta::feature_level::FeatureLevel;
+use crate::meta::integrity::Round;
+use crate::meta::lease::Leases;
+use crate::meta::limits::Limits;
+use crate::meta::members::Membership;
+use crate::meta::times::Times;
+use crate::mvcc::compaction::Compaction;
+use crate::mvcc::compaction_hashes::CompactionHashes;
+use crate::mvcc::state::{Alarm, Core, Counters, State, auth_mark};
+use crate::storage::damage::Damage;
+use crate::storage::disk::Disk;
+use crate::storage::index_file;
+use crate::storage::key_index::KeyIndex;
+use crate::storage::loading::{Loaded, Loading};
+use crate::storage::persist::{Received, SnapshotSink, StoreFolder};
+use crate::storage::revlog::RevLog;
+use crate::v2;
+use crate::watch::WatchHub;
+use parking_lot::{Mutex, RwLock};
+use quorate_proto::etcdserverpb::AlarmMember;
+use quorate_proto::quoratepb::Checkpoint;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64};
+
+/// The store's reaction to a damaged segment file while it is being opened.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum OnBroken {
+    Refuse,
+    Quarantine,
+}
+
+impl Store {
+    /// Opens the store in the folder `root`, or creates a new store there.
+    pub fn open(disk: Arc<dyn Disk>, root: &str, config: StoreConfig, bootstrap: Bootstrap) -> Result<Self, DiskError> {
+        Self::open_or(disk, root, config, bootstrap, OnBroken::Refuse)
+    }
+
+    /// Opens the store like [`Self::open`], but tolerates broken segments if the cluster has other members that can
+    /// send a replacement.
+    ///
+    /// A store with broken segments opens quarantined and without records. The caller may then only receive and install
+    /// a snapshot. The broken files stay untouched until then.
+    pub fn open_to_repair(
+        disk: Arc<dyn Disk>,
+        root: &str,
+        config: StoreConfig,
+        bootstrap: Bootstrap,
+    ) -> Result<Self, DiskError> {
+        Self::open_or(disk, root, config, bootstrap, OnBroken::Quarantine)
+    }
+
+    fn open_or(
+        disk: Arc<dyn Disk>,
+        root: &str,
+        config: StoreConfig,
+        bootstrap: Bootstrap,
+        on_broken: OnBroken,
+    ) -> Result<Self, DiskError> {
+        let (home, checkpoint) = StoreFolder::open(disk.clone(), root)?;
+        let is_new = checkpoint.is_none();
+        if is_new {
+            home.ensure_new()?;
+        }
+
+        let checkpoint = checkpoint.unwrap_or_else(|| Checkpoint {
+            revision: FIRST_REVISION,
+            compact_revision: -1,
+            v2: Some(v2::first_record(&bootstrap.members)),
+            members: bootstrap.members,
+            conf_state: Some(bootstrap.conf_state),
+            ..Checkpoint::default()
+        });
+
+        let loaded = Loading::all(&disk, &home.folder(), &checkpoint).and_then(|loading| loading.finish(config.revlog));
+        let (Loaded { log, index, leases, covered }, broken) = match loaded {
+            Ok(loaded) => (loaded, None),
+            Err(error @ DiskError::Corrupt { .. })
+                if on_broken == OnBroken::Quarantine && checkpoint.members.len() > 1 =>
+            {
+                let log = RevLog::without_records(disk.clone(), &home.folder(), config.revlog, &checkpoint.segments);
+                let leases = Leases::load(&checkpoint.leases, checkpoint.lease_count);
+                (Loaded { log, index: KeyIndex::new(), leases, covered: Vec::new() }, Some(error))
+            }
+            Err(error) => return Err(error),
+        };
+        let state = state_of(&checkpoint, &log, index, leases);
+
+        let revision = state.revision;
+        let compact_revision = state.compact_revision;
+        let core = Arc::new(Core {
+            disk: disk.clone(),
+            applied_index: AtomicU64::new(state.applied_index),
+            applied_term: AtomicU64::new(state.applied_term),
+            revision: AtomicI64::new(revision),
+            feature_level: AtomicU32::new(state.feature_level.0),
+            auth_mark: AtomicU64::new(auth_mark(&state.auth)),
+            auth: RwLock::new(state.auth.clone()),
+            state: RwLock::new(state),
+            counters: Counters::default(),
+            corrupt: AtomicBool::new(false),
+            corrupt_reason: Mutex::new(None),
+            quarantined: AtomicBool::new(false),
+            damage: Mutex::default(),
+            installs: AtomicU64::new(0),
+            compaction_hashes: Mutex::new(CompactionHashes::default()),
+            pruned_revision: AtomicI64::new(compact_revision),
+            limits_mark: AtomicU64::new(0),
+            v2_hub: v2::Hub::default(),
+            v2_stats: v2::Stats::default(),
+        });
+        let hub = WatchHub::new(core.clone(), revision);
+        let mut store = Self {
+            index_file_bytes: index_file::file_bytes(&*disk, &home.folder()),
+            disk,
+            config,
+            home,
+            log,
+            core,
+            hub,
+            conf_state: checkpoint.conf_state.unwrap_or_default(),
+            received_index: checkpoint.received_index,
+            scratch: Vec::new(),
+            bytes_since_checkpoint: 0,
+            is_checkpoint_under_way: false,
+            compaction: Compaction::resume(compact_revision),
+            saving: IndexSaving::found(covered),
+            unfinished: None,
+        };
+
+        let auth = store.core.auth.read().clone();
+        store.core.set_auth(&auth);
+        store.core.publish_limits(&store.core.state.read());
+        store.count_sizes();
+        if let Some(error) = broken {
+            store.quarantine(&error.to_string());
+        }
+        if is_new {
+            // Save the initial members now, so that a restart finds them even if no entry has been applied yet.
+            store.checkpoint()?;
+        }
+        Ok(store)
+    }
+
+    /// Rewrites the checkpoint file and the file `CURRENT` if either was damaged or missing when the store was opened.
+    /// The store can open despite such damage, for example by reading the checkpoint's second copy. A quarantined store
+    /// writes nothing. Returns the errors that were found in those files.
+    pub fn repair_files(&mut self) -> Result<Vec<DiskError>, DiskError> {
+        let damaged = self.home.take_damaged();
+        if !damaged.is_empty() && !self.reader().is_quarantined() {
+            self.home.write_current()?;
+            self.checkpoint()?;
+        }
+        Ok(damaged)
+    }
+
+    /// Begins to receive a snapshot into a separate folder. The current store stays in use.
+    pub fn receive(&self) -> Result<SnapshotSink, DiskError> {
+        self.home.receive(self.log.view(), !self.core.corrupt.load(Acquire))
+    }
+
+    /// Durably replaces the store with a received snapshot. Existing readers and v3 watchers continue on the new state;
+    /// v2 watches end.
+    ///
+    /// # Panics
+    ///
+    /// Panics if a checkpoint is being written, because its files would be removed during the write.
+    pub fn install(&mut self, received: Received) -> Result<(), DiskError> {
+        assert!(!self.is_checkpoint_under_way, "a store is replaced when its checkpoint has ended");
+
+        self.home.promote(&received)?;
+        let Received { checkpoint, loading, .. } = received;
+        let read_now =
+            || Loading::begin(self.disk.clone(), &self.home.folder(), &checkpoint).read_uncovered(&checkpoint);
+        let Loaded { log, index, leases, .. } = loading.map_or_else(read_now, Ok)?.finish(self.config.revlog)?;
+        let state = state_of(&checkpoint, &log, index, leases);
+        let revision = state.revision;
+        let (applied_index, applied_term) = (state.applied_index, state.applied_term);
+
+        self.unfinished = None;
+        self.compaction = Compaction::resume(state.compact_revision);
+        self.core.pruned_revision.store(state.compact_revision, Release);
+        *self.core.compaction_hashes.lock() = CompactionHashes::default();
+        self.log = log;
+        (self.saving, self.index_file_bytes) = (IndexSaving::default(), 0);
+        {
+            // `damage` lists the records that wait for repair in the old store's files. Clear it together with the old
+            // state.
+            let mut damage = self.core.damage.lock();
+            let mut shared = self.core.state.write();
+            self.core.set_auth(&state.auth);
+            self.core.feature_level.store(state.feature_level.0, Relaxed);
+            self.core.publish_limits(&state);
+            *shared = state;
+            *damage = Damage::default();
+            self.core.installs.fetch_add(1, Release);
+        }
+
+        self.core.corrupt.store(false, Release);
+        self.core.quarantined.store(false, Release);
+        *self.core.corrupt_reason.lock() = None;
+        self.conf_state = checkpoint.conf_state.unwrap_or_default();
+        self.received_index = checkpoint.received_index;
+        self.bytes_since_checkpoint = 0;
+
+        self.core.revision.store(revision, Release);
+        self.core.applied_term.store(applied_term, Release);
+        self.hub.reset(revision);
+        self.core.v2_hub.end_all();
+        self.core.applied_index.store(applied_index, Release);
+        self.count_sizes();
+        Ok(())
+    }
+}
+
+fn alarm_set(alarms: &[AlarmMember]) -> BTreeSet<Alarm> {
+    alarms.iter().map(|alarm| Alarm { member_id: alarm.member_id, kind: alarm.alarm }).collect()
+}
+
+/// Builds the state from a checkpoint and from the log, key index and leases that were loaded for it.
+fn state_of(checkpoint: &Checkpoint, log: &RevLog, index: KeyIndex, leases: Leases) -> State {
+    let mut state = State {
+        index,
+        view: log.view(),
+        revision: checkpoint.revision.max(FIRST_REVISION),
+        compact_revision: checkpoint.compact_revision,
+        leases,
+        alarms: alarm_set(&checkpoint.alarms),
+        own_alarms: alarm_set(&checkpoint.own_alarms),
+        digest_round: Round::load(checkpoint.digest_round.as_ref()),
+        times: Times::load(&checkpoint.time_marks),
+        backup: Backup::load(checkpoint.backup.as_ref()),
+        limits: Limits::load(&checkpoint.limits),
+        entry_begun: None,
+        members: Membership::load(checkpoint),
+        feature_level: FeatureLevel(checkpoint.feature_level),
+        cluster_version: checkpoint.cluster_version.clone(),
+        downgrade_target: checkpoint.downgrade_target.clone(),
+        auth: Arc::new(AuthView::load(checkpoint.auth.as_ref())),
+        v2: v2::Tree::load(checkpoint.v2.as_ref()),
+        digest: checkpoint.digest,
+        seed: checkpoint.seed,
+        history: checkpoint.history.unwrap_or_default(),
+        bump_marker: checkpoint.bump_marker,
+        applied_index: checkpoint.applied_index,
+        applied_term: checkpoint.applied_term,
+    };
+
+    state.count_limited(0);
+    state
+}
