@@ -13,7 +13,7 @@ use crate::apply::txn::ends_comparison;
 use crate::kv::range::KeyRange;
 use crate::meta::quota::{CHANGE_BYTES, put_bytes};
 use crate::mvcc::scan::Plan;
-use crate::mvcc::state::{Core, READ_WORK, State, TURN_WORK, key_work, read_work, visible};
+use crate::mvcc::state::{Core, READ_WORK, Source, State, TURN_WORK, key_work, read_work, visible};
 use crate::storage::key_index::{Version, Versions};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::compare::CompareTarget;
@@ -113,33 +113,14 @@ pub(crate) fn estimate(core: &Core, operation: &Operation, work_max: u64, hidden
     Meter::new(Source::Shared(core), work_max, hidden).operation(operation)
 }
 
-/// The way in which a `Meter` accesses the key index.
-#[derive(Clone, Copy)]
-enum Source<'a> {
-    /// The apply loop measures the cost. It already holds the lock on the state.
-    Applying(&'a State),
-    /// A thread other than the apply loop measures the cost. It releases the state's read lock after about every
-    /// `TURN_WORK` units of work, so that it does not hold up the apply loop.
-    Shared(&'a Core),
-}
-
-impl Source<'_> {
-    fn with<T>(self, read: impl FnOnce(&State) -> T) -> T {
-        match self {
-            Self::Applying(state) => read(state),
-            Self::Shared(core) => read(&core.state.read()),
-        }
-    }
-
-    /// Returns whether visiting a key with these versions counts as work.
-    ///
-    /// Outside the apply loop, every key counts. The apply loop skips keys that were deleted at or before the compact
-    /// revision. Compaction removes those keys from the index in the background, so only some members may still have
-    /// them. Counting them would give different costs on different members.
-    fn counts(self, state: &State, versions: Versions<'_>) -> bool {
-        let survives = |newest: Version| !newest.is_deletion() || newest.main > state.compact_revision;
-        matches!(self, Self::Shared(_)) || versions.last().is_some_and(survives)
-    }
+/// Returns whether visiting a key with these versions counts as work.
+///
+/// Outside the apply loop, every key counts. The apply loop skips keys that were deleted at or before the compact
+/// revision. Compaction removes those keys from the index in the background, so only some members may still have
+/// them. Counting them would give different costs on different members.
+fn counts(source: Source<'_>, state: &State, versions: Versions<'_>) -> bool {
+    let survives = |newest: Version| !newest.is_deletion() || newest.main > state.compact_revision;
+    matches!(source, Source::Shared(_)) || versions.last().is_some_and(survives)
 }
 
 /// A callback that estimates the work of visiting one key, given the key and its versions.
@@ -286,7 +267,7 @@ impl<'a> Meter<'a> {
                         resume = Some(Bytes::copy_from_slice(key));
                         return ControlFlow::Break(());
                     }
-                    if !source.counts(state, versions) {
+                    if !counts(source, state, versions) {
                         return ControlFlow::Continue(());
                     }
                     let KeyPrice { work, is_last } = price(state, key, versions);

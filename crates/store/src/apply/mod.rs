@@ -24,7 +24,7 @@ use crate::meta::downgrade;
 use crate::meta::feature_level::FeatureLevel;
 use crate::meta::integrity::Verdict;
 use crate::meta::lease::Renewal;
-use crate::mvcc::state::{Alarm, Core, State};
+use crate::mvcc::state::{Alarm, Core, Source, State};
 use crate::storage::revlog::{AUTHOR_BYTES_MAX, RevLog};
 use crate::watch::EventRecord;
 use quorate_proto::Message;
@@ -260,7 +260,7 @@ impl<'a> Applier<'a> {
         self.core.counters.txns.fetch_add(1, Relaxed);
 
         // Everything that can refuse the transaction runs before the first change, because there is no rollback.
-        let steps = txn::choose(self.state, request)?;
+        let steps = txn::choose(Source::Applying(self.state), self.state.revision, request)?;
         txn::check(self.state, &steps)?;
         let core = self.core;
         txn::read_ahead(core, self.state, &steps, answer)?;

@@ -16,7 +16,7 @@ use crate::error::{DiskError, Error};
 use crate::kv::range::KeyRange;
 use crate::kv::union::KeyUnion;
 use crate::mvcc::scan::{RangeItems, range_in};
-use crate::mvcc::state::{Core, State, decode_key_value, visible};
+use crate::mvcc::state::{Core, Source, State, decode_key_value, visible};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::range_request::SortTarget;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
@@ -43,12 +43,12 @@ impl From<DiskError> for Failure {
     }
 }
 
-/// Evaluates all comparisons of a transaction at the newest revision, with no limit on the work. Returns the operations
+/// Evaluates all comparisons of a transaction at `revision`, with no limit on the work. Returns the operations
 /// of the branches that the comparisons select, as a flat list of steps.
-pub(crate) fn choose<'a>(state: &State, request: &'a TxnRequest) -> Result<Vec<Step<'a>>, Failure> {
+pub(crate) fn choose<'a>(source: Source<'_>, revision: i64, request: &'a TxnRequest) -> Result<Vec<Step<'a>>, Failure> {
     let mut choosing = Choosing::new(request);
     loop {
-        if let Some(steps) = choosing.turn(state, state.revision, &mut { u64::MAX })? {
+        if let Some(steps) = choosing.turn(source, revision, &mut { u64::MAX })? {
             return Ok(steps);
         }
     }
@@ -57,13 +57,14 @@ pub(crate) fn choose<'a>(state: &State, request: &'a TxnRequest) -> Result<Vec<S
 /// Evaluates a transaction's comparisons, and returns the operations of the selected branches if none of them is a put
 /// or a deletion. Such a transaction can be served as a read, without a log entry. Returns `None` if the transaction
 /// must go through the log.
-pub(crate) fn choose_ranges<'a>(state: &State, request: &'a TxnRequest) -> Option<Vec<Step<'a>>> {
+pub(crate) fn choose_ranges<'a>(core: &Core, revision: i64, request: &'a TxnRequest) -> Option<Vec<Step<'a>>> {
+    let steps = choose(Source::Shared(core), revision, request).ok()?;
+    let writes = steps.iter().any(|step| matches!(step, Step::Put(_) | Step::DeleteRange(_)));
+
     // While an alarm is active, send the transaction through the log, because applying it may fail even if it writes
     // nothing. For example, a NOSPACE alarm refuses a transaction with a put in either branch, even if that branch is
     // not chosen.
-    let steps = if state.alarms.is_empty() { choose(state, request).ok()? } else { return None };
-    let writes = steps.iter().any(|step| matches!(step, Step::Put(_) | Step::DeleteRange(_)));
-    (!writes).then_some(steps)
+    (!writes && core.state.read().alarms.is_empty()).then_some(steps)
 }
 
 /// Checks that every step can be executed, and returns the error of the first step that cannot.
@@ -207,7 +208,7 @@ pub(crate) fn read_ahead(core: &Arc<Core>, state: &State, steps: &[Step<'_>], an
     for step in steps {
         match step {
             Step::Range(range) if reads_values(range) => drop(range_in(core, state, range, state.revision)?),
-            Step::Put(put) if put.ignore_value => drop(state.key_value_at(&put.key, state.revision)?),
+            Step::Put(put) if put.ignore_value => drop(Source::Applying(state).key_value_at(&put.key, state.revision)?),
             _ => {}
         }
     }

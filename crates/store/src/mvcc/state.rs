@@ -1,8 +1,8 @@
 //! The replicated state in memory, shared by one writer and many readers.
 //!
 //! The key index holds only the locations of records. The records themselves are in the segment files that
-//! `State::view` lists. One lock protects both the index and that list, so a thread that holds the lock can read every
-//! record to which the index points.
+//! `State::view` lists. One lock protects both the index and that list. A reader takes locations and the list under the
+//! lock, and reads the files after releasing it, so that a slow read holds up no write.
 
 use crate::auth::{AuthError, AuthView, Changed};
 use crate::error::{DiskError, Error};
@@ -163,6 +163,36 @@ pub(crate) struct Core {
     pub(crate) v2_stats: v2::Stats,
 }
 
+/// The way to the state for code that runs both in the apply loop and in readers.
+#[derive(Clone, Copy)]
+pub(crate) enum Source<'a> {
+    /// The apply loop already holds the lock.
+    Applying(&'a State),
+    /// A reader takes the lock for each look, so the state may change between two looks.
+    Shared(&'a Core),
+}
+
+impl Source<'_> {
+    pub(crate) fn with<T>(self, look: impl FnOnce(&State) -> T) -> T {
+        match self {
+            Self::Applying(state) => look(state),
+            Self::Shared(core) => look(&core.state.read()),
+        }
+    }
+
+    /// Reads the encoded key-value of a key at `revision`. Returns `None` if the key did not exist or the revision is
+    /// compacted.
+    pub(crate) fn key_value_at(self, key: &[u8], revision: i64) -> Result<Option<Bytes>, DiskError> {
+        self.read(|state| visible(state.index.get(key), revision).filter(|_| revision >= state.compact_revision))
+    }
+
+    /// Reads the encoded key-value of the version that `find` returns.
+    pub(crate) fn read(self, find: impl FnOnce(&State) -> Option<Version>) -> Result<Option<Bytes>, DiskError> {
+        let found = self.with(|state| Some((find(state)?.location, state.view.clone())));
+        found.map(|(location, view)| Ok(view.read(location)?.key_value)).transpose()
+    }
+}
+
 /// Counts of operations since the process started, and the store's sizes as of the last write.
 #[derive(Default)]
 pub(crate) struct Counters {
@@ -263,18 +293,6 @@ impl State {
     /// Returns the length of the record that a key had just before `revision`, or 0 if the key did not exist.
     pub(crate) fn previous_bytes(&self, key: &[u8], revision: i64) -> u32 {
         visible(self.index.get(key), revision - 1).map_or(0, |version| version.location.length)
-    }
-
-    /// Reads the encoded key-value of a key at `revision`. Returns `None` if the key did not exist or the revision is
-    /// compacted.
-    pub(crate) fn key_value_at(&self, key: &[u8], revision: i64) -> Result<Option<Bytes>, DiskError> {
-        if revision < self.compact_revision {
-            return Ok(None);
-        }
-        match visible(self.index.get(key), revision) {
-            Some(version) => Ok(Some(self.view.read(version.location)?.key_value)),
-            None => Ok(None),
-        }
     }
 
     /// Returns the number of keys in a range that exist at `revision`.

@@ -10,7 +10,7 @@ use crate::apply::reply::{OperationAnswer, TxnAnswer};
 use crate::apply::txn::{Choosing, Failure, Step, answer_each, check, choose_ranges};
 use crate::error::Error;
 use crate::mvcc::scan::{self, LongRange, RESTARTS_MAX, Ranged};
-use crate::mvcc::state::{Core, TURN_WORK, key_work};
+use crate::mvcc::state::{Core, Source, TURN_WORK, key_work};
 use quorate_proto::etcdserverpb::TxnRequest;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -51,18 +51,20 @@ impl StoreReader {
     /// Returns whether the branches that a transaction would take in the applied state contain no writes. Always
     /// returns false while an alarm is active, because an alarm may refuse even such a transaction.
     pub fn txn_only_reads(&self, request: &TxnRequest) -> bool {
-        choose_ranges(&self.core.state.read(), request).is_some()
+        choose_ranges(&self.core, self.revision(), request).is_some()
     }
 
     /// Evaluates a transaction's comparisons, and starts it as a read-only transaction if the chosen branches contain
     /// no writes. Returns `None` if the transaction must go through the Raft log instead.
     pub fn begin_txn_unless_it_writes<'a>(&self, request: &'a TxnRequest) -> Option<TxnReading<'a>> {
-        let state = self.core.state.read();
-        let steps = choose_ranges(&state, request)?;
+        let revision = self.revision();
+        let steps = choose_ranges(&self.core, revision, request)?;
+        let state = Some(self.core.state.read()).filter(|state| revision >= state.compact_revision)?;
+
         // If a step would fail, return `None`. The transaction then goes through the Raft log, and the client gets the
         // error from the apply loop.
         check(&state, &steps).ok()?;
-        Some(TxnReading { steps: Some(steps), ..TxnReading::new(request, state.revision) })
+        Some(TxnReading { steps: Some(steps), ..TxnReading::new(request, revision) })
     }
 
     /// Runs a read-only transaction to its end on this thread. Restarts it a limited number of times if its revision is
@@ -114,14 +116,14 @@ impl<'a> TxnReading<'a> {
     pub fn turn(&mut self, reader: &StoreReader) -> Result<Turn, Error> {
         // Evaluate the comparisons, which may take several turns.
         if self.steps.is_none() {
+            let mut work_left = TURN_WORK;
+            let chosen = self.choosing.turn(Source::Shared(&reader.core), self.revision, &mut work_left);
+            self.work += TURN_WORK - work_left;
+
             let state = reader.core.state.read();
             if self.revision < state.compact_revision {
                 return Ok(Turn::Overtaken);
             }
-
-            let mut work_left = TURN_WORK;
-            let chosen = self.choosing.turn(&state, self.revision, &mut work_left);
-            self.work += TURN_WORK - work_left;
             let Some(steps) = chosen.map_err(|failure| client_error(&reader.core, failure))? else {
                 return Ok(Turn::GoesOn);
             };

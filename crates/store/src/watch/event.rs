@@ -2,7 +2,7 @@
 
 use crate::error::DiskError;
 use crate::kv::encode;
-use crate::mvcc::state::{Core, decode_key_value};
+use crate::mvcc::state::{Core, Source, decode_key_value};
 use bytes::Bytes;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -81,7 +81,7 @@ impl EventRecord {
         // creation needs its own check, because a transaction may delete a key and then put it again. That put creates
         // the key, but the lookup at `main - 1` below would still find the old value.
         let has_previous = previous && !self.is_creation();
-        let before = if has_previous { core.state.read().key_value_at(&self.key(), self.main - 1)? } else { None };
+        let before = if has_previous { Source::Shared(core).key_value_at(&self.key(), self.main - 1)? } else { None };
         Ok(encode::event(&self.key_value, self.deletion.then_some(self.main), before.as_deref()))
     }
 }

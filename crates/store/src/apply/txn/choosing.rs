@@ -5,7 +5,7 @@
 
 use super::Failure;
 use crate::kv::range::KeyRange;
-use crate::mvcc::state::{State, decode_key_value, key_work, read_work};
+use crate::mvcc::state::{Source, TURN_WORK, decode_key_value, key_work, read_work};
 use crate::storage::key_index::Version;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -62,9 +62,11 @@ impl<'a> Choosing<'a> {
     /// Evaluates comparisons at `revision` until all are done or the budget `work_left` is used up. Returns `None` if
     /// the budget ran out; the next call then continues from there. Otherwise returns the steps of all chosen branches,
     /// starting with the `Step::Txn` of the outermost transaction.
+    ///
+    /// A reader must discard the result if `revision` is compacted when this returns.
     pub(crate) fn turn(
         &mut self,
-        state: &State,
+        source: Source<'_>,
         revision: i64,
         work_left: &mut u64,
     ) -> Result<Option<Vec<Step<'a>>>, Failure> {
@@ -72,7 +74,7 @@ impl<'a> Choosing<'a> {
             if let Some(request) = self.comparing {
                 let mut holds = true;
                 while holds && let Some(compare) = request.compare.get(self.held) {
-                    match self.compare(state, compare, revision, work_left)? {
+                    match self.compare(source, compare, revision, work_left)? {
                         Some(outcome) => holds = outcome,
                         None => return Ok(None),
                     }
@@ -98,10 +100,10 @@ impl<'a> Choosing<'a> {
         }
     }
 
-    /// Returns whether a comparison holds for every key of its range, or `None` if `work_left` ran out first.
+    /// Returns whether a comparison holds for every key of its range, or `None` if it needs another turn.
     fn compare(
         &mut self,
-        state: &State,
+        source: Source<'_>,
         compare: &Compare,
         revision: i64,
         work_left: &mut u64,
@@ -113,27 +115,42 @@ impl<'a> Choosing<'a> {
             any = paused.any_key_exists;
         }
 
-        let mut outcome = Ok(true);
+        // The walk decides by the index, and only notes where the values are.
         let reads_values = compare.target == CompareTarget::Value as i32;
-        state.walk(&range, revision, &mut |key, version| {
-            if *work_left == 0 {
-                self.paused = Some(Paused { next_key: Bytes::copy_from_slice(key), any_key_exists: any });
-                return ControlFlow::Break(());
-            }
-            let value_work = version.filter(|_| reads_values).map_or(0, read_work);
-            *work_left = work_left.saturating_sub(key_work(key) + value_work);
-            if version.is_some() {
-                any = true;
-                outcome = compare_version(state, compare, version);
-            }
-            if matches!(outcome, Ok(true)) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        let (mut is_refuted, mut unread, mut next_key) = (false, Vec::new(), None);
+        let turn_end = work_left.saturating_sub(TURN_WORK);
+        let view = source.with(|state| {
+            state.walk(&range, revision, &mut |key, version| {
+                if *work_left <= turn_end {
+                    next_key = Some(Bytes::copy_from_slice(key));
+                    return ControlFlow::Break(());
+                }
+                let value_work = version.filter(|_| reads_values).map_or(0, read_work);
+                *work_left = work_left.saturating_sub(key_work(key) + value_work);
+                any |= version.is_some();
+                match version {
+                    Some(version) if reads_values => unread.push(version.location),
+                    Some(version) => is_refuted = ends_comparison(compare, version),
+                    None => {}
+                }
+                if is_refuted { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            });
+            reads_values.then(|| state.view.clone())
         });
 
-        if self.paused.is_some() {
+        if let Some(view) = view {
+            for location in unread {
+                if !holds(compare, None, &decode_key_value(view.read(location)?.key_value)?.value) {
+                    return Ok(Some(false));
+                }
+            }
+        }
+        if let Some(next_key) = next_key {
+            self.paused = Some(Paused { next_key, any_key_exists: any });
             return Ok(None);
         }
         if any {
-            return outcome.map(Some);
+            return Ok(Some(!is_refuted));
         }
 
         *work_left = work_left.saturating_sub(key_work(&compare.key));
@@ -147,14 +164,6 @@ impl<'a> Choosing<'a> {
 /// key. The comparison's target must not be `Value`, because this function reads no value.
 pub(crate) fn ends_comparison(compare: &Compare, version: &Version) -> bool {
     !holds(compare, Some(version), &[])
-}
-
-fn compare_version(state: &State, compare: &Compare, version: Option<&Version>) -> Result<bool, Failure> {
-    let stored = match version.filter(|_| compare.target == CompareTarget::Value as i32) {
-        Some(version) => decode_key_value(state.view.read(version.location)?.key_value)?.value,
-        None => Bytes::new(),
-    };
-    Ok(holds(compare, version, &stored))
 }
 
 /// Returns whether a comparison holds for one version of a key. `stored` is the version's value.

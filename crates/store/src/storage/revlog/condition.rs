@@ -77,13 +77,16 @@ impl Condition {
 
     /// Fills `target` with the segment's bytes from `offset` on. Patched ranges are never read from the file.
     pub(super) fn fill(&self, target: &mut [u8], offset: u64, from_file: &FillFromFile<'_>) -> Result<(), DiskError> {
-        let patches = self.patches.lock();
         let end = offset + target.len() as u64;
+        let patches: Vec<(u64, Bytes)> = {
+            // A patch that begins before `offset` may reach into the range.
+            let all = self.patches.lock();
+            let first = all.range(..=offset).next_back().map_or(0, |(&start, _)| start);
+            all.range(first..end).map(|(&start, patch)| (start, patch.clone())).collect()
+        };
 
-        // A patch that begins before `offset` may reach into the range.
-        let first = patches.range(..=offset).next_back().map_or(0, |(&start, _)| start);
         let mut position = offset;
-        for (&start, patch) in patches.range(first..end) {
+        for (start, patch) in patches {
             let (low, high) = (position.max(start), end.min(start + patch.len() as u64));
             if low < high {
                 from_file(&mut target[(position - offset) as usize..(low - offset) as usize], position)?;
