@@ -6,6 +6,7 @@
 
 pub mod build;
 pub mod check;
+pub mod defragment;
 pub mod disk;
 mod fingerprint;
 pub mod follow;

@@ -527,7 +527,7 @@ impl MemberHandle {
     }
 
     /// Rewrites the files of this member's store to free the disk space of compacted records, and returns when that is
-    /// done. Files with very few such records are skipped.
+    /// done.
     pub async fn defragment(&self) -> Result<Defragmented, CallError> {
         self.ask_store(StoreWork::Defragment).await
     }

@@ -51,7 +51,7 @@ func TestALongHistoryAfterAStart(t *testing.T) {
 	_, err := os.Stat(keys)
 	Must(t, err)
 
-	s.Binary = Programs(t).Server
+	s.Install(Programs(t).Server)
 	s.Start("", "new")
 	s.AwaitReady()
 	client = Client(t, s)

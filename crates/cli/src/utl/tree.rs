@@ -3,7 +3,7 @@
 //! Not here: what they do. The invariant: names and texts of commands that etcdutl has are etcdutl's.
 
 use super::action::{Action, run};
-use super::{bbolt, check, etcd_only, hash, import, recover, snapshot};
+use super::{bbolt, check, hash, import, in_place, recover, snapshot};
 use crate::command_line::shell::completion;
 use crate::command_line::tree::Command;
 use crate::new_member::{DATA_DIR, INITIAL_CLUSTER, NAME, PEER_URLS, TOKEN, WAL_DIR};
@@ -109,7 +109,7 @@ pub(super) static ROOT: Command<Action> = Command {
             Command::leaf(
                 "defrag",
                 "Defragments the storage of the etcd",
-                Action::Run { required: &["data-dir"], words: None, run: etcd_only::defrag },
+                Action::Run { required: &["data-dir"], words: None, run: in_place::defrag },
             )
             .flags(&[Flag::new(
                 "data-dir",
@@ -133,7 +133,7 @@ pub(super) static ROOT: Command<Action> = Command {
             Command::leaf(
                 "migrate",
                 "Migrates schema of etcd data dir files to make them compatible with different etcd version",
-                Action::Run { required: &["data-dir", "target-version"], words: None, run: etcd_only::migrate },
+                Action::Run { required: &["data-dir", "target-version"], words: None, run: in_place::migrate },
             )
             .flags(&[
                 Flag::new("data-dir", Kind::Text, "Path to the etcd data dir"),

@@ -17,10 +17,12 @@ pub(crate) type ApplyTask = Task<StoreWork>;
 /// How much of the dead space a defragmentation has freed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Defragmented {
-    /// All that is worth a rewrite.
+    /// No file holds a compacted value.
     Wholly,
     /// Only a part, because the disk has no room to rewrite the remaining files.
     AsFarAsItFits,
+    /// Only a part, because a file with a broken record cannot be rewritten.
+    ExceptForDamage,
 }
 
 /// Work that the apply thread does itself. The apply loop only decides when it runs.

@@ -39,9 +39,10 @@ use tokio::sync::oneshot;
 const CHECKPOINT_BYTES: u64 = 32 << 20;
 /// If this many bytes change while a checkpoint is being written, the apply thread waits for the checkpoint.
 const UNSAVED_BYTES_MAX: u64 = 8 * CHECKPOINT_BYTES;
-/// Limit for the total size of the files that a compaction has made obsolete. These files can be deleted only after a
-/// checkpoint. So above this limit, a checkpoint starts without waiting for the compaction to finish.
-const RETIRED_BYTES: u64 = 256 << 20;
+/// While compactions pile up, their work gets this many times the duration of each task, so writers slow down to its pace.
+const CATCH_UP_FACTOR: u32 = 3;
+/// The longest time for which that holds up the next task.
+const CATCH_UP_MAX: Duration = Duration::from_millis(100);
 /// Lower limit for `--snapshot-count`, the number of entries after which a checkpoint starts. etcd's tests set the flag
 /// to 1. Without this limit, every entry would then cost a useless fsync.
 const CHECKPOINT_ENTRIES_MIN: u64 = 1_000;
@@ -139,6 +140,7 @@ impl ApplyThread {
             };
             self.report_news();
 
+            let began_behind = self.apply_loop.store.is_behind().then(Instant::now);
             match step {
                 None => {}
                 Some(Step::Apply) => self.apply(),
@@ -175,6 +177,12 @@ impl ApplyThread {
             self.pace.served(now);
             if self.pace.is_overdue(now) {
                 upkeep = self.maintain();
+            }
+            if let Some(began) = began_behind {
+                let until = now + ((now - began) * CATCH_UP_FACTOR).min(CATCH_UP_MAX);
+                while upkeep != Upkeep::Nothing && Instant::now() < until {
+                    upkeep = self.maintain();
+                }
             }
         }
 
@@ -226,7 +234,7 @@ impl ApplyThread {
                 self.report_news();
                 Upkeep::Nothing
             }
-            Err(error) => die("cannot load or compact the store's history", &error),
+            Err(error) => die("cannot compact the store's history", &error),
         };
 
         match upkeep {
@@ -238,17 +246,15 @@ impl ApplyThread {
             self.report_compacted();
         }
 
-        // A defragmentation is complete when no work is left and all obsolete files are deleted.
+        if !self.apply_loop.store.is_defragmenting() {
+            self.report_defragmented(Defragmented::Wholly);
+        }
         if upkeep == Upkeep::Nothing && self.apply_loop.store.retired_bytes() == 0 {
-            self.report_rewritten();
+            self.report_unfreed();
         }
 
-        // Compaction leaves obsolete files, which can be deleted only after a checkpoint. Normally, start that
-        // checkpoint when no background work is left, so that one checkpoint covers all these files. Start it earlier
-        // if the files already take much space.
         let store = &self.apply_loop.store;
-        let is_due =
-            if upkeep == Upkeep::Nothing { store.awaits_checkpoint() } else { store.retired_bytes() > RETIRED_BYTES };
+        let is_due = if upkeep == Upkeep::Nothing { store.awaits_checkpoint() } else { store.has_files_to_release() };
         if is_due && !self.checkpoints.is_under_way() && self.apply_loop.is_at_rest() {
             self.checkpoint();
         }
@@ -256,11 +262,9 @@ impl ApplyThread {
         upkeep
     }
 
-    /// Replies to the callers that wait for a defragmentation. If the disk is too full to rewrite some of the store's
-    /// files, the reply says so, and a warning is logged.
-    ///
-    /// If the lack of space is only temporary (`Shortage::Passing`), does nothing, and the callers keep waiting.
-    fn report_rewritten(&mut self) {
+    /// Tells why files are left although no work is: the disk is too full, or they are damaged. Callers that wait for a
+    /// defragmentation keep waiting if the lack of space is only temporary.
+    fn report_unfreed(&mut self) {
         let lacks_room = match self.apply_loop.store.shortage() {
             Some(Shortage::Passing) => return,
             shortage => shortage == Some(Shortage::Lasting),
@@ -271,10 +275,13 @@ impl ApplyThread {
             );
         }
         self.lacks_room = lacks_room;
+        self.report_defragmented(if lacks_room { Defragmented::AsFarAsItFits } else { Defragmented::ExceptForDamage });
+    }
 
+    fn report_defragmented(&mut self, result: Defragmented) {
         for answer in self.defragmenting.drain(..) {
             // The caller may have stopped waiting.
-            let _ = answer.send(if lacks_room { Defragmented::AsFarAsItFits } else { Defragmented::Wholly });
+            let _ = answer.send(result);
         }
     }
 
@@ -488,6 +495,10 @@ impl ApplyThread {
         or_die(self.apply_loop.store.install(received), "cannot install the snapshot that arrived");
         self.metrics.counts.snapshots_installing.set(0);
 
+        if !self.defragmenting.is_empty() {
+            // The new files have their sender's dead records.
+            self.apply_loop.store.defragment();
+        }
         self.compaction = None;
         self.entries_since_checkpoint = 0;
         self.follow_members(None);

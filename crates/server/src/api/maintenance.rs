@@ -33,8 +33,6 @@ const DATABASE_BYTES_MIN: u64 = 4096;
 /// What a change of leader may take beside two election timeouts.
 const TRANSFER_ALLOWANCE: Duration = Duration::from_secs(5);
 
-/// How long a caller waits for the end of a defragmentation: a second less than etcdctl does.
-const DEFRAGMENT_WAIT: Duration = Duration::from_secs(4);
 const NO_ROOM_TO_DEFRAGMENT: &str = "no space left on device to rewrite the remaining files; free 32 MiB and try again";
 
 pub(super) async fn alarm(call: &Authorized, request: AlarmRequest) -> Result<Bytes, Status> {
@@ -144,22 +142,20 @@ pub(crate) fn alarm_text(alarm: &AlarmMember) -> String {
     }
 }
 
-/// Space is given back by itself, file by file when half of one is dead. Who asks gets the rest, too; what takes longer than
-/// callers like to wait goes on without them.
+/// Succeeds when no file of the store holds a compacted value. The work goes on if the caller stops waiting.
 pub(super) async fn defragment(call: &Authorized, _: DefragmentRequest) -> Result<Bytes, Status> {
     let started = Instant::now();
     tracing::info!("starting defragment");
-    let is_done = match timeout(DEFRAGMENT_WAIT, call.member().defragment()).await {
-        Ok(Ok(Defragmented::Wholly)) => true,
-        Ok(Ok(Defragmented::AsFarAsItFits)) => return Err(Status::new(Code::ResourceExhausted, NO_ROOM_TO_DEFRAGMENT)),
-        Ok(Err(error)) => return Err(error.into()),
-        Err(_) => false,
-    };
+    match call.member().defragment().await? {
+        Defragmented::Wholly => {}
+        Defragmented::AsFarAsItFits => return Err(Status::new(Code::ResourceExhausted, NO_ROOM_TO_DEFRAGMENT)),
+        Defragmented::ExceptForDamage => return Err(quorate_store::error::Error::Corrupt.into()),
+    }
+
     let took = started.elapsed();
     call.gate().metrics.counts.defragment_seconds.observe(took.as_secs_f64());
-    let text = if is_done { "finished defragment" } else { "the defragment goes on in the background" };
     let bytes = call.reader().stats().disk_bytes;
-    tracing::info!(took = duration_text(took), "current-db-size-bytes" = bytes, "{text}");
+    tracing::info!(took = duration_text(took), "current-db-size-bytes" = bytes, "finished defragment");
     Ok(framed(&DefragmentResponse::default()))
 }
 

@@ -1,9 +1,12 @@
 //! The background work of compaction, done in bounded steps.
 //!
-//! Applying a compaction command only makes the store refuse reads below its revision. This module does the rest:
+//! Applying a compaction command only makes the store refuse reads below its revision. A *sweep* does the rest:
 //! 1. It hashes the history up to that revision, for HashKV.
 //! 2. It *prunes* the key index: it removes the versions that can no longer be read, and marks their records as dead.
-//! 3. When all waiting commands have passed these two stages, it rewrites segments to free the space of dead records.
+//! 3. It rewrites segments to free the space of dead records.
+//!
+//! All compactions that come during a sweep merge into the next one, which prunes only after the disk space and the memory
+//! of this one are free. Versions count toward the quota until they are pruned, so the quota bounds the backlog.
 //!
 //! Pruning never runs during a rewrite, so a record is never pruned while it moves from one segment to another.
 
@@ -16,7 +19,6 @@ use crate::storage::key_index::Spent;
 use crate::storage::revlog::{Location, RevLog, Shortage};
 use bytes::Bytes;
 use std::collections::VecDeque;
-use std::mem;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 
 /// Pruning one key uses this many bytes of a compaction step's work budget (`bytes_max`).
@@ -24,17 +26,16 @@ const KEY_COST_BYTES: usize = 256;
 /// Marking one record as dead (no longer needed on disk) uses this many bytes of a step's work budget. Counting only
 /// keys would not bound a step's work, because one key may have millions of records.
 const DEATH_COST_BYTES: usize = 128;
-/// Limits the hashing when compactions pile up. A compaction normally computes a hash for HashKV before it removes old
-/// versions. Only this many of the newest queued compactions do so, and older ones skip the hash.
-const HASHES_MAX: usize = 16;
 
-/// The pending work of one compaction command.
+/// The pending work of one sweep.
 struct Job {
     /// The compact revision before this compaction; -1 if there was none.
     previous: i64,
     revision: i64,
     /// Whether to compute a hash before pruning.
     hash: bool,
+    /// Whether a defragmentation waits for this sweep to find its dead records.
+    is_thorough: bool,
 }
 
 enum Stage {
@@ -61,13 +62,11 @@ struct Pruning {
 /// The queue of compactions and the progress of the current one.
 #[derive(Default)]
 pub(crate) struct Compaction {
+    /// The current sweep until it has pruned, and at most one that waits.
     jobs: VecDeque<Job>,
     stage: Option<Stage>,
     /// Whether the next steps should look for segment files to rewrite, for example because pruning left dead records.
     rewrite: bool,
-    /// Whether a defragmentation waits to start. A defragmentation is a thorough rewrite, which also covers segments
-    /// that are mostly live. It starts after all queued compactions (`jobs`), so that it frees their dead records, too.
-    is_thorough: bool,
     /// Set if the latest step could not begin a rewrite because the disk was too full. The value says whether the
     /// shortage of space is temporary.
     pub(crate) shortage: Option<Shortage>,
@@ -83,18 +82,30 @@ impl Compaction {
     pub(crate) fn resume(compact_revision: i64) -> Self {
         let mut jobs = VecDeque::new();
         if compact_revision > 0 {
-            jobs.push_back(Job { previous: compact_revision, revision: compact_revision, hash: false });
+            jobs.push_back(Job {
+                previous: compact_revision,
+                revision: compact_revision,
+                hash: false,
+                is_thorough: false,
+            });
         }
-        Self { jobs, rewrite: true, ..Self::default() }
+        Self { rewrite: jobs.is_empty(), jobs, ..Self::default() }
     }
 
     /// Queues the background work of an applied compaction command.
     pub(crate) fn add(&mut self, previous: i64, revision: i64) {
-        self.jobs.push_back(Job { previous, revision, hash: true });
-        let surplus = self.jobs.len().saturating_sub(HASHES_MAX);
-        for job in self.jobs.iter_mut().take(surplus) {
-            job.hash = false;
-        }
+        let is_thorough = self.jobs.remove(1).is_some_and(|merged| merged.is_thorough);
+        self.jobs.push_back(Job { previous, revision, hash: true, is_thorough });
+    }
+
+    /// Returns whether compactions come faster than they are swept.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.jobs.len() > 1
+    }
+
+    /// Returns whether more segments may be rewritten before the next sweep.
+    pub(crate) fn is_freeing(&self) -> bool {
+        self.rewrite && self.shortage.is_none()
     }
 
     /// Makes the next steps check for segments that need rewriting.
@@ -102,9 +113,19 @@ impl Compaction {
         self.rewrite = true;
     }
 
-    /// Requests that dead space be reclaimed even in segments that are mostly live.
-    pub(crate) fn defragment(&mut self) {
-        self.is_thorough = true;
+    /// Requests that no file keep a record that the compactions so far have made unreachable.
+    pub(crate) fn defragment(&mut self, log: &mut RevLog) {
+        if let Some(job) = self.jobs.back_mut() {
+            job.is_thorough = true;
+        } else {
+            log.defragment();
+            self.rewrite = true;
+        }
+    }
+
+    /// Returns whether a defragmentation waits for a sweep.
+    pub(crate) fn holds_defragmentation(&self) -> bool {
+        self.jobs.iter().any(|job| job.is_thorough)
     }
 
     /// Returns whether compaction is at a point where saving the key index may begin. That requires two things: every
@@ -126,65 +147,61 @@ impl Compaction {
         bytes_max: usize,
         compresses: bool,
     ) -> Result<bool, DiskError> {
-        if !log.is_rewriting()
-            && let Some(job) = self.jobs.front()
-        {
-            let stage = self.stage.take().unwrap_or_else(|| begin(core, job));
-            self.stage = match stage {
-                Stage::Hashing(mut run) if job.hash => match run.step(core, bytes_max) {
-                    Ok(None) => Some(Stage::Hashing(run)),
-                    Ok(Some(hash)) => {
-                        let compact_revision = job.previous;
-                        let hash_revision = job.revision;
-                        let hash = HashKv { hash, compact_revision, hash_revision, revision: hash_revision };
-                        core.compaction_hashes.lock().keep(hash);
-                        Some(Stage::Pruning(Pruning::default()))
-                    }
-                    // Hashing failed on a broken record, which `HashRun::step` has already reported to `Core`. The
-                    // compaction continues without a hash.
-                    Err(_) => Some(Stage::Pruning(Pruning::default())),
-                },
-                Stage::Hashing(_) => Some(Stage::Pruning(Pruning::default())),
-                Stage::Pruning(pruning) => {
-                    prune(core, log, &mut self.spent, job.revision, pruning, bytes_max).map(Stage::Pruning)
-                }
-            };
-
-            if self.stage.is_none() {
-                core.pruned_revision.store(job.revision, Release);
-                self.jobs.pop_front();
-                self.rewrite = true;
-            }
-            return Ok(true);
+        // Without room for a rewrite the sweeps go on, since a segment with more dead records needs less room. The caller
+        // runs `step` again after the next checkpoint or compression, which both free space.
+        let may_rewrite = self.rewrite && self.stage.is_none();
+        self.shortage = if may_rewrite { log.shortage(compresses) } else { None };
+        if !may_rewrite || self.shortage.is_some() {
+            return Ok(self.sweep(core, log, bytes_max));
         }
 
-        if self.jobs.is_empty() && mem::take(&mut self.is_thorough) {
-            log.defragment();
+        match rewrite(core, log, bytes_max) {
+            // The segment is suspect now, so the next steps pass over it.
+            Err(error @ DiskError::Corrupt { .. }) if !log.has_failed() => drop(core.broken(&error)),
+            more => self.rewrite = more?,
+        }
+        Ok(self.rewrite || !self.jobs.is_empty())
+    }
+
+    /// Does one step of hashing or pruning. Returns false if no compaction waits.
+    fn sweep(&mut self, core: &Core, log: &mut RevLog, bytes_max: usize) -> bool {
+        let Some(job) = self.jobs.front() else { return false };
+        if self.stage.is_none() && self.spent.bytes() > 0 {
+            self.spent.give_back(bytes_max.max(1));
+            return true;
+        }
+
+        self.stage = match self.stage.take().unwrap_or_else(|| begin(core, job)) {
+            Stage::Hashing(mut run) => match run.step(core, bytes_max) {
+                Ok(None) => Some(Stage::Hashing(run)),
+                Ok(Some(hash)) => {
+                    let Job { previous: compact_revision, revision, .. } = *job;
+                    core.compaction_hashes.lock().keep(HashKv {
+                        hash,
+                        compact_revision,
+                        hash_revision: revision,
+                        revision,
+                    });
+                    Some(Stage::Pruning(Pruning::default()))
+                }
+                // Hashing failed on a broken record, which `HashRun::step` has already reported to `Core`. The
+                // compaction continues without a hash.
+                Err(_) => Some(Stage::Pruning(Pruning::default())),
+            },
+            Stage::Pruning(pruning) => {
+                prune(core, log, &mut self.spent, job.revision, pruning, bytes_max).map(Stage::Pruning)
+            }
+        };
+
+        if self.stage.is_none() {
+            core.pruned_revision.store(job.revision, Release);
+            if job.is_thorough {
+                log.defragment();
+            }
+            self.jobs.pop_front();
             self.rewrite = true;
         }
-        self.shortage = if self.rewrite { log.shortage(compresses) } else { None };
-        if self.shortage.is_some() {
-            // The disk has too little free space to rewrite the next segments. The caller runs `step` again after the
-            // next checkpoint or compression, since both free space: a checkpoint deletes the files that earlier
-            // rewrites replaced, and compression shrinks files.
-            return Ok(false);
-        }
-        if self.rewrite {
-            self.rewrite = match rewrite(core, log, bytes_max) {
-                // The rewrite found a broken record, so stop. After the record is repaired, `Store::renew` sets
-                // `self.rewrite` again.
-                Err(error @ DiskError::Corrupt { .. }) if !log.has_failed() => {
-                    core.broken(&error);
-                    false
-                }
-                more => more?,
-            };
-        }
-
-        // A compaction or defragmentation that was requested during a rewrite waits for that rewrite to end. If one can
-        // begin now, report that there is more to do.
-        let can_begin = !log.is_rewriting() && (!self.jobs.is_empty() || self.is_thorough);
-        Ok(self.rewrite || can_begin)
+        true
     }
 }
 

@@ -108,6 +108,7 @@ impl Store {
             let view = self.log.view();
             let before = std::mem::replace(&mut self.core.state.write().view, view);
             drop(before);
+            self.count_sizes();
         }
         Ok(deleted)
     }

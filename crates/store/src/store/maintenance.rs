@@ -7,6 +7,9 @@ use crate::meta::quota::SHORTAGE;
 use crate::storage::revlog::{Compressed, Compression, Shortage};
 use std::sync::atomic::Ordering::Relaxed;
 
+/// The most bytes of replaced files that wait for the end of their sweep.
+const RETIRED_BYTES_MAX: u64 = 64 << 20;
+
 impl Store {
     /// Does one bounded step of background work: deletes an obsolete file, advances compaction, or saves a part of the
     /// key index. Returns whether there is more to do.
@@ -58,7 +61,7 @@ impl Store {
             || (self.may_compress() && self.log.has_unsynced_segments())
     }
 
-    /// Returns the bytes of memory that compacted versions still occupy. Only [`Self::give_back`] frees this memory.
+    /// Returns the bytes of memory that compacted versions still occupy. [`Self::give_back`] or the next sweep frees it.
     pub fn spent_bytes(&self) -> usize {
         self.compaction.spent.bytes()
     }
@@ -77,10 +80,27 @@ impl Store {
         self.compaction.look_for_files();
     }
 
-    /// Makes the next steps of [`Self::maintain`] reclaim dead space even in segments that are mostly live. Normally a
-    /// segment is rewritten only when half of it is dead.
+    /// Makes the next steps of [`Self::maintain`] remove every compacted value from the files. Normally a segment is
+    /// rewritten only when half of it is dead.
     pub fn defragment(&mut self) {
-        self.compaction.defragment();
+        self.compaction.defragment(&mut self.log);
+    }
+
+    /// Returns whether a file may still hold a value that was compacted before [`Self::defragment`]. That lasts as long as
+    /// the disk is too full, or such a file has a broken record.
+    pub fn is_defragmenting(&self) -> bool {
+        self.compaction.holds_defragmentation() || self.log.is_defragmenting()
+    }
+
+    /// Returns whether compactions come faster than [`Self::maintain`] gets through them.
+    pub fn is_behind(&self) -> bool {
+        self.compaction.is_behind()
+    }
+
+    /// Returns whether a checkpoint should not wait for the end of all background work, which may never come. Replaced
+    /// files can be deleted only after a checkpoint, and one checkpoint serves all files of a sweep.
+    pub fn has_files_to_release(&self) -> bool {
+        self.log.retired_bytes() > if self.compaction.is_freeing() { RETIRED_BYTES_MAX } else { 0 }
     }
 
     /// Updates the counters that readers load without the state's lock: the store's sizes, the number of pending

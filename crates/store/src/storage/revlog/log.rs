@@ -50,7 +50,7 @@ pub struct RevLog {
     pub(super) retired: Vec<Retired>,
     pub(super) leftovers: Leftovers,
     pub(super) rewriting: Option<Rewriting>,
-    /// Ids of the segments that `defragment` has selected for a rewrite, which removes their dead records. These
+    /// Ids of the segments that `defragment` has selected for a rewrite, until their files are deleted. These
     /// segments are rewritten even if they are mostly live. Other segments must normally be more than half dead.
     pub(super) loose: BTreeSet<u32>,
     pub(super) next_id: u32,
@@ -326,7 +326,9 @@ impl RevLog {
 
             let path = log.retired[position].segment.path().to_owned();
             log.remove_file(path)?;
-            log.retired.remove(position).segment.deleted();
+            let segment = log.retired.remove(position).segment;
+            segment.deleted();
+            log.loose.remove(&segment.id());
             log.renew_view();
             Ok(true)
         })

@@ -26,9 +26,6 @@ const RUN_BYTES_MAX: u32 = 256 << 10;
 /// number. A smaller gain is not worth a new file.
 const ACTIVE_PART_MIN: u32 = 16;
 
-/// Defragmentation rewrites a segment if more than one in this many of its bytes is dead.
-const LOOSE_PART: u64 = 16;
-
 /// The most times that rewriting a damaged segment may fail. One more failure is fatal for the log.
 const MOVES_MAX: u32 = 3;
 
@@ -167,10 +164,16 @@ impl RevLog {
         outcome?
     }
 
-    /// Makes the following rewrite steps reclaim the space of dead records even in segments that are mostly live.
+    /// Makes the following rewrite steps replace every segment that has a dead record.
     pub fn defragment(&mut self) {
-        let is_loose = |segment: &&Arc<Segment>| self.dead_bytes_of(segment) * LOOSE_PART > segment.record_bytes();
-        self.loose = self.ordered().filter(is_loose).map(|segment| segment.id()).collect();
+        let with_dead = self.ordered().filter(|segment| self.dead_bytes_of(segment) > 0);
+        let retired = self.retired.iter().map(|retired| &retired.segment);
+        self.loose = with_dead.chain(retired).map(|segment| segment.id()).collect();
+    }
+
+    /// Returns whether a file that [`Self::defragment`] has selected is still there.
+    pub(crate) fn is_defragmenting(&self) -> bool {
+        !self.loose.is_empty()
     }
 
     /// Aborts a rewrite: deletes its outputs and leaves its sources in place.
@@ -213,6 +216,7 @@ impl RevLog {
         self.active.as_ref().is_some_and(|active| {
             self.is_wasteful(&active.segment)
                 && (active.segment.condition().needs_rewrite()
+                    || self.loose.contains(&active.segment.id())
                     || active.segment.records_end() >= self.config.segment_bytes / ACTIVE_PART_MIN)
         })
     }
@@ -385,7 +389,6 @@ impl RevLog {
 
         for source in &rewriting.sources {
             self.dead.remove(&source.id());
-            self.loose.remove(&source.id());
         }
         for output in &rewriting.outputs {
             self.dead.entry(output.segment.id()).or_default();

@@ -1,11 +1,11 @@
-//! What etcdutl has a command for and our data folders have no need of: `defrag` and `migrate`.
+//! etcdutl's commands that change a data folder in place: `defrag` and `migrate`.
 //!
-//! Invariant: on a folder of ours they change nothing, say why, and succeed, so that scripts go on; on a real etcd's
-//! folder they refuse and say what to do.
+//! Our folders need no migration, so that command says why and succeeds. On a folder of etcd both refuse and say what to do.
 
 use super::folders::{io_text, path};
 use super::log;
 use crate::ctl::failure::Failure;
+use quorate_datadir::defragment::defragment;
 use quorate_datadir::layout::Folders;
 use quorate_go_compat::flags::Values;
 
@@ -42,9 +42,13 @@ pub(super) fn defrag(values: &Values) -> Result<(), Failure> {
     };
     match look(values) {
         FolderKind::Ours => {
-            // Space is given back while the member runs, as it becomes free; scripts wait for these words.
+            let change = match defragment(&Folders::new(path(values.text("data-dir")))) {
+                Ok(change) => change,
+                Err(error) => return failed(&format!("{error:#}")),
+            };
+            // Scripts wait for these words.
             let folder: [(&str, serde_json::Value); 2] =
-                [("path", values.text("data-dir").into()), ("current-db-size-bytes-diff", 0.into())];
+                [("path", values.text("data-dir").into()), ("current-db-size-bytes-diff", change.into())];
             log::info("backend/backend.go:602", "finished defragmenting directory", &folder);
             Ok(())
         }

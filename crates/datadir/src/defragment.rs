@@ -1,0 +1,74 @@
+//! Removes the compacted values from the store of a member that does not run.
+
+use crate::disk::{Durability, RealDisk};
+use crate::layout::{Folders, REVISION_LOG, STORE};
+use crate::lock::lock_folder;
+use crate::reading_disk::ReadingDisk;
+use anyhow::{Context, bail};
+use quorate_node::replay;
+use quorate_node::wal::Wal;
+use quorate_store::store::{Bootstrap, Store, StoreConfig};
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::path::Path;
+use std::sync::Arc;
+use std::{fs, io};
+
+const STEP_BYTES: usize = 1 << 20;
+
+/// Rewrites every file that has a compacted value. Returns the change of the store's size, in bytes.
+pub fn defragment(folders: &Folders) -> anyhow::Result<i64> {
+    folders.ensure_usable()?;
+    let _lock = lock_folder(&folders.member(), Durability::Synced)?;
+    let change = rewrite(folders);
+
+    // Operators run this as root, and the member must be able to open the new files.
+    hand_to_owner(&folders.member().join(STORE))?;
+    change
+}
+
+fn rewrite(folders: &Folders) -> anyhow::Result<i64> {
+    let disk = Arc::new(RealDisk::new(folders.member(), Durability::Synced));
+    let mut store = Store::open(disk, STORE, StoreConfig { revlog: REVISION_LOG }, Bootstrap::default())?;
+    let reader = store.reader();
+
+    // After a crash, the newest compaction may be only in the log.
+    let (wal_root, wal_name) = folders.wal_parts();
+    if let Some((_, log)) = Wal::read(&ReadingDisk::new(wal_root), &wal_name)? {
+        let committed = reader.applied_index() + 1..=log.hard_state.commit;
+        for entry in log.entries.into_iter().filter(|entry| committed.contains(&entry.index)) {
+            replay::apply(&mut store, entry)?;
+        }
+    }
+
+    let before = reader.stats().disk_bytes;
+    store.defragment();
+    while store.is_defragmenting() {
+        let has_more = store.maintain(STEP_BYTES)?;
+        if store.has_files_to_release() || (!has_more && store.awaits_checkpoint()) {
+            store.checkpoint()?;
+        } else if !has_more && store.is_defragmenting() {
+            if let Some(reason) = reader.corrupt_reason() {
+                bail!("{reason}; `quorate utl check` says what to do");
+            }
+            let task = store.begin_compression().context("no space left on device; free 32 MiB and try again")?;
+            store.end_compression(task.run())?;
+        }
+    }
+
+    Ok(reader.stats().disk_bytes.cast_signed() - before.cast_signed())
+}
+
+/// Gives each file below `folder` to the owner of its folder.
+fn hand_to_owner(folder: &Path) -> io::Result<()> {
+    let owner = fs::metadata(folder)?;
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        let found = entry.metadata()?;
+        if found.is_dir() {
+            hand_to_owner(&entry.path())?;
+        } else if found.uid() != owner.uid() && found.nlink() == 1 {
+            lchown(entry.path(), Some(owner.uid()), Some(owner.gid()))?;
+        }
+    }
+    Ok(())
+}
