@@ -14,6 +14,7 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::cluster_caller;
 use quorate_store::error::Error;
 use quorate_store::meta::quota::{Admission, Quota, SHORTAGE};
+use quorate_store::reader::upkeep::Ceiling;
 use std::cell::LazyCell;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
@@ -81,13 +82,12 @@ impl Space {
 
     /// Waits until `bytes` fit below the quota, and reserves them. Fails if they cannot fit or the wait times out.
     ///
-    /// `is_upkeep` returns whether this is a small write that applications need even when the store is full, such as
-    /// the update of a heartbeat key. Such a write may exceed the quota by a fixed margin (`Quota::with_reserve`).
+    /// `ceiling` is asked only when the store is full, and says whether this write may exceed the quota.
     pub(super) async fn reserve(
         &self,
         member: &MemberHandle,
         bytes: u64,
-        is_upkeep: impl FnOnce() -> bool,
+        ceiling: impl FnOnce() -> Ceiling,
     ) -> Result<Reserved<'_>, CallError> {
         // Slow down writes near the quota, so that compaction has time to free space.
         let (limits, live_bytes) = (member.limits(), member.reader().live_bytes());
@@ -95,14 +95,15 @@ impl Space {
             sleep(Duration::from_millis(limits.quota.delay_ms(live_bytes + bytes))).await;
         }
 
-        let may_use_reserve = LazyCell::new(|| !limits.sticky_nospace && is_upkeep());
+        let ceiling = LazyCell::new(|| if limits.sticky_nospace { Ceiling::Quota } else { ceiling() });
         let attempt = move || {
             if may_grow(member, bytes) {
-                self.take(member, limits.quota, bytes)
-            } else if *may_use_reserve {
-                self.take(member, limits.quota.with_reserve(), bytes)
-            } else {
-                Err(Admission::Never)
+                return self.take(member, limits.quota, bytes);
+            }
+            match *ceiling {
+                Ceiling::Quota => Err(Admission::Never),
+                Ceiling::Reserve => self.take(member, limits.quota.with_reserve(), bytes),
+                Ceiling::Unlimited => self.take(member, Quota { bytes: 0 }, bytes),
             }
         };
 

@@ -25,6 +25,7 @@ use quorate_store::auth::Act;
 use quorate_store::error::Error;
 use quorate_store::meta::quota::stored_bytes;
 use quorate_store::mvcc::scan::SHORT_WORK_MAX;
+use quorate_store::reader::upkeep::Ceiling;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use tokio::runtime::Handle;
@@ -121,7 +122,7 @@ impl Authorized {
         Either::Right(Box::pin(async move {
             let room = match room {
                 Some(room) => room,
-                None => gate.space.reserve(member, bytes, || self.is_upkeep(&operation)).await?,
+                None => gate.space.reserve(member, bytes, || self.ceiling(&operation)).await?,
             };
             // Enter the write window only after the space is reserved. Otherwise a write that waits for space would
             // occupy a place in the window, and keep other writes out.
@@ -157,8 +158,8 @@ impl Authorized {
         })
     }
 
-    fn is_upkeep(&self, operation: &Operation) -> bool {
-        self.reader().is_upkeep(operation, &|key| self.may_read(key))
+    fn ceiling(&self, operation: &Operation) -> Ceiling {
+        self.reader().ceiling(operation, &|key| self.may_read(key))
     }
 
     fn may_read(&self, key: &[u8]) -> bool {

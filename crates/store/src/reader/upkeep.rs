@@ -16,19 +16,33 @@ const GROWTH_BYTES_MAX: u64 = 256;
 /// A put that creates a key with a lease counts as upkeep if it stores at most this many bytes (see `put_bytes`). Such
 /// a key is deleted when its lease ends.
 const LEASED_BYTES_MAX: u64 = 1024;
-/// A put that creates a key without a lease counts as upkeep if it stores at most this many bytes. An example is the
-/// marker that Kubernetes writes before a compaction.
+/// A put that creates a key without a lease counts as upkeep if it stores at most this many bytes.
 const MARK_BYTES_MAX: u64 = 320;
+/// The key that Kubernetes must write before each compaction.
+const COMPACTOR_KEY: &[u8] = b"compact_rev_key";
+/// The most versions of that key that are taken beyond the reserve. The API server leaves two after each compaction.
+const COMPACTOR_VERSIONS_MAX: usize = 1_024;
+
+/// How far a write may fill the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Ceiling {
+    /// The write adds data.
+    Quota,
+    /// The write is upkeep.
+    Reserve,
+    /// The write leads to a compaction. Other upkeep and deletions can fill any reserve, and only a compaction frees it.
+    Unlimited,
+}
 
 impl StoreReader {
-    /// Returns whether an operation is upkeep, which leaves the store at about its current size. A key for which
-    /// `may_read` returns false is treated as new, so that the result reveals nothing about that key.
-    pub fn is_upkeep(&self, operation: &Operation, may_read: &dyn Fn(&[u8]) -> bool) -> bool {
+    /// Returns how far an operation may fill the store. A key for which `may_read` returns false is treated as new, so that
+    /// the result reveals nothing about that key.
+    pub fn ceiling(&self, operation: &Operation, may_read: &dyn Fn(&[u8]) -> bool) -> Ceiling {
         match operation {
-            Operation::Put(put) => self.is_upkeep_put(put, may_read),
-            Operation::Txn(txn) => self.is_upkeep_txn(txn, may_read),
-            Operation::LeaseGrant(_) => true,
-            _ => false,
+            Operation::Put(put) => self.ceiling_of_put(put, may_read),
+            Operation::Txn(txn) => self.ceiling_of_txn(txn, may_read),
+            Operation::LeaseGrant(_) => Ceiling::Reserve,
+            _ => Ceiling::Quota,
         }
     }
 
@@ -49,13 +63,25 @@ impl StoreReader {
         }
     }
 
-    fn is_upkeep_txn(&self, request: &TxnRequest, may_read: &dyn Fn(&[u8]) -> bool) -> bool {
-        let is_upkeep = |operation: &RequestOp| match &operation.request {
-            Some(Request::RequestPut(put)) => self.is_upkeep_put(put, may_read),
-            Some(Request::RequestTxn(nested)) => self.is_upkeep_txn(nested, may_read),
-            _ => true,
+    fn ceiling_of_put(&self, request: &PutRequest, may_read: &dyn Fn(&[u8]) -> bool) -> Ceiling {
+        let precedes_compaction = request.key == COMPACTOR_KEY
+            && !request.ignore_value
+            && put_bytes(request) <= MARK_BYTES_MAX
+            && may_read(COMPACTOR_KEY)
+            && self.core.state.read().index.get(COMPACTOR_KEY).len() < COMPACTOR_VERSIONS_MAX;
+        if precedes_compaction {
+            return Ceiling::Unlimited;
+        }
+        if self.is_upkeep_put(request, may_read) { Ceiling::Reserve } else { Ceiling::Quota }
+    }
+
+    fn ceiling_of_txn(&self, request: &TxnRequest, may_read: &dyn Fn(&[u8]) -> bool) -> Ceiling {
+        let ceiling = |operation: &RequestOp| match &operation.request {
+            Some(Request::RequestPut(put)) => self.ceiling_of_put(put, may_read),
+            Some(Request::RequestTxn(nested)) => self.ceiling_of_txn(nested, may_read),
+            _ => Ceiling::Unlimited,
         };
-        request.success.iter().chain(&request.failure).all(is_upkeep)
+        request.success.iter().chain(&request.failure).map(ceiling).fold(Ceiling::Unlimited, Ceiling::min)
     }
 
     /// Returns whether any member is short of space, in which case members admit only upkeep. Takes no lock.
@@ -117,8 +143,19 @@ mod tests {
             success: puts.into_iter().map(operation).collect(),
             ..Default::default()
         };
-        assert!(reader.is_upkeep_txn(&txn(vec![put("large", 5_000, 0), put("mark", 1, 0)]), &|_| true));
-        assert!(!reader.is_upkeep_txn(&txn(vec![put("large", 5_000, 0), put("new", 5_000, 0)]), &|_| true));
+        let ceiling = |puts| reader.ceiling_of_txn(&txn(puts), &|_| true);
+        assert_eq!(ceiling(vec![put("large", 5_000, 0), put("mark", 1, 0)]), Ceiling::Reserve);
+        assert_eq!(ceiling(vec![put("large", 5_000, 0), put("new", 5_000, 0)]), Ceiling::Quota);
+
+        // The compactor's key takes no other write along, and cannot fill the disk itself.
+        let marker = || put("compact_rev_key", 10, 0);
+        assert_eq!(ceiling(vec![marker()]), Ceiling::Unlimited);
+        assert_eq!(ceiling(vec![marker(), put("mark", 1, 0)]), Ceiling::Reserve);
+        assert_eq!(ceiling(vec![put("compact_rev_key", 5_000, 0)]), Ceiling::Quota);
+        let command = Command { operation: Some(Operation::Put(marker())), ..Command::default() };
+        let batch = CommandBatch { commands: vec![command; COMPACTOR_VERSIONS_MAX] }.encode_to_vec();
+        store.apply_commands(2, 1, batch.into(), &|_| false).expect("the disk works");
+        assert_eq!(ceiling(vec![marker()]), Ceiling::Reserve);
     }
 
     #[test]
