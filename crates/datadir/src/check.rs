@@ -7,7 +7,7 @@ use crate::layout::{Folders, STORE};
 use crate::lock::ensure_unused;
 use crate::reading_disk::ReadingDisk;
 use quorate_node::wal::Wal;
-use quorate_store::error::DiskError;
+use quorate_store::error::{DiskError, advice};
 use quorate_store::storage::disk::Disk;
 use quorate_store::storage::persist::verify;
 use std::sync::Arc;
@@ -52,25 +52,9 @@ pub struct Report {
     pub findings: Vec<Finding>,
 }
 
-const RESTORE: &str = "in a cluster whose other members run, remove it there and add it again with an empty data folder \
-                       (`quorate ctl member replace` does both); if it was the only one, restore a backup (utl snapshot restore)";
-const RECOVER: &str = "it is the only member: `utl recover` makes a new one with all that can be read, and names what is lost; or \
-                       restore a backup (utl snapshot restore)";
 const START: &str = "start it: it gets what is broken from the other members, as long as most of them run";
 const AGAIN: &str = "start it: what the file said is known without it, and the member writes it anew";
 const SUPERFLUOUS: &str = "start it: the store has all that this file held, and the member removes it";
-const REPLACE: &str = "remove this member from its cluster and add it again with an empty data folder; if it is the last one, \
-                       `utl recover` makes a new cluster with all that can be read";
-
-/// What can be done about a file of the store or of the log, in a cluster of so many members.
-fn advice(members: usize, is_store: bool) -> &'static str {
-    match (members, is_store) {
-        (0, _) => RESTORE,
-        (1, _) => RECOVER,
-        (_, true) => START,
-        (_, false) => REPLACE,
-    }
-}
 
 fn finding(error: &DiskError, advice: &str) -> Finding {
     match error {
@@ -125,9 +109,11 @@ pub fn check(folders: &Folders) -> anyhow::Result<Report> {
             report.compact_revision = checkpoint.compact_revision;
         }
         report.findings.extend(store.redundant.iter().map(|error| finding(error, AGAIN)));
-        report.findings.extend(store.errors.iter().map(|error| finding(error, advice(members, true))));
+        report
+            .findings
+            .extend(store.errors.iter().map(|error| finding(error, if members > 1 { START } else { advice(members) })));
     } else {
-        report.findings.push(of_file(STORE, "there is no store (member/store/CURRENT)", RESTORE));
+        report.findings.push(of_file(STORE, "there is no store (member/store/CURRENT)", advice(0)));
     }
     let (wal_root, wal_name) = folders.wal_parts();
     let wal_disk = ReadingDisk::new(wal_root);
@@ -137,21 +123,21 @@ pub fn check(folders: &Folders) -> anyhow::Result<Report> {
             report.commit_index = recovered.hard_state.commit;
             report.last_index = recovered.entries.last().map_or(recovered.start.index, |entry| entry.index);
             // Without a store there is nothing that it could lack.
-            let gap = (applied.0 > 0).then(|| recovered.check_whole(&wal_name, applied, received_index).err()).flatten();
-            report.findings.extend(gap.map(|error| finding(&error, advice(members, false))));
+            let gap =
+                (applied.0 > 0).then(|| recovered.check_whole(&wal_name, applied, received_index).err()).flatten();
+            report.findings.extend(gap.map(|error| finding(&error, advice(members))));
         }
         Ok(None) => report.findings.push(of_file(
             &folders.wal_folder().display().to_string(),
             "there is no log",
-            "name its folder if it lies elsewhere (--wal-dir); if it is lost, remove this member from its cluster and add it \
-             again with an empty data folder",
+            &format!("name its folder if it lies elsewhere (--wal-dir). If it is lost: {}", advice(members)),
         )),
         Err(error) => {
             if let Ok(Some(identity)) = Wal::identity_of(&wal_disk, &wal_name) {
                 (report.member_id, report.cluster_id) = (identity.member_id, identity.cluster_id);
             }
             let is_needed = Wal::salvage(&wal_disk, &wal_name, report.applied_index).2.is_some();
-            report.findings.push(finding(&error, if is_needed { advice(members, false) } else { SUPERFLUOUS }));
+            report.findings.push(finding(&error, if is_needed { advice(members) } else { SUPERFLUOUS }));
         }
     }
     Ok(report)

@@ -11,7 +11,7 @@ mod page_cache;
 
 use quorate_store::storage::disk::{Disk, DiskFile};
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 #[cfg(target_os = "linux")]
 use std::num::NonZeroU64;
@@ -269,7 +269,8 @@ fn close_removed(file: File) {
     let closing = CLOSING.get_or_init(|| {
         let (sender, files) = sync_channel::<File>(CLOSING_MAX);
         let close_all = move || {
-            for file in files {
+            // A tool that copies the folder holds a shared lock on each file that it reads, and frees the space itself.
+            for file in files.into_iter().filter(|file| !matches!(file.try_lock(), Err(TryLockError::WouldBlock))) {
                 let mut length = file.metadata().map_or(0, |metadata| metadata.len());
                 while length > 0 {
                     let started = Instant::now();
@@ -467,6 +468,20 @@ mod tests {
         drop(first);
         await_closed(&disk, &folder);
         assert_eq!(second.len().expect("length"), 9000);
+    }
+
+    #[test]
+    fn a_removed_file_that_a_tool_reads_keeps_its_contents() {
+        let folder = Folder::new("tool");
+        let disk = RealDisk::new(&folder.0, Durability::Synced);
+        disk.create_folder("a").expect("folder");
+        let own = disk.create("a/f").expect("file");
+        own.write_at(&[7; 9000], 0).expect("write");
+        let read = crate::reading_disk::ReadingDisk::new(&folder.0).open("a/f").expect("open");
+        disk.remove("a/f").expect("remove");
+        drop(own);
+        await_closed(&disk, &folder);
+        assert_eq!(read.len().expect("length"), 9000);
     }
 
     #[test]

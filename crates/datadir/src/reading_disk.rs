@@ -5,7 +5,7 @@
 
 use crate::disk::{Durability, RealDisk, read_at};
 use quorate_store::storage::disk::{Disk, DiskFile};
-use std::fs::File;
+use std::fs::{File, TryLockError};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -30,7 +30,12 @@ impl Disk for ReadingDisk {
         Err(refused(path))
     }
     fn open(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
-        ReadingFile::open(&self.0.path(path))
+        // The lock keeps a running member from emptying the file when it removes it.
+        let file = File::open(self.0.path(path))?;
+        if let Err(TryLockError::WouldBlock) = file.try_lock_shared() {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        Ok(Arc::new(ReadingFile(file)))
     }
     fn list(&self, folder: &str) -> io::Result<Vec<String>> {
         self.0.list(folder)

@@ -9,6 +9,7 @@ use crate::tasks::ApplyTask;
 use crate::tasks::queue::Sender;
 use quorate_net::beat;
 use quorate_node::api::Input;
+use quorate_node::wal::Recovered;
 use quorate_store::error::Error;
 use quorate_store::mvcc::scrub::Scrubbed;
 use quorate_store::reader::StoreReader;
@@ -19,11 +20,11 @@ use std::time::{Duration, Instant};
 
 /// How soon after a reader found a broken record the store's owner hears of it, at the latest.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
-/// While records are wanted, what is broken is looked at again after this: compaction may have forgotten some.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
-/// A lone member examines its broken records again after this. They may be overwritten and compacted by then, and
-/// other files may have been damaged.
-const LOOK_AGAIN_ALONE: Duration = Duration::from_secs(10);
+/// Damage that lasts is examined again, because a compaction may have dropped the records, or more may have broken. The pause is
+/// `PAUSE_FACTOR` times as long as the examination, within these limits.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+const PAUSE_FACTOR: u32 = 20;
 /// One step of a scrub.
 const STEP_BYTES: u64 = 1 << 20;
 /// Between two passes, and before the first one: a start has better to do.
@@ -33,27 +34,26 @@ const PASS_PAUSE: Duration = Duration::from_secs(60);
 /// else is the store's owner's matter.
 pub(crate) async fn watch(reader: StoreReader, apply: Sender<ApplyTask>, mailbox: Arc<Mailbox>) {
     let mut told = false;
-    let mut looked: Option<Instant> = None;
+    let mut next_look: Option<Instant> = None;
     loop {
         beat::next(LOOK_INTERVAL).await;
         let Some(reason) = reader.doubt() else {
             // It is whole again, or another store.
-            (told, looked) = (false, None);
+            (told, next_look) = (false, None);
             continue;
         };
         if reader.is_quarantined() {
             told = told || apply.try_send(ApplyTask::FoundBroken(reason)).is_ok();
             continue;
         }
-        let pause = if told && !reader.awaits_repair() { LOOK_AGAIN_ALONE } else { LOOK_AGAIN };
-        if looked.is_some_and(|at| at.elapsed() < pause) {
+        if next_look.is_some_and(|at| Instant::now() < at) {
             continue;
         }
-        let examining = reader.clone();
+        let (examining, began) = (reader.clone(), Instant::now());
         let Ok(examined) = tokio::task::spawn_blocking(move || examining.examine()).await else { continue };
         match examined {
             Examined::Whole => {
-                if looked.is_none() {
+                if next_look.is_none() {
                     tracing::warn!(
                         reason,
                         "a data file is damaged, but all records in use can be read: they move to a new file; look at \
@@ -68,7 +68,7 @@ pub(crate) async fn watch(reader: StoreReader, apply: Sender<ApplyTask>, mailbox
             // A member without others has no one to ask.
             _ if !reader.awaits_repair() => told = apply.try_send(ApplyTask::FoundBroken(reason)).is_ok(),
             Examined::Wanted(records) => {
-                if looked.is_none() {
+                if next_look.is_none() {
                     tracing::error!(
                         reason,
                         records,
@@ -78,9 +78,9 @@ pub(crate) async fn watch(reader: StoreReader, apply: Sender<ApplyTask>, mailbox
                 }
                 mailbox.post(Input::RecordsWanted(reader.wanted()));
             }
-            Examined::TooMany => drop(apply.try_send(ApplyTask::RecordsLost)),
+            Examined::TooMany => drop(apply.try_send(ApplyTask::FoundBroken(reason))),
         }
-        looked = Some(Instant::now());
+        next_look = Some(Instant::now() + (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX));
     }
 }
 
@@ -88,12 +88,7 @@ pub(crate) async fn watch(reader: StoreReader, apply: Sender<ApplyTask>, mailbox
 pub(crate) async fn scrub(reader: StoreReader, metrics: Arc<Metrics>, bytes_per_second: u64) {
     loop {
         tokio::time::sleep(PASS_PAUSE).await;
-        if reader.corrupt_reason().is_some() {
-            // A pass would end at the known damage, which may last. A file that is gone must be noticed all the same.
-            if !reader.is_quarantined() {
-                let mut scrub = reader.scrub();
-                let _ = tokio::task::spawn_blocking(move || scrub.check_files(usize::MAX)).await;
-            }
+        if reader.is_quarantined() {
             continue;
         }
         let started = Instant::now();
@@ -114,19 +109,24 @@ pub(crate) async fn scrub(reader: StoreReader, metrics: Arc<Metrics>, bytes_per_
 /// One pass; answers how much it read. Reading the disk is not for the network thread.
 async fn pass(reader: &StoreReader, metrics: &Metrics, bytes_per_second: u64) -> Result<u64, Error> {
     let mut scrub = reader.scrub();
-    let mut total = 0;
+    let (mut total, mut outcome) = (0, Ok(()));
     loop {
         let stepped = tokio::task::spawn_blocking(move || (scrub.step(STEP_BYTES), scrub)).await;
         let Ok((step, rest)) = stepped else { return Ok(total) };
         scrub = rest;
-        let (bytes, has_ended) = match step? {
-            Scrubbed::Bytes(bytes) => (bytes, false),
-            Scrubbed::Ended(bytes) => (bytes, true),
+        let (bytes, has_ended) = match step {
+            Ok(Scrubbed::Bytes(bytes)) => (bytes, false),
+            Ok(Scrubbed::Ended(bytes)) => (bytes, true),
+            // Damage may last, and must not hide that of later files.
+            Err(error) => {
+                outcome = Err(error);
+                continue;
+            }
         };
         total += bytes;
         metrics.scrub.bytes.add(bytes);
         if has_ended {
-            return Ok(total);
+            return outcome.map(|()| total);
         }
         tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64)).await;
     }
@@ -142,12 +142,20 @@ pub(crate) fn was_broken_alone(reader: &StoreReader) -> bool {
 pub(crate) fn check_at_start(reader: &StoreReader) {
     tracing::info!("starting initial corruption check");
     let mut scrub = reader.scrub();
-    loop {
-        match scrub.step(STEP_BYTES) {
-            Ok(Scrubbed::Bytes(_)) => {}
-            Ok(Scrubbed::Ended(_)) => return tracing::info!("initial corruption checking passed; no corruption"),
-            Err(_) => break,
-        }
+    while !matches!(scrub.step(STEP_BYTES), Ok(Scrubbed::Ended(_))) {}
+    match reader.corrupt_reason() {
+        None => tracing::info!("initial corruption checking passed; no corruption"),
+        Some(_) => tracing::error!("found a broken record before anybody was served"),
     }
-    tracing::error!("found a broken record before anybody was served");
+}
+
+/// Repairs what the start has found broken from the member's own log, if it has no other member to ask.
+pub(crate) fn repair_alone(reader: &StoreReader, log: &Recovered) {
+    if reader.has_one_voter()
+        && !reader.is_quarantined()
+        && let records @ 1.. = reader.repair_from_log(&log.batches())
+    {
+        let reason = reader.corrupt_reason();
+        tracing::warn!(records, reason, "repaired broken records from the write-ahead log; look at this member's disk");
+    }
 }

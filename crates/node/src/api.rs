@@ -184,13 +184,12 @@ pub enum Input {
         /// The members in the snapshot.
         members: Membership,
     },
-    /// The store is unreadable, or its data differs from that of most members. What happens depends on the cluster:
-    /// - If there are other members, the store applies no more entries, and waits to be replaced with a copy of another
-    ///   member's store (see [`crate::apply`]).
-    /// - If this is the only member, the broken store stays in use.
+    /// The store is in quarantine, because it is unreadable or its data differs from that of most members. It applies no more
+    /// entries, and waits to be replaced with a copy of another member's store (see [`crate::apply`]).
     StoreBroken,
-    /// All records of the store are readable again. This cancels an earlier [`Input::StoreBroken`]. It occurs only in a
-    /// cluster of one member. In a larger cluster, a broken store is replaced instead.
+    /// The store has broken records that no member can supply for now. It stays in use, and the member raises its alarm.
+    StoreDamaged,
+    /// All records of the store are readable again. This cancels an earlier [`Input::StoreDamaged`].
     StoreWhole,
     /// The records that are currently broken (have a wrong checksum). The node should fetch intact copies from other
     /// members. An empty list means that no record needs repair. The driver reports the list again after each
@@ -260,7 +259,7 @@ pub enum Effect {
         /// The copies.
         reply: RecordsReply,
     },
-    /// No other member could supply the broken records, so the whole store must be replaced.
+    /// No other member could supply the broken records.
     RecordsLost,
     /// The log entries up to and including `up_to` are no longer needed. Log segments that contain only such entries
     /// may be recycled.

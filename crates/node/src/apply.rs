@@ -57,8 +57,7 @@ pub enum Task<W> {
     },
     /// No broken record is left to repair: each one is readable again, or the store no longer needs it.
     RecordsRepaired,
-    /// The broken records cannot be repaired one by one: no other member has them, or there are too many. The whole
-    /// store must be replaced.
+    /// No other member has supplied the broken records. The store is replaced if an entry waits for one of them.
     RecordsLost,
     /// Extra work that the apply thread or the simulator defines, such as a defragmentation. It runs after all earlier
     /// tasks, and is dropped if the store is in quarantine.
@@ -119,16 +118,15 @@ pub enum News {
     },
     /// The store went into quarantine for the given reason. It applies nothing more and waits to be replaced.
     Quarantined(String),
-    /// The store is damaged for the given reason, but stays in use, because the cluster has no other member that could
-    /// replace it.
-    BrokenAlone(String),
+    /// The store is damaged for the given reason, and stays in use although no member can repair it for now.
+    Unrepaired(String),
     /// The quarantined store was replaced with another member's store, which has applied the log up to this index.
     Replaced(u64),
     /// A consistency check found that the member with this id has different data than the majority. The id 0 means that
     /// the members disagree and there is no majority.
     Differs(u64),
     /// The store is in quarantine, and no other member can supply a replacement. The process must stop. An operator can
-    /// then restore a backup, or keep the readable data with `--force-new-cluster`.
+    /// then restore a backup, or keep the readable data with `utl recover`.
     NoRepairSource,
     /// Too many bytes of committed entries have piled up in memory while the quarantined store waits to be replaced.
     /// The process must restart. No entry is lost, because the write-ahead log has them all.
@@ -170,8 +168,7 @@ pub struct ApplyLoop<W> {
     doubt: Option<String>,
     /// Whether the first of `entries` is blocked until a broken record is repaired.
     is_stalled: bool,
-    /// Whether the store was reported to the node as broken but stays in use. That happens if the cluster has no other
-    /// member that could supply a replacement.
+    /// Whether the node was told that the store is damaged and stays in use.
     is_broken_in_use: bool,
     /// Tasks that arrived while an entry waited for the repair of a broken record, and that have not run yet.
     postponed: VecDeque<Task<W>>,
@@ -392,13 +389,17 @@ impl<W> ApplyLoop<W> {
         if self.has_others() {
             return self.quarantine(reason);
         }
+        self.go_on_damaged(reason);
+    }
 
+    /// Raises the alarm for broken records, and keeps serving the others.
+    fn go_on_damaged(&mut self, reason: String) {
         // The reported damage cannot be repaired. But other files may be damaged only in records that the store no
         // longer needs. `renew` makes compaction move the needed records out of those files.
         self.store.renew();
         if !std::mem::replace(&mut self.is_broken_in_use, true) {
-            self.news.push(News::BrokenAlone(reason));
-            self.notify_node(Input::StoreBroken);
+            self.news.push(News::Unrepaired(reason));
+            self.notify_node(Input::StoreDamaged);
         }
     }
 
@@ -424,7 +425,7 @@ impl<W> ApplyLoop<W> {
     /// Repairs broken records with the copies that the member `from` sent.
     fn repair_records(&mut self, from: u64, reply: RecordsReply) -> Option<Step<W>> {
         let reader = self.store.reader();
-        let repaired = reader.repair_records(from, reply);
+        let repaired = reader.repair_records(reply);
         self.news.push(News::RecordsRepaired {
             from,
             records: repaired.records,
@@ -432,7 +433,13 @@ impl<W> ApplyLoop<W> {
             left: repaired.left,
         });
         self.notify_node(Input::RecordsWanted(reader.wanted()));
-        if repaired.left == 0 { self.records_repaired() } else { None }
+        if repaired.left == 0 {
+            return self.records_repaired();
+        }
+
+        // The records that are left may never come, so the repaired ones are put to use.
+        self.store.renew();
+        (repaired.records > 0 && std::mem::take(&mut self.is_stalled)).then_some(Step::Apply)
     }
 
     /// Finishes a repair, once all records that the store still needs are readable. Compaction then rewrites the
@@ -447,11 +454,13 @@ impl<W> ApplyLoop<W> {
         std::mem::take(&mut self.is_stalled).then_some(Step::Apply)
     }
 
-    /// Gives up on repairing single records and quarantines the store, so that it is replaced as a whole.
+    /// Gives up on single records. That costs the whole store only if the log cannot go on without them.
     fn lose_records(&mut self) {
-        if !self.is_quarantined() {
-            let reason = self.store.reader().corrupt_reason().unwrap_or_default();
+        let Some(reason) = self.store.reader().corrupt_reason().filter(|_| !self.is_quarantined()) else { return };
+        if self.is_stalled {
             self.quarantine(format!("{reason}; the broken records could not be fetched one by one"));
+        } else {
+            self.go_on_damaged(reason);
         }
     }
 
@@ -463,6 +472,7 @@ impl<W> ApplyLoop<W> {
     pub fn installed(&mut self, point: SnapshotPoint) {
         let position = self.store.position();
         let index = point.index;
+        self.is_broken_in_use = false;
         if position.feature_level > FeatureLevel::BASE {
             self.notify_node(Input::FeatureLevel(position.feature_level));
         }

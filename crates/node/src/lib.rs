@@ -14,6 +14,7 @@ pub mod node;
 mod proposals;
 mod reads;
 pub mod replay;
+pub mod salvage;
 #[cfg(test)]
 mod tests;
 pub mod wal;

@@ -305,6 +305,7 @@ impl Node {
                 }
             }
             Input::StoreBroken => self.store_broken(now_ms),
+            Input::StoreDamaged => self.store_damaged(),
             Input::StoreWhole => self.store_whole(),
             Input::RecordsWanted(names) => self.records_wanted(names),
             Input::OwnAlarm { stands } => self.own_alarm(stands),

@@ -4,12 +4,11 @@
 
 use crate::api::{CommittedEntry, HardState, Payload};
 use crate::consensus::{Consensus, ConsensusStart};
+use crate::wal::NORMAL_ENTRY;
 use quorate_proto::quoratepb::LogEntry;
 use quorate_store::error::DiskError;
 use quorate_store::store::Store;
 
-/// Raft's type number for a normal entry (`EntryNormal`).
-const NORMAL: u32 = 0;
 /// Node id of the temporary Raft instance in which the function `committed` replays a membership change. It only has to
 /// differ from the ids of all members.
 const READER: u64 = u64::MAX;
@@ -36,7 +35,7 @@ pub fn apply(store: &mut Store, entry: LogEntry) -> Result<(), DiskError> {
 /// members, and therefore decides as the cluster did.
 fn committed(entry: LogEntry, store: &Store) -> Option<CommittedEntry> {
     let (index, term) = (entry.index, entry.term);
-    if entry.entry_type == NORMAL {
+    if entry.entry_type == NORMAL_ENTRY {
         let payload = if entry.data.is_empty() { Payload::Empty } else { Payload::Commands(entry.data) };
         return Some(CommittedEntry { index, term, payload });
     }

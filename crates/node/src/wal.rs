@@ -18,11 +18,12 @@ mod recovery;
 mod tests;
 
 use crate::api::{HardState, Persist, SnapshotPoint};
+use bytes::Bytes;
 use format::{FIRST_FRAME_OFFSET, FRAME_ALIGNMENT, FRAME_HEADER_BYTES, Frame, Record, SUCCEEDED, SegmentHeader};
 use held::Held;
 use quorate_proto::quoratepb::LogEntry;
 use quorate_store::error::DiskError;
-use quorate_store::storage::disk::{Disk, DiskFile};
+use quorate_store::storage::disk::{Disk, DiskFile, put_back};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::io;
@@ -30,7 +31,10 @@ use std::sync::Arc;
 
 pub use format::FORMAT_VERSION;
 pub use reader::LogReader;
+pub(crate) use recovery::stretches;
 
+/// Raft's type number for a normal entry (`EntryNormal`).
+pub(crate) const NORMAL_ENTRY: u32 = 0;
 /// Maximum number of spare segment files that are kept for reuse.
 pub const SPARES_MAX: usize = 2;
 /// Size of each write that fills a new file with zeros, in bytes. It is small on purpose. Linux caches the data of one
@@ -104,6 +108,11 @@ impl Recovered {
         }
     }
 
+    /// Returns the index and the commands of each entry that has commands.
+    pub fn batches(&self) -> Vec<(u64, Bytes)> {
+        self.entries.iter().filter_map(|entry| Some((entry.index, batch_of(entry)?))).collect()
+    }
+
     /// Checks that no entries are missing between `applied_index`, the store's last applied entry, and the start of
     /// this log. An error means that files are missing.
     pub fn check(&self, folder: &str, applied_index: u64) -> Result<(), DiskError> {
@@ -149,6 +158,11 @@ impl Recovered {
         };
         Err(DiskError::corrupt(folder, 0, what))
     }
+}
+
+/// Returns the encoded commands of an entry, unless it is empty or changes the members.
+pub(crate) fn batch_of(entry: &LogEntry) -> Option<Bytes> {
+    (entry.entry_type == NORMAL_ENTRY && !entry.data.is_empty()).then(|| entry.data.clone())
 }
 
 /// The index and term that identify a log entry.
@@ -379,9 +393,11 @@ impl Wal {
         Ok(number)
     }
 
-    /// Writes a record that marks a clean shutdown. Recovery reports it in [`Recovered::clean`].
+    /// Writes a record that marks a clean shutdown. Recovery reports it in [`Recovered::clean`]. If the newest file
+    /// was removed behind the member's back, this writes it again.
     pub fn mark_clean(&mut self) -> Result<(), DiskError> {
-        self.write(&[Record::Clean])
+        self.write(&[Record::Clean])?;
+        put_back(&*self.disk, &segment_path(&self.folder, self.active.sequence), &*self.active.file).map(drop)
     }
 
     /// Removes the oldest segments from the log, as long as they have no entry after `up_to`. Each file is kept for a

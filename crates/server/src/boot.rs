@@ -23,7 +23,7 @@ use crate::recover::Desk;
 use crate::request::{Gate, Observers};
 use crate::state::ServerState;
 use anyhow::Context;
-use data::{Data, ensure_can_begin, find_start_first, lock_folders, open_data};
+use data::{Data, ensure_can_begin, find_start_first, lock_folders, open_data, with_advice};
 use ports::{Claims, Clients, Tls};
 use quorate_backup::key::Key;
 use quorate_backup::ship;
@@ -120,7 +120,8 @@ fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
     switch::discard(&config.folders())?;
 
     let ports = || Claims::while_waiting(&config, &prepared.tls, prepared.desk.clone());
-    let data = open_data(&config, start, &prepared.metrics, &runtime, &prepared.tls.dialer, &ports)?;
+    let data = open_data(&config, start, &prepared.metrics, &runtime, &prepared.tls.dialer, &ports)
+        .map_err(|error| with_advice(&config, error))?;
     let threads = ClientThreads::start(client_threads::count(config.client_threads), runtime.handle().clone())
         .context("cannot start the threads for clients")?;
 

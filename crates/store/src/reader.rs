@@ -5,11 +5,13 @@
 
 mod browse;
 mod history;
+mod needed_values;
 mod txns;
 pub mod upkeep;
 mod usage;
 
 pub use crate::mvcc::scan::{KeptFiles, LongRange, RangeItems, RangeReply, Ranged};
+pub use needed_values::NeededValues;
 pub use txns::{Turn, TxnReading};
 
 use crate::apply::cost::{self, Cost};
@@ -414,7 +416,7 @@ impl StoreReader {
     /// Returns whether the store is quarantined: its state cannot be trusted and must not be served to clients. Takes
     /// no lock.
     pub fn is_quarantined(&self) -> bool {
-        self.core.quarantined.load(Acquire)
+        self.core.health.is_quarantined()
     }
 
     /// Returns the alarms that the cluster raised automatically, without a client's request, sorted by member id.
@@ -433,11 +435,8 @@ impl StoreReader {
         self.core.counters.live_bytes.load(Relaxed)
     }
 
-    /// Returns the reason why the store is marked as corrupt, or `None` if it is not.
+    /// Returns why the store is damaged or quarantined, or `None` if it is sound.
     pub fn corrupt_reason(&self) -> Option<String> {
-        if !self.core.corrupt.load(Acquire) {
-            return None;
-        }
-        self.core.corrupt_reason.lock().clone()
+        self.core.health.reason()
     }
 }

@@ -251,7 +251,7 @@ fn damaged_files_are_refused_or_harmless() {
         }
     }
     println!("{refused} refused, {partly} answered in part, {harmless} harmless");
-    assert!(refused > 1_000 && partly > 100 && harmless > 20, "the damage is of every kind");
+    assert!(refused > 500 && partly > 500 && harmless > 20, "the damage is of every kind");
 }
 
 /// Files whose checksums are right although their contents are not: nothing panics.

@@ -150,7 +150,7 @@ impl Members {
             }
             let lender = 1 + round % 2;
             let reply = self.stores[lender].reader().lend(&RecordsRequest { records: reader.wanted() });
-            let repaired = reader.repair_records(lender as u64 + 1, reply);
+            let repaired = reader.repair_records(reply);
             sum.records += repaired.records;
             sum.bytes += repaired.bytes;
             if repaired.left == 0 {
@@ -173,34 +173,26 @@ fn scrub(store: &Store) -> bool {
     }
 }
 
-/// Moves what lives in broken files into new ones. `false`: that cannot be, since a segment's footer is broken as well as the
-/// length of a record; such a store is replaced as a whole.
-fn renew_files(store: &mut Store) -> bool {
-    loop {
-        match store.maintain(300) {
-            Ok(true) => {}
-            Ok(false) => break,
-            Err(DiskError::Corrupt { .. }) => return false,
-            Err(error) => panic!("{error}"),
-        }
-    }
+/// Moves what lives in broken files into new ones.
+fn renew_files(store: &mut Store) {
+    while store.maintain(300).unwrap() {}
     store.checkpoint().unwrap();
-    true
 }
 
 #[test]
 fn what_rots_is_given_back_record_by_record() {
-    let (mut fetched, mut lost) = (0, 0);
-    'seeds: for seed in 0..60 {
+    let mut fetched = 0;
+    for seed in 0..60 {
         let mut members = Members::with_history(seed, SEGMENT_BYTES);
         let mut random = SeededRandom::new(seed + 1_000);
-        members.rot(&mut random, 1 + seed % 5);
+        let bits = 1 + seed % 5;
+        members.rot(&mut random, bits);
         // Whoever reads finds something or nothing; the scrub finds everything that a segment's records hold.
         while !scrub(&members.stores[0]) {
             match members.stores[0].reader().examine() {
-                Examined::Wanted(records) => {
+                Examined::Wanted(_) => {
                     let repaired = members.repair_records();
-                    assert!(repaired.records <= records as u64, "seed {seed}");
+                    assert!(repaired.records <= bits, "seed {seed}");
                     fetched += repaired.bytes;
                 }
                 Examined::Whole => members.stores[0].renew(),
@@ -215,30 +207,18 @@ fn what_rots_is_given_back_record_by_record() {
             if random.one_in(3) {
                 continue;
             }
-            if !renew_files(&mut members.stores[0]) {
-                lost += 1;
-                continue 'seeds;
-            }
+            renew_files(&mut members.stores[0]);
         }
-        // What was given back lies in memory until its file is replaced.
-        if !renew_files(&mut members.stores[0]) {
-            lost += 1;
-            continue;
-        }
+        renew_files(&mut members.stores[0]);
         members.agree_on_all();
         let digest = members.stores[0].reader().stats().digest;
         let first = members.stores.remove(0);
         first.close().unwrap();
         members.stores.insert(0, open(&members.disk, SEGMENT_BYTES));
-        if members.stores[0].reader().is_quarantined() {
-            // A bit in what only a start reads.
-            lost += 1;
-            continue;
-        }
         assert_eq!(members.stores[0].reader().stats().digest, digest);
         members.agree_on_all();
     }
-    assert!(fetched > 5_000 && lost < 6, "{fetched} bytes, {lost} stores lost");
+    assert!(fetched > 5_000, "{fetched} bytes");
 }
 
 /// The one broken record of a store, and what it was.
@@ -273,7 +253,7 @@ fn only_the_record_itself_is_taken() {
     let (members, right) = one_broken();
     let reader = members.stores[0].reader();
     let refused = |reply: RecordsReply| {
-        let repaired = reader.repair_records(2, reply);
+        let repaired = reader.repair_records(reply);
         assert_eq!((repaired.records, repaired.left), (0, 1));
     };
     refused(RecordsReply { format_version: right.format_version + 1, ..right.clone() });
@@ -283,20 +263,15 @@ fn only_the_record_itself_is_taken() {
     // Another version of the key, another key.
     let key = right.records[0].windows(4).position(|window| window == b"key/").unwrap();
     refused(forged(&right, |record| record[key] = b'K'));
-    // Another value: who sends it differs. Only if a second member tells the same is it believed before what is left here.
+    // Another value: who sends it differs. Only if the next answer is the same is it believed before what is left here.
     let other = forged(&right, |record| *record.last_mut().unwrap() ^= 1);
-    refused(other.clone());
-    refused(other.clone());
-    assert_eq!(
-        reader.repair_records(2, right.clone()).records,
-        1,
-        "what the old checksum proves needs no second member"
-    );
+    refused(other);
+    assert_eq!(reader.repair_records(right.clone()).records, 1, "what the old checksum proves needs no second member");
     members.agree();
 }
 
 #[test]
-fn where_too_much_is_broken_two_members_must_agree() {
+fn where_too_much_is_broken_two_answers_in_a_row_must_agree() {
     let (members, right) = one_broken();
     let path = members.segments().remove(0);
     let mut contents = members.disk.contents(&path).unwrap();
@@ -304,9 +279,10 @@ fn where_too_much_is_broken_two_members_must_agree() {
     contents[16] ^= 1;
     members.disk.overwrite(&path, &contents);
     let reader = members.stores[0].reader();
-    assert_eq!(reader.repair_records(2, right.clone()).records, 0);
-    assert_eq!(reader.repair_records(2, right.clone()).records, 0, "the same member again is no other");
-    assert_eq!(reader.repair_records(3, right).records, 1);
+    assert_eq!(reader.repair_records(right.clone()).records, 0);
+    assert_eq!(reader.repair_records(forged(&right, |record| *record.last_mut().unwrap() ^= 1)).records, 0);
+    assert_eq!(reader.repair_records(right.clone()).records, 0, "another member has contradicted");
+    assert_eq!(reader.repair_records(right).records, 1);
     members.agree();
 }
 
@@ -340,7 +316,7 @@ fn an_entry_waits_for_its_record_and_goes_on_where_it_stopped() {
         assert!(members.stores[0].is_unfinished());
         assert_eq!(members.stores[0].reader().applied_index(), index - 1);
     }
-    assert_eq!(members.stores[0].reader().repair_records(2, reply).left, 0);
+    assert_eq!(members.stores[0].reader().repair_records(reply).left, 0);
     let outcome = apply(&mut members.stores[0]).unwrap();
     assert!(!members.stores[0].is_unfinished());
     assert_eq!(format!("{:?}", outcome.replies), format!("{:?}", expected[0].replies));
@@ -404,7 +380,7 @@ fn stream_of(store: &Store) -> Result<Vec<Bytes>, DiskError> {
 /// a stream with a broken record, and both would repeat the transfer without end.
 #[test]
 fn nobody_is_sent_a_broken_record_and_the_next_snapshot_is_whole() {
-    let (mut found, mut renewed) = (0, 0);
+    let mut found = 0;
     for seed in 0..40 {
         let mut members = Members::with_history(seed, SEGMENT_BYTES);
         members.rot(&mut SeededRandom::new(seed + 2_000), 1);
@@ -419,10 +395,7 @@ fn nobody_is_sent_a_broken_record_and_the_next_snapshot_is_whole() {
             members.repair_records();
         }
         members.stores[0].renew();
-        if !renew_files(&mut members.stores[0]) {
-            continue;
-        }
-        renewed += 1;
+        renew_files(&mut members.stores[0]);
         let pieces = stream_of(&members.stores[0]).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         let mut sink = members.stores[1].receive().unwrap();
         pieces.iter().for_each(|piece| sink.write(piece).unwrap());
@@ -430,7 +403,7 @@ fn nobody_is_sent_a_broken_record_and_the_next_snapshot_is_whole() {
         members.stores[1].install(received).unwrap();
         members.agree_on_all();
     }
-    assert!(found > 20 && renewed > 15, "{found} found, {renewed} renewed");
+    assert!(found > 20, "{found} found");
 }
 
 #[test]
@@ -458,7 +431,7 @@ fn a_store_gets_only_what_it_does_not_have() {
     }
 }
 
-/// A start that finds a segment broken has no records, but what can be read of its files is not sent again.
+/// A start that finds a segment cut off has no records, but what can be read of its files is not sent again.
 #[test]
 fn a_store_that_cannot_be_opened_is_worth_something() {
     let mut members = Members::with_history(7, 10 * SEGMENT_BYTES);
@@ -468,7 +441,7 @@ fn a_store_that_cannot_be_opened_is_worth_something() {
     members.stores.remove(0).close().unwrap();
     let growing = members.segments().into_iter().max_by_key(|path| members.disk.contents(path).unwrap()[8]).unwrap();
     let mut contents = members.disk.contents(&growing).unwrap();
-    contents[60] ^= 1;
+    contents.pop();
     members.disk.overwrite(&growing, &contents);
     let opened = open(&members.disk, 10 * SEGMENT_BYTES);
     assert!(opened.reader().is_quarantined());
@@ -486,7 +459,7 @@ fn a_crash_while_files_are_renewed_leaves_the_old_or_the_new() {
     let mut renewed = 0;
     for operations in 0..60 {
         let (mut members, reply) = one_broken();
-        assert_eq!(members.stores[0].reader().repair_records(2, reply).left, 0);
+        assert_eq!(members.stores[0].reader().repair_records(reply).left, 0);
         members.stores[0].renew();
         members.disk.halt_after(operations);
         let ended = (0..20).find_map(|_| members.stores[0].maintain(100).err());
@@ -495,7 +468,7 @@ fn a_crash_while_files_are_renewed_leaves_the_old_or_the_new() {
         members.disk.crash(operations);
         members.stores.insert(0, open(&members.disk, SEGMENT_BYTES));
         let reader = members.stores[0].reader();
-        if reader.is_quarantined() {
+        if reader.examine() == Examined::Wanted(1) {
             // The segment that may grow is read at the start, and was still the broken one.
             assert!(ended.is_some(), "after {operations} operations");
             continue;
@@ -518,7 +491,7 @@ fn a_watcher_misses_nothing_while_it_waits_for_a_record() {
     members.apply(vec![put(1, 3)]);
     members.apply(vec![put(1, 4)]);
     assert_eq!(stream.next(1 << 20), []);
-    assert_eq!(members.stores[0].reader().repair_records(2, reply).left, 0);
+    assert_eq!(members.stores[0].reader().repair_records(reply).left, 0);
     members.stores[0].reader().examine();
     let told = stream.next(1 << 20).into_iter().map(|delivery| match delivery {
         Delivery::Events { revision, events, .. } => (revision, events.len()),

@@ -49,34 +49,50 @@ func putAll(t *testing.T, s *Server) {
 	}
 }
 
+// find returns the data file of a member that holds a value, its content, and the value's offset.
+func find(t *testing.T, s *Server, number int) (string, []byte, int) {
+	t.Helper()
+	paths, err := filepath.Glob(filepath.Join(s.DataDir, "member", "store", "*", "*.seg"))
+	Must(t, err)
+	for _, path := range paths {
+		content, err := os.ReadFile(path)
+		Must(t, err)
+		if at := bytes.Index(content, fmt.Appendf(nil, "value %05d ", number)); at >= 0 {
+			return path, content, at
+		}
+	}
+	t.Fatalf("no segment of %s holds value %d", s.Name, number)
+	return "", nil, 0
+}
+
+func overwrite(t *testing.T, path string, at int, data []byte) {
+	t.Helper()
+	file, err := os.OpenFile(path, os.O_WRONLY, 0)
+	Must(t, err)
+	defer file.Close()
+	_, err = file.WriteAt(data, int64(at))
+	Must(t, err)
+}
+
 // flip changes one byte of a value where it lies in a member's data. The checksum tells.
 func flip(t *testing.T, s *Server, number int) {
 	t.Helper()
-	paths, err := filepath.Glob(filepath.Join(s.DataDir, "member", "store", "*", "*.seg"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	wanted := []byte(fmt.Sprintf("value %05d ", number))
-	for _, path := range paths {
-		content, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		at := bytes.Index(content, wanted)
-		if at < 0 {
-			continue
-		}
-		file, err := os.OpenFile(path, os.O_WRONLY, 0)
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer file.Close()
-		if _, err := file.WriteAt([]byte{^content[at+2000]}, int64(at)+2000); err != nil {
-			t.Fatal(err)
-		}
-		return
-	}
-	t.Fatalf("no segment of %s holds value %d", s.Name, number)
+	path, content, at := find(t, s, number)
+	overwrite(t, path, at+2000, []byte{^content[at+2000]})
+}
+
+// wipe zeroes a value and the head of its record, so that the file has no checksum left to prove a copy.
+func wipe(t *testing.T, s *Server, number int) {
+	t.Helper()
+	path, _, at := find(t, s, number)
+	overwrite(t, path, max(16, at-200), make([]byte, 2000))
+}
+
+// cutOff ends a data file where a value begins.
+func cutOff(t *testing.T, s *Server, number int) {
+	t.Helper()
+	path, _, at := find(t, s, number)
+	Must(t, os.Truncate(path, int64(at)))
 }
 
 // read answers what a member itself says of a key, and fails the test if that is wrong.
@@ -281,7 +297,7 @@ func TestARepairCostsWhatIsBroken(t *testing.T) {
 	}
 	victim.Signal(syscall.SIGTERM)
 	victim.AwaitExit(ReadyLimit)
-	flip(t, victim, bulkKeys)
+	cutOff(t, victim, bulkKeys)
 	c.Start(victim)
 	Eventually(t, ReadyLimit, "the repair", func() error { return get(bulkKeys) })
 	sent, reused := repairMetric(t, victim, "snapshot_bytes_total"), repairMetric(t, victim, "reused_bytes_total")
@@ -292,7 +308,7 @@ func TestARepairCostsWhatIsBroken(t *testing.T) {
 	equal(t, c)
 }
 
-// The same while the member is down. The broken segment keeps its records from being opened at all.
+// A file that was cut off while the member was down keeps its store from being opened at all.
 func TestARottenSegmentIsRepairedAtTheStart(t *testing.T) {
 	needsQuorate(t)
 	c := start(t)
@@ -300,7 +316,7 @@ func TestARottenSegmentIsRepairedAtTheStart(t *testing.T) {
 	victim := c.Followers()[0]
 	victim.Signal(syscall.SIGTERM)
 	victim.AwaitExit(ReadyLimit)
-	flip(t, victim, 123)
+	cutOff(t, victim, 123)
 	c.Start(victim)
 	repaired(t, c, victim)
 	// It holds for later starts.
@@ -379,7 +395,7 @@ func TestTheAlarmOfALoneMemberOutlivesARestartButNotARecovery(t *testing.T) {
 	sealFile(t, client)
 	s.Signal(syscall.SIGTERM)
 	s.AwaitExit(ReadyLimit)
-	flip(t, s, 7)
+	wipe(t, s, 7)
 	s.Start("", "new")
 	s.AwaitReady()
 	if read(t, s, 7) == nil {

@@ -1,23 +1,24 @@
 //! `recover`: a new cluster of one member, out of a folder that survived.
 //!
-//! Invariant: what would be lost is shown first, and nothing is made unless somebody agreed.
+//! It names every loss, and keeps the new folder only if the operator agrees.
 
 use super::folders::{client_warning, folders, folders_text, path};
 use crate::ctl::failure::Failure;
 use crate::point::now_s;
 use crate::progress::Progress;
+use anyhow::ensure;
 use quorate_datadir::build::ensure_vacant;
 use quorate_datadir::initial_cluster::NewCluster;
 use quorate_datadir::layout::Folders;
-use quorate_datadir::recover::{Outlook, survey};
+use quorate_datadir::recover::{LogEnd, Outlook, survey};
+use quorate_go_compat::counted;
 use quorate_go_compat::flags::Values;
 use quorate_store::meta::history::{Beginning, NextOrder};
+use quorate_store::store::salvage::{Doubt, Gap, Losses};
 use std::io::{BufRead, IsTerminal, Write};
 
 /// The server's own default.
 const NAME_DEFAULT: &str = "default";
-/// Keys that are named each.
-const KEYS_NAMED_MAX: usize = 1_000;
 
 pub(super) fn recover(values: &Values) -> Result<(), Failure> {
     let [from] = &values.words[..] else {
@@ -44,15 +45,17 @@ pub(super) fn recover(values: &Values) -> Result<(), Failure> {
     let cluster = NewCluster::parse(&members.join(","), token, &name, &urls).map_err(Failure::failed)?;
     let folders = folders(values, &format!("{name}.recovered"));
     ensure_vacant(&folders)?;
-    print!("{}", outlook_text(&survivor.outlook(), revision_bump));
-    if !values.is_set("yes") && !is_agreed(&folders)? {
-        return Err(Failure::failed("nothing was made"));
-    }
+
+    let agree = |outlook: &Outlook| {
+        writeln!(std::io::stdout(), "{}", report(outlook, revision_bump).join("\n"))?;
+        ensure!(values.is_set("yes") || is_agreed(&folders)?, "nothing was made");
+        Ok(())
+    };
     let mut progress = Progress::new("records");
     let backup = Some(NextOrder { run: rand::random::<u64>().max(1), unix_s: now_s(), ..NextOrder::default() });
     let beginning = Beginning { revision_bump, backup, ..Beginning::default() };
-    let built = survivor.recover(&folders, &cluster, beginning, &mut |count| progress.tell(count))?;
-    drop(progress);
+    let built = survivor.recover(&folders, &cluster, beginning, move |count| progress.tell(count), agree)?;
+
     println!("Recovered into {}: revision {}", folders.data.display(), built.checkpoint.revision);
     if let Some(order) = built.checkpoint.backup.and_then(|backup| backup.order).filter(|order| order.run != 0) {
         println!(
@@ -65,120 +68,133 @@ pub(super) fn recover(values: &Values) -> Result<(), Failure> {
     Ok(())
 }
 
-fn outlook_text(outlook: &Outlook, revision_bump: u64) -> String {
-    // The entries may add or remove any number of keys and leases.
-    let counts = if outlook.replayed == 0 {
-        format!(", {} keys, {} leases", outlook.keys, outlook.leases)
-    } else {
-        String::new()
-    };
-    let mut text = format!(
-        "Kept: everything up to entry {}: revision {} of the store and {} entries of the log behind it{counts}\n",
-        outlook.index, outlook.revision, outlook.replayed
-    );
-    for (id, name, urls) in &outlook.members_lost {
-        text.push_str(&format!("Lost: member {id:x} {name} {urls}\n"));
-    }
-    if !outlook.members_lost.is_empty() {
-        text.push_str("Lost: whatever the other members committed and this one had not learned of, acknowledged writes included\n");
-    }
-    if let Some(damage) = &outlook.damage {
-        text.push_str(&format!(
-            "Lost: what the log holds behind its damage, acknowledged writes included ({damage})\n"
-        ));
-    }
-    for (key, revision) in outlook.losses.keys.iter().take(KEYS_NAMED_MAX) {
-        let key = key.escape_ascii();
-        text.push_str(&format!("Lost: the value of key \"{key}\", written at revision {revision}; it is gone\n"));
-    }
-    if let more @ 1.. = outlook.losses.keys.len().saturating_sub(KEYS_NAMED_MAX) {
-        text.push_str(&format!("Lost: the values of {more} more keys\n"));
-    }
-    if outlook.losses.versions > 0 {
-        let versions = outlook.losses.versions;
-        text.push_str(&format!("Lost: {versions} older values of keys whose newest one is there\n"));
-    }
-    for (path, offset, bytes) in &outlook.losses.gaps {
-        text.push_str(&format!(
-            "Lost: {bytes} bytes at offset {offset} of {path}, of which nobody knows what they were: keys written there may be \
-             gone, have an older value, or be back after their deletion\n"
-        ));
-    }
+fn report(outlook: &Outlook, revision_bump: u64) -> Vec<String> {
+    let Outlook { index, revision, losses, .. } = outlook;
+    let (keys, leases) = (counted(outlook.keys, "key"), counted(outlook.leases, "lease"));
+    let kept = if losses.is_empty() { "everything" } else { "all that is not named below," };
+    let mut lines = vec![format!("Kept: {kept} up to entry {index}: revision {revision}, {keys}, {leases}")];
     if outlook.uncommitted > 0 {
-        text.push_str(&format!(
-            "Kept: among them {} entries that this member did not know to be committed: they may have been acknowledged\n",
+        lines.push(format!(
+            "Kept: among them {} entries that this member did not know to be committed: they may have been acknowledged",
             outlook.uncommitted
         ));
     }
-    text.push_str(&match revision_bump {
-        0 => "Note: the revision is not raised. Watchers and caches that saw later revisions of the old cluster can be misled\n"
-            .to_owned(),
-        bump => format!(
-            "Changed: the revision jumps by {bump}, and watchers and caches of the old cluster start over; older values are gone \
-             (--bump-revision 0 keeps both as they are)\n"
-        ),
+    if losses.rebuilt > 0 {
+        lines.push(format!("Repaired: {}, proven by checksum", counted(losses.rebuilt, "broken record")));
+    }
+
+    lines.extend(outlook.members_lost.iter().map(|(id, name, urls)| format!("Lost: member {id:x} {name} {urls}")));
+    if !outlook.members_lost.is_empty() {
+        lines.push(
+            "Lost: whatever the other members committed and this one had not learned of, acknowledged writes included"
+                .to_owned(),
+        );
+    }
+    report_store(losses, &mut lines);
+    lines.extend(match &outlook.log_end {
+        LogEnd::Marked => None,
+        LogEnd::Unmarked => Some(format!(
+            "Note: the log has no mark of a clean stop, so damage to its last writes would not show. Revisions after {revision}, if \
+             clients saw any, are in doubt"
+        )),
+        LogEnd::Lost(damage) => Some(format!(
+            "Lost: what the log holds behind its damage ({damage}). Revisions after {revision} are in doubt: acknowledged writes to \
+             any key may be missing"
+        )),
     });
-    text
+
+    if revision_bump > 0 {
+        lines.push(format!(
+            "Changed: the revision jumps by {revision_bump}, and watchers and caches of the old cluster start over; older values are \
+             gone (--bump-revision 0 keeps both as they are)"
+        ));
+    } else {
+        lines.extend(
+            losses
+                .compacted
+                .map(|at| format!("Changed: the history before revision {at} is not whole, and is compacted")),
+        );
+        lines.push("Note: the revision is not raised. Watchers and caches that saw later revisions of the old cluster can be misled".to_owned());
+    }
+    lines
 }
 
-fn is_agreed(folders: &Folders) -> Result<bool, Failure> {
-    if !std::io::stdin().is_terminal() {
-        return Err(Failure::failed("nobody to ask: say --yes to go on"));
+fn report_store(losses: &Losses, lines: &mut Vec<String>) {
+    for (key, revision) in &losses.keys {
+        lines.push(format!(
+            "Lost: the value of key \"{}\", written at revision {revision}; it is gone",
+            key.escape_ascii()
+        ));
     }
+    if losses.versions > 0 {
+        lines.push(format!("Lost: {} that had been overwritten or deleted", counted(losses.versions, "older value")));
+    }
+    for Gap { path, offset, bytes, first, last } in &losses.gaps {
+        lines.push(format!(
+            "Lost: {bytes} bytes at offset {offset} of {path}, with the names of their keys. Revisions {first} to {last} are in \
+             doubt: a key that was last changed then may be missing, have an older value, or be back after its deletion"
+        ));
+    }
+    if let Some(Doubt { revision, keys }) = &losses.doubt {
+        lines.push(format!(
+            "In doubt: revisions from {revision} on. These writes depend on lost data, and may have had another outcome"
+        ));
+        lines.extend(keys.iter().map(|key| format!("In doubt: key \"{}\"", key.escape_ascii())));
+    }
+}
+
+fn is_agreed(folders: &Folders) -> anyhow::Result<bool> {
+    ensure!(std::io::stdin().is_terminal(), "nobody to ask: say --yes to go on");
     print!("Make a new cluster of one member in {}? [y/N] ", folders.data.display());
     let _ = std::io::stdout().flush();
     let mut answer = String::new();
-    std::io::stdin().lock().read_line(&mut answer).map_err(|error| Failure::failed(error.to_string()))?;
+    std::io::stdin().lock().read_line(&mut answer)?;
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_store::store::salvage::Losses;
 
     #[test]
-    fn losses_are_named_before_anything_is_made() {
+    fn every_loss_is_named() {
         let outlook = Outlook {
             index: 12,
             revision: 9,
-            replayed: 2,
             uncommitted: 1,
             members_lost: vec![(0xab, "m1".to_owned(), "http://b:2380".to_owned())],
             keys: 3,
             leases: 1,
-            damage: Some("wal/1.wal: corrupt at offset 30000".to_owned()),
+            log_end: LogEnd::Lost("wal/1.wal: corrupt at offset 30000".to_owned()),
             losses: Losses {
-                keys: vec![("a key".into(), 7)],
+                keys: (0..2_000).map(|number| (format!("k{number}").into(), 7)).collect(),
                 versions: 4,
-                gaps: vec![("store/1.seg".to_owned(), 500, 20)],
+                compacted: Some(10),
+                gaps: vec![Gap { path: "store/1.seg".to_owned(), offset: 500, bytes: 20, first: 3, last: 5 }],
+                doubt: Some(Doubt { revision: 8, keys: ["two\nlines".into()].into() }),
+                rebuilt: 2,
             },
         };
-        let text = outlook_text(&outlook, 0);
+        let text = report(&outlook, 0).join("\n");
+        assert!(!text.contains("everything"));
         for part in [
             "up to entry 12",
             "Lost: member ab m1 http://b:2380",
             "among them 1 entries",
             "the revision is not raised",
-            "offset 30000",
-            "key \"a key\", written at revision 7",
+            "offset 30000). Revisions after 9",
+            "key \"k1999\", written at revision 7",
             "4 older values",
             "20 bytes at offset 500 of store/1.seg",
+            "Revisions 3 to 5",
+            "revisions from 8 on",
+            "In doubt: key \"two\\nlines\"",
+            "history before revision 10",
         ] {
             assert!(text.contains(part), "{part} in {text}");
         }
-        assert!(
-            !outlook_text(
-                &Outlook {
-                    uncommitted: 0,
-                    members_lost: Vec::new(),
-                    damage: None,
-                    losses: Losses::default(),
-                    ..outlook
-                },
-                7
-            )
-            .contains("Lost")
-        );
+
+        let whole = Outlook { members_lost: Vec::new(), log_end: LogEnd::Marked, losses: Losses::default(), ..outlook };
+        assert!(report(&whole, 7).iter().all(|line| line.starts_with("Kept") || line.starts_with("Changed")));
     }
 }

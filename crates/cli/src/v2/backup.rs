@@ -32,7 +32,7 @@ fn copy(source: &Folders, target: &Folders) -> anyhow::Result<()> {
     let cluster: Vec<String> = urls.iter().map(|url| format!("{name}={url}")).collect();
     let token = token(&source.data);
     let cluster = NewCluster::parse(&cluster.join(","), &token, name, &urls.join(",")).map_err(anyhow::Error::msg)?;
-    member.recover(target, &cluster, Default::default(), &mut |_| {}).map(drop)
+    member.copy(target, &cluster, Default::default(), &mut |_| {}).map(drop)
 }
 
 /// Another one for each backup: identities are made of it.

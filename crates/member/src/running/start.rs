@@ -98,6 +98,7 @@ impl RunningMember {
         if config.initial_check || integrity::was_broken_alone(&wiring.reader) {
             integrity::check_at_start(&wiring.reader);
         }
+        integrity::repair_alone(&wiring.reader, &recovered);
 
         let node_config = config.node(identity.member_id, incarnation, peers.config().process);
         let node = wiring.node_thread(Node::new(node_config, recovered, position, wiring.clock.now_ms()), &peers);

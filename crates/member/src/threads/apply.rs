@@ -28,7 +28,7 @@ use quorate_node::api::{Input, Payload, SnapshotPoint};
 use quorate_node::apply::{ApplyLoop, Step, Task};
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::apply::outcome::{LeaseChange, Outcome, Reply};
-use quorate_store::error::DiskError;
+use quorate_store::error::{DiskError, advice};
 use quorate_store::storage::revlog::{Compressed, Compression, Shortage};
 use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
@@ -190,7 +190,9 @@ impl ApplyThread {
         // A quarantined store holds data that cannot be trusted, so it gets no final checkpoint. The next start detects
         // the damage again, from the CORRUPT alarm or from a failed checksum.
         if !self.apply_loop.is_quarantined() {
-            or_die(self.apply_loop.store.close(), "cannot write the last checkpoint");
+            for path in or_die(self.apply_loop.store.close(), "cannot write the last checkpoint") {
+                tracing::warn!(path, "a data file was removed or replaced while it was in use; wrote it again");
+            }
         }
     }
 
@@ -337,6 +339,9 @@ impl ApplyThread {
             let before = changes_members.then(|| self.apply_loop.store.reader().members());
             let started = Instant::now();
             let applied = self.apply_loop.apply(entry, &|id| self.waiting.is_local(id));
+            if let Err(error @ DiskError::Corrupt { .. }) = &applied {
+                die(&format!("an entry of the log needs a broken record; {}", advice(1)), error);
+            }
             let Some(mut outcome) = or_die(applied, "cannot apply an entry: this member stops") else { break };
             self.entries_since_checkpoint += 1;
 

@@ -3,9 +3,14 @@
 
 use super::apply::ApplyThread;
 use crate::shutdown::die;
+use bytes::Bytes;
 use quorate_node::api::Input;
 use quorate_node::apply::News;
 use std::time::Instant;
+
+/// The most keys of broken records in a line of the log, and the most bytes of each.
+const KEYS_NAMED_MAX: usize = 20;
+const KEY_BYTES_MAX: usize = 256;
 
 impl ApplyThread {
     fn notify_node(&mut self, input: Input) {
@@ -18,6 +23,23 @@ impl ApplyThread {
             }
             _ => self.mailbox.post(input),
         }
+    }
+
+    fn log_unrepaired(&self, reason: &str) {
+        let broken = self.apply_loop.store.reader().broken_keys(KEYS_NAMED_MAX);
+        let name = |(key, revision): &(Bytes, i64)| {
+            format!("{} at revision {revision}", key[..key.len().min(KEY_BYTES_MAX)].escape_ascii())
+        };
+        let advice = match self.apply_loop.has_others() {
+            true => "no other member has supplied them: start the members that are down",
+            false => "this is the only member: stop it and run `quorate utl recover`, or restore a backup",
+        };
+        tracing::error!(
+            reason,
+            "first-keys" = broken.iter().map(name).collect::<Vec<_>>().join(", "),
+            "stored records are broken, and requests that need their values fail; {advice}. The alarm also ends when their keys are \
+             overwritten or deleted, and then compacted"
+        );
     }
 
     /// Forwards or logs the events that the apply loop has reported since the last call.
@@ -52,10 +74,7 @@ impl ApplyThread {
                     self.metrics.counts.repairs_begun.increment();
                     self.compaction = None;
                 }
-                News::BrokenAlone(reason) => tracing::error!(
-                    reason,
-                    "a stored record is broken and is not served; this is the only member, so it cannot be repaired: restore a backup"
-                ),
+                News::Unrepaired(reason) => self.log_unrepaired(&reason),
                 News::Replaced(index) => {
                     tracing::info!(
                         "applied-index" = index,
@@ -72,8 +91,8 @@ impl ApplyThread {
                     "found hash mismatch"
                 ),
                 News::NoRepairSource => die(
-                    "this member's data is not to be trusted, and no other member has any: restore a backup, or start it with \
-                     --force-new-cluster to go on with what can be read",
+                    "this member's data is not to be trusted, and no other member has any: restore a backup, or use \
+                     `quorate utl recover` to go on with what can be read",
                     &self.apply_loop.store.reader().corrupt_reason().unwrap_or_default(),
                 ),
                 News::TooMuchHeld => {

@@ -82,7 +82,7 @@ fn a_store_in_quarantine_is_left_alone_until_another_takes_its_place() {
 fn a_member_alone_goes_on_with_what_can_be_read() {
     let mut apply_loop = apply_loop(1);
     assert!(apply_loop.admit(Task::FoundBroken("a bit turned over".to_owned())).is_none());
-    assert_eq!(reported(&mut apply_loop), ["BrokenAlone(\"a bit turned over\")", "Node(StoreBroken)"]);
+    assert_eq!(reported(&mut apply_loop), ["Unrepaired(\"a bit turned over\")", "Node(StoreDamaged)"]);
     assert!(matches!(apply_loop.admit(Task::Entries(vec![put(1)])), Some(Step::Apply)));
     assert_eq!(apply_all(&mut apply_loop), Some(1));
 }

@@ -33,6 +33,8 @@ const ASK_ELECTIONS: u64 = 10;
 #[derive(Default)]
 pub(super) struct Integrity {
     is_broken: bool,
+    /// Whether the store stays in use with broken records. That only raises the alarm.
+    is_damaged: bool,
     /// Whether the store's list of active alarms has a CORRUPT alarm for this member.
     is_alarmed: bool,
     /// The replacement store that is being installed.
@@ -86,9 +88,15 @@ impl Node {
         }
     }
 
+    /// Lets the next tick propose a CORRUPT alarm for this member, which goes on as before.
+    pub(super) fn store_damaged(&mut self) {
+        self.integrity.is_damaged = true;
+    }
+
     /// Marks the store as intact. The next tick then proposes to clear this member's CORRUPT alarm, if it is raised.
     pub(super) fn store_whole(&mut self) {
         self.integrity.is_broken = false;
+        self.integrity.is_damaged = false;
         self.integrity.is_given_up = false;
         self.integrity.alarm_tick = self.ticks;
     }
@@ -158,9 +166,10 @@ impl Node {
     /// intact. Also requests a replacement for a broken store.
     fn tick_store_repair(&mut self, now_ms: u64) {
         let election_ticks = self.config.election_ticks as u64;
-        if self.integrity.is_broken != self.integrity.is_alarmed && self.ticks >= self.integrity.alarm_tick {
+        let needs_alarm = self.integrity.is_broken || self.integrity.is_damaged;
+        if needs_alarm != self.integrity.is_alarmed && self.ticks >= self.integrity.alarm_tick {
             self.integrity.alarm_tick = self.ticks + election_ticks;
-            let action = if self.integrity.is_broken { AlarmAction::Activate } else { AlarmAction::Deactivate };
+            let action = if needs_alarm { AlarmAction::Activate } else { AlarmAction::Deactivate };
             let request =
                 AlarmRequest { action: action as i32, member_id: self.config.id, alarm: AlarmType::Corrupt as i32 };
             self.proposals.add_own(now_ms, Operation::Alarm(request), Some(cluster_caller()));

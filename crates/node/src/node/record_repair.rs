@@ -3,8 +3,8 @@
 //! This module decides which member to ask, when to ask, and when to give up. `quorate_store::store::record_repair`
 //! knows which records are broken and checks the copies. In the meantime the member keeps serving its intact data.
 //!
-//! Giving up is costly: the store goes into quarantine, and serves nothing until another member's store replaces it. So
-//! a member never gives up while it knows no leader. It may be partitioned from members that have good copies.
+//! Giving up raises an alarm, and puts the store into quarantine if an entry waits for one of the records. So a member never
+//! gives up while it knows no leader. It may be partitioned from members that have good copies.
 
 use super::Node;
 use crate::api::Effect;
@@ -57,12 +57,6 @@ impl Node {
             self.record_repair = RecordRepair::default();
             self.effects.push(Effect::RecordsLost);
             return;
-        }
-        if self.record_repair.asked == others.len() {
-            // Every other member has been asked once, and records are still missing. If this member leads, transfer
-            // leadership (0 picks the best successor). This member cannot apply entries that need the broken records,
-            // but another member may be able to.
-            self.transfer_leader(0);
         }
 
         let to = others[self.record_repair.asked % others.len()];

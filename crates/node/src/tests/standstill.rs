@@ -191,16 +191,18 @@ fn a_snapshot_that_could_not_be_built_is_asked_for_again() {
     wants_build(&mut cluster);
 }
 
-/// The store of such a leader applies nothing, and another leader would not have to wait for the records.
+/// Another leader may have broken records too, so only a store that cannot go on is worth an election.
 #[test]
-fn a_leader_that_gets_no_copy_of_a_broken_record_hands_over() {
+fn a_leader_with_a_broken_record_hands_over_only_in_quarantine() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
     cluster.elect(1);
     cluster.input(1, Input::RecordsWanted(vec![RecordName { main: 2, sub: 0 }]));
 
     // Each of the two others has one election timeout to send the record.
-    for _ in 0..25 {
-        cluster.tick_all();
-    }
+    (0..25).for_each(|_| cluster.tick_all());
+    assert_eq!(cluster.leader(), Some(1));
+
+    cluster.input(1, Input::StoreBroken);
+    (0..25).for_each(|_| cluster.tick_all());
     assert!(matches!(cluster.leader(), Some(2 | 3)), "{:?} leads", cluster.leader());
 }

@@ -129,6 +129,55 @@ pub(super) fn salvage(disk: &dyn Disk, folder: &str, identity: Identity, applied
     Salvaged { recovered: before_damage.unwrap_or_default(), damage, first_sequence: None }
 }
 
+/// Reads a damaged log as the stretches of whole frames between its damaged places. The last stretch is empty unless it reaches
+/// the end of the log. The term of a stretch's start may be unknown.
+pub(crate) fn stretches(disk: &dyn Disk, folder: &str, identity: Identity) -> Result<Vec<Recovered>, DiskError> {
+    let (mut stretches, mut found) = (Vec::new(), LogFiles::default());
+    let mut cut = |found: &mut LogFiles| stretches.push(std::mem::take(found).recovered);
+    let mut is_continued = false;
+    for sequence in sequences(disk, folder)? {
+        is_continued = false;
+        let segment = match load(disk, folder, sequence, identity, false) {
+            Err(DiskError::Corrupt { .. }) => {
+                cut(&mut found);
+                continue;
+            }
+            loaded => loaded?,
+        };
+        if segment.header.first_frame != found.next_frame {
+            cut(&mut found);
+        }
+
+        for offset in (FIRST_FRAME_OFFSET..segment.bytes.len() as u64).step_by(FRAME_ALIGNMENT as usize) {
+            let Some((number, body)) = decode_frame(&segment.bytes, 0, &segment.header, offset) else { continue };
+            if number == SUCCEEDED {
+                is_continued = true;
+                break;
+            }
+            if number != found.next_frame {
+                cut(&mut found);
+                // Without a mark, a client's value can pass for a frame.
+                if segment.header.mark.is_none() && offset != FIRST_FRAME_OFFSET {
+                    break;
+                }
+            }
+
+            found.next_frame = number + 1;
+            if decode_records(body)
+                .is_none_or(|records| !records.into_iter().all(|record| found.take_after_damage(record)))
+            {
+                cut(&mut found);
+            }
+        }
+    }
+
+    if is_continued {
+        cut(&mut found);
+    }
+    cut(&mut found);
+    Ok(stretches)
+}
+
 /// Returns the sequence numbers of the segments in `folder`, in ascending order.
 pub(super) fn sequences(disk: &dyn Disk, folder: &str) -> Result<Vec<u64>, DiskError> {
     let names = disk.list(folder).map_err(|error| DiskError::io(folder, error))?;
@@ -336,6 +385,20 @@ fn settle(segment: &Segment, last: u64, end: u64) -> io::Result<()> {
 }
 
 impl LogFiles {
+    /// Replays a record of a stretch that may begin anywhere. Returns whether it fits the records before it.
+    fn take_after_damage(&mut self, record: ReadRecord) -> bool {
+        let has_start = self.has_records || !matches!(record, ReadRecord::HardState(_) | ReadRecord::Clean);
+        if let ReadRecord::Entry(entry) = &record
+            && (!self.has_records || entry.index <= self.recovered.start.index)
+        {
+            self.recovered.start.index = entry.index.saturating_sub(1);
+        }
+
+        let fits = self.take(record).is_ok();
+        self.has_records = has_start;
+        fits
+    }
+
     /// Replays one record. Fails with a description if the record contradicts the log so far.
     fn take(&mut self, record: ReadRecord) -> Result<(), String> {
         let first = !std::mem::replace(&mut self.has_records, true);

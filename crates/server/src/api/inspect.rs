@@ -1,7 +1,7 @@
 //! The handlers of History, Browse and Usage, which read the key index in ways that a range cannot.
 
-use crate::api::repair_wait::RepairWait;
 use crate::request::Authorized;
+use crate::request::RepairWait;
 use bytes::Bytes;
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};

@@ -7,7 +7,7 @@
 use crate::api::checks::writes_nothing;
 use crate::api::header::header_only;
 use crate::api::range::{answer, answer_fields, answer_in_messages};
-use crate::api::repair_wait::RepairWait;
+use crate::request::RepairWait;
 use crate::request::{Authorized, Reply, log_if_slow_range};
 use bytes::Bytes;
 use quorate_member::CallError;
@@ -154,7 +154,14 @@ pub(super) async fn delete_range(call: &Authorized, request: DeleteRangeRequest)
 pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply, Status> {
     let is_read = writes_nothing(&request);
     let answered = if is_read {
-        let read = read_txn(call, |reader| Some(reader.begin_txn(&request))).await;
+        let mut repair = RepairWait::default();
+        let read = loop {
+            match read_txn(call, |reader| Some(reader.begin_txn(&request))).await {
+                Err(Error::Corrupt) if repair.should_retry(call.reader().awaits_repair()) => {}
+                read => break read,
+            }
+            repair.wait().await;
+        };
         call.confirmed(Act::Txn(&request), read)?.expect("it was begun")
     } else {
         // A recipe that finds its key already there takes the lock without a put. A recovery may have brought that key back.

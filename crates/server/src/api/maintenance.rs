@@ -25,7 +25,6 @@ use quorate_store::mvcc::compaction_hashes::HashKv;
 use quorate_store::reader::upkeep::shown;
 use quorate_telemetry::metrics::Histogram;
 use std::time::{Duration, Instant};
-use tokio::time::timeout;
 
 /// What an empty store reports: etcdctl divides by the size, and a zero is no field at all in JSON.
 const DATABASE_BYTES_MIN: u64 = 4096;

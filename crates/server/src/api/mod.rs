@@ -24,7 +24,6 @@ pub(crate) mod maintenance;
 mod operator;
 mod queue;
 mod range;
-mod repair_wait;
 mod snapshot;
 mod stalled_reply;
 mod watch;

@@ -8,8 +8,8 @@
 use crate::api::header::{
     begin_delimited, begin_framed, delimited_bytes, header_bytes, number_bytes, put_header, put_number,
 };
-use crate::api::repair_wait::RepairWait;
 use crate::api::stalled_reply::guarded;
+use crate::request::RepairWait;
 use crate::request::Reply;
 use bytes::Bytes;
 use futures::StreamExt;

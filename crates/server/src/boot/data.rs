@@ -18,7 +18,7 @@ use quorate_node::wal::{self, Wal, WalConfig};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{Checkpoint, ConfState, LeaseRecord};
 use quorate_store::auth::Act;
-use quorate_store::error::DiskError;
+use quorate_store::error::{DiskError, advice};
 use quorate_store::meta::history;
 use quorate_store::reader::StoreStats;
 use quorate_store::storage::disk::Disk;
@@ -44,6 +44,15 @@ fn read_checkpoint(folders: &Folders) -> Option<Checkpoint> {
     StoreFolder::open(Arc::new(ReadingDisk::new(folders.member())), STORE).ok()?.1
 }
 
+/// Adds what to do to an error that is due to damaged files.
+pub(super) fn with_advice(config: &Config, error: Error) -> Error {
+    if !matches!(error.downcast_ref(), Some(DiskError::Corrupt { .. })) {
+        return error;
+    }
+    let members = read_checkpoint(&config.folders()).map_or(0, |checkpoint| checkpoint.members.len());
+    Error::msg(format!("{error:#}. The file was changed or the disk is failing; {}", advice(members)))
+}
+
 /// The leases of a folder on which no member has run, with the times that they had left in etcd. A later process must not use
 /// these times: it may have forgotten a renewal.
 fn imported_leases(folders: &Folders) -> Option<Vec<LeaseRecord>> {
@@ -57,9 +66,10 @@ fn ensure_never_ran(folders: &Folders) -> anyhow::Result<()> {
     ensure!(
         checkpoint.applied_index == 0 && !folders.has_begun(),
         "{} has a store, but there is no log in {}. Is that the --wal-dir that the member ran with, and its disk mounted? Only if the log is \
-         lost, remove this member from the cluster and add it again with an empty data folder",
+         lost: {}",
         folders.data.display(),
-        folders.wal_folder().display()
+        folders.wal_folder().display(),
+        advice(checkpoint.members.len())
     );
     Ok(())
 }
@@ -168,9 +178,10 @@ pub(super) fn open_data(
     } else if !has_store {
         bail!(
             "there is a log in {}, but no store in {}. Is this the --data-dir that the member ran with, and its disk mounted? Only if the \
-             store is lost, remove this member from the cluster and add it again with an empty data folder",
+             store is lost: {}",
             folders.wal_folder().display(),
-            folders.member().display()
+            folders.member().display(),
+            advice(0)
         );
     }
     let imported_leases = imported_leases(&folders);
@@ -195,9 +206,9 @@ pub(super) fn open_data(
     }
     ensure!(
         store.position().members.iter().next().is_some(),
-        "{} has a store that names no members: its newest CHECKPOINT is missing. Remove this member from its \
-         cluster and add it again with an empty data folder; the last member of all begins from a backup",
-        member_folder.display()
+        "{} has a store that names no members: its newest CHECKPOINT is missing; {}",
+        member_folder.display(),
+        advice(0)
     );
     let sync = !config.unsafe_no_fsync;
     let wal_config = WalConfig { segment_bytes: WAL_SEGMENT_BYTES, sync, keeps_spares, mark_seed: rand::random() };

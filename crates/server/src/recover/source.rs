@@ -116,7 +116,7 @@ pub(super) fn prepare(
     let built = match &plan.source {
         None => {
             let survivor = survey_in_use(&folders)?;
-            survivor.recover(&prepared, &alone(config, survivor.identity.cluster_id), beginning(None), progress)?
+            survivor.copy(&prepared, &alone(config, survivor.cluster_id()), beginning(None), progress)?
         }
         Some(source) if is_file(source)? => restore(
             Path::new(&source.place),

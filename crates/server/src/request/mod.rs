@@ -21,6 +21,7 @@ mod keys;
 mod obstacle;
 mod origin;
 mod record;
+mod repair_wait;
 mod slow;
 mod space;
 mod throttle;
@@ -36,6 +37,7 @@ pub(crate) use ending::{Ending, every};
 pub(crate) use obstacle::Obstacle;
 pub(crate) use origin::{ClientProtocol, Origin};
 pub(crate) use record::{Record, Reply};
+pub(crate) use repair_wait::RepairWait;
 pub(crate) use slow::log_if_slow_range;
 pub(crate) use v2::V2Request;
 

@@ -6,9 +6,9 @@
 //! it gets a permit for that much work. Its log entry includes the allowance, so that the apply loop can enforce it.
 //! This bounds the work that waits for the apply loop, no matter how many such writes clients send.
 
-use super::Authorized;
 use super::fair_queue::Permit;
 use super::space::Reserved;
+use super::{Authorized, RepairWait};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::Either;
@@ -25,6 +25,7 @@ use quorate_store::auth::Act;
 use quorate_store::error::Error;
 use quorate_store::meta::quota::stored_bytes;
 use quorate_store::mvcc::scan::SHORT_WORK_MAX;
+use quorate_store::reader::NeededValues;
 use quorate_store::reader::upkeep::Ceiling;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -34,6 +35,8 @@ use tokio::time::timeout;
 /// Approximate ratio of the time to apply a write to the time to measure its cost. `await_turn` uses it to tell the
 /// thread's scheduler (`turns`) how much work the measuring took.
 const MEASURING_PART: u64 = 4;
+/// The most work of reading the values for a write on the thread of its connection.
+const READ_AT_ONCE_WORK: u64 = 256 << 10;
 
 impl Authorized {
     /// Proposes an operation on the client's behalf, and waits for its result. The apply loop authorizes the operation
@@ -42,10 +45,43 @@ impl Authorized {
     /// This method and [`Self::send`] are not `async fn`, in order to keep the future of every put small. An `async fn`
     /// stores its arguments in its future, so each of the two methods would add the size of an `Operation`.
     pub(crate) fn propose(&self, operation: Operation) -> impl Future<Output = Result<Reply, CallError>> + Send {
-        if cost::needs_allowance(&operation) {
-            Either::Left(Box::pin(self.propose_measured(Arc::new(operation))))
+        let needed = NeededValues::of(&operation).filter(|_| !self.reader().can_count_on_repair());
+        if needed.is_some() || cost::needs_allowance(&operation) {
+            Either::Left(Box::pin(self.prepare_and_propose(operation, needed)))
         } else {
             Either::Right(self.send(operation, None))
+        }
+    }
+
+    /// Proposes a write that first needs stored values read, or its cost measured, or both.
+    async fn prepare_and_propose(
+        &self,
+        operation: Operation,
+        needed: Option<NeededValues>,
+    ) -> Result<Reply, CallError> {
+        if let Some(needed) = needed {
+            self.ensure_readable(needed).await?;
+        }
+        if cost::needs_allowance(&operation) {
+            return self.propose_measured(Arc::new(operation)).await;
+        }
+        self.send(operation, None).await
+    }
+
+    /// Fails if one of the values is broken and no repair comes in time. The values of a reply are read only as far as the
+    /// work of one write allows.
+    async fn ensure_readable(&self, needed: NeededValues) -> Result<(), Error> {
+        let mut repair = RepairWait::default();
+        loop {
+            let mut read = needed.read(self.reader(), READ_AT_ONCE_WORK);
+            if read == Ok(false) {
+                let (reader, needed) = (self.reader().clone(), needed.clone());
+                read = self.read_on_blocking_thread(false, move || needed.read(&reader, WORK_MAX)).await;
+            }
+            match read {
+                Err(_) if repair.should_retry(self.reader().awaits_repair()) => repair.wait().await,
+                read => return read.map(drop),
+            }
         }
     }
 

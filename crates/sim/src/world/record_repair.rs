@@ -55,7 +55,7 @@ impl World {
         match reader.examine() {
             Examined::Whole => self.hand_over(member, Task::RecordsRepaired),
             Examined::Wanted(_) => self.tell(member, Input::RecordsWanted(reader.wanted())),
-            Examined::TooMany => self.hand_over(member, Task::RecordsLost),
+            Examined::TooMany => self.hand_over(member, Task::FoundBroken("too many records".to_owned())),
         }
     }
 

@@ -96,7 +96,7 @@ pub enum Error {
 }
 
 /// A failure to open, read or write the member's own files. The member stops unless it can repair the damage. The text
-/// names the file and, for damaged data, the offset and the next step.
+/// names the file and, for damaged data, the offset. [`advice`] has the next step.
 #[derive(Debug, Error)]
 pub enum DiskError {
     /// The operating system returned an error.
@@ -109,11 +109,7 @@ pub enum DiskError {
         source: std::io::Error,
     },
     /// The file's contents differ from the bytes that were written.
-    #[error(
-        "{path}: corrupt at offset {offset}: {what}. The file was changed or the disk is failing. Remove this member from its \
-         cluster and add it again with an empty data folder (`quorate ctl member replace` does both); the last member of all goes \
-         on with what can be read by `etcdutl recover`, or from a backup"
-    )]
+    #[error("{path}: corrupt at offset {offset}: {what}")]
     Corrupt {
         /// Path of the file.
         path: String,
@@ -143,5 +139,23 @@ impl DiskError {
     /// Creates the error for damaged data at `offset` in a file.
     pub fn corrupt(path: impl Into<String>, offset: u64, what: impl Into<String>) -> Self {
         Self::Corrupt { path: path.into(), offset, what: what.into() }
+    }
+}
+
+/// Returns what to do about damage that keeps a member of a cluster of `members` from running. 0 stands for a number that is
+/// unknown, because the store's checkpoint is lost.
+pub fn advice(members: usize) -> &'static str {
+    match members {
+        0 => {
+            "restore a backup (docs/backup.md), unless other members hold the data (docs/operations.md, \"Damaged data\")"
+        }
+        1 => {
+            "this is the only member, so keep its folder: `etcdutl recover` makes a new one of all that can be read, and names \
+             what is lost. Or restore a backup"
+        }
+        _ => {
+            "remove this member from its cluster and add it again with an empty data folder (`quorate ctl member replace` does \
+             both). If the other members are lost, `etcdutl recover` makes a new cluster of all that can be read"
+        }
     }
 }

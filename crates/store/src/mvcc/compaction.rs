@@ -273,7 +273,10 @@ fn rewrite(core: &Core, log: &mut RevLog, bytes_max: usize) -> Result<bool, Disk
                 orphans.push(*to);
             }
         }
-        state.view = view;
+        state.view = view.clone();
+    }
+    if !log.is_rewriting() {
+        view.ordered().iter().for_each(|segment| segment.condition().set_moving(false));
     }
 
     // `orphans` are records that the rewrite has copied, but whose versions are no longer in the index. Nothing can

@@ -346,6 +346,15 @@ pub(crate) fn begin(core: &Arc<Core>, request: &RangeRequest, current: Option<i6
     }
 }
 
+/// Serves a range that no client has asked for. Returns `None` if that takes more than `work_max`.
+pub(crate) fn within(core: &Arc<Core>, request: &RangeRequest, work_max: u64) -> Result<Option<RangeReply>, Error> {
+    match in_turns(core, request, None, work_max) {
+        Ok(reply) => Ok(Some(reply)),
+        Err(Stop::Failed(error)) => Err(error),
+        Err(Stop::Long | Stop::Overtaken) => Ok(None),
+    }
+}
+
 /// Serves a range request, and releases the store's lock after every few thousand keys so that writes can proceed.
 /// Gives up with `Stop::Long` when the estimated CPU time exceeds `work_max`.
 fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work_max: u64) -> Result<RangeReply, Stop> {

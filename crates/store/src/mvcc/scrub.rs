@@ -47,7 +47,7 @@ impl Scrub {
     ///
     /// Without this check, a damaged footer could go unnoticed for a long time, because a store that starts from its
     /// saved key index reads no footers.
-    pub fn check_files(&mut self, count: usize) {
+    fn check_files(&mut self, count: usize) {
         let view = self.core.state.read().view.clone();
         for id in self.unchecked.drain(self.unchecked.len().saturating_sub(count)..) {
             // Errors can be ignored here. If these calls find a missing file or a damaged record, they mark the segment
@@ -59,8 +59,8 @@ impl Scrub {
         }
     }
 
-    /// Reads and verifies about `bytes_max` more bytes. Fails if a record is damaged or unreadable. That error ends the
-    /// scan, and is also recorded in the store ([`crate::reader::StoreReader::corrupt_reason`]).
+    /// Reads and verifies about `bytes_max` more bytes. Fails if a record is damaged or unreadable. The store notes that
+    /// ([`crate::reader::StoreReader::corrupt_reason`]), and the next step goes on with the next segment.
     pub fn step(&mut self, bytes_max: u64) -> Result<Scrubbed, Error> {
         self.check_files(1);
 
@@ -73,7 +73,7 @@ impl Scrub {
                     return Ok(Scrubbed::Ended(bytes));
                 }
                 Err(error) => {
-                    (self.current, self.unread) = (None, VecDeque::new());
+                    self.current = None;
                     let is_replaced = self.core.installs.load(Acquire) != self.installs;
                     return if is_replaced { Ok(Scrubbed::Ended(bytes)) } else { Err(self.core.broken(&error)) };
                 }

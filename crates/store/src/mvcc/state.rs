@@ -17,8 +17,8 @@ use crate::meta::members::Membership;
 use crate::meta::quota::LEASE_BYTES;
 use crate::meta::times::Times;
 use crate::mvcc::compaction_hashes::CompactionHashes;
-use crate::storage::damage::Damage;
 use crate::storage::disk::Disk;
+use crate::storage::health::Health;
 use crate::storage::key_index::{KeyIndex, Version, Versions};
 use crate::storage::revlog::SegmentSet;
 use crate::v2;
@@ -129,18 +129,9 @@ pub(crate) struct Core {
     pub(crate) revision: AtomicI64,
     pub(crate) feature_level: AtomicU32,
     pub(crate) counters: Counters,
-    /// Whether damage was found in the store. Either a record could not be read (for example, its checksum is wrong),
-    /// or the whole store is `quarantined`. The member must then repair the record, replace its store with another
-    /// member's, or stop.
-    pub(crate) corrupt: AtomicBool,
-    /// The error text of the first failure that set `corrupt`.
-    pub(crate) corrupt_reason: parking_lot::Mutex<Option<String>>,
-    /// Broken records that may be repaired with copies from other members.
-    pub(crate) damage: parking_lot::Mutex<Damage>,
+    pub(crate) health: Health,
     /// Number of snapshots that were installed since the store was opened.
     pub(crate) installs: AtomicU64,
-    /// Whether the state is untrusted, so that no data may be served to clients.
-    pub(crate) quarantined: AtomicBool,
     /// The HashKV results that recent compactions computed, so that members can be compared at those revisions.
     pub(crate) compaction_hashes: parking_lot::Mutex<CompactionHashes>,
     /// The revision up to which compaction has removed old versions from the key index.
@@ -250,15 +241,15 @@ impl Core {
         changed
     }
 
-    /// Marks the store as corrupt, and returns the error for the client. Saves the text of `error` in `corrupt_reason`,
-    /// unless an earlier error is already saved there.
+    /// Marks the store as damaged, and returns the error for the client.
     pub(crate) fn broken(&self, error: &DiskError) -> Error {
-        let mut reason = self.corrupt_reason.lock();
-        if reason.is_none() {
-            *reason = Some(error.to_string());
-        }
-        self.corrupt.store(true, Ordering::Release);
+        self.health.note_damage(error);
         Error::Corrupt
+    }
+
+    /// Returns whether the store has a broken record that another member may be able to repair.
+    pub(crate) fn awaits_repair(&self) -> bool {
+        !self.health.is_sound() && !self.health.is_quarantined() && self.state.read().members.iter().count() > 1
     }
 }
 

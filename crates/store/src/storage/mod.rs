@@ -3,9 +3,9 @@
 //! `revlog` holds every change, `key_index` finds it, and `persist` has checkpoints and snapshots.
 
 pub mod checksum;
-pub(crate) mod damage;
 pub mod disk;
 pub mod export;
+pub(crate) mod health;
 pub(crate) mod index_file;
 pub mod key_index;
 pub(crate) mod loading;

@@ -7,6 +7,7 @@
 pub mod checkpoint;
 mod entries;
 mod index_saving;
+mod logged_values;
 mod maintenance;
 mod open;
 pub mod record_repair;
@@ -29,7 +30,7 @@ use index_saving::IndexSaving;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{ConfState, LeaseRecord};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::atomic::Ordering::Acquire;
 
 /// The revision of an empty store, as in etcd.
 pub const FIRST_REVISION: i64 = 1;
@@ -141,8 +142,6 @@ impl Store {
     /// Quarantines the store: no data may be served to clients until a snapshot is installed. Readers report `reason`,
     /// unless an earlier reason is already recorded.
     pub fn quarantine(&self, reason: &str) {
-        self.core.corrupt_reason.lock().get_or_insert_with(|| reason.to_owned());
-        self.core.corrupt.store(true, Release);
-        self.core.quarantined.store(true, Release);
+        self.core.health.quarantine(reason);
     }
 }

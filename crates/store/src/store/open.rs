@@ -14,8 +14,8 @@ use crate::meta::times::Times;
 use crate::mvcc::compaction::Compaction;
 use crate::mvcc::compaction_hashes::CompactionHashes;
 use crate::mvcc::state::{Alarm, Core, Counters, State, auth_mark};
-use crate::storage::damage::Damage;
 use crate::storage::disk::Disk;
+use crate::storage::health::Health;
 use crate::storage::index_file;
 use crate::storage::key_index::KeyIndex;
 use crate::storage::loading::{Loaded, Loading};
@@ -28,10 +28,10 @@ use quorate_proto::etcdserverpb::AlarmMember;
 use quorate_proto::quoratepb::Checkpoint;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64};
+use std::sync::atomic::Ordering::{Relaxed, Release};
+use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64};
 
-/// The store's reaction to a damaged segment file while it is being opened.
+/// The store's reaction to a segment file that is missing, or whose records cannot be listed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum OnBroken {
     Refuse,
@@ -44,10 +44,10 @@ impl Store {
         Self::open_or(disk, root, config, bootstrap, OnBroken::Refuse)
     }
 
-    /// Opens the store like [`Self::open`], but tolerates broken segments if the cluster has other members that can
+    /// Opens the store like [`Self::open`], but tolerates segments whose records cannot be listed if the cluster has other members that can
     /// send a replacement.
     ///
-    /// A store with broken segments opens quarantined and without records. The caller may then only receive and install
+    /// Such a store opens quarantined and without records. The caller may then only receive and install
     /// a snapshot. The broken files stay untouched until then.
     pub fn open_to_repair(
         disk: Arc<dyn Disk>,
@@ -106,10 +106,7 @@ impl Store {
             auth: RwLock::new(state.auth.clone()),
             state: RwLock::new(state),
             counters: Counters::default(),
-            corrupt: AtomicBool::new(false),
-            corrupt_reason: Mutex::new(None),
-            quarantined: AtomicBool::new(false),
-            damage: Mutex::default(),
+            health: Health::default(),
             installs: AtomicU64::new(0),
             compaction_hashes: Mutex::new(CompactionHashes::default()),
             pruned_revision: AtomicI64::new(compact_revision),
@@ -143,6 +140,7 @@ impl Store {
         if let Some(error) = broken {
             store.quarantine(&error.to_string());
         }
+        store.reader().doubt();
         if is_new {
             // Save the initial members now, so that a restart finds them even if no entry has been applied yet.
             store.checkpoint()?;
@@ -164,7 +162,7 @@ impl Store {
 
     /// Begins to receive a snapshot into a separate folder. The current store stays in use.
     pub fn receive(&self) -> Result<SnapshotSink, DiskError> {
-        self.home.receive(self.log.view(), !self.core.corrupt.load(Acquire))
+        self.home.receive(self.log.view(), self.core.health.is_sound())
     }
 
     /// Durably replaces the store with a received snapshot. Existing readers and v3 watchers continue on the new state;
@@ -192,21 +190,15 @@ impl Store {
         self.log = log;
         (self.saving, self.index_file_bytes) = (IndexSaving::default(), 0);
         {
-            // `damage` lists the records that wait for repair in the old store's files. Clear it together with the old
-            // state.
-            let mut damage = self.core.damage.lock();
             let mut shared = self.core.state.write();
             self.core.set_auth(&state.auth);
             self.core.feature_level.store(state.feature_level.0, Relaxed);
             self.core.publish_limits(&state);
             *shared = state;
-            *damage = Damage::default();
             self.core.installs.fetch_add(1, Release);
         }
 
-        self.core.corrupt.store(false, Release);
-        self.core.quarantined.store(false, Release);
-        *self.core.corrupt_reason.lock() = None;
+        self.core.health.note_replaced();
         self.conf_state = checkpoint.conf_state.unwrap_or_default();
         self.received_index = checkpoint.received_index;
         self.bytes_since_checkpoint = 0;

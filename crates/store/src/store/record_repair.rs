@@ -6,34 +6,38 @@
 //!
 //! A replacement must be identical to the original, as far as that can be checked. Its checksum must be valid, and its
 //! length, revision, key and other fields must match the index. In addition, the damaged record must still have the
-//! same checksum or the same body. If both differ, two members must send the same replacement, unless the cluster has
-//! only one other member.
+//! same checksum or the same body. If both differ, the same replacement must come twice in a row. The members are asked in
+//! turn, so a second one confirms it, or the first one does if no other has a copy.
 
+use super::logged_values::LoggedValues;
 use crate::error::DiskError;
 use crate::kv::range::KeyRange;
 use crate::kv::revision::Revision;
-use crate::mvcc::state::Core;
-use crate::reader::StoreReader;
-use crate::storage::damage::{RecordPosition, Wanted};
-use crate::storage::key_index::Version;
-use crate::storage::revlog::{FORMAT_VERSION, Location, SegmentSet, decode, key_fields};
+use crate::reader::{NeededValues, StoreReader};
+use crate::storage::health::Wanted;
+use crate::storage::key_index::{KeyIndex, Version, substitute_footer};
+use crate::storage::revlog::{
+    CHECKSUM_BYTES, FORMAT_VERSION, Found, Location, Segment, SegmentSet, decode, key_fields, listing, salvage,
+};
 use bytes::Bytes;
-use quorate_proto::quoratepb::{RecordName, RecordsReply, RecordsRequest};
+use prost::Message;
+use quorate_proto::quoratepb::{CommandBatch, RecordName, RecordsReply, RecordsRequest};
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Acquire, Release};
+use std::sync::atomic::Ordering::Acquire;
 
 /// The most records that are repaired individually. A member with more damaged records gets a snapshot.
 pub const WANTED_MAX: usize = 10_000;
+/// The same for their bytes, since repaired records stay in memory until their file is rewritten.
+const WANTED_BYTES_MAX: u64 = 128 << 20;
 /// The most records that one request names.
-pub const NAMES_MAX: usize = 64;
+pub const NAMES_MAX: usize = 512;
 /// The most bytes of records in one reply. The first record may exceed this limit.
 const REPLY_BYTES_MAX: usize = 1 << 20;
 /// Number of keys visited during one hold of the lock.
 const KEYS_PER_TURN: usize = 4_096;
-/// The size of the checksum, which precedes a record's body.
-const CHECKSUM_BYTES: usize = 4;
 
 /// The result of examining the suspect segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +46,7 @@ pub enum Examined {
     Whole,
     /// This many records are damaged and must be fetched from other members.
     Wanted(usize),
-    /// More than [`WANTED_MAX`] records are damaged, or a whole file comes from another store.
+    /// Too many records are damaged to be fetched one by one, or a whole file comes from another store.
     TooMany,
 }
 
@@ -62,83 +66,89 @@ impl StoreReader {
     /// in batches.
     pub fn examine(&self) -> Examined {
         let installs = self.core.installs.load(Acquire);
-        let view = self.core.state.read().view.clone();
-        let is_foreign = view.suspects().any(|segment| segment.condition().is_foreign());
-        let lost: BTreeSet<u32> =
-            view.suspects().filter(|segment| segment.is_lost()).map(|segment| segment.id()).collect();
-        drop(view);
+        let suspects: Vec<_> = self.core.state.read().view.suspects().cloned().collect();
+        let found = self.find_broken(&suspects);
 
-        if is_foreign {
-            return Examined::TooMany;
-        }
-
-        let suspects: BTreeSet<u32> = self.core.state.read().view.suspects().map(|segment| segment.id()).collect();
-        let mut wanted = BTreeMap::new();
-        let mut range = KeyRange::all();
-        loop {
-            let mut looked = 0;
-            let mut resume = None;
-            let mut candidates: Vec<(Bytes, Version)> = Vec::new();
-            let view = {
-                let state = self.core.state.read();
-                state.index.walk(&range, &mut |key, versions| {
-                    if looked == KEYS_PER_TURN {
-                        resume = Some(Bytes::copy_from_slice(key));
-                        return ControlFlow::Break(());
-                    }
-                    looked += 1;
-                    let concerned = versions.iter().filter(|version| suspects.contains(&version.location.segment));
-                    candidates.extend(concerned.map(|version| (Bytes::copy_from_slice(key), version)));
-                    ControlFlow::Continue(())
-                });
-                state.view.clone()
-            };
-
-            for (key, version) in candidates {
-                // Repaired records could not be moved out of a lost file, because that needs the file's footer.
-                if lost.contains(&version.location.segment) {
-                    return Examined::TooMany;
-                }
-                if !is_whole(&view, &key, &version) {
-                    wanted.insert((version.main, version.sub), Wanted { key, version, told: None });
-                }
-            }
-            if wanted.len() > WANTED_MAX {
-                return Examined::TooMany;
-            }
-
-            match resume {
-                Some(key) => range.start = key,
-                None => break,
-            }
-        }
-
-        let mut damage = self.core.damage.lock();
+        let mut known = self.core.health.wanted.lock();
         if self.core.installs.load(Acquire) != installs {
             // A snapshot has replaced the store that was examined.
             return Examined::Whole;
         }
-        let view = self.core.state.read().view.clone();
-        let broken: BTreeSet<u32> = wanted.values().map(|wanted| wanted.version.location.segment).collect();
-        for segment in suspects.difference(&broken).filter_map(|id| view.segment(*id)) {
-            segment.condition().mark_examined();
+        let Some(mut wanted) = found else { return Examined::TooMany };
+        for (revision, record) in &mut wanted {
+            record.told = known.remove(revision).and_then(|before| before.told);
         }
 
-        let count = wanted.len();
-        damage.wanted = wanted;
-        drop(damage);
-        if count > 0 {
-            return Examined::Wanted(count);
+        let broken: BTreeSet<u32> = wanted.values().map(|wanted| wanted.version.location.segment).collect();
+        for segment in suspects.iter().filter(|segment| !broken.contains(&segment.id())) {
+            segment.condition().mark_examined();
         }
-        self.core.is_whole_again();
+        *known = wanted;
+        drop(known);
+
+        match self.conclude_repair() {
+            0 => Examined::Whole,
+            left => Examined::Wanted(left),
+        }
+    }
+
+    /// Reads the live records of some segments, and returns the broken ones, or `None` if they are too many. A segment whose
+    /// footer is broken gets a substitute.
+    fn find_broken(&self, suspects: &[Arc<Segment>]) -> Option<BTreeMap<Revision, Wanted>> {
+        if suspects.iter().any(|segment| segment.condition().is_foreign()) {
+            return None;
+        }
+        suspects.iter().for_each(|segment| segment.retry_directories());
+        let ids = suspects.iter().map(|segment| segment.id()).collect();
+        let unlisted = suspects
+            .iter()
+            .filter(|segment| !segment.condition().is_moving() && !matches!(listing(segment), Ok(Some(_))));
+        let mut lists: BTreeMap<u32, Vec<_>> = unlisted.map(|segment| (segment.id(), Vec::new())).collect();
+
+        let (mut wanted, mut bytes, mut next) = (BTreeMap::new(), 0, Some(KeyRange::all()));
+        while let Some(range) = next {
+            let (mut versions, state) = (Vec::new(), self.core.state.read());
+            next = versions_in(&state.index, &ids, range, &mut versions);
+            let view = state.view.clone();
+            drop(state);
+
+            for (key, version) in versions {
+                if let Some(list) = lists.get_mut(&version.location.segment) {
+                    list.push((key.clone(), version));
+                }
+                if !is_whole(&view, &key, &version) {
+                    bytes += u64::from(version.location.length);
+                    wanted.insert(version.revision(), Wanted { key, version, told: None });
+                }
+            }
+            if wanted.len() > WANTED_MAX || bytes > WANTED_BYTES_MAX {
+                return None;
+            }
+        }
+
+        for segment in suspects {
+            // The index lacks records that a rewrite is moving to or from a segment, and the substitute must lack none.
+            if let Some(list) = lists.remove(&segment.id()).filter(|_| !segment.condition().is_moving()) {
+                segment.condition().set_substitute_footer(substitute_footer(list));
+            }
+        }
+        Some(wanted)
+    }
+
+    /// Marks the store as sound if no record is wanted any more. Returns the number of wanted records.
+    fn conclude_repair(&self) -> usize {
+        let left = self.core.health.wanted.lock().len();
+        if left == 0 {
+            self.core.health.note_repaired();
+        }
         self.hub.resume_after_repair();
-        Examined::Whole
+        left
     }
 
     /// Returns the reason why the store is known to be damaged, if it is. This includes damage found while the raw
     /// files were read for another member or for a backup.
     pub fn doubt(&self) -> Option<String> {
-        if !self.core.corrupt.load(Acquire) {
+        if self.core.health.is_sound() {
             let state = self.core.state.read();
             let suspect = state.view.suspects().next()?;
             self.core.broken(&DiskError::corrupt(
@@ -152,8 +162,20 @@ impl StoreReader {
 
     /// Returns the names of the first damaged records, as many as fit in one request.
     pub fn wanted(&self) -> Vec<RecordName> {
-        let damage = self.core.damage.lock();
-        damage.wanted.keys().take(NAMES_MAX).map(|&(main, sub)| RecordName { main, sub }).collect()
+        let name = |wanted: &Wanted| RecordName { main: wanted.version.main, sub: wanted.version.sub };
+        self.core.health.wanted.lock().values().take(NAMES_MAX).map(name).collect()
+    }
+
+    /// Returns the key and the revision of the first `count` damaged records.
+    pub fn broken_keys(&self, count: usize) -> Vec<(Bytes, i64)> {
+        self.core
+            .health
+            .wanted
+            .lock()
+            .values()
+            .take(count)
+            .map(|wanted| (wanted.key.clone(), wanted.version.main))
+            .collect()
     }
 
     /// Returns this member's copies of the records that another member requests. Reads from disk.
@@ -166,8 +188,9 @@ impl StoreReader {
                 break;
             }
             let wanted = Revision { main: name.main, sub: name.sub.into() };
-            let found = view.scan(name.main).map_while(Result::ok).find(|record| record.revision >= wanted);
-            if let Some(record) = found.filter(|record| record.revision == wanted) {
+            let mut records = view.scan(name.main);
+            let found = iter::from_fn(|| records.next_found().ok()?).find(|found| found.record.revision >= wanted);
+            if let Some(Found { record, damage: None }) = found.filter(|found| found.record.revision == wanted) {
                 let encoded = record.encode();
                 if !reply.records.is_empty() && bytes + encoded.len() > REPLY_BYTES_MAX {
                     break;
@@ -179,59 +202,66 @@ impl StoreReader {
         reply
     }
 
-    /// Repairs records with the reply of member `from`. Readers see the repaired records at once, and the writer later
-    /// moves them into a new file ([`crate::store::Store::renew`]).
-    pub fn repair_records(&self, from: u64, reply: RecordsReply) -> Repaired {
-        let mut damage = self.core.damage.lock();
-        let state = self.core.state.read();
-        let others = state.members.iter().count().saturating_sub(1);
+    /// Repairs records with another member's reply. Readers see the repaired records at once, and the writer later moves
+    /// them into a new file ([`crate::store::Store::renew`]).
+    pub fn repair_records(&self, reply: RecordsReply) -> Repaired {
         let mut repaired = Repaired::default();
-        let records = if reply.format_version == FORMAT_VERSION { reply.records } else { Vec::new() };
-
-        for record in records {
-            let Some(place) = position_of(&record) else { continue };
-            let Some(wanted) = damage.wanted.get_mut(&place) else { continue };
-            let location = wanted.version.location;
-            if state
-                .index
-                .get(&wanted.key)
-                .find(wanted.version.revision())
-                .is_none_or(|(_, found)| found != wanted.version)
-            {
-                // A compaction has removed the record in the meantime.
-                damage.wanted.remove(&place);
-                continue;
-            }
-            let Some(segment) = state.view.segment(location.segment) else { continue };
-            if !fits(&record, &wanted.key, &wanted.version) {
-                continue;
-            }
-
-            let proven = segment.read_raw(location).is_some_and(|broken| {
-                broken[..CHECKSUM_BYTES] == record[..CHECKSUM_BYTES]
-                    || broken[CHECKSUM_BYTES..] == record[CHECKSUM_BYTES..]
-            });
-            let seconded = wanted.told.as_ref().is_some_and(|(member, told)| *member != from && *told == record);
-            if !proven && !seconded && others > 1 {
-                wanted.told = Some((from, record));
-                continue;
-            }
-
-            repaired.records += 1;
-            repaired.bytes += record.len() as u64;
-            segment.condition().patch(location.offset, record);
-            damage.wanted.remove(&place);
-            if damage.wanted.values().all(|wanted| wanted.version.location.segment != location.segment) {
-                segment.condition().mark_examined();
+        for record in reply.records.iter().filter(|_| reply.format_version == FORMAT_VERSION) {
+            if self.repair_record(record).is_some() {
+                repaired.records += 1;
+                repaired.bytes += record.len() as u64;
             }
         }
+        Repaired { left: self.conclude_repair(), ..repaired }
+    }
 
-        repaired.left = damage.wanted.len();
-        drop(state);
-        drop(damage);
-        if repaired.left == 0 {
-            self.core.is_whole_again();
-            self.hub.resume_after_repair();
+    /// Patches a record in. Returns `None` if it is not wanted, or not known to be right.
+    fn repair_record(&self, record: &Bytes) -> Option<()> {
+        let revision = decode(record).ok()?.revision;
+        let (location, is_confirmed) = {
+            let mut all = self.core.health.wanted.lock();
+            let wanted = all.get_mut(&revision).filter(|wanted| fits(record, &wanted.key, &wanted.version))?;
+            (wanted.version.location, wanted.told.replace(record.clone()).as_ref() == Some(record))
+        };
+
+        let segment = self.core.state.read().view.segment(location.segment)?.clone();
+        let is_proven = segment.read_raw(location).is_some_and(|broken| {
+            broken[..CHECKSUM_BYTES] == record[..CHECKSUM_BYTES] || broken[CHECKSUM_BYTES..] == record[CHECKSUM_BYTES..]
+        });
+        if !is_proven && !is_confirmed {
+            return None;
+        }
+
+        segment.condition().patch(location.offset, record.clone());
+        let mut all = self.core.health.wanted.lock();
+        all.remove(&revision);
+        if all.values().all(|wanted| wanted.version.location.segment != location.segment) {
+            segment.condition().mark_examined();
+        }
+        Some(())
+    }
+
+    /// Repairs records from the member's own write-ahead log, before the store applies its first entry. `batches` are the
+    /// commands of each entry of that log, by its index. Returns the number of repaired records.
+    pub fn repair_from_log(&self, batches: &[(u64, Bytes)]) -> usize {
+        // These commands may have been acknowledged, so the values that they need must be there.
+        let unapplied = batches.iter().filter(|(index, _)| *index > self.applied_index());
+        let commands =
+            unapplied.flat_map(|(_, batch)| CommandBatch::decode(batch.clone()).unwrap_or_default().commands);
+        for needed in commands.filter_map(|command| NeededValues::for_outcome(&command.operation?)) {
+            let _ = needed.read(self, u64::MAX);
+        }
+
+        let (logged, mut repaired) = (LoggedValues::new(batches), 0);
+        let view = self.core.state.read().view.clone();
+        for segment in view.suspects() {
+            let file = self.core.disk.open(segment.path()).ok();
+            let found =
+                salvage(file.as_ref(), &segment.listing_reference(), Revision::default(), self.revision(), &|| None);
+            for (offset, record) in logged.rebuild(&found.unwrap_or_default()) {
+                segment.condition().patch(offset, record.encode());
+                repaired += 1;
+            }
         }
         repaired
     }
@@ -242,20 +272,25 @@ impl StoreReader {
     }
 }
 
-impl Core {
-    /// See [`StoreReader::awaits_repair`].
-    pub(crate) fn awaits_repair(&self) -> bool {
-        self.corrupt.load(Acquire) && !self.quarantined.load(Acquire) && self.state.read().members.iter().count() > 1
-    }
-
-    /// Clears the corruption flag once all known damage is repaired, unless the store is quarantined.
-    fn is_whole_again(&self) {
-        let mut reason = self.corrupt_reason.lock();
-        if !self.quarantined.load(Acquire) {
-            *reason = None;
-            self.corrupt.store(false, Release);
+/// Adds the versions of the first keys of a range that lie in one of `segments` to `found`. Returns the rest of the range.
+pub(super) fn versions_in(
+    index: &KeyIndex,
+    segments: &BTreeSet<u32>,
+    range: KeyRange,
+    found: &mut Vec<(Bytes, Version)>,
+) -> Option<KeyRange> {
+    let (mut looked, mut resume) = (0, None);
+    index.walk(&range, &mut |key, versions| {
+        if looked == KEYS_PER_TURN {
+            resume = Some(Bytes::copy_from_slice(key));
+            return ControlFlow::Break(());
         }
-    }
+        looked += 1;
+        let concerned = versions.iter().filter(|version| segments.contains(&version.location.segment));
+        found.extend(concerned.map(|version| (Bytes::copy_from_slice(key), version)));
+        ControlFlow::Continue(())
+    });
+    resume.map(|start| KeyRange { start, ..range })
 }
 
 fn is_whole(view: &Arc<SegmentSet>, key: &[u8], version: &Version) -> bool {
@@ -263,12 +298,6 @@ fn is_whole(view: &Arc<SegmentSet>, key: &[u8], version: &Version) -> bool {
         record.revision == version.revision()
             && key_fields(record.deletion, &record.key_value).is_some_and(|fields| fields.key == key)
     })
-}
-
-/// Returns the position (main and sub revision) of a record, if the record is intact.
-fn position_of(record: &[u8]) -> Option<RecordPosition> {
-    let parts = decode(record).ok()?;
-    Some((parts.revision.main, u32::try_from(parts.revision.sub).ok()?))
 }
 
 /// Returns whether a replacement record matches the index entry of the damaged record.

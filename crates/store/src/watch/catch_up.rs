@@ -27,7 +27,6 @@ use crate::kv::range::{KeyRange, RangeEnd};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Acquire;
 
 /// Limit on the bytes of history that are read at a time for one watcher of a single key.
 const KEY_BYTES: usize = 128 << 10;
@@ -260,7 +259,7 @@ impl WatchHub {
         self.with_quietly(woken, |registry| {
             for near in waiting {
                 if registry.is_unchanged(near) {
-                    registry.apply_fate(near.address, near.from, fate, self.core.corrupt.load(Acquire));
+                    registry.apply_fate(near.address, near.from, fate, !self.core.health.is_sound());
                 }
             }
         });
@@ -269,7 +268,7 @@ impl WatchHub {
     /// Does one step of the scan that all far-behind watchers share: reads a bounded part of the log and queues its
     /// events. Returns whether there may be more to do.
     fn work_far(&self, recent: &mut Recent, woken: &mut Vec<Wake>) -> bool {
-        let is_corrupt = || self.core.corrupt.load(Acquire);
+        let is_corrupt = || !self.core.health.is_sound();
         let (from, to) = match self.with_quietly(woken, |registry| registry.board(is_corrupt())) {
             Step::Read { from, to } => (from, to),
             Step::Wait => return true,

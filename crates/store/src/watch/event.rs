@@ -2,6 +2,7 @@
 
 use crate::error::DiskError;
 use crate::kv::encode;
+use crate::kv::revision::Revision;
 use crate::mvcc::state::{Core, Source, decode_key_value};
 use bytes::Bytes;
 use std::sync::OnceLock;
@@ -18,6 +19,9 @@ pub(crate) struct EventRecord {
     key_value: Bytes,
     /// Size of the key's previous record, or 0 if there is none.
     pub(super) previous_bytes: u32,
+    /// The sub revision of a change whose record was broken. `key_value` then holds only the key, so that only the watchers
+    /// of this key have to wait or end.
+    pub(super) unread_sub: Option<u32>,
     was_queued: AtomicBool,
     plain: OnceLock<Bytes>,
     with_previous: OnceLock<Bytes>,
@@ -31,6 +35,7 @@ impl EventRecord {
             deletion,
             key_value,
             previous_bytes,
+            unread_sub: None,
             was_queued: AtomicBool::new(false),
             plain: OnceLock::new(),
             with_previous: OnceLock::new(),
@@ -75,8 +80,21 @@ impl EventRecord {
         Ok(form.get_or_init(|| encoded).clone())
     }
 
+    /// Reads a change whose record was broken, and may have been repaired since.
+    fn read_again(&self, sub: u32, core: &Core) -> Result<Self, DiskError> {
+        let revision = Revision { main: self.main, sub: sub.into() };
+        let read = Source::Shared(core).read(|state| Some(state.index.get(&self.key()).find(revision)?.1))?;
+        let key_value =
+            read.ok_or_else(|| DiskError::corrupt("store", 0, "a broken record that was compacted since"))?;
+        Ok(Self::new(self.main, self.deletion, key_value, self.previous_bytes))
+    }
+
     /// Encodes the event like [`Self::encoded`], but does not cache the result for other watchers.
     pub(super) fn encode(&self, previous: bool, core: &Core) -> Result<Bytes, DiskError> {
+        if let Some(sub) = self.unread_sub {
+            return self.read_again(sub, core)?.encode(previous, core);
+        }
+
         // As in etcd, an event has no previous value if that value is compacted, or if the change creates the key. A
         // creation needs its own check, because a transaction may delete a key and then put it again. That put creates
         // the key, but the lookup at `main - 1` below would still find the old value.

@@ -9,7 +9,7 @@ use crate::error::DiskError;
 use crate::kv::encode::key_of;
 use crate::mvcc::state::Core;
 use crate::storage::key_index::Version;
-use crate::storage::revlog::SegmentSet;
+use crate::storage::revlog::{Found, SegmentSet};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
@@ -95,7 +95,7 @@ pub(super) fn of_all(core: &Core, from: i64, to: i64, bytes_max: usize) -> Resul
 /// Checks that the history from revision `from` on may be served: the store is not in quarantine, and `from` is not
 /// compacted.
 pub(super) fn check(core: &Core, from: i64) -> Result<(), Missing> {
-    if core.quarantined.load(Acquire) {
+    if core.health.is_quarantined() {
         return Err(Missing::Untrusted);
     }
     let compact_revision = core.state.read().compact_revision;
@@ -104,9 +104,9 @@ pub(super) fn check(core: &Core, from: i64) -> Result<(), Missing> {
 
 fn scan(core: &Core, view: &Arc<SegmentSet>, from: i64, to: i64, bytes_max: usize) -> Result<Piece, Missing> {
     let (mut events, mut bytes, mut last) = (Vec::new(), 0, from);
-    for record in view.scan(from) {
+    let mut records = view.scan(from);
+    while let Some(Found { record, damage }) = records.next_found().map_err(Missing::Broken)? {
         step();
-        let record = record.map_err(Missing::Broken)?;
         let main = record.revision.main;
         if main > to {
             break;
@@ -122,7 +122,11 @@ fn scan(core: &Core, view: &Arc<SegmentSet>, from: i64, to: i64, bytes_max: usiz
         // whole buffer in memory.
         let key_value = Bytes::copy_from_slice(&record.key_value);
         let previous_bytes = core.state.read().previous_bytes(key_of(&key_value), main);
-        events.push(Arc::new(EventRecord::new(main, record.deletion, key_value, previous_bytes)));
+        let mut event = EventRecord::new(main, record.deletion, key_value, previous_bytes);
+        if damage.is_some() && !record.deletion {
+            event.unread_sub = Some(record.revision.sub as u32);
+        }
+        events.push(Arc::new(event));
     }
     Ok(Piece { events, next: to + 1 })
 }
@@ -132,7 +136,7 @@ fn scan(core: &Core, view: &Arc<SegmentSet>, from: i64, to: i64, bytes_max: usiz
 fn trusted(core: &Core, from: i64, read: impl FnOnce() -> Result<Piece, Missing>) -> Result<Piece, Missing> {
     let installs = core.installs.load(Acquire);
     let piece = check(core, from).and_then(|()| read());
-    if core.quarantined.load(Acquire) {
+    if core.health.is_quarantined() {
         return Err(Missing::Untrusted);
     }
     if core.installs.load(Acquire) != installs {

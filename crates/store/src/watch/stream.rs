@@ -9,7 +9,6 @@ use super::{Delivery, LargeEvents, WatchHub, WatchRefused, WatchSpec};
 use crate::error::DiskError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Acquire;
 
 /// The watchers of one client stream. Dropping the stream ends all of them.
 pub struct WatchStream {
@@ -199,14 +198,14 @@ impl WatchStream {
         let address = Address { stream: self.id, watch_id };
         self.hub.with(|registry| {
             registry.discard_queued(address);
-            // If `corrupt` is still set, the record is not repaired yet, and the watcher waits. Otherwise the repair
+            // If the store is still damaged, the record is not repaired yet, and the watcher waits. Otherwise the repair
             // has already finished, and the watcher retries at once.
             //
-            // A waiting watcher cannot miss its wake-up. The repair first clears `corrupt`, and then takes the
+            // A waiting watcher cannot miss its wake-up. The repair first marks the store as sound, and then takes the
             // registry's lock to wake watchers. We hold that lock until the watcher is marked as `Stuck`.
-            match core.corrupt.load(Acquire) {
-                true => registry.set_stage(address, Stage::Stuck(revision)),
-                false => registry.line_up(address, revision),
+            match core.health.is_sound() {
+                false => registry.set_stage(address, Stage::Stuck(revision)),
+                true => registry.line_up(address, revision),
             }
         });
         None

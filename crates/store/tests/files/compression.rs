@@ -4,9 +4,7 @@ use crate::member::{Member, RAISE, compact, history, noise, put, text};
 use quorate_proto::quoratepb::RecordsRequest;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::storage::persist::{Known, offer, verify};
-use quorate_store::storage::revlog::Record;
 use quorate_store::store::record_repair::Examined;
-use quorate_store::store::salvage::Salvage;
 use quorate_testing::SeededRandom;
 use std::ops::Range;
 
@@ -143,7 +141,7 @@ fn a_flipped_bit_costs_at_most_one_record_and_another_member_repairs_it() {
             let reader = member.store.reader();
             assert_eq!(reader.examine(), Examined::Wanted(1), "byte {byte}");
             let reply = lender.store.reader().lend(&RecordsRequest { records: reader.wanted() });
-            assert_eq!(reader.repair_records(2, reply).left, 0, "byte {byte}");
+            assert_eq!(reader.repair_records(reply).left, 0, "byte {byte}");
 
             member.store.renew();
             member.maintain().unwrap();
@@ -201,14 +199,9 @@ fn recovery_keeps_what_a_lost_block_or_a_cut_leaves() {
         (contents[..middle].to_vec(), 300..=400),
     ] {
         sound.disk.overwrite(path, &damaged);
-        let salvage = Salvage::open(sound.disk.handle(), "store").unwrap().unwrap();
-        assert!(kept.contains(&salvage.keys()), "{} keys, expected {kept:?}", salvage.keys());
-
-        let mut check = |record: Record| {
-            assert!(record.deletion || written.contains(&prost::Message::decode(record.key_value).unwrap()));
-            Ok(())
-        };
-        salvage.each(&mut check).unwrap();
+        let (_, pairs) = sound.recover();
+        assert!(kept.contains(&pairs.len()), "{} keys, expected {kept:?}", pairs.len());
+        assert!(pairs.iter().all(|pair| written.contains(pair)));
     }
 }
 
@@ -291,7 +284,7 @@ fn a_file_that_is_unreadable_only_for_a_moment_is_whole_again() {
 }
 
 #[test]
-fn a_file_whose_unread_directories_are_both_broken_comes_back_with_a_snapshot() {
+fn a_file_whose_unread_directories_are_both_broken_comes_back_record_by_record() {
     let mut sound = Member::with(&history(11, 600, 3_000), 16 << 10);
     sound.maintain().unwrap();
     sound.compress().unwrap();
@@ -302,9 +295,8 @@ fn a_file_whose_unread_directories_are_both_broken_comes_back_with_a_snapshot() 
     let mut member = damaged.copy().unwrap();
     let reader = member.store.reader();
     assert!(!member.scrub() && reader.corrupt_reason().unwrap().contains("both directories"));
-    assert_eq!(reader.examine(), Examined::TooMany);
 
-    member.replace_by(&sound);
+    member.repair_from(&sound);
     let restarted = member.copy().unwrap();
     assert!(restarted.scrub());
     restarted.assert_same(&sound, "repaired");
@@ -320,7 +312,7 @@ fn an_unreadable_file_is_dropped_once_all_its_records_are_compacted() {
     let mut member = sound.copy().unwrap();
     [50, length - 20].into_iter().for_each(|byte| member.disk.flip_bit(&path, byte, 0));
     assert!(!member.scrub());
-    assert_eq!(member.store.reader().examine(), Examined::TooMany);
+    assert!(matches!(member.store.reader().examine(), Examined::Wanted(_)));
 
     for member in [&mut member, &mut sound] {
         (0..150).for_each(|number| member.apply(put(format!("key/{number:03}"), "new", 0)).unwrap());

@@ -1,6 +1,8 @@
 //! Compressed segments and the index file change no answer, whatever crashes and whatever is damaged.
 
+mod clean_up;
 mod compression;
+mod damage;
 mod index_file;
 mod member;
 
@@ -8,9 +10,8 @@ use member::{Member, RAISE, compact, history, noise, put, text};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::error::DiskError;
 use quorate_store::storage::disk::Disk;
-use quorate_store::storage::revlog::{Record, Shortage};
+use quorate_store::storage::revlog::Shortage;
 use quorate_store::store::record_repair::Examined;
-use quorate_store::store::salvage::Salvage;
 use quorate_testing::{MemoryDisk, SeededRandom};
 
 /// The parts of all background work come in a random order, and the power fails at a random operation of the disk.
@@ -139,13 +140,9 @@ fn a_file_of_another_store_is_found_and_none_of_it_is_recovered() {
     let path = "store/00000001/0000000000000001.seg";
     own.disk.overwrite(path, &other.disk.contents(path).unwrap());
 
-    let salvage = Salvage::open(own.disk.handle(), "store").unwrap().unwrap();
-    assert!(matches!(&salvage.losses().gaps[..], [(lost, _, _)] if lost == path), "{:?}", salvage.losses());
-    let mut check = |record: Record| {
-        assert!(record.key_value.ends_with(b"own"));
-        Ok(())
-    };
-    salvage.each(&mut check).unwrap();
+    let (losses, pairs) = own.recover();
+    assert!(matches!(&losses.gaps[..], [gap] if gap.path == path), "{losses:?}");
+    assert!(pairs.iter().all(|pair| pair.value == "own"));
 
     let restarted = own.copy().unwrap();
     assert!(!restarted.scrub() && other.scrub());

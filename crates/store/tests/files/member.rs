@@ -7,11 +7,13 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{Command, CommandBatch, FeatureLevelSet};
+use quorate_proto::quoratepb::{Command, CommandBatch, FeatureLevelSet, RecordsRequest};
 use quorate_store::error::{DiskError, Error};
 use quorate_store::mvcc::scrub::Scrubbed;
 use quorate_store::storage::persist::{Known, offer};
 use quorate_store::storage::revlog::RevLogConfig;
+use quorate_store::store::salvage::{Losses, Salvage};
+use quorate_store::store::seed::StoreSeed;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_testing::{MemoryDisk, SeededRandom};
 
@@ -43,6 +45,18 @@ impl Member {
     /// Opens a copy of the files as they are now.
     pub(crate) fn copy(&self) -> Result<Self, DiskError> {
         Self::open(self.disk.fork(), self.segment_bytes)
+    }
+
+    /// Makes a new store of what can be read in the files, without a log.
+    pub(crate) fn recover(&self) -> (Losses, Vec<KeyValue>) {
+        let (salvage, disk) = (Salvage::open(self.disk.handle(), "store").unwrap(), MemoryDisk::new());
+        let config = RevLogConfig { segment_bytes: self.segment_bytes, buffer_bytes: 4_096 };
+        let mut seed = StoreSeed::begin(disk.handle(), "store", config).unwrap();
+        let replay = salvage.copy(&[], &mut |record| seed.append_record(&record)).unwrap();
+        seed.finish(salvage.checkpoint().clone()).unwrap();
+
+        let mut new = Self::open(disk, self.segment_bytes).unwrap();
+        (replay.finish(&mut new.store).unwrap(), new.keys_at(0).unwrap())
     }
 
     /// Applies the entries of the log that the store lacks.
@@ -82,6 +96,17 @@ impl Member {
             sink.write(&piece).unwrap();
         }
         self.store.install(sink.finish().unwrap()).unwrap();
+    }
+
+    /// Asks one member twice for the broken records, and moves them to new files.
+    pub(crate) fn repair_from(&mut self, lender: &Self) {
+        let reader = self.store.reader();
+        for _ in 0..2 {
+            reader.examine();
+            reader.repair_records(lender.store.reader().lend(&RecordsRequest { records: reader.wanted() }));
+        }
+        self.store.renew();
+        self.maintain().unwrap();
     }
 
     /// Returns whether all records are intact.

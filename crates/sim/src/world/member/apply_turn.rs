@@ -112,7 +112,7 @@ impl World {
                 News::RecordsRepaired { records, left, .. } => {
                     self.counts.records_repaired += records;
                     self.trace.note(self.now_us, "repaired", &[member as u64 + 1, records, left as u64]);
-                    if left == 0 {
+                    if records > 0 || left == 0 {
                         self.compacted(member);
                     }
                 }
@@ -127,7 +127,7 @@ impl World {
                     self.trace.note(self.now_us, "repaired", &[member as u64 + 1, index]);
                 }
                 News::Differs(named) => self.named(named),
-                News::BrokenAlone(_) => {}
+                News::Unrepaired(_) => {}
                 News::NoRepairSource => return self.end(member, End::Irreparable),
                 News::TooMuchHeld => unreachable!("a run is small"),
             }

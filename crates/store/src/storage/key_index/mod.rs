@@ -23,3 +23,4 @@ pub use history::Versions;
 pub use spent::Spent;
 pub use tree::KeyIndex;
 pub use version::Version;
+pub(crate) use version::substitute_footer;

@@ -3,8 +3,8 @@
 
 use crate::kv::encode::{TAG_KEY, put_bytes, put_int, varint_length};
 use crate::kv::revision::Revision;
-use crate::storage::revlog::{LoadedEntry, Location};
-use bytes::BufMut;
+use crate::storage::revlog::{Footer, LoadedEntry, Location};
+use bytes::{BufMut, Bytes};
 
 /// The metadata of one version of a key, which is available without reading the disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -77,4 +77,13 @@ impl Version {
             put_int(out, 0x30, self.lease);
         }
     }
+}
+
+/// Builds a substitute for a segment's lost footer from the keys and versions that the index has in that segment.
+pub(crate) fn substitute_footer(mut versions: Vec<(Bytes, Version)>) -> Footer {
+    versions.sort_unstable_by_key(|(_, version)| version.location.offset);
+    Footer::of_live(versions.iter().map(|(key, found)| {
+        let Version { create_revision, version, lease, location, .. } = *found;
+        LoadedEntry { key, revision: found.revision(), create_revision, version, lease, location }
+    }))
 }

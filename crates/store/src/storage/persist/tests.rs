@@ -120,7 +120,13 @@ fn formats_are_pinned_byte_for_byte() {
     let deleted = KeyValue { key: "k".into(), ..KeyValue::default() };
     log.append(Revision { main: 3, sub: 1 }, true, &deleted.encode_to_vec(), &[]).unwrap();
     log.mark_dead(location);
-    let checkpoint = Checkpoint { applied_index: 5, segments: log.sync().unwrap(), ..Checkpoint::default() };
+    let mut checkpoint = Checkpoint { applied_index: 5, segments: log.sync().unwrap(), ..Checkpoint::default() };
+    home.write_checkpoint(&checkpoint).unwrap();
+    let with_list = disk.contents(CHECKPOINT).unwrap();
+
+    // The list of the active segment's records is optional.
+    checkpoint.segments[1].entries.clear();
+    checkpoint.segments[1].checksums.clear();
     home.write_checkpoint(&checkpoint).unwrap();
     let mut source = SnapshotSource::new(&checkpoint, &log.view()).unwrap();
     let mut stream = Vec::new();
@@ -129,6 +135,10 @@ fn formats_are_pinned_byte_for_byte() {
     }
     let hex = |bytes: Vec<u8>| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let file = |path: &str| hex(disk.contents(path).unwrap());
+    assert_eq!(
+        hex(with_list),
+        "51434b5001000000330000000000000080347d160805321b0801105418012201102a109936d4afc7d8cf8fba561bccabe2564b321208021028320601016b0301183a042e5c8168"
+    );
     assert_eq!(file(CURRENT), "51435552010000000800000000000000333b0ce60100000000000000");
     assert_eq!(
         file(CHECKPOINT),
@@ -544,6 +554,10 @@ fn a_snapshot_of_broken_segments_is_refused() {
     let stream = fixture.stream();
     let positions = (0..).step_by(7);
     let damaged = positions.map_while(|position| Some((position, with_damaged_data(&stream, position)?)));
+
+    // A segment's header says nothing that the checkpoint lacks.
+    let headers: Vec<usize> = (0..stream.len()).filter(|&at| stream[at..].starts_with(b"QSEG")).collect();
+    let damaged = damaged.filter(|(_, damaged)| headers.iter().all(|&at| damaged[at..at + 16] == stream[at..at + 16]));
     let count =
         damaged.inspect(|(position, damaged)| check_refused(&receiver, damaged, &format!("byte {position}"))).count();
     assert!(count > 100, "{count} bytes");

@@ -7,7 +7,7 @@ use super::generations::{StoreFolder, missing_checkpoint};
 use crate::error::DiskError;
 use crate::storage::disk::Disk;
 use crate::storage::revlog::{
-    RevLog, RevLogConfig, has_broken_directory, has_only_broken_footer, segment_path, verify_segment,
+    RevLog, RevLogConfig, has_broken_ends, has_only_broken_footer, segment_path, verify_segment,
 };
 use quorate_proto::quoratepb::Checkpoint;
 use std::sync::Arc;
@@ -56,8 +56,8 @@ pub fn verify(disk: &Arc<dyn Disk>, root: &str) -> StoreReport {
         if let Err(error) = verify_segment(&**disk, &folder, reference) {
             let can_start = has_only_broken_footer(&**disk, &folder, reference);
             if can_start { &mut report.redundant } else { &mut report.errors }.push(error);
-        } else if has_broken_directory(&**disk, &folder, reference) {
-            let what = "the header or one of the two directories of a compressed segment is broken";
+        } else if has_broken_ends(&**disk, &folder, reference) {
+            let what = "the header is broken, or one of the two directories of a compressed segment";
             report.redundant.push(DiskError::corrupt(segment_path(&folder, reference.id), 0, what));
         }
     }

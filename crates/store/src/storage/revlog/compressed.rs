@@ -14,7 +14,7 @@
 
 use super::directory::{Directory, HEAD_BYTES};
 use super::header::{COMPRESSED_VERSION, HEADER_BYTES, encode_header_of};
-use super::unreadable::{is_bad_block, lost, read_unless_lost};
+use super::unreadable::{lost, read_unless_lost};
 use crate::kv::encode::u32_at;
 use crate::storage::disk::{DiskFile, read_exact_at};
 use std::cell::RefCell;
@@ -84,11 +84,14 @@ impl CompressedFile {
         self.directory.get().ok_or_else(|| lost("both directories of the compressed file are broken"))
     }
 
-    /// Returns whether both copies of the directory are broken, so that nothing in the file can be read. This reads them
-    /// again, because a disk may report bad blocks for only a moment.
-    pub(super) fn is_lost(&self) -> bool {
+    /// Forgets that both copies of the directory were broken, because a disk may report bad blocks for only a moment.
+    pub(super) fn retry_directories(&self) {
         self.is_lost.store(false, Relaxed);
-        self.directory().is_err_and(|error| is_bad_block(&error))
+    }
+
+    /// Returns the file as it lies on the disk.
+    pub(super) fn stored(&self) -> Arc<dyn DiskFile> {
+        self.file.clone()
     }
 
     /// Returns the length of the segment before compression.

@@ -8,9 +8,9 @@
 
 use super::compressed::CompressedFile;
 use super::directory::{Directory, FRAME_BYTES_MAX, Frame};
-use super::footer::FooterCursor;
+use super::footer::{Footer, FooterCursor};
 use super::header::HEADER_BYTES;
-use super::load::{Footer, read_footer};
+use super::load::read_footer;
 use super::record::{Location, value_range};
 use super::room::has_room;
 use super::scan::Blocks;

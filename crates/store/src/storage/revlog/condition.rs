@@ -1,15 +1,16 @@
 //! Tracks damage to a segment's file, and holds the patches that are read in place of broken records.
 //!
-//! A *patch* is an intact copy of a broken record that another member has supplied, and that `crate::store::record_repair` has
+//! A *patch* is an intact copy of a broken record from another member or the log which `crate::store::record_repair` has
 //! verified. It is byte for byte what the log's writer once wrote at that offset, so readers cannot distinguish it from
 //! the file. Patches stay in memory until the segment is rewritten.
 
+use super::footer::Footer;
 use crate::error::DiskError;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Release};
-use std::sync::atomic::{AtomicBool, AtomicU32};
 
 /// A callback that fills a buffer with the raw bytes of the file at an offset.
 type FillFromFile<'a> = dyn Fn(&mut [u8], u64) -> Result<(), DiskError> + 'a;
@@ -23,8 +24,10 @@ pub(crate) struct Condition {
     needs_rewrite: AtomicBool,
     /// Whether the file holds intact records that are not the ones this store wrote. No single one can be told wrong.
     is_foreign: AtomicBool,
-    /// Number of rewrites of this segment that failed at a broken record.
-    failed_moves: AtomicU32,
+    /// The live records according to the key index, if the file's own footer is broken.
+    substitute_footer: Mutex<Option<Footer>>,
+    /// Whether a rewrite has replaced the segment, or has made it and the key index does not point to all of its records yet.
+    is_moving: AtomicBool,
     is_patched: AtomicBool,
     /// The patches, keyed by their offset in the segment.
     patches: Mutex<BTreeMap<u64, Bytes>>,
@@ -58,11 +61,25 @@ impl Condition {
         self.is_suspect.store(false, Release);
     }
 
-    /// Records that a rewrite failed at a broken record, so the segment must be examined again. Returns the number of
-    /// such failures so far.
-    pub(super) fn note_failed_rewrite(&self) -> u32 {
+    /// Records that a rewrite failed at a broken record, so the segment must be examined again.
+    pub(super) fn note_failed_rewrite(&self) {
         self.needs_rewrite.store(false, Release);
-        self.failed_moves.fetch_add(1, Release) + 1
+    }
+
+    pub(crate) fn set_moving(&self, is_moving: bool) {
+        self.is_moving.store(is_moving, Release);
+    }
+
+    pub(crate) fn is_moving(&self) -> bool {
+        self.is_moving.load(Acquire)
+    }
+
+    pub(crate) fn set_substitute_footer(&self, footer: Footer) {
+        *self.substitute_footer.lock() = Some(footer);
+    }
+
+    pub(super) fn substitute_footer(&self) -> Option<Footer> {
+        self.substitute_footer.lock().clone()
     }
 
     /// Adds a patch. Later reads at `offset` return `record` instead of the file's bytes.

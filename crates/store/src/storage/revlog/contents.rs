@@ -12,20 +12,20 @@ pub(super) const OTHER_RECORDS: &str = "other records than this member wrote: th
 /// Length of a digest in bytes.
 pub(crate) const CONTENTS_BYTES: usize = 16;
 /// Length of the checksum with which each record begins.
-const CHECKSUM_BYTES: usize = 4;
+pub(crate) const CHECKSUM_BYTES: usize = 4;
 
 /// The first half of the BLAKE3 of the checksums of a segment's records, in their order.
 #[derive(Debug)]
 pub(crate) enum Contents {
-    /// The hash state of a segment that can still get more records.
-    Growing(Box<blake3::Hasher>),
+    /// The checksums of a segment that can still get more records.
+    Growing(Vec<u8>),
     /// The final digest of a sealed segment. It is `None` if an older release wrote the segment.
     Sealed(Option<[u8; CONTENTS_BYTES]>),
 }
 
 impl Default for Contents {
     fn default() -> Self {
-        Self::Growing(Box::default())
+        Self::Growing(Vec::new())
     }
 }
 
@@ -37,15 +37,23 @@ impl Contents {
 
     /// Adds the next record to the digest.
     pub(crate) fn push(&mut self, record: &[u8]) {
-        if let Self::Growing(hasher) = self {
-            hasher.update(&record[..CHECKSUM_BYTES]);
+        if let Self::Growing(checksums) = self {
+            checksums.extend_from_slice(&record[..CHECKSUM_BYTES]);
+        }
+    }
+
+    /// Returns the checksums of the records so far. A sealed segment keeps none.
+    pub(crate) fn checksums(&self) -> &[u8] {
+        match self {
+            Self::Growing(checksums) => checksums,
+            Self::Sealed(_) => &[],
         }
     }
 
     /// Finalizes the digest after the last record.
     pub(crate) fn seal(&mut self) {
-        if let Self::Growing(hasher) = self {
-            *self = Self::Sealed(hasher.finalize().as_bytes().first_chunk().copied());
+        if let Self::Growing(checksums) = self {
+            *self = Self::Sealed(blake3::hash(checksums).as_bytes().first_chunk().copied());
         }
     }
 

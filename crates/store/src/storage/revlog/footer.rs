@@ -11,7 +11,8 @@
 //! trailer: footer offset u32 | footer length u32 | entries u32 | footer crc32c u32 | "QIDX" | trailer crc32c u32
 //! ```
 
-use super::record::{KeyFields, Location, Reader};
+use super::header::HEADER_BYTES;
+use super::record::{KeyFields, LoadedEntry, Location, Reader};
 use crate::kv::encode::{put_varint, u32_at};
 use crate::kv::revision::Revision;
 use std::iter;
@@ -19,6 +20,31 @@ use std::iter;
 /// The trailer's length.
 pub(crate) const TRAILER_BYTES: usize = 24;
 const TRAILER_MAGIC: [u8; 4] = *b"QIDX";
+
+/// The list of a segment's records, from a source that a checksum covers.
+#[derive(Clone)]
+pub(crate) struct Footer {
+    pub(crate) records_end: u32,
+    pub(crate) entries: Vec<u8>,
+    pub(crate) count: u32,
+}
+
+impl Footer {
+    /// Builds a substitute for a lost footer from the segment's live records, in their order. An entry without a key stands for
+    /// the dead records between two live ones.
+    pub(crate) fn of_live<'a>(records: impl Iterator<Item = LoadedEntry<'a>>) -> Self {
+        let (mut builder, mut end) = (FooterBuilder::default(), HEADER_BYTES);
+        for LoadedEntry { key, revision, create_revision, version, lease, location } in records {
+            let fields = KeyFields { key, create_revision, version, lease };
+            if location.offset > end {
+                builder.push(revision, true, &KeyFields { key: &[], ..fields }, location.offset - end, 0);
+            }
+            builder.push(revision, version == 0, &fields, location.length, location.author_bytes);
+            end = location.offset + location.length;
+        }
+        builder.to_footer(end)
+    }
+}
 
 /// Builds the footer of a segment while records are appended. The footer is always smaller than the records that it
 /// describes.
@@ -69,8 +95,8 @@ impl FooterBuilder {
         &self.bytes
     }
 
-    pub(crate) fn into_entries(self) -> Vec<u8> {
-        self.bytes
+    pub(crate) fn to_footer(&self, records_end: u32) -> Footer {
+        Footer { records_end, entries: self.bytes.clone(), count: self.count }
     }
 
     pub(crate) fn count(&self) -> u32 {
@@ -126,6 +152,11 @@ pub(crate) struct FooterEntry<'a> {
 }
 
 impl FooterEntry<'_> {
+    /// Returns whether the entry only takes the place of dead records: see [`Footer::of_live`].
+    pub(crate) fn is_filler(&self) -> bool {
+        self.deletion && self.fields.key.is_empty()
+    }
+
     /// Returns the location of the entry's record, given the id of its segment.
     pub(crate) fn location(&self, segment: u32) -> Location {
         Location { segment, offset: self.offset, length: self.length, author_bytes: self.author_bytes }

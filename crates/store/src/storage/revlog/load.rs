@@ -1,12 +1,13 @@
 //! Loads segment files at start-up. For a sealed segment only the footer is read, and a damaged footer is rebuilt from
-//! the records. For the active segment, which may still grow, all records are read.
+//! the records. The active segment has no footer yet, so the checkpoint lists its records. Either way, a record whose
+//! value is broken keeps its place in the key index.
 //!
-//! Records are verified and then reported in strictly increasing revision order. If a file lacks any data that the
+//! Records are reported in strictly increasing revision order. If a file lacks any data that the
 //! checkpoint covers, loading fails instead of yielding a shorter log.
 
-use super::contents::{Contents, OTHER_RECORDS};
+use super::contents::{CHECKSUM_BYTES, Contents, OTHER_RECORDS};
 use super::dead::DeadRecords;
-use super::footer::{FooterBuilder, FooterCursor, TRAILER_BYTES, Trailer};
+use super::footer::{Footer, FooterBuilder, FooterCursor, TRAILER_BYTES, Trailer};
 use super::header::HEADER_BYTES;
 use super::record::{KeyFields, LoadedEntry, Location, key_fields};
 use super::scan::{Blocks, Verified};
@@ -34,14 +35,7 @@ pub(crate) struct Opening {
     pub(super) dead: BTreeMap<u32, DeadRecords>,
     pub(super) sealed: Vec<Arc<Segment>>,
     /// The segment that may still grow, which is the last.
-    pub(super) growing: Option<(Arc<Segment>, FooterBuilder)>,
-}
-
-/// A footer with a valid checksum.
-pub(crate) struct Footer {
-    pub(crate) records_end: u32,
-    pub(crate) entries: Vec<u8>,
-    pub(crate) count: u32,
+    pub(super) growing: Option<Arc<Segment>>,
 }
 
 /// Reads the footer at the end of a segment. Returns `None` if the footer is damaged.
@@ -59,6 +53,14 @@ pub(crate) fn read_footer(segment: &Segment) -> Result<Option<Footer>, DiskError
     let entries = segment.read(trailer.footer_offset.into(), trailer.footer_length as usize)?;
     let is_sound = crc32c::crc32c(&entries) == trailer.footer_checksum;
     Ok(is_sound.then_some(Footer { records_end: trailer.footer_offset, entries, count: trailer.entries }))
+}
+
+/// Lists a segment's records without reading them. Returns `None` if the footer is broken and has no substitute yet.
+pub(crate) fn listing(segment: &Segment) -> Result<Option<Footer>, DiskError> {
+    match segment.growing_footer().or_else(|| segment.condition().substitute_footer()) {
+        None => read_footer(segment),
+        known => Ok(known),
+    }
 }
 
 /// Opens one segment of a log that failed to load, so that its intact records can be read. Returns `None` if the
@@ -116,31 +118,14 @@ impl Opening {
             Err(error) => return Err(error),
         };
 
-        let broken = || segment.corrupt(footer.records_end.into(), "a footer that does not fit the segment");
-        let mut dead = Deaths::of(&segment, reference)?;
-        let (mut cursor, mut span, mut count) = (FooterCursor::new(HEADER_BYTES), Span::default(), 0);
-        while !cursor.is_at_end(&footer.entries) {
-            let entry = cursor.next(&footer.entries).ok_or_else(broken)?;
-            span.push(entry.revision.main, entry.offset);
-            let location = entry.location(segment.id());
-            visit_record(&segment, &mut self.last, entry.revision, location, &entry.fields, &mut dead, visit)?;
-            count += 1;
-        }
-        if cursor.offset() != footer.records_end || count != footer.count {
-            return Err(broken());
-        }
-
-        self.take_deaths(&segment, dead)?;
+        let span = self.walk(&segment, reference, &footer, visit)?;
         segment.set_records(span, footer.records_end, true, Contents::named(&reference.contents));
         Ok(segment)
     }
 
-    /// Loads the segment that may still grow. Every record up to the checkpoint's `length` must be intact.
-    fn read_growing(
-        &mut self,
-        reference: &SegmentRef,
-        visit: &mut Tell<'_>,
-    ) -> Result<(Arc<Segment>, FooterBuilder), DiskError> {
+    /// Loads the segment that may still grow. A broken record makes it suspect, and is an error only if the checkpoint
+    /// does not list the records.
+    fn read_growing(&mut self, reference: &SegmentRef, visit: &mut Tell<'_>) -> Result<Arc<Segment>, DiskError> {
         let segment = Segment::open(&*self.disk, &self.folder, reference.id, reference.length)?;
         if segment.compressed().is_some() {
             return Err(segment.corrupt(0, "a compressed segment, expected one that is not sealed"));
@@ -152,26 +137,45 @@ impl Opening {
         }
         let records_end = u32::try_from(length).map_err(|_| segment.corrupt(length, "a segment beyond 4 GiB"))?;
 
-        let mut dead = Deaths::of(&segment, reference)?;
-        let mut span = Span::default();
-        let mut summary = Summary::default();
-        let mut blocks = Blocks::new(segment.clone(), HEADER_BYTES, length);
-        while let Some(record) = blocks.next() {
-            let record = record?;
-            span.push(record.parts.revision.main, record.offset);
-            let fields = summary.push(&segment, &record)?;
-            let location = Location {
-                segment: segment.id(),
-                offset: record.offset,
-                length: record.bytes.len() as u32,
-                author_bytes: record.parts.author_bytes(),
-            };
-            visit_record(&segment, &mut self.last, record.parts.revision, location, &fields, &mut dead, visit)?;
+        let is_listed = !reference.entries.is_empty();
+        let Summary { footer, contents } = match Summary::of_records(&segment, length) {
+            Ok(read) if is_listed && read.contents.checksums() != reference.checksums => {
+                return Err(segment.corrupt(0, OTHER_RECORDS));
+            }
+            Err(error @ DiskError::Corrupt { .. }) if is_listed => Summary::listed_in(reference).ok_or(error)?,
+            read => read?,
+        };
+
+        let span = self.walk(&segment, reference, &footer.to_footer(records_end), visit)?;
+        segment.set_records(span, records_end, false, contents);
+        segment.continue_footer(footer);
+        Ok(segment)
+    }
+
+    /// Passes the live records of a footer to `visit`, and notes the dead ones.
+    fn walk(
+        &mut self,
+        segment: &Segment,
+        reference: &SegmentRef,
+        footer: &Footer,
+        visit: &mut Tell<'_>,
+    ) -> Result<Span, DiskError> {
+        let broken = || segment.corrupt(footer.records_end.into(), "a footer that does not fit the segment");
+        let mut dead = Deaths::of(segment, reference)?;
+        let (mut cursor, mut span, mut count) = (FooterCursor::new(HEADER_BYTES), Span::default(), 0);
+        while !cursor.is_at_end(&footer.entries) {
+            let entry = cursor.next(&footer.entries).ok_or_else(broken)?;
+            span.push(entry.revision.main, entry.offset);
+            let location = entry.location(segment.id());
+            visit_record(segment, &mut self.last, entry.revision, location, &entry.fields, &mut dead, visit)?;
+            count += 1;
+        }
+        if cursor.offset() != footer.records_end || count != footer.count {
+            return Err(broken());
         }
 
-        self.take_deaths(&segment, dead)?;
-        segment.set_records(span, records_end, false, summary.contents);
-        Ok((segment, summary.footer))
+        self.take_deaths(segment, dead)?;
+        Ok(span)
     }
 
     fn take_deaths(&mut self, segment: &Segment, mut dead: Deaths) -> Result<(), DiskError> {
@@ -275,7 +279,7 @@ pub(super) fn rebuild_footer(segment: &Arc<Segment>, reference: &SegmentRef) -> 
     }
 
     segment.repair_footer(&bytes, records_end)?;
-    Ok(Footer { records_end, count: footer.count(), entries: footer.into_entries() })
+    Ok(footer.to_footer(records_end))
 }
 
 /// The footer and the summary of contents that are built from a segment's records, in order.
@@ -286,8 +290,28 @@ pub(super) struct Summary {
 }
 
 impl Summary {
-    /// Adds the next record and returns its key fields.
-    pub(super) fn push<'a>(&mut self, segment: &Segment, record: &'a Verified<'_>) -> Result<KeyFields<'a>, DiskError> {
+    /// Reads and verifies the records before the offset `end`.
+    pub(super) fn of_records(segment: &Arc<Segment>, end: u64) -> Result<Self, DiskError> {
+        let (mut summary, mut blocks) = (Self::default(), Blocks::new(segment.clone(), HEADER_BYTES, end));
+        while let Some(record) = blocks.next() {
+            summary.push(segment, &record?)?;
+        }
+        Ok(summary)
+    }
+
+    /// Takes the summary of the active segment from the checkpoint.
+    fn listed_in(reference: &SegmentRef) -> Option<Self> {
+        let (mut footer, mut cursor) = (FooterBuilder::default(), FooterCursor::new(HEADER_BYTES));
+        while !cursor.is_at_end(&reference.entries) {
+            let entry = cursor.next(&reference.entries)?;
+            footer.push(entry.revision, entry.deletion, &entry.fields, entry.length, entry.author_bytes);
+        }
+        let fits = footer.count() as usize * CHECKSUM_BYTES == reference.checksums.len();
+        fits.then(|| Self { footer, contents: Contents::Growing(reference.checksums.to_vec()) })
+    }
+
+    /// Adds the next record.
+    fn push(&mut self, segment: &Segment, record: &Verified<'_>) -> Result<(), DiskError> {
         let Some(fields) = key_fields(record.parts.deletion, record.payload()) else {
             return Err(segment.corrupt(record.offset.into(), "a record that holds no key-value"));
         };
@@ -299,6 +323,6 @@ impl Summary {
             record.parts.author_bytes(),
         );
         self.contents.push(record.bytes);
-        Ok(fields)
+        Ok(())
     }
 }

@@ -6,7 +6,6 @@
 
 use super::compression::Uncompressed;
 use super::dead::DeadRecords;
-use super::footer::FooterBuilder;
 use super::load::{Opening, open_broken};
 use super::record::{LoadedEntry, Location, RECORD_OVERHEAD, author_bytes, encode, key_fields};
 use super::rewrite::Rewriting;
@@ -64,11 +63,9 @@ pub struct RevLog {
     has_failed: bool,
 }
 
-/// The segment that receives new records. `footer` collects the index of its records, which is appended to the file
-/// when the segment is sealed.
+/// The segment that receives new records.
 pub(super) struct Active {
     pub(super) segment: Arc<Segment>,
-    pub(super) footer: FooterBuilder,
     synced_length: u64,
 }
 
@@ -113,8 +110,8 @@ impl RevLog {
     /// the log starts empty.
     ///
     /// For a sealed segment, only the footer (the index at the end of the file) is read. A broken footer is rebuilt if
-    /// all records are intact. Any other missing or broken data is an error. Before such an error, the call may already
-    /// have rebuilt footers and truncated files, but it has changed nothing else.
+    /// all records are intact. It is an error if a file is missing or its records cannot be listed. The call may then
+    /// already have rebuilt footers and truncated files, but it has changed nothing else.
     pub fn open(
         disk: Arc<dyn Disk>,
         folder: &str,
@@ -150,7 +147,7 @@ impl RevLog {
 
         let mut log =
             Self { sealed, leftovers, last, next_id: last_id.saturating_add(1), ..Self::empty(disk, &folder, config) };
-        log.active = growing.map(|(segment, footer)| Active { synced_length: segment.written(), segment, footer });
+        log.active = growing.map(|segment| Active { synced_length: segment.written(), segment });
         log.dead = dead.into_iter().map(|(id, dead)| (id, Arc::new(dead))).collect();
         let plain = log.sealed.iter().filter(|segment| segment.compressed().is_none());
         log.uncompressed.ready = plain.map(|segment| segment.id()).collect();
@@ -222,6 +219,11 @@ impl RevLog {
         author: &[u8],
     ) -> Result<Location, DiskError> {
         self.guarded(|log| log.append_record(revision, deletion, key_value, author))
+    }
+
+    /// Writes the buffered records to their file.
+    pub(crate) fn flush(&mut self) -> Result<(), DiskError> {
+        self.guarded(|log| log.active.as_ref().map_or(Ok(()), |active| active.segment.flush()))
     }
 
     /// Makes all records durable and returns the segments that a checkpoint must list. See [`Syncing::finish`].
@@ -401,14 +403,16 @@ impl RevLog {
         if self.active.is_none() {
             let segment = self.create_segment()?;
             self.dead.insert(segment.id(), Arc::default());
-            self.active = Some(Active { segment, footer: FooterBuilder::default(), synced_length: 0 });
+            self.active = Some(Active { segment, synced_length: 0 });
             self.renew_view();
         }
 
         let active = self.active.as_mut().expect("an active segment was made above");
-        let (offset, length) =
-            active.segment.append(revision.main, |buffer| encode(buffer, revision, deletion, key_value, author));
-        active.footer.push(revision, deletion, &fields, length, author_bytes);
+        let (offset, length) = active.segment.append(revision.main, |buffer, footer| {
+            let length = encode(buffer, revision, deletion, key_value, author);
+            footer.push(revision, deletion, &fields, length, author_bytes);
+            length
+        });
         self.last = revision;
 
         if active.segment.buffered() >= self.config.buffer_bytes {
@@ -420,8 +424,7 @@ impl RevLog {
     /// Seals the active segment. The next record starts a new segment.
     pub(super) fn seal_active(&mut self) -> Result<(), DiskError> {
         if let Some(active) = self.active.take() {
-            let footer = active.footer.finish(active.segment.records_end());
-            let sealed = active.segment.seal(&footer);
+            let sealed = active.segment.seal_growing();
             self.sealed.push(active.segment.clone());
             self.unsynced.push(active.segment);
             self.measure();
@@ -448,11 +451,11 @@ impl RevLog {
         }
 
         let dead = |segment: &Segment| self.dead.get(&segment.id()).cloned().unwrap_or_default();
-        let references = self.ordered().map(|segment| (segment.reference(), dead(segment))).collect();
+        let references = self.ordered().map(|segment| (segment.listing_reference(), dead(segment))).collect();
         Ok(Syncing { files, names, references })
     }
 
-    /// Returns the same list of segments as [`Self::sync`], but makes nothing durable.
+    /// Returns the segments like [`Self::sync`], but without the active one's list of records. Makes nothing durable.
     pub fn references(&self) -> Vec<SegmentRef> {
         self.ordered().map(|segment| self.reference_of(segment)).collect()
     }

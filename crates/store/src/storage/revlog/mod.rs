@@ -47,16 +47,18 @@ pub use room::Shortage;
 pub use syncing::Syncing;
 pub use view::SegmentSet;
 
-pub(crate) use contents::CONTENTS_BYTES;
+pub(crate) use contents::{CHECKSUM_BYTES, CONTENTS_BYTES};
 pub(crate) use coverage::{Coverage, Description, Fingerprint};
+pub(crate) use footer::Footer;
 pub(crate) use header::{FORMAT_VERSION, HEADER_BYTES, encode_header};
-pub(crate) use load::Opening;
+pub(crate) use load::{Opening, listing};
 pub(crate) use payloads::{Checksums, Payload, Payloads};
-pub(crate) use record::{Reader, decode, key_fields};
+pub(crate) use record::{Reader, decode, key_fields, value_range};
+pub(crate) use records::Found;
 pub(crate) use runs::{RUN_BYTES_MAX, RunDigest, Runs, run_digest};
-pub(crate) use salvage::{Salvaged, salvage};
+pub(crate) use salvage::{Broken, Salvaged, salvage};
 pub(crate) use scan::{
-    Blocks, RecordCheck, check_segment, complete_segment, copy_records, has_broken_directory, has_only_broken_footer,
+    Blocks, RecordCheck, check_segment, complete_segment, copy_records, has_broken_ends, has_only_broken_footer,
     is_complete, repair_derived_parts, verify_segment,
 };
 pub(crate) use segment::{Segment, segment_path};

@@ -231,7 +231,7 @@ pub(crate) fn key_fields(deletion: bool, key_value: &[u8]) -> Option<KeyFields<'
 
 /// Returns the byte range of the value within an encoded `mvccpb.KeyValue`. The range is empty if there is no value, or
 /// if the fields are not in the order in which the store writes them.
-pub(super) fn value_range(key_value: &[u8]) -> Range<usize> {
+pub(crate) fn value_range(key_value: &[u8]) -> Range<usize> {
     let mut reader = Reader { bytes: key_value, position: 0 };
     let mut find = || loop {
         match reader.u8()? {

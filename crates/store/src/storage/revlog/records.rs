@@ -3,20 +3,26 @@
 //!
 //! Two iterations over the same list yield the same records, whatever the writer does in the meantime. This holds
 //! because a sealed segment never changes, and neither does the listed part of the active segment.
+//!
+//! A broken record hides no other: from there on, the records of its segment are read one by one, at the places that the
+//! footer gives.
 
 use super::dead::DeadRecords;
-use super::footer::FooterCursor;
+use super::footer::{Footer, FooterCursor};
 use super::header::HEADER_BYTES;
-use super::load::read_footer;
+use super::load::{listing, read_footer};
 use super::record::Record;
 use super::scan::Blocks;
 use super::segment::Segment;
 use super::view::SegmentSet;
 use crate::error::DiskError;
+use crate::kv::encode::{TAG_KEY, put_bytes};
 use crate::kv::revision::Revision;
+use bytes::Bytes;
 use quorate_proto::quoratepb::SegmentRef;
 use std::collections::VecDeque;
 use std::iter::Peekable;
+use std::ops::Range;
 use std::sync::Arc;
 use std::vec::IntoIter;
 
@@ -36,14 +42,87 @@ struct Part {
     segment: Arc<Segment>,
     blocks: Blocks,
     is_sealed: bool,
+    /// Whether records count that have died since the iteration began. A substitute for the footer may lack those.
+    is_of_moment: bool,
     dead: Peekable<IntoIter<u32>>,
+    /// Takes the place of `blocks` once that has met damage.
+    listed: Option<Listed>,
+}
+
+/// A cursor over the footer's entries for the records at `offsets`.
+struct Listed {
+    footer: Footer,
+    cursor: FooterCursor,
+    offsets: Range<u64>,
+}
+
+/// A change in the log.
+pub(crate) struct Found {
+    /// If the record is broken, this has no author, and its key-value holds only the key.
+    pub(crate) record: Record,
+    pub(crate) damage: Option<DiskError>,
 }
 
 impl Part {
     fn new(segment: &Arc<Segment>, start: u32, end: u64, dead: Vec<u32>) -> Self {
         let blocks = Blocks::new(segment.clone(), start, end);
-        Self { segment: segment.clone(), blocks, is_sealed: false, dead: dead.into_iter().peekable() }
+        Self {
+            segment: segment.clone(),
+            blocks,
+            is_sealed: false,
+            is_of_moment: false,
+            dead: dead.into_iter().peekable(),
+            listed: None,
+        }
     }
+
+    /// Returns the next change from revision `from` on that is not dead.
+    fn next(&mut self, from: i64) -> Result<Option<Found>, DiskError> {
+        while self.listed.is_none() {
+            let offsets = self.blocks.rest();
+            match self.blocks.next() {
+                None => return Ok(None),
+                Some(Ok(read)) if is_dead(&mut self.dead, read.offset) || read.parts.revision.main < from => {}
+                Some(Ok(read)) => return Ok(Some(Found { record: read.parts.to_record(read.bytes), damage: None })),
+                Some(Err(error @ DiskError::Corrupt { .. })) => {
+                    let is_lacking = self.is_of_moment && self.segment.condition().substitute_footer().is_some();
+                    let footer = listing(&self.segment)?.filter(|_| !is_lacking).ok_or(error)?;
+                    self.listed = Some(Listed { footer, cursor: FooterCursor::new(HEADER_BYTES), offsets });
+                }
+                Some(Err(error)) => return Err(error),
+            }
+        }
+        Ok(self.next_listed(from))
+    }
+
+    fn next_listed(&mut self, from: i64) -> Option<Found> {
+        let Listed { footer, cursor, offsets } = self.listed.as_mut()?;
+        loop {
+            let entry = cursor.next(&footer.entries)?;
+            let is_asked = offsets.contains(&entry.offset.into()) && entry.revision.main >= from;
+            if !is_asked || entry.is_filler() || is_dead(&mut self.dead, entry.offset) {
+                continue;
+            }
+
+            return Some(match self.segment.read_record(entry.location(self.segment.id())) {
+                Ok(record) => Found { record, damage: None },
+                Err(error) => {
+                    let (revision, deletion, mut key) = (entry.revision, entry.deletion, Vec::new());
+                    put_bytes(&mut key, TAG_KEY, entry.fields.key);
+                    Found {
+                        record: Record { revision, deletion, key_value: key.into(), author: Bytes::new() },
+                        damage: Some(error),
+                    }
+                }
+            });
+        }
+    }
+}
+
+/// Returns whether `offset` is among the ascending offsets in `dead`, and drops those up to it.
+fn is_dead(dead: &mut Peekable<IntoIter<u32>>, offset: u32) -> bool {
+    while dead.next_if(|&passed| passed < offset).is_some() {}
+    dead.next_if_eq(&offset).is_some()
 }
 
 /// An iterator over records in revision order.
@@ -67,7 +146,11 @@ impl Records {
                 return Err(segment.corrupt(0, "dead records that cannot be read"));
             };
             let end = if reference.sealed { segment.records_end().into() } else { reference.length };
-            parts.push_back(Part { is_sealed: reference.sealed, ..Part::new(segment, HEADER_BYTES, end, dead) });
+            parts.push_back(Part {
+                is_sealed: reference.sealed,
+                is_of_moment: true,
+                ..Part::new(segment, HEADER_BYTES, end, dead)
+            });
         }
         Ok(Self { parts, from: i64::MIN })
     }
@@ -102,35 +185,32 @@ impl Records {
             }
 
             // The segment is not sealed or its footer is broken, so the records themselves must be read.
-            while let Some(record) = part.blocks.next() {
-                let record = record?;
-                if part.dead.next_if_eq(&record.offset).is_none() {
-                    let (revision, deletion) = (record.parts.revision, record.parts.deletion);
-                    each(RecordLength { revision, deletion, key_value_bytes: record.payload().len() });
-                }
+            for record in (Self { parts: [part].into(), from: self.from }) {
+                let Record { revision, deletion, key_value, .. } = record?;
+                each(RecordLength { revision, deletion, key_value_bytes: key_value.len() });
             }
         }
         Ok(())
     }
+
+    /// Returns the next change, even if its record is broken. Fails if it is unknown which change comes next.
+    pub(crate) fn next_found(&mut self) -> Result<Option<Found>, DiskError> {
+        while let Some(part) = self.parts.front_mut() {
+            match part.next(self.from)? {
+                None => drop(self.parts.pop_front()),
+                found => return Ok(found),
+            }
+        }
+        Ok(None)
+    }
 }
 
-/// The iteration ends after the first error.
+/// The iteration ends with an error at the first value that cannot be read. A deletion has no value to lose.
 impl Iterator for Records {
     type Item = Result<Record, DiskError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            let Part { blocks, dead, .. } = self.parts.front_mut()?;
-            match blocks.next() {
-                None => drop(self.parts.pop_front()),
-                Some(Ok(record)) if record.parts.revision.main < self.from => {}
-                Some(Ok(record)) if dead.next_if_eq(&record.offset).is_some() => {}
-                Some(Ok(record)) => return Some(Ok(record.parts.to_record(record.bytes))),
-                Some(Err(error)) => {
-                    self.parts.clear();
-                    return Some(Err(error));
-                }
-            }
-        }
+        let whole = |Found { record, damage }| damage.filter(|_| !record.deletion).map_or(Ok(record), Err);
+        Some(self.next_found().transpose()?.and_then(whole).inspect_err(|_| self.parts.clear()))
     }
 }

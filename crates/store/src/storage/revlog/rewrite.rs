@@ -6,9 +6,9 @@
 //! Outputs are sealed before they replace the sources in the log. Sources stay readable until every new location has
 //! been reported, and their files stay until a checkpoint that names the outputs is durable.
 
-use super::footer::{FooterBuilder, FooterCursor};
+use super::footer::{Footer, FooterBuilder, FooterCursor};
 use super::header::HEADER_BYTES;
-use super::load::{Footer, read_footer, rebuild_footer};
+use super::load::{listing, rebuild_footer};
 use super::log::{Retired, RevLog};
 use super::record::{FRAME_BYTES, Location, decode, framed_length};
 use super::segment::Segment;
@@ -25,9 +25,6 @@ const RUN_BYTES_MAX: u32 = 256 << 10;
 /// The active segment is sealed for rewriting when it is mostly dead and holds at least `segment_bytes` divided by this
 /// number. A smaller gain is not worth a new file.
 const ACTIVE_PART_MIN: u32 = 16;
-
-/// The most times that rewriting a damaged segment may fail. One more failure is fatal for the log.
-const MOVES_MAX: u32 = 3;
 
 /// A callback that returns whether the record of a key and revision is still in use at a location.
 type Alive<'a> = dyn FnMut(&[u8], Revision, Location) -> bool + 'a;
@@ -110,12 +107,6 @@ impl Rewriting {
         matches!(self.stage, Stage::Relocating { .. })
     }
 
-    /// Records that the rewrite failed at a damaged record. Returns whether it has failed too often to be retried.
-    fn failed(&self) -> bool {
-        let suspects = self.sources.iter().filter(|source| source.condition().is_suspect());
-        suspects.map(|source| source.condition().note_failed_rewrite()).max().is_some_and(|times| times > MOVES_MAX)
-    }
-
     /// Returns the outputs that are not yet part of the log.
     pub(super) fn unplaced_outputs(&self) -> impl Iterator<Item = &Arc<Segment>> {
         let is_placed = self.is_placed();
@@ -132,7 +123,7 @@ impl RevLog {
     /// step can read every location, old or new.
     ///
     /// An unreadable record aborts the rewrite. The old segments stay, and the damaged one is marked as suspect and is
-    /// not rewritten until it has been examined. If the rewrite fails this way several times, the log becomes unusable.
+    /// not rewritten until it has been examined.
     pub fn rewrite_step(
         &mut self,
         bytes_max: usize,
@@ -147,7 +138,7 @@ impl RevLog {
             let Some(mut rewriting) = log.rewriting.take() else { return Ok(Ok(false)) };
             let progress = match rewriting.stage {
                 Stage::Copying { .. } => match log.copy(&mut rewriting, bytes_max, alive) {
-                    Err(error @ DiskError::Corrupt { .. }) if !rewriting.failed() => {
+                    Err(error @ DiskError::Corrupt { .. }) => {
                         log.abandon(&rewriting)?;
                         return Ok(Err(error));
                     }
@@ -178,6 +169,9 @@ impl RevLog {
 
     /// Aborts a rewrite: deletes its outputs and leaves its sources in place.
     fn abandon(&mut self, rewriting: &Rewriting) -> Result<(), DiskError> {
+        for source in rewriting.sources.iter().filter(|source| source.condition().is_suspect()) {
+            source.condition().note_failed_rewrite();
+        }
         for output in &rewriting.outputs {
             self.dead.remove(&output.segment.id());
             self.remove_file(output.segment.path().to_owned())?;
@@ -279,11 +273,6 @@ impl RevLog {
                 Some(current) => current,
                 None => {
                     rewriting.copies_starts.push(rewriting.copies.len());
-                    // A damaged segment without live records is dropped unread, since even its footer may be lost.
-                    if source.condition().needs_rewrite() && self.live_bytes_of(&source) == 0 {
-                        position += 1;
-                        continue;
-                    }
                     open_source(&source)?
                 }
             };
@@ -362,7 +351,7 @@ impl RevLog {
             let length = if rest.len() < FRAME_BYTES { 0 } else { framed_length(rest) as usize };
             let record = &rest[..length.min(rest.len())];
             let parts = decode(record).map_err(|what| source.corrupt(offset, what))?;
-            output.segment.append(parts.revision.main, |buffer| {
+            output.segment.append(parts.revision.main, |buffer, _| {
                 buffer.extend_from_slice(record);
                 length as u32
             });
@@ -389,9 +378,11 @@ impl RevLog {
 
         for source in &rewriting.sources {
             self.dead.remove(&source.id());
+            source.condition().set_moving(true);
         }
         for output in &rewriting.outputs {
             self.dead.entry(output.segment.id()).or_default();
+            output.segment.condition().set_moving(true);
         }
 
         self.renew_view();
@@ -453,7 +444,7 @@ impl Output {
 }
 
 fn open_source(source: &Arc<Segment>) -> Result<Open, DiskError> {
-    let footer = match read_footer(source)? {
+    let footer = match listing(source)? {
         Some(footer) => footer,
         None => rebuild_footer(source, &source.reference())?,
     };

@@ -1,28 +1,29 @@
 //! Recovers the readable records of damaged segments, without changing any file.
 //!
-//! After a damaged record, the next record is found through the footer if that is intact, and otherwise through the
-//! lengths in the damaged record. Records are reported in strictly increasing revision order, and a record is reported
-//! as intact only after it has been verified.
+//! The key of a damaged record counts only if a checksum covers it: that of the footer, the checkpoint or the index file.
+//! Without such a list, a damaged record is a gap, and the next record is found through the lengths in the damaged one.
+//! Records are reported in strictly increasing revision order, and as intact only after they have been verified.
 //!
 //! Bytes inside a key or value must never be reported as a record: a client can store a value that contains forged
 //! records with valid checksums. So a record that follows the damage is accepted only if the damaged record certainly
 //! ends before it. Otherwise a gap is reported.
 
 use super::compressed::CompressedFile;
-use super::contents::Contents;
+use super::contents::{CHECKSUM_BYTES, Contents};
 use super::dead::DeadRecords;
-use super::footer::{FooterBuilder, FooterCursor, TRAILER_BYTES, Trailer};
+use super::footer::{Footer, FooterBuilder, FooterCursor, TRAILER_BYTES, Trailer};
 use super::header::{HEADER_BYTES, encode_header};
 use super::record::{
-    FRAME_BYTES, KeyFields, Parts, RECORD_OVERHEAD, Reader, decode, framed_length, key_fields, parts_of, payload_start,
+    FRAME_BYTES, KeyFields, LoadedEntry, Location, Parts, RECORD_OVERHEAD, Reader, Record, decode, framed_length,
+    key_fields, parts_of, payload_start,
 };
-use super::segment::segment_path;
-use crate::error::DiskError;
+use super::unreadable::is_bad_block;
 use crate::kv::encode::u32_at;
 use crate::kv::revision::Revision;
-use crate::storage::disk::{Disk, DiskFile, read_exact_at};
+use crate::storage::disk::{DiskFile, read_exact_at};
+use bytes::Bytes;
 use quorate_proto::quoratepb::SegmentRef;
-use std::io::ErrorKind;
+use std::io;
 use std::sync::Arc;
 
 /// The size of one read. If a read fails, it is retried in blocks of `BLOCK_BYTES`, because a disk loses whole blocks.
@@ -37,73 +38,77 @@ const BROKEN_MAX: usize = 16;
 const RECORD_BYTES_EXPECTED: usize = 2 << 20;
 
 /// One item found in a segment.
-pub(crate) enum Salvaged<'a> {
-    /// An intact record.
-    Record { revision: Revision, deletion: bool, fields: KeyFields<'a>, key_value: &'a [u8], author: &'a [u8] },
-    /// A record whose value is lost. Its other fields come from the footer or, unverified, from the damaged record.
-    Lost { revision: Revision, deletion: bool, fields: KeyFields<'a> },
+pub(crate) enum Salvaged {
+    Record(Record),
+    Broken(Broken),
     /// Bytes from which no record can be recovered.
-    Gap { path: String, offset: u64, bytes: u64 },
+    Gap {
+        offset: u64,
+        bytes: u64,
+    },
 }
 
-/// A callback that receives each item found.
-type Tell<'a> = &'a mut dyn FnMut(Salvaged<'_>) -> Result<(), DiskError>;
+/// A record of which everything is known except its value and its author.
+pub(crate) struct Broken {
+    pub(crate) key: Bytes,
+    /// The rest of what the key index keeps of the record. Its own key is empty.
+    pub(crate) entry: LoadedEntry<'static>,
+    /// The damaged bytes.
+    pub(crate) bytes: Bytes,
+    /// The record's checksum. Unless the checkpoint lists it, it comes from the damaged bytes and may be wrong.
+    pub(crate) checksum: Bytes,
+}
 
-/// Passes all items of the segments to `tell`, except for dead records. `newest` is the highest possible revision.
+/// Returns the items of a segment, except for dead records. `file` is `None` if it is gone. The segment's revisions lie
+/// after `last` and at most at `newest`. `substitute` is asked only if the footer is broken.
 pub(crate) fn salvage(
-    disk: &dyn Disk,
-    folder: &str,
-    references: &[SegmentRef],
+    file: Option<&Arc<dyn DiskFile>>,
+    reference: &SegmentRef,
+    last: Revision,
     newest: i64,
-    tell: Tell<'_>,
-) -> Result<(), DiskError> {
-    let mut last = Revision::default();
-    for reference in references {
-        let path = segment_path(folder, reference.id);
-        let bytes = read(disk, &path, reference)?;
-        if is_foreign(&bytes, reference) {
-            tell(Salvaged::Gap { path, offset: 0, bytes: reference.length })?;
-            continue;
-        }
-
-        let dead = DeadRecords::decode_offsets(&reference.dead_offsets).unwrap_or_default();
-        let mut pass = Pass { path, bytes: &bytes, dead, newest, last, tell: &mut *tell };
-        match reference.sealed.then(|| footer(&bytes)).flatten() {
-            Some(entries) => pass.by_footer(entries)?,
-            None => {
-                // If only the footer's entries are damaged, the trailer still gives the end of the records.
-                let end = if reference.sealed { records_end(&bytes) } else { Some(bytes.len()) };
-                pass.bytes = &bytes[..end.unwrap_or(bytes.len())];
-                pass.by_records(end.is_some())?;
-            }
-        }
-        last = pass.last;
+    substitute: &dyn Fn() -> Option<Footer>,
+) -> io::Result<Vec<Salvaged>> {
+    let mut bytes = vec![0; usize::try_from(reference.length).unwrap_or(0)];
+    if let Some(file) = file {
+        read(&**as_compressed(file, reference).as_ref().unwrap_or(file), &mut bytes)?;
     }
-    Ok(())
+    if is_foreign(&bytes, reference) {
+        bytes.fill(0);
+    }
+
+    let bytes = Bytes::from(bytes);
+    let dead = DeadRecords::decode_offsets(&reference.dead_offsets).unwrap_or_default();
+    let mut pass = Pass { shared: &bytes, bytes: &bytes, dead, newest, last, found: Vec::new() };
+    let listed =
+        if reference.sealed { footer(&bytes) } else { Some(&reference.entries[..]).filter(|list| !list.is_empty()) };
+    if let Some(entries) = listed {
+        pass.by_footer(entries, reference);
+    } else if let Some(footer) = substitute() {
+        pass.by_footer(&footer.entries, reference);
+    } else {
+        // If only the footer's entries are damaged, the trailer still gives the end of the records.
+        let end = if reference.sealed { records_end(&bytes) } else { Some(bytes.len()) };
+        pass.bytes = &bytes[..end.unwrap_or(bytes.len())];
+        pass.by_records(end.is_some());
+    }
+    Ok(pass.found)
 }
 
-/// Reads a file, with zeros in place of missing or unreadable bytes. A file that exists but cannot be opened is an
-/// error, because that is not a sign of damage.
-fn read(disk: &dyn Disk, path: &str, reference: &SegmentRef) -> Result<Vec<u8>, DiskError> {
-    let mut bytes = vec![0; usize::try_from(reference.length).unwrap_or(0)];
-    let file = match disk.open(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(bytes),
-        opened => opened.map_err(|error| DiskError::io(path, error))?,
-    };
-    let file = as_compressed(&file, reference).unwrap_or(file);
-
+/// Reads a file into zeros, which stay in place of missing bytes and bad blocks. Any other failure is no sign of damage.
+fn read(file: &dyn DiskFile, bytes: &mut [u8]) -> io::Result<()> {
     for (number, part) in bytes.chunks_mut(READ_BYTES).enumerate() {
         let offset = (number * READ_BYTES) as u64;
         if file.read_at(part, offset).is_ok() {
             continue;
         }
         for (number, block) in part.chunks_mut(BLOCK_BYTES).enumerate() {
-            if file.read_at(block, offset + (number * BLOCK_BYTES) as u64).is_err() {
-                block.fill(0);
+            match file.read_at(block, offset + (number * BLOCK_BYTES) as u64) {
+                Err(error) if is_bad_block(&error) => block.fill(0),
+                read => _ = read?,
             }
         }
     }
-    Ok(bytes)
+    Ok(())
 }
 
 /// Opens a file as a compressed one, even if its header is broken. A client's value can look like a directory, so a file
@@ -148,77 +153,96 @@ fn records_end(bytes: &[u8]) -> Option<usize> {
 
 /// The state of the scan of one segment.
 struct Pass<'a> {
-    path: String,
+    /// The buffer of which `bytes` is a part. The items share it.
+    shared: &'a Bytes,
     bytes: &'a [u8],
     dead: Vec<u32>,
     newest: i64,
     last: Revision,
-    tell: Tell<'a>,
+    found: Vec<Salvaged>,
 }
 
 impl<'a> Pass<'a> {
-    fn by_footer(&mut self, entries: &[u8]) -> Result<(), DiskError> {
-        let mut cursor = FooterCursor::new(HEADER_BYTES);
-        while !cursor.is_at_end(entries) {
-            // The footer's checksum is valid, so its entries are expected to decode.
-            let Some(entry) = cursor.next(entries) else { break };
-            if self.is_dead(entry.offset as usize) {
+    fn by_footer(&mut self, entries: &[u8], reference: &SegmentRef) {
+        let (mut cursor, mut checksums) = (FooterCursor::new(HEADER_BYTES), reference.checksums.chunks(CHECKSUM_BYTES));
+        while let Some(entry) = cursor.next(entries) {
+            let (listed, location @ Location { offset, length, .. }) = (checksums.next(), entry.location(reference.id));
+            let record = self.bytes.get(offset as usize..(offset + length) as usize);
+            let Some(record) = record.filter(|_| !entry.is_filler() && !self.is_dead(offset as usize)) else {
                 continue;
-            }
+            };
 
-            let (revision, deletion) = (entry.revision, entry.deletion);
-            let found = self.record_at(entry.offset as usize).filter(|(parts, _)| parts.revision == revision);
-            self.last = revision;
-            (self.tell)(match found {
-                Some((parts, record)) => {
-                    let (author, key_value) = (&record[parts.author()], &record[parts.payload]);
-                    Salvaged::Record { revision, deletion, fields: entry.fields, key_value, author }
+            let checksum = listed.or(record.get(..CHECKSUM_BYTES)).unwrap_or_default();
+            match decode(record) {
+                Ok(parts) if parts.revision == entry.revision && record.starts_with(checksum) => {
+                    self.keep(&parts, record)
                 }
-                None => Salvaged::Lost { revision, deletion, fields: entry.fields },
-            })?;
+                Ok(_) | Err(_) => {
+                    let KeyFields { key, create_revision, version, lease } = entry.fields;
+                    self.found.push(Salvaged::Broken(Broken {
+                        key: Bytes::copy_from_slice(key),
+                        entry: LoadedEntry {
+                            key: &[],
+                            revision: entry.revision,
+                            create_revision,
+                            version,
+                            lease,
+                            location,
+                        },
+                        bytes: self.shared.slice_ref(record),
+                        checksum: Bytes::copy_from_slice(checksum),
+                    }));
+                }
+            }
         }
-        Ok(())
+    }
+
+    fn keep(&mut self, parts: &Parts, record: &[u8]) {
+        let [author, key_value] =
+            [parts.author(), parts.payload.clone()].map(|part| self.shared.slice_ref(&record[part]));
+        self.found.push(Salvaged::Record(Record {
+            revision: parts.revision,
+            deletion: parts.deletion,
+            key_value,
+            author,
+        }));
     }
 
     /// Scans the records without the help of a footer. If `is_end_known` is true, the bytes contain only records.
     /// Otherwise the records are followed by a footer whose trailer is damaged.
-    fn by_records(&mut self, is_end_known: bool) -> Result<(), DiskError> {
+    fn by_records(&mut self, is_end_known: bool) {
         let mut position = HEADER_BYTES as usize;
         let mut expected = FooterBuilder::default();
         while position < self.bytes.len() {
             let left = self.bytes.len() - position;
             // Check for the start of the footer first, because the keys in the footer may look like records.
             if !is_end_known && left == expected.entries().len() + TRAILER_BYTES {
-                return Ok(());
+                return;
             }
 
             if let Some((parts, record)) = self.record_at(position) {
                 let Parts { revision, deletion, .. } = parts;
-                let (author, key_value) = (&record[parts.author()], &record[parts.payload.clone()]);
-                let fields = key_fields(deletion, key_value).expect("looked at");
+                let fields = key_fields(deletion, &record[parts.payload.clone()]).expect("looked at");
                 expected.push(revision, deletion, &fields, record.len() as u32, parts.author_bytes());
                 self.last = revision;
                 if !self.is_dead(position) {
-                    (self.tell)(Salvaged::Record { revision, deletion, fields, key_value, author })?;
+                    self.keep(&parts, record);
                 }
                 position += record.len();
             } else if let Some((parts, fields)) = self.remainder_at(position, BROKEN_MAX) {
                 let (revision, deletion, length) = (parts.revision, parts.deletion, parts.payload.end);
                 expected.push(revision, deletion, &fields, length as u32, parts.author_bytes());
-                self.last = revision;
                 if !self.is_dead(position) {
-                    (self.tell)(Salvaged::Lost { revision, deletion, fields })?;
+                    self.found.push(Salvaged::Gap { offset: position as u64, bytes: length as u64 });
                 }
                 position += length;
             } else {
                 // After a gap the footer's length cannot be predicted, so it cannot reveal where the records end.
                 let end = if is_end_known { self.behind_broken(position) } else { self.bytes.len() };
-                let (path, offset, bytes) = (self.path.clone(), position as u64, (end - position) as u64);
-                (self.tell)(Salvaged::Gap { path, offset, bytes })?;
+                self.found.push(Salvaged::Gap { offset: position as u64, bytes: (end - position) as u64 });
                 position = end;
             }
         }
-        Ok(())
     }
 
     /// Returns the offset of the next trustworthy record after a damaged record whose key is unreadable.

@@ -45,6 +45,11 @@ impl Blocks {
         Self { segment, position: start.into(), end, block: Vec::new(), block_start: start.into() }
     }
 
+    /// Returns the offsets of the records that are left.
+    pub(crate) fn rest(&self) -> Range<u64> {
+        self.position..self.end
+    }
+
     pub(crate) fn next(&mut self) -> Option<Result<Verified<'_>, DiskError>> {
         if self.position >= self.end {
             return None;
@@ -194,11 +199,9 @@ pub(crate) fn has_only_broken_footer(disk: &dyn Disk, folder: &str, reference: &
     })
 }
 
-/// Returns whether a compressed file has lost its header or one of its two directories.
-pub(crate) fn has_broken_directory(disk: &dyn Disk, folder: &str, reference: &SegmentRef) -> bool {
-    let file =
-        Segment::open(disk, folder, reference.id, reference.length).ok().and_then(|segment| segment.compressed());
-    file.is_some_and(|file| file.wrong_ends(reference.id).is_ok_and(|ends| !ends.is_empty()))
+/// Returns whether a file has lost its header, or a compressed one one of its two directories.
+pub(crate) fn has_broken_ends(disk: &dyn Disk, folder: &str, reference: &SegmentRef) -> bool {
+    Segment::open(disk, folder, reference.id, reference.length).is_ok_and(|segment| segment.has_broken_ends())
 }
 
 /// Reads a whole segment file, and verifies every record and that the footer matches the records.
@@ -212,12 +215,7 @@ pub(crate) fn verify_segment(disk: &dyn Disk, folder: &str, reference: &SegmentR
         end = footer.records_end.into();
     }
 
-    let mut summary = Summary::default();
-    let mut blocks = Blocks::new(segment.clone(), HEADER_BYTES, end);
-    while let Some(record) = blocks.next() {
-        summary.push(&segment, &record?)?;
-    }
-
+    let summary = Summary::of_records(&segment, end)?;
     if reference.sealed {
         let expected = summary.footer.finish(end as u32);
         if segment.read(end, (reference.length - end) as usize)? != expected {

@@ -10,6 +10,7 @@ mod checks;
 use super::compressed::CompressedFile;
 use super::condition::Condition;
 use super::contents::{Contents, OTHER_RECORDS};
+use super::footer::{Footer, FooterBuilder};
 use super::header::{
     COMPRESSED_VERSION, FORMAT_VERSION, HEADER_BYTES, encode_header, encode_header_of, is_intact_header,
 };
@@ -74,6 +75,8 @@ struct State {
     /// Whether the segment is sealed and completely synced.
     is_durable: bool,
     contents: Contents,
+    /// The footer so far, while this is the active segment.
+    footer: FooterBuilder,
     /// Bytes that are being written to the file.
     frozen: Arc<Vec<u8>>,
     /// Bytes that were appended after those in `frozen`.
@@ -155,7 +158,12 @@ impl Segment {
         }
 
         let segment = Self::new(id, path, File::Plain(file), file_length, Vec::new());
-        segment.check_header()?;
+        if is_intact_header(&header) {
+            segment.check_header(&header)?;
+        } else if file_length < length {
+            // A file of the right length can do without its header, which holds nothing that the checkpoint lacks.
+            return Err(segment.corrupt(0, "a segment header that is broken"));
+        }
         Ok(segment)
     }
 
@@ -191,18 +199,13 @@ impl Segment {
         Ok(Self::new(id, path, File::Compressed(Arc::new(file)), written, Vec::new()))
     }
 
-    fn check_header(&self) -> Result<(), DiskError> {
-        let mut header = [0; HEADER_BYTES as usize];
-        self.fill_as_it_is(&mut header, 0)?;
-        let found = u32_at(&header, 4);
-        if !is_intact_header(&header) {
-            return Err(self.corrupt(0, "a segment header that is broken"));
-        }
+    fn check_header(&self, header: &[u8]) -> Result<(), DiskError> {
+        let found = u32_at(header, 4);
         if !(FORMAT_VERSION..=COMPRESSED_VERSION).contains(&found) {
             return Err(DiskError::Version { path: self.path.clone(), found, supported: COMPRESSED_VERSION });
         }
-        if u32_at(&header, 8) != self.id {
-            return Err(self.corrupt(8, format!("segment {}, expected {}", u32_at(&header, 8), self.id)));
+        if u32_at(header, 8) != self.id {
+            return Err(self.corrupt(8, format!("segment {}, expected {}", u32_at(header, 8), self.id)));
         }
         Ok(())
     }
@@ -251,10 +254,9 @@ impl Segment {
         &self.condition
     }
 
-    /// Returns whether nothing in the file can be read, because it is compressed and both of its directories are broken.
-    /// This may read the file.
-    pub(crate) fn is_lost(&self) -> bool {
-        self.compressed().is_some_and(|file| file.is_lost())
+    /// Lets the next read of a compressed file try its directories again.
+    pub(crate) fn retry_directories(&self) {
+        self.compressed().inspect(|file| file.retry_directories());
     }
 
     /// Records that the file was deleted.
@@ -309,9 +311,37 @@ impl Segment {
             id: self.id,
             length: state.end(self.written.load(Ordering::Acquire)),
             sealed: state.is_sealed,
-            dead_offsets: Bytes::new(),
             contents: state.contents.encode(),
+            ..SegmentRef::default()
         }
+    }
+
+    /// Returns [`Self::reference`] with the list of the records, if the file has no footer yet.
+    pub(crate) fn listing_reference(&self) -> SegmentRef {
+        let reference = self.reference();
+        let state = self.state.lock();
+        let [entries, checksums] = [state.footer.entries(), state.contents.checksums()].map(Bytes::copy_from_slice);
+        SegmentRef { entries, checksums, ..reference }
+    }
+
+    /// Returns the footer so far, or `None` if the segment is sealed.
+    pub(super) fn growing_footer(&self) -> Option<Footer> {
+        let state = self.state.lock();
+        (!state.is_sealed).then(|| state.footer.to_footer(state.records_end))
+    }
+
+    /// Lets an opened segment that is not sealed continue this footer.
+    pub(super) fn continue_footer(&self, footer: FooterBuilder) {
+        self.state.lock().footer = footer;
+    }
+
+    /// Seals the active segment with the footer that its appends have built.
+    pub(super) fn seal_growing(&self) -> Result<(), DiskError> {
+        let footer = {
+            let state = self.state.lock();
+            state.footer.finish(state.records_end)
+        };
+        self.seal(&footer)
     }
 
     /// Returns a range of offsets that contains all records from revision `from` on, or `None` if there are none. The
@@ -425,14 +455,14 @@ impl Segment {
 
     /// Appends one record of revision `main` to the buffer. `write` adds the record's bytes and returns their length.
     /// Returns the record's offset and length. Only the log's writer may call this.
-    pub(crate) fn append(&self, main: i64, write: impl FnOnce(&mut Vec<u8>) -> u32) -> (u32, u32) {
+    pub(crate) fn append(&self, main: i64, write: impl FnOnce(&mut Vec<u8>, &mut FooterBuilder) -> u32) -> (u32, u32) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
         assert!(!state.is_sealed, "a sealed segment never changes");
 
         let offset = state.records_end;
         let start = state.buffer.len();
-        let length = write(&mut state.buffer);
+        let length = write(&mut state.buffer, &mut state.footer);
         state.contents.push(&state.buffer[start..]);
         state.span.push(main, offset);
         state.records_end = offset.checked_add(length).expect("a segment is shorter than 4 GiB");
@@ -487,6 +517,7 @@ impl Segment {
         state.is_sealed = true;
         state.contents.seal();
         state.buffer = Vec::new();
+        state.footer = FooterBuilder::default();
         state.span.shrink_to_fit();
         self.written.store(length, Ordering::Release);
     }

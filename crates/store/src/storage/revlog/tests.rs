@@ -464,7 +464,10 @@ fn open_damaged(harness: &Harness, references: &[SegmentRef], path: &str, conten
     }
     assert_eq!(expected.count(), 0);
     assert!(outcome.is_ok(), "a scan and a read disagree");
-    assert_eq!(disk.contents(path), harness.disk.contents(path), "what could be opened is as it was written");
+    // The header is left to the scrub.
+    let [opened, written] =
+        [&disk, &harness.disk].map(|disk| disk.contents(path).unwrap().split_off(super::HEADER_BYTES as usize));
+    assert_eq!(opened, written, "what could be opened is as it was written");
     outcome
 }
 

@@ -2,7 +2,7 @@
 
 use super::{File, Segment};
 use crate::error::DiskError;
-use crate::storage::disk::{Disk, DiskFile};
+use crate::storage::disk::{Disk, DiskFile, put_back};
 use crate::storage::revlog::header::{COMPRESSED_VERSION, HEADER_BYTES, encode_header, encode_header_of};
 use crate::storage::revlog::unreadable::read_unless_lost;
 use std::io;
@@ -27,7 +27,7 @@ impl Segment {
     }
 
     /// Returns an error if the file was deleted or moved away, or if another file has taken its name. The open file can
-    /// still be read, but only until the member stops.
+    /// still be read.
     pub(crate) fn check_presence(&self, disk: &dyn Disk) -> Result<(), DiskError> {
         let is_plain = self.compressed().is_none();
         let own = self.file().identity();
@@ -44,6 +44,19 @@ impl Segment {
             return Ok(());
         }
         Err(self.corrupt(0, "another file than the one in use"))
+    }
+
+    /// Writes the file again if it has lost its name. Returns whether it had. Nothing may be appended afterwards.
+    pub(crate) fn put_back(&self, disk: &dyn Disk) -> Result<bool, DiskError> {
+        put_back(disk, &self.path, &*self.compressed().map_or_else(|| self.file(), |file| file.stored()))
+    }
+
+    /// Returns whether [`Self::repair_ends`] has something to repair.
+    pub(crate) fn has_broken_ends(&self) -> bool {
+        match self.compressed() {
+            Some(file) => file.wrong_ends(self.id).is_ok_and(|ends| !ends.is_empty()),
+            None => self.header_of(&*self.file()).is_ok_and(|header| header != encode_header(self.id)),
+        }
     }
 
     /// Gives a sealed plain file that was cut off its length back. The lost bytes then read as zeros, and are repaired

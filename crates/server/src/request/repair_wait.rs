@@ -10,7 +10,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The retry state of one read. Its timeout starts when the read first meets a broken record.
 #[derive(Default)]
-pub(super) struct RepairWait {
+pub(crate) struct RepairWait {
     /// Time of the first failed attempt.
     since: Option<Instant>,
     /// Whether a repair was in progress at the previous failed attempt.
@@ -20,14 +20,14 @@ pub(super) struct RepairWait {
 impl RepairWait {
     /// Returns whether a read that has just failed should wait and try again. `is_awaited` says whether a repair is in
     /// progress. If a repair has ended since the previous attempt, the read gets one more attempt.
-    pub(super) fn should_retry(&mut self, is_awaited: bool) -> bool {
+    pub(crate) fn should_retry(&mut self, is_awaited: bool) -> bool {
         let since = self.since.get_or_insert_with(Instant::now);
         let was_awaited = std::mem::replace(&mut self.was_awaited, is_awaited);
         since.elapsed() < REPAIR_WAIT_MAX && (is_awaited || was_awaited)
     }
 
     /// Sleeps until the next attempt is due.
-    pub(super) async fn wait(&self) {
+    pub(crate) async fn wait(&self) {
         sleep(RETRY_INTERVAL).await;
     }
 }

@@ -1,0 +1,108 @@
+//! A broken record keeps its version, and costs only the requests that need its value.
+
+use crate::member::{Member, RAISE, compact, history, put};
+use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_store::error::Error;
+use quorate_store::kv::range::KeyRange;
+use quorate_store::store::record_repair::Examined;
+use quorate_store::watch::{Delivery, StreamLimits, WatchSpec, WatchStream};
+use std::ops::Range;
+use std::sync::Arc;
+
+const FIRST: &str = "store/00000001/0000000000000001.seg";
+
+fn zero(member: &Member, bytes: Range<usize>) {
+    let mut contents = member.disk.contents(FIRST).unwrap();
+    contents[bytes].fill(0);
+    member.disk.overwrite(FIRST, &contents);
+}
+
+/// Returns a store whose first record is that of `bad/key`, followed by 100 others.
+fn with_one_bad_key(segment_bytes: u32) -> Member {
+    let others = (0..100).map(|number| put(format!("good/{number}"), "value", 0));
+    Member::with(&[RAISE, put("bad/key", vec![1; 500], 0)].into_iter().chain(others).collect::<Vec<_>>(), segment_bytes)
+}
+
+fn count(member: &Member, key: &'static str, keys_only: bool) -> Result<usize, Error> {
+    let request = RangeRequest { key: key.into(), range_end: "z".into(), keys_only, ..RangeRequest::default() };
+    Ok(member.store.reader().range(&request)?.items.decode()?.len())
+}
+
+fn watch(member: &Member, prefix: &'static [u8]) -> WatchStream {
+    let limits = StreamLimits { watchers_max: 1, queue_bytes_max: 1 << 20 };
+    let stream = member.store.reader().watch_hub().open_stream(limits, Arc::new(|| {}));
+    let range = KeyRange::of_prefix(prefix);
+    let spec = WatchSpec {
+        watch_id: 0,
+        range,
+        start_revision: 1,
+        no_put: false,
+        no_delete: false,
+        prev_kv: true,
+        progress_notify: false,
+    };
+    stream.create(spec).unwrap();
+    stream
+}
+
+fn next(stream: &WatchStream) -> Vec<Delivery> {
+    stream.next(1 << 20)
+}
+
+#[test]
+fn a_store_starts_with_a_lost_block_and_serves_everything_else() {
+    for segment_bytes in [2 << 10, 1 << 20] {
+        let sound = with_one_bad_key(segment_bytes);
+        let damaged = sound.copy().unwrap();
+        zero(&damaged, 0..512);
+
+        let mut member = damaged.copy().unwrap();
+        assert_eq!(next(&watch(&member, b"good/")), next(&watch(&sound, b"good/")));
+        assert_eq!([count(&member, "good/", false), count(&member, "bad/", true)], [Ok(100), Ok(101)]);
+        assert_eq!(count(&member, "bad/", false), Err(Error::Corrupt));
+
+        let waiting = watch(&member, b"bad/");
+        assert_eq!(next(&waiting), []);
+        member.repair_from(&sound);
+        assert_eq!(next(&waiting), next(&watch(&sound, b"bad/")));
+        member.copy().unwrap().assert_same(&sound, "repaired");
+    }
+}
+
+#[test]
+fn a_broken_record_that_is_dead_costs_nothing() {
+    let mut damaged = with_one_bad_key(1 << 20);
+    damaged.apply(put("bad/key", "new", 0)).unwrap();
+    damaged.apply(compact(103)).unwrap();
+    damaged.maintain().unwrap();
+    zero(&damaged, 16..200);
+
+    let mut member = damaged.copy().unwrap();
+    assert_eq!(member.store.moment().records().unwrap().map(Result::unwrap).count(), 101);
+    assert_eq!(member.store.reader().examine(), Examined::Whole);
+    member.maintain().unwrap();
+    assert!(member.copy().unwrap().scrub());
+}
+
+#[test]
+fn two_members_with_different_lost_blocks_repair_each_other() {
+    let mut log = history(1, 600, 100);
+    log.push(compact(150));
+    let mut sound = Member::with(&log, 32 << 10);
+    sound.maintain().unwrap();
+
+    // The second member also loses its footer, which its dead records then keep from being rebuilt.
+    let (mut first, mut second) = (sound.copy().unwrap(), sound.copy().unwrap());
+    let length = sound.disk.contents(FIRST).unwrap().len();
+    zero(&first, 8_192..12_288);
+    zero(&second, 0..4_096);
+    zero(&second, length - 100..length);
+    assert!(!first.scrub() && !second.scrub());
+
+    second.store.reader().examine();
+    first.repair_from(&second);
+    second.repair_from(&first);
+    for member in [first, second] {
+        member.copy().unwrap().assert_same(&sound, "repaired");
+    }
+}

@@ -1,0 +1,85 @@
+package cluster
+
+// Compacted values leave the files, and a full store can still be compacted.
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	. "quorate/tests/harness"
+)
+
+func TestDefragErasesCompactedValues(t *testing.T) {
+	needsQuorate(t)
+	t.Parallel()
+	s := Single(t, Programs(t).Server)
+	putAll(t, s)
+	client := Client(t, s)
+	forget := func(number int) {
+		reply, err := client.Delete(within(t), fmt.Sprintf("rot/%05d", number))
+		Must(t, err)
+		_, err = client.Compact(within(t), reply.Header.Revision)
+		Must(t, err)
+	}
+
+	forget(7)
+	old, _, _ := find(t, s, 7)
+	_, err := client.Defragment(within(t), s.ClientURL)
+	Must(t, err)
+	if _, err := os.Stat(old); err == nil {
+		t.Error("the file with the value is still there")
+	}
+
+	_, err = client.Put(within(t), "rot/00008", "value 99999 ")
+	Must(t, err)
+	forget(8)
+	stopCleanly(t, s)
+	find(t, s, 99999)
+	if said, err := exec.Command(Programs(t).Utility, "defrag", "--data-dir", s.DataDir).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, said)
+	}
+	paths, err := filepath.Glob(filepath.Join(s.DataDir, "member", "store", "*", "*.seg"))
+	Must(t, err)
+	for _, path := range paths {
+		content, err := os.ReadFile(path)
+		if err != nil || bytes.Contains(content, []byte("value 99999 ")) || bytes.Contains(content, []byte("value 00007 ")) {
+			t.Errorf("%s keeps a compacted value (%v)", path, err)
+		}
+	}
+	s.Start("", "new")
+	s.AwaitReady()
+	Must(t, read(t, s, 9))
+}
+
+func TestKubernetesCanCompactWhenTheReserveIsFull(t *testing.T) {
+	needsQuorate(t)
+	t.Parallel()
+	s := StartCluster(t, Programs(t).Server, 1, "--quota-backend-bytes=65536").Members[0]
+	client := Client(t, s)
+	for _, size := range []int{4000, 200, 0} {
+		var err error
+		for err == nil {
+			_, err = client.Put(within(t), "node", strings.Repeat("n", size))
+		}
+		if !errors.Is(err, rpctypes.ErrNoSpace) {
+			t.Fatal(err)
+		}
+	}
+
+	const key = "compact_rev_key"
+	reply, err := client.Txn(within(t)).If(clientv3.Compare(clientv3.Version(key), "=", 0)).
+		Then(clientv3.OpPut(key, "0")).Else(clientv3.OpGet(key)).Commit()
+	Must(t, err)
+	_, err = client.Compact(within(t), reply.Header.Revision)
+	Must(t, err)
+	Eventually(t, ReadyLimit, "the end of the alarm", func() error { return noAlarms(t, s) })
+}
