@@ -58,6 +58,7 @@ struct State {
     reads_left: Option<u64>,
     /// Whether only that one read fails, and the disk works again afterwards.
     is_read_failure_passing: bool,
+    before_read: Option<Arc<dyn Fn() + Send + Sync>>,
     /// Whether a planned failure struck that lasts.
     has_failed: bool,
     /// Removed files keep a name while they are open.
@@ -82,6 +83,7 @@ impl Default for State {
             fault: Fault::None,
             reads_left: None,
             is_read_failure_passing: false,
+            before_read: None,
             has_failed: false,
             is_nfs: false,
             capacity_bytes: None,
@@ -349,6 +351,11 @@ impl MemoryDisk {
         }
         let inodes: Vec<u64> = state.inodes.keys().copied().collect();
         inodes.into_iter().for_each(|inode| state.collect(inode));
+    }
+
+    /// Makes reads slow: each of them lasts until `meanwhile` has returned.
+    pub fn during_reads(&self, meanwhile: impl Fn() + Send + Sync + 'static) {
+        self.state.lock().before_read = Some(Arc::new(meanwhile));
     }
 
     /// An independent copy of the disk as it is, unsynced bytes and power included. Handles stay with the original.
@@ -695,6 +702,10 @@ impl Drop for MemoryFile {
 
 impl DiskFile for MemoryFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        if let Some(meanwhile) = self.with(|state| Ok(state.before_read.clone()))? {
+            meanwhile();
+        }
+
         self.with(|state| {
             state.read()?;
             let bytes = &parts(state, self.inode).0.bytes;

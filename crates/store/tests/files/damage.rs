@@ -28,7 +28,7 @@ fn count(member: &Member, key: &'static str, keys_only: bool) -> Result<usize, E
     Ok(member.store.reader().range(&request)?.items.decode()?.len())
 }
 
-fn watch(member: &Member, prefix: &'static [u8]) -> WatchStream {
+pub(crate) fn watch(member: &Member, prefix: &'static [u8]) -> WatchStream {
     let limits = StreamLimits { watchers_max: 1, queue_bytes_max: 1 << 20 };
     let stream = member.store.reader().watch_hub().open_stream(limits, Arc::new(|| {}));
     let range = KeyRange::of_prefix(prefix);
@@ -45,7 +45,7 @@ fn watch(member: &Member, prefix: &'static [u8]) -> WatchStream {
     stream
 }
 
-fn next(stream: &WatchStream) -> Vec<Delivery> {
+pub(crate) fn next(stream: &WatchStream) -> Vec<Delivery> {
     stream.next(1 << 20)
 }
 

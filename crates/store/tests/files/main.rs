@@ -5,6 +5,7 @@ mod compression;
 mod damage;
 mod index_file;
 mod member;
+mod slow_reads;
 
 use member::{Member, RAISE, compact, history, noise, put, text};
 use quorate_proto::quoratepb::command::Operation;
