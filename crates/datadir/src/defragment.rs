@@ -15,25 +15,36 @@ use std::{fs, io};
 
 const STEP_BYTES: usize = 1 << 20;
 
-/// Rewrites every file that has a compacted value. Returns the change of the store's size, in bytes.
-pub fn defragment(folders: &Folders) -> anyhow::Result<i64> {
+/// The result of a defragmentation.
+pub struct Defragmented {
+    /// The change of the store's size.
+    pub bytes: i64,
+    /// Whether the whole log was applied first. Otherwise the newest compaction may be missing.
+    pub is_current: bool,
+}
+
+/// Rewrites every file that has a compacted value.
+pub fn defragment(folders: &Folders) -> anyhow::Result<Defragmented> {
     folders.ensure_usable()?;
     let _lock = lock_folder(&folders.member(), Durability::Synced)?;
-    let change = rewrite(folders);
+    let rewritten = rewrite(folders);
 
     // Operators run this as root, and the member must be able to open the new files.
     hand_to_owner(&folders.member().join(STORE))?;
-    change
+    rewritten
 }
 
-fn rewrite(folders: &Folders) -> anyhow::Result<i64> {
+fn rewrite(folders: &Folders) -> anyhow::Result<Defragmented> {
     let disk = Arc::new(RealDisk::new(folders.member(), Durability::Synced));
     let mut store = Store::open(disk, STORE, StoreConfig { revlog: REVISION_LOG }, Bootstrap::default())?;
     let reader = store.reader();
 
     // After a crash, the newest compaction may be only in the log.
     let (wal_root, wal_name) = folders.wal_parts();
+    let mut is_current = false;
     if let Some((_, log)) = Wal::read(&ReadingDisk::new(wal_root), &wal_name)? {
+        is_current =
+            log.entries.last().is_none_or(|last| last.index <= log.hard_state.commit.max(reader.applied_index()));
         let committed = reader.applied_index() + 1..=log.hard_state.commit;
         for entry in log.entries.into_iter().filter(|entry| committed.contains(&entry.index)) {
             replay::apply(&mut store, entry)?;
@@ -55,7 +66,7 @@ fn rewrite(folders: &Folders) -> anyhow::Result<i64> {
         }
     }
 
-    Ok(reader.stats().disk_bytes.cast_signed() - before.cast_signed())
+    Ok(Defragmented { bytes: reader.stats().disk_bytes.cast_signed() - before.cast_signed(), is_current })
 }
 
 /// Gives each file below `folder` to the owner of its folder.

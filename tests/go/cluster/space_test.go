@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -58,6 +59,32 @@ func TestDefragErasesCompactedValues(t *testing.T) {
 	s.Start("", "new")
 	s.AwaitReady()
 	Must(t, read(t, s, 9))
+}
+
+func TestDefragOfAFollowerThatLagsErasesToo(t *testing.T) {
+	needsQuorate(t)
+	t.Parallel()
+	c := StartCluster(t, Programs(t).Server, 3)
+	leader, follower := c.Leader(), c.Followers()[0]
+	putAll(t, leader)
+	c.Equal()
+	old, _, _ := find(t, follower, 7)
+
+	follower.Pause()
+	client := Client(t, leader)
+	for range 6 {
+		reply, err := client.Put(within(t), "rot/00007", strings.Repeat("x", 1<<20))
+		Must(t, err)
+		_, err = client.Compact(within(t), reply.Header.Revision)
+		Must(t, err)
+	}
+	follower.Signal(syscall.SIGCONT)
+
+	_, err := client.Defragment(within(t), follower.ClientURL)
+	Must(t, err)
+	if _, err := os.Stat(old); err == nil {
+		t.Error("the file with the value is still there")
+	}
 }
 
 func TestKubernetesCanCompactWhenTheReserveIsFull(t *testing.T) {

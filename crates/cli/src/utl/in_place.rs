@@ -42,13 +42,19 @@ pub(super) fn defrag(values: &Values) -> Result<(), Failure> {
     };
     match look(values) {
         FolderKind::Ours => {
-            let change = match defragment(&Folders::new(path(values.text("data-dir")))) {
-                Ok(change) => change,
+            let done = match defragment(&Folders::new(path(values.text("data-dir")))) {
+                Ok(done) => done,
                 Err(error) => return failed(&format!("{error:#}")),
             };
+            if !done.is_current {
+                eprintln!(
+                    "Warning: unless this member was stopped cleanly, the values of its newest compaction may remain"
+                );
+            }
+
             // Scripts wait for these words.
             let folder: [(&str, serde_json::Value); 2] =
-                [("path", values.text("data-dir").into()), ("current-db-size-bytes-diff", change.into())];
+                [("path", values.text("data-dir").into()), ("current-db-size-bytes-diff", done.bytes.into())];
             log::info("backend/backend.go:602", "finished defragmenting directory", &folder);
             Ok(())
         }

@@ -145,6 +145,11 @@ pub(crate) fn alarm_text(alarm: &AlarmMember) -> String {
 pub(super) async fn defragment(call: &Authorized, _: DefragmentRequest) -> Result<Bytes, Status> {
     let started = Instant::now();
     tracing::info!("starting defragment");
+
+    // A follower that lags may not have the caller's compaction yet. Without a leader it does what it can, as etcd does.
+    if call.member().status().leader != 0 {
+        call.member().read_barrier().await?;
+    }
     match call.member().defragment().await? {
         Defragmented::Wholly => {}
         Defragmented::AsFarAsItFits => return Err(Status::new(Code::ResourceExhausted, NO_ROOM_TO_DEFRAGMENT)),
