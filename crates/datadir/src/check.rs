@@ -136,8 +136,10 @@ pub fn check(folders: &Folders) -> anyhow::Result<Report> {
             if let Ok(Some(identity)) = Wal::identity_of(&wal_disk, &wal_name) {
                 (report.member_id, report.cluster_id) = (identity.member_id, identity.cluster_id);
             }
-            let is_needed = Wal::salvage(&wal_disk, &wal_name, report.applied_index).2.is_some();
-            report.findings.push(finding(&error, if is_needed { advice(members) } else { SUPERFLUOUS }));
+            let (_, readable, loss) = Wal::salvage(&wal_disk, &wal_name, report.applied_index);
+            report.commit_index = readable.hard_state.commit;
+            report.last_index = readable.entries.last().map_or(readable.start.index, |entry| entry.index);
+            report.findings.push(finding(&error, if loss.is_some() { advice(members) } else { SUPERFLUOUS }));
         }
     }
     Ok(report)

@@ -105,6 +105,11 @@ impl SalvagedLog {
                 None => store.apply_empty(entry.index, entry.term),
             }
         }
+
+        let reached = store.reader().applied_index();
+        for (_, batch) in self.batches.iter().filter(|(index, _)| *index > reached) {
+            replay.skip(store, batch.clone());
+        }
         Ok((store.reader().revision(), replay.finish(store)?))
     }
 }

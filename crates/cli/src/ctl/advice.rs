@@ -122,7 +122,7 @@ const ADVICE: &[(&str, &str)] = &[
     ),
     (
         "corrupt cluster",
-        "`quorate ctl alarm list` names the member whose data differs; it repairs itself from the others",
+        "`quorate ctl alarm list` names the member whose data is damaged; its log says whether it repairs itself, or what to do",
     ),
 ];
 

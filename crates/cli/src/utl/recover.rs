@@ -126,6 +126,13 @@ fn report_store(losses: &Losses, lines: &mut Vec<String>) {
             key.escape_ascii()
         ));
     }
+    lines.extend(
+        losses
+            .expired
+            .iter()
+            .map(|key| format!("Changed: key \"{}\" is deleted, since its lease has ended", key.escape_ascii())),
+    );
+    lines.extend(losses.outdated.iter().map(|key| format!("Lost: later writes to key \"{}\"", key.escape_ascii())));
     if losses.versions > 0 {
         lines.push(format!("Lost: {} that had been overwritten or deleted", counted(losses.versions, "older value")));
     }
@@ -168,6 +175,8 @@ mod tests {
             log_end: LogEnd::Lost("wal/1.wal: corrupt at offset 30000".to_owned()),
             losses: Losses {
                 keys: (0..2_000).map(|number| (format!("k{number}").into(), 7)).collect(),
+                expired: vec!["lock".into()],
+                outdated: ["late".into()].into(),
                 versions: 4,
                 compacted: Some(10),
                 gaps: vec![Gap { path: "store/1.seg".to_owned(), offset: 500, bytes: 20, first: 3, last: 5 }],
@@ -184,6 +193,8 @@ mod tests {
             "the revision is not raised",
             "offset 30000). Revisions after 9",
             "key \"k1999\", written at revision 7",
+            "key \"lock\" is deleted",
+            "later writes to key \"late\"",
             "4 older values",
             "20 bytes at offset 500 of store/1.seg",
             "Revisions 3 to 5",

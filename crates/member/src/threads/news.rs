@@ -32,7 +32,9 @@ impl ApplyThread {
         };
         let advice = match self.apply_loop.has_others() {
             true => "no other member has supplied them: start the members that are down",
-            false => "this is the only member: stop it and run `quorate utl recover`, or restore a backup",
+            false => {
+                "this is the only member: a restart repairs the newest ones; else run `quorate utl recover`, or restore a backup"
+            }
         };
         tracing::error!(
             reason,

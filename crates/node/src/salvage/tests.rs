@@ -7,7 +7,8 @@ use prost::Message;
 use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, Member, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, Member, PutRequest,
+    RangeRequest, RequestOp, TxnRequest,
 };
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch, FeatureLevelSet};
@@ -240,6 +241,9 @@ fn the_list_of_losses_is_complete() {
                 let paths: Vec<String> = disk.paths().into_iter().filter(|path| path.ends_with(kind)).collect();
                 let Some(path) = paths.get(random.below(paths.len().max(1) as u64) as usize) else { continue };
                 let mut contents = disk.contents(path).unwrap();
+                if contents.is_empty() {
+                    continue;
+                }
                 let at = random.below(contents.len() as u64) as usize;
                 let block = at / 512 * 512..contents.len().min(at / 512 * 512 + 512);
 
@@ -303,6 +307,45 @@ fn the_log_gives_back_a_lost_block_of_the_newest_file_even_from_behind_its_own_d
     lone.damage(".wal", b"value 02", |bytes| bytes[0] ^= 1);
     let (losses, end) = lone.recover(&lone.disk, "");
     assert!(losses.is_empty() && losses.rebuilt > 8 && end == LogEnd::Unmarked, "{losses:?}, {end:?}");
+}
+
+#[test]
+fn a_log_loses_only_the_frames_from_a_broken_one_on() {
+    let mut lone = Lone::new();
+    lone.settle(0);
+    (0..5).for_each(|number| lone.write(&key(0), false, true, vec![put(&key(number), format!("value {number}"))]));
+    let path = "wal/0000000000000001.wal";
+    let whole = lone.disk.contents(path).unwrap();
+
+    for contents in [whole[..12 << 10].to_vec(), [&[0; 4_096], &whole[4_096..]].concat()] {
+        let disk = lone.disk.fork();
+        disk.overwrite(path, &contents);
+        let salvage = Salvage::open(disk.handle(), "store").unwrap();
+        assert_eq!(SalvagedLog::read(&disk, "wal", salvage.checkpoint()).unwrap().entries.len(), 5);
+    }
+
+    let disk = lone.disk.fork();
+    disk.flip_bit(path, whole.windows(7).position(|bytes| bytes == b"value 2").unwrap(), 0);
+    assert_eq!(lone.recover(&disk, "").0.outdated, [key(3), key(4)].into());
+}
+
+#[test]
+fn a_gap_brings_back_no_key_whose_lease_has_ended() {
+    let mut lone = Lone::new();
+    lone.commit(Operation::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 }));
+    let lock = PutRequest { key: key(0), value: "holder".into(), lease: 7, ..PutRequest::default() };
+    lone.write(&key(0), false, true, vec![Request::RequestPut(lock)]);
+    lone.age();
+
+    lone.write(&key(0), false, true, vec![delete(&key(0))]);
+    lone.commit(Operation::LeaseRevoke(LeaseRevokeRequest { id: 7 }));
+    lone.settle(0);
+    let with_deletion = lone.disk.paths().into_iter().rfind(|path| path.ends_with(".seg")).unwrap();
+    lone.age();
+
+    lone.disk.remove(&with_deletion).unwrap();
+    lone.disk.paths().iter().filter(|path| path.ends_with("INDEX")).for_each(|path| lone.disk.remove(path).unwrap());
+    assert_eq!(lone.recover(&lone.disk, "").0.expired, [key(0)]);
 }
 
 #[test]

@@ -107,6 +107,15 @@ impl SegmentHeader {
             mark,
         })
     }
+
+    /// Infers a broken header from the segment's first frame, which lies where no client's value can.
+    pub(super) fn of_first_frame(bytes: &[u8], identity: Identity, sequence: u64) -> Option<Self> {
+        let mark = u64::from_le_bytes(*bytes.get(FIRST_FRAME_OFFSET as usize..)?.first_chunk()?);
+        [Some(mark), None].into_iter().find_map(|mark| {
+            let header = Self { identity, sequence, first_frame: 0, file_bytes: 0, mark };
+            Some(Self { first_frame: frame_head(bytes, 0, &header, FIRST_FRAME_OFFSET)?.number, ..header })
+        })
+    }
 }
 
 /// Overwrites the last four bytes with the checksum of the bytes before them.

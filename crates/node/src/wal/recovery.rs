@@ -134,16 +134,15 @@ pub(super) fn salvage(disk: &dyn Disk, folder: &str, identity: Identity, applied
 pub(crate) fn stretches(disk: &dyn Disk, folder: &str, identity: Identity) -> Result<Vec<Recovered>, DiskError> {
     let (mut stretches, mut found) = (Vec::new(), LogFiles::default());
     let mut cut = |found: &mut LogFiles| stretches.push(std::mem::take(found).recovered);
-    let mut is_continued = false;
+    let (mut is_continued, mut newest_frame) = (false, 0);
     for sequence in sequences(disk, folder)? {
-        is_continued = false;
-        let segment = match load(disk, folder, sequence, identity, false) {
-            Err(DiskError::Corrupt { .. }) => {
-                cut(&mut found);
-                continue;
-            }
-            loaded => loaded?,
+        // A reused file whose header is broken may hold only the frames of its former life.
+        let segment = load_damaged(disk, folder, sequence, identity)?;
+        let Some(segment) = segment.filter(|segment| segment.header.first_frame > newest_frame) else {
+            cut(&mut found);
+            continue;
         };
+        is_continued = segment.header.file_bytes > segment.bytes.len() as u64;
         if segment.header.first_frame != found.next_frame {
             cut(&mut found);
         }
@@ -162,7 +161,7 @@ pub(crate) fn stretches(disk: &dyn Disk, folder: &str, identity: Identity) -> Re
                 }
             }
 
-            found.next_frame = number + 1;
+            (newest_frame, found.next_frame) = (number, number + 1);
             if decode_records(body)
                 .is_none_or(|records| !records.into_iter().all(|record| found.take_after_damage(record)))
             {
@@ -251,16 +250,7 @@ fn replay_all(
 /// another member or cluster.
 fn load(disk: &dyn Disk, folder: &str, sequence: u64, identity: Identity, is_last: bool) -> Result<Segment, DiskError> {
     let path = segment_path(folder, sequence);
-    let read = || -> io::Result<(Arc<dyn DiskFile>, Vec<u8>)> {
-        let file = disk.open(&path)?;
-        if is_last {
-            file.forget_cached();
-        }
-        let length = file.len()?;
-        let bytes = read_exact_at(&*file, 0, length as usize)?;
-        Ok((file, bytes))
-    };
-    let (file, bytes) = read().map_err(|error| DiskError::io(&path, error))?;
+    let (file, bytes) = read_file(disk, &path, is_last).map_err(|error| DiskError::io(&path, error))?;
 
     let header = decode_header(&path, &bytes)?;
     if header.sequence != sequence {
@@ -283,6 +273,35 @@ fn load(disk: &dyn Disk, folder: &str, sequence: u64, identity: Identity, is_las
         return Err(DiskError::io(path, error));
     }
     Ok(Segment { sequence, path, file, bytes: bytes.into(), header })
+}
+
+/// Works like [`load`], but accepts a file that is cut or has a broken header. Returns `None` if its frames cannot be recognized.
+fn load_damaged(
+    disk: &dyn Disk,
+    folder: &str,
+    sequence: u64,
+    identity: Identity,
+) -> Result<Option<Segment>, DiskError> {
+    match load(disk, folder, sequence, identity, false) {
+        Err(DiskError::Corrupt { .. }) => {}
+        loaded => return loaded.map(Some),
+    }
+
+    let path = segment_path(folder, sequence);
+    let (file, bytes) = read_file(disk, &path, false).map_err(|error| DiskError::io(&path, error))?;
+    let header =
+        SegmentHeader::decode(&bytes).ok().or_else(|| SegmentHeader::of_first_frame(&bytes, identity, sequence));
+    let own = header.filter(|header| (header.identity, header.sequence) == (identity, sequence));
+    Ok(own.map(|header| Segment { sequence, path, file, bytes: bytes.into(), header }))
+}
+
+fn read_file(disk: &dyn Disk, path: &str, skips_cache: bool) -> io::Result<(Arc<dyn DiskFile>, Vec<u8>)> {
+    let file = disk.open(path)?;
+    if skips_cache {
+        file.forget_cached();
+    }
+    let bytes = read_exact_at(&*file, 0, file.len()? as usize)?;
+    Ok((file, bytes))
 }
 
 /// A summary of the valid frames in a segment.

@@ -27,6 +27,10 @@ use std::sync::atomic::Ordering::Release;
 pub struct Losses {
     /// The keys whose newest value is lost, with the revision of that value. The new store has deleted them.
     pub keys: Vec<(Bytes, i64)>,
+    /// The keys that a gap has brought back although their lease has ended. The new store has deleted them.
+    pub expired: Vec<Bytes>,
+    /// The keys that readable entries after a lost one may have written. These entries are not applied.
+    pub outdated: BTreeSet<Bytes>,
     /// The number of lost values that had been overwritten or deleted.
     pub versions: u64,
     /// The revision up to which the history was compacted, because it was not whole.
@@ -85,6 +89,18 @@ struct Reach {
     is_guessed: bool,
 }
 
+impl Reach {
+    fn add_keys(&self, state: &State, keys: &mut BTreeSet<Bytes>) {
+        keys.extend(self.puts.iter().map(|put| put.key.clone()));
+        for range in &self.deletions {
+            state.index.walk_live(range, &mut |key, _| {
+                keys.insert(Bytes::copy_from_slice(key));
+                ControlFlow::Continue(())
+            });
+        }
+    }
+}
+
 impl Replay {
     pub(super) fn new(losses: Losses, placeholders: Vec<(Bytes, Revision)>) -> Self {
         Self { losses, placeholders: placeholders.into_iter().collect() }
@@ -120,31 +136,41 @@ impl Replay {
         Ok(())
     }
 
+    /// Notes the keys of an entry that cannot be applied, because one before it is lost.
+    pub fn skip(&mut self, store: &Store, batch: Bytes) {
+        let state = store.core.state.read();
+        for mut command in CommandBatch::decode(batch).unwrap_or_default().commands {
+            self.reach_of(&state, &mut command).add_keys(&state, &mut self.losses.outdated);
+        }
+    }
+
     /// Makes the guesses that a command needs, and notes what is in doubt. Returns the keys whose lost value it may keep.
     fn prepare(&mut self, state: &State, command: &mut Command) -> Vec<Bytes> {
-        let mut reach = Reach::default();
-        match &mut command.operation {
-            Some(Operation::Put(put)) => reach.puts.push(put.clone()),
-            Some(Operation::Txn(txn)) => self.guess(state, txn, &mut reach),
-            _ => {}
-        }
+        let reach = self.reach_of(state, command);
 
         // After a gap, even a plain deletion may find other keys than it did, and so take a revision or not.
         if reach.is_guessed || !self.losses.gaps.is_empty() {
             self.losses.doubt.get_or_insert_with(|| Doubt { revision: state.revision + 1, keys: BTreeSet::new() });
         }
         if let Some(Doubt { keys, .. }) = &mut self.losses.doubt {
-            keys.extend(reach.puts.iter().map(|put| put.key.clone()));
-            for range in &reach.deletions {
-                state.index.walk_live(range, &mut |key, _| {
-                    keys.insert(Bytes::copy_from_slice(key));
-                    ControlFlow::Continue(())
-                });
-            }
+            reach.add_keys(state, keys);
         }
 
         let kept = reach.puts.into_iter().filter(|put| put.ignore_value).map(|put| put.key);
         kept.filter(|key| self.has_lost_value(state, &KeyRange::new(key.clone(), Bytes::new()))).collect()
+    }
+
+    fn reach_of(&self, state: &State, command: &mut Command) -> Reach {
+        let mut reach = Reach::default();
+        match &mut command.operation {
+            Some(Operation::Put(put)) => reach.puts.push(put.clone()),
+            Some(Operation::DeleteRange(delete)) => {
+                reach.deletions.push(KeyRange::new(delete.key.clone(), delete.range_end.clone()))
+            }
+            Some(Operation::Txn(txn)) => self.guess(state, txn, &mut reach),
+            _ => {}
+        }
+        reach
     }
 
     /// Removes the comparisons that cannot be judged from a transaction, so that they hold.
@@ -208,8 +234,21 @@ impl Replay {
             }
         }
 
+        // Nothing would ever release a lock whose deletion lies in a gap.
+        if let Some(gap) = losses.gaps.last() {
+            state.index.walk_live(&KeyRange::all(), &mut |key, versions| {
+                if versions
+                    .last()
+                    .is_some_and(|newest| newest.main <= gap.last && state.leases.is_missing(newest.lease))
+                {
+                    losses.expired.push(Bytes::copy_from_slice(key));
+                }
+                ControlFlow::Continue(())
+            });
+        }
+
         let mut change = Change::new(&mut state, &mut store.log, None, &mut store.scratch, &[]);
-        for (key, _) in &losses.keys {
+        for key in losses.keys.iter().map(|(key, _)| key).chain(&losses.expired) {
             change.delete_range(&KeyRange::new(key.clone(), Bytes::new()))?;
         }
         store.core.revision.store(state.revision, Release);
