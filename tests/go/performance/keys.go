@@ -21,9 +21,7 @@ func keys(ctx context.Context) {
 
 	// A transaction must not write a key twice.
 	count := max(putsPerTransaction, million/10)
-	versions := map[string]int{"50 versions of each": 50, "1 version of each": 1}
-	table(ctx, "History in Quorate: "+title(count), func(r *run) { storeKeys(r, count, versions[r.title]) },
-		subject{"50 versions of each", quorate.binary}, subject{"1 version of each", quorate.binary})
+	table(ctx, "50 versions each of "+title(count), func(r *run) { storeKeys(r, count, 50) }, quorate, etcd)
 }
 
 func storeKeys(r *run, count, versions int) *harness.Server {
@@ -36,7 +34,6 @@ func storeKeys(r *run, count, versions int) *harness.Server {
 	r.restart(c, syscall.SIGKILL)
 	r.awaitCompression(member)
 	r.restart(c, syscall.SIGTERM)
-	r.readOldest(member)
 	r.addBytes("memory after the restart", member.Memory())
 	r.addBytes("disk", diskUsed(member.DataDir))
 	return member

@@ -38,7 +38,6 @@ func largeStore(ctx context.Context) {
 
 		r.restart(c, syscall.SIGKILL)
 		r.restart(c, syscall.SIGTERM)
-		r.readOldest(member)
 		r.addBytes("memory after the restart", member.Memory())
 		snapshot(r, member)
 		compaction(r, member, count)

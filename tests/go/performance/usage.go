@@ -12,7 +12,6 @@ import (
 	"syscall"
 	"time"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sys/unix"
 
 	"quorate/tests/harness"
@@ -135,14 +134,6 @@ func (r *run) restart(c *harness.Cluster, signal syscall.Signal) {
 	member.Signal(signal)
 	r.await(member.Ended)
 	r.addSeconds("start until healthy, after "+unix.SignalName(signal), r.startAgain(c, member))
-}
-
-// readOldest measures how long a member that has just started takes to answer from its whole history.
-func (r *run) readOldest(member *harness.Server) {
-	r.addSeconds("then a read at the first revision", timed(func() {
-		_, err := r.clients(1, member)[0].Get(r.ctx, "absent", clientv3.WithRev(1))
-		r.must(err)
-	}))
 }
 
 // startAgain returns the time until the member serves a linearizable read, which is what /health tries.
