@@ -2,6 +2,7 @@
 //!
 //! Owns how keys are derived and used. Invariant: no two pieces are encrypted with the same key, so a nonce is never needed.
 
+use quorate_go_compat::saved;
 use rand::Rng;
 use rand::rngs::StdRng;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
@@ -18,22 +19,43 @@ pub(crate) const TAG_BYTES: usize = 16;
 
 /// The key of a backup.
 #[derive(Clone)]
-pub struct Key([u8; 32]);
+pub struct Key {
+    /// The keys that a file can stand for. The first one encrypts. Releases up to 0.4.0 took a byte order mark for a part of the
+    /// secret, and their backups need one of the others.
+    readings: [[u8; 32]; 3],
+}
 
 impl Key {
-    /// Of a file's contents; white space around them does not count.
+    /// Of a file's contents. White space around them, a byte order mark and UTF-16 make no difference.
     pub fn of(contents: &[u8]) -> Result<Self, String> {
-        let secret = contents.trim_ascii();
-        if secret.len() < SECRET_BYTES_MIN {
-            return Err(format!("the key has {} characters; it needs {SECRET_BYTES_MIN}, at random", secret.len()));
+        let raw = contents.trim_ascii();
+        if raw.len() < SECRET_BYTES_MIN {
+            return Err(format!("the key has {} characters; it needs {SECRET_BYTES_MIN}, at random", raw.len()));
         }
-        Ok(Self(blake3::derive_key(CONTEXT, secret)))
+
+        let text = saved::text(contents);
+        let secret = text.as_ref().map_or(raw, |text| text.as_bytes().trim_ascii());
+        let marked = ["\u{feff}".as_bytes(), secret].concat();
+        Ok(Self { readings: [secret, raw, &marked].map(|secret| blake3::derive_key(CONTEXT, secret)) })
     }
 
     /// Names the key without revealing it; never 0.
     pub fn id(&self) -> u64 {
-        let derived = blake3::derive_key(ID_CONTEXT, &self.0);
+        let derived = blake3::derive_key(ID_CONTEXT, &self.readings[0]);
         u64::from_le_bytes(*derived.first_chunk().expect("it has thirty-two bytes")).max(1)
+    }
+
+    /// Returns the reading of the file that has this id, or else the same key.
+    pub fn for_id(&self, id: u64) -> Self {
+        self.each_reading().find(|key| key.id() == id).unwrap_or_else(|| self.clone())
+    }
+
+    pub(crate) fn each_reading(&self) -> impl Iterator<Item = Self> {
+        (0..self.readings.len()).map(|index| {
+            let mut key = self.clone();
+            key.readings.swap(0, index);
+            key
+        })
     }
 
     pub(crate) fn draw_salt(random: &mut StdRng) -> [u8; SALT_BYTES] {
@@ -43,7 +65,7 @@ impl Key {
     }
 
     fn of_piece(&self, salt: &[u8]) -> LessSafeKey {
-        let key = blake3::keyed_hash(&self.0, salt);
+        let key = blake3::keyed_hash(&self.readings[0], salt);
         LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key.as_bytes()).expect("the length is right"))
     }
 
@@ -66,6 +88,11 @@ pub fn id_of(key: Option<&Key>) -> u64 {
     key.map_or(0, Key::id)
 }
 
+/// Whether this key, or the lack of one, is what an id asks for.
+pub fn fits(key: Option<&Key>, id: u64) -> bool {
+    key.map_or(0, |key| key.for_id(id).id()) == id
+}
+
 /// An id as people read it.
 pub fn describe(key_id: u64) -> String {
     if key_id == 0 { "no key".to_owned() } else { format!("key {key_id:016x}") }
@@ -76,4 +103,30 @@ pub(crate) fn checksum(head: &[u8], body: &[u8]) -> [u8; TAG_BYTES] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(head).update(body);
     *hasher.finalize().as_bytes().first_chunk().expect("it has thirty-two bytes")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::piece::{Pieces, Press};
+    use rand::SeedableRng;
+
+    const SECRET: &str = "0123456789abcdef0123456789abcdef";
+
+    #[test]
+    fn a_key_is_the_same_however_it_was_saved_and_opens_what_its_bytes_have_sealed() {
+        let marked = format!("\u{feff}{SECRET}\r\n");
+        for file in [marked.encode_utf16().flat_map(u16::to_le_bytes).collect(), marked.into_bytes()] {
+            let key = Key::of(&file).unwrap();
+            assert_eq!(key.id(), Key::of(SECRET.as_bytes()).unwrap().id());
+
+            let of_bytes = Key { readings: [blake3::derive_key(CONTEXT, file.trim_ascii()); 3] };
+            assert!(fits(Some(&key), of_bytes.id()) && !fits(Some(&key), 0));
+
+            let mut press = Press { key: Some(of_bytes), random: StdRng::seed_from_u64(1) };
+            let mut pieces = Pieces::new(Some(key));
+            pieces.add(&press.make(Default::default(), b"body"));
+            assert_eq!(pieces.next_piece().unwrap().unwrap().1, "body");
+        }
+    }
 }

@@ -140,6 +140,14 @@ impl Pieces {
             body
         } else {
             let key = self.key.as_ref().ok_or(PieceError::NoKey)?;
+            let key = match told.key_id {
+                // A failed attempt spoils the bytes, so a piece that names no key is tried on copies.
+                0 => key
+                    .each_reading()
+                    .find(|key| key.open(&told.salt, head, &mut sealed.to_vec()).is_some())
+                    .ok_or(PieceError::WrongKey)?,
+                id => key.for_id(id),
+            };
             if told.key_id != 0 && told.key_id != key.id() {
                 return Err(PieceError::OtherKey { needed: told.key_id, given: key.id() });
             }

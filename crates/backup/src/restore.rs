@@ -105,7 +105,7 @@ impl<'a> Source<'a> {
     }
 
     fn has_right_key(&self) -> bool {
-        self.plan.run.manifest.as_ref().is_some_and(|manifest| manifest.key_id == crate::key::id_of(self.key.as_ref()))
+        self.plan.run.manifest.as_ref().is_some_and(|manifest| crate::key::fits(self.key.as_ref(), manifest.key_id))
     }
 
     /// The index and the term of the last entry that it leads to, and the revision there. A copy's name has no term, which is then 0.

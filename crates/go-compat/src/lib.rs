@@ -16,6 +16,7 @@ mod number;
 pub mod percent;
 mod quote;
 mod rfc3339;
+pub mod saved;
 pub mod urls;
 pub mod word;
 
@@ -25,5 +26,5 @@ pub use flags_help::flags_help;
 pub use list::parse_list;
 pub use moment::Moment;
 pub use number::{count, counted, lease_text, parse_bool, parse_int, parse_uint, size_text};
-pub use quote::{backquote, escape, hex, is_printable, quote, unquote_prefix};
+pub use quote::{backquote, escape, hex, is_printable, quote, shell_word, unquote_prefix};
 pub use rfc3339::{parse_time, since_1970_ns, time_text};

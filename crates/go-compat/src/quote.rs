@@ -28,6 +28,17 @@ pub fn backquote(text: &str) -> String {
     if word::is_text(text) && !text.contains(is_hidden) { format!("`{text}`") } else { quote(&word::bytes(text)) }
 }
 
+/// Returns a word as a shell reads it back. One that a terminal cannot show gets the form `$'...'`.
+pub fn shell_word(text: &str) -> String {
+    if !text.is_empty() && text.chars().all(|letter| letter.is_alphanumeric() || "/._-:,".contains(letter)) {
+        text.to_owned()
+    } else if word::is_text(text) && !text.contains(char::is_control) {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    } else {
+        format!("$'{}'", word::bytes(text).escape_ascii())
+    }
+}
+
 fn quote_character(character: char, quoted: &mut String) {
     match character {
         '"' => quoted.push_str("\\\""),

@@ -193,6 +193,7 @@ pub struct Shipper {
 impl Shipper {
     /// `log` reads the member's own log. `random` draws tokens, and what encryption needs.
     pub fn new(member: Member, order: BackupOrder, log: LogReader, random: StdRng) -> Self {
+        let member = Member { key: member.key.map(|key| key.for_id(order.key_id)), ..member };
         let (folder, press) = (names::folder(&order), Press { key: member.key.clone(), random });
         let (mark, role) = (BackupMark::default(), Role::Standby(Standby::default()));
         Self { member, order, folder, mark, log, press, pace: Pace::new(), has_knocked: false, role }

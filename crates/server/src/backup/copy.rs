@@ -81,7 +81,8 @@ impl Chores {
 fn copy(backup: &Backup, runtime: &Handle, order: &BackupOrder) -> anyhow::Result<()> {
     let (started, storage) = (Instant::now(), open(&order.url, Purpose::Upload)?);
     let moment = runtime.block_on(backup.handle.moment())?;
-    let press = &mut Press { key: backup.member.key.clone(), random: rand::make_rng::<StdRng>() };
+    let key = backup.member.key.as_ref().map(|key| key.for_id(order.key_id));
+    let press = &mut Press { key, random: rand::make_rng::<StdRng>() };
     let bytes = base::write(&storage, order, backup.member.cluster_id, &moment, unix_s(&backup.handle), press)?;
 
     let (revision, took) = (moment.checkpoint().revision, quorate_go_compat::duration_text(started.elapsed()));

@@ -9,12 +9,12 @@ const MERGE_KEY: &str = "<<";
 
 /// The first document of a file.
 pub(super) fn read(bytes: &[u8]) -> Result<Value, String> {
-    let text = decode(bytes).ok_or("it is neither UTF-8, nor UTF-16 with a byte order mark")?;
+    let text = quorate_go_compat::saved::text(bytes).map_err(|error| error.to_string())?;
     if let Some(name) = ambiguous_anchor(&text) {
         return Err(format!("the anchor &{name} is defined twice: give each anchor a name of its own"));
     }
 
-    let document = serde_yaml_ng::Deserializer::from_str(text.trim_start_matches('\u{feff}')).next();
+    let document = serde_yaml_ng::Deserializer::from_str(&text).next();
     document.map_or(Ok(Value::Null), |document| {
         Merged::deserialize(document).map(|merged| merged.0).map_err(|error| error.to_string())
     })
@@ -29,16 +29,6 @@ fn ambiguous_anchor(text: &str) -> Option<&str> {
 
     let mut seen = HashSet::new();
     earlier.iter().copied().find(|name| !seen.insert(*name) && !name.is_empty() && text.contains(&format!("*{name}")))
-}
-
-fn decode(bytes: &[u8]) -> Option<String> {
-    let unit: fn([u8; 2]) -> u16 = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes.to_vec()).ok(),
-    };
-    let (pairs, []) = bytes.as_chunks() else { return None };
-    char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<_, _>>().ok()
 }
 
 /// A value without merge keys.
