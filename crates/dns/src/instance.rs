@@ -15,6 +15,8 @@ const NAME_BYTES_MAX: usize = 253;
 const VALUE_BYTES_MAX: usize = 64 << 10;
 /// The longest text of a record.
 const TEXT_BYTES_MAX: usize = 4 << 10;
+/// The most tags of an instance.
+pub const TAGS_MAX: usize = 64;
 
 /// The host of an instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +27,7 @@ pub enum Host {
     Name(String),
 }
 
-/// An instance of a service. All fields but `host`, `port` and `metadata` come only from CoreDNS's form.
+/// An instance of a service. All fields but `host`, `port`, `metadata` and `tags` come only from CoreDNS's form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Instance {
     /// The host. A record that holds only a text has none.
@@ -34,6 +36,8 @@ pub struct Instance {
     pub port: u16,
     /// The value's `Metadata`, or null.
     pub metadata: Value,
+    /// The value's `Tags`.
+    pub tags: Vec<String>,
     /// The priority of its SRV or MX record, or 0 for the default.
     pub priority: u16,
     /// The weight of its SRV record, or 0 for the default.
@@ -55,6 +59,9 @@ pub enum Malformed {
     /// The host or the port is wrong.
     #[error("its address is not HOST or HOST:PORT, with an IP address or a domain name as the host")]
     Address,
+    /// The host stands for all addresses of a machine.
+    #[error("its address is one to listen on, such as 0.0.0.0, at which no client reaches it")]
+    Wildcard,
     /// The value is too large.
     #[error("its value is larger than 64 KiB, or its text than 4 KiB")]
     TooLarge,
@@ -66,6 +73,7 @@ pub enum Malformed {
 struct Stored {
     addr: String,
     metadata: Value,
+    tags: Value,
     host: String,
     port: u16,
     priority: u16,
@@ -105,12 +113,23 @@ impl Instance {
             return Err(Malformed::Form);
         };
 
+        // A record of CoreDNS without a port may block a name with such an address.
+        if host.as_ref().is_some_and(Host::is_wildcard) && (port != 0 || !stored.addr.is_empty()) {
+            return Err(Malformed::Wildcard);
+        }
+
+        let tags = tags_of(&stored.tags).map(str::to_owned).collect();
         let Stored { metadata, priority, weight, text, mail, ttl, .. } = stored;
-        Ok(Self { host, port, metadata, priority, weight, text, is_mail: mail, ttl_s: ttl })
+        Ok(Self { host, port, metadata, tags, priority, weight, text, is_mail: mail, ttl_s: ttl })
     }
 }
 
 impl Host {
+    /// Returns whether this is `0.0.0.0` or `::`.
+    pub fn is_wildcard(&self) -> bool {
+        matches!(self, Self::Address(address) if address.is_unspecified())
+    }
+
     /// Reads an IP address or a domain name.
     pub fn parse(text: &str) -> Option<Self> {
         if let Ok(address) = text.parse::<IpAddr>() {
@@ -168,6 +187,17 @@ pub fn label(part: &[u8]) -> String {
     part[..LABEL_BYTES_MAX - checksum.len()].iter().map(letter).chain(checksum.chars()).collect()
 }
 
+/// Returns whether a text can be a tag. A tag needs no quotes in a list or in a configuration.
+pub fn is_tag(text: &str) -> bool {
+    (1..=NAME_BYTES_MAX).contains(&text.len())
+        && text.bytes().all(|byte| is_label_byte(byte) || b".:/=".contains(&byte))
+}
+
+/// Returns the tags in the field `Tags` of a value. Other programs may use that field in other ways, so the rest is ignored.
+pub fn tags_of(field: &Value) -> impl Iterator<Item = &str> {
+    field.as_array().into_iter().flatten().filter_map(Value::as_str).filter(|tag| is_tag(tag)).take(TAGS_MAX)
+}
+
 fn is_label_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_')
 }
@@ -203,6 +233,15 @@ mod tests {
         for text in [":80", "a:b", "a:65536", "10.0.0.256:80", "a b:80", "a\\n:80", "a..b", "[a]:80", "fd00::7:80:x"] {
             assert_eq!(address(&format!(r#"{{"Addr":"{text}"}}"#)), Err(Malformed::Address), "{text}");
         }
+    }
+
+    #[test]
+    fn an_address_to_listen_on_is_no_instance() {
+        for text in ["0.0.0.0:80", "0.0.0.0", "[::]:80", "http://[::ffff:0.0.0.0]/"] {
+            assert_eq!(address(&format!(r#"{{"Addr":"{text}"}}"#)), Err(Malformed::Wildcard), "{text}");
+        }
+        assert_eq!(address(r#"{"host":"0.0.0.0","port":80}"#), Err(Malformed::Wildcard));
+        assert_eq!(address(r#"{"host":"0.0.0.0"}"#).as_deref(), Ok("0.0.0.0 0"));
     }
 
     #[test]

@@ -220,7 +220,7 @@ impl Server {
         let (ready, readiness) = watch::channel(false);
         let mut clients = listeners.serve(&config, &member, &server, desk, &readiness, &stopped);
         if let Some(dns) = dns {
-            dns.start(handle.reader().clone(), server.metrics.clone(), readiness.clone())?;
+            dns.start(&handle, server.metrics.clone(), readiness.clone())?;
         }
 
         let served = std::mem::take(&mut clients.served);

@@ -175,3 +175,27 @@ func TestWrongSettingsEndTheStart(t *testing.T) {
 		}
 	}
 }
+
+func TestAHostNameComesWithItsAddress(t *testing.T) {
+	address := Address(t)
+	s := newScene(t, "--quorate-dns-listen="+address)
+	s.put("services/web/a", instance("localhost:80"))
+	awaitAnswer(t, address, web, dns.TypeA, "127.0.0.1, localhost.")
+	s.put("services/web/b", instance("10.0.0.2:80"))
+	awaitAnswer(t, address, web, dns.TypeA, "10.0.0.2, 127.0.0.1")
+}
+
+func TestAMemberWithABoundOnTheAgeFailsWithoutAQuorum(t *testing.T) {
+	t.Parallel()
+	addresses := map[*Server]string{}
+	c := StartClusterOf(t, Programs(t).Server, 2, func(member *Server) {
+		addresses[member] = Address(t)
+		member.AddFlags("--quorate-dns-listen="+addresses[member], "--quorate-dns-max-age=2s")
+	})
+	address, other := addresses[c.Members[0]], c.Members[1]
+	awaitAnswer(t, address, web, dns.TypeA, "NXDOMAIN")
+	other.Kill()
+	awaitAnswer(t, address, web, dns.TypeA, "SERVFAIL")
+	c.Start(other)
+	awaitAnswer(t, address, web, dns.TypeA, "NXDOMAIN")
+}

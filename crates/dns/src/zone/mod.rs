@@ -4,15 +4,18 @@
 //! below it, so `web.ZONE` lists every instance. A record is entered under each of these names when its key is written. A query is
 //! then one lookup in a hash table, whatever the size of the zone.
 
+mod hosts;
 mod query;
 mod records;
 #[cfg(test)]
 mod tests;
 
+pub use hosts::{HostName, Hosts};
 pub use query::{QUERY_BYTES_MAX, Transport};
 
 use crate::instance::{Host, Instance, Malformed, label};
-use hickory_proto::rr::{Name, RecordType};
+use hickory_proto::rr::{Name, RData, RecordType};
+use hosts::HOST_BYTES;
 use indexmap::IndexMap;
 use records::{Data, records_of};
 use std::collections::HashMap;
@@ -26,6 +29,10 @@ const RECORD_BYTES: usize = 320;
 const PLACE_BYTES: usize = 64;
 /// The same for a name that a key may be the only one to have.
 const NAME_BYTES: usize = 256;
+
+/// The paths below which CoreDNS keeps the addresses of the zone's own name, and its name servers.
+const APEX: &Path = "dns/apex/";
+const NAME_SERVERS: &Path = "dns/ns/";
 
 /// The name of a zone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,20 +73,26 @@ struct Place {
     /// Whether the origin itself has the key's records. That holds only for keys that name the zone, as CoreDNS's do, because the
     /// others below such a prefix belong to other domains.
     is_at_origin: bool,
+    /// The names `_TAG.SERVICE` of its tags.
+    tagged: Vec<Box<Path>>,
 }
 
 /// A key that is in the zone.
 struct Entry {
     place: Place,
     records: Vec<Arc<Data>>,
+    /// Its host name, if that is outside the zone.
+    host: Option<Name>,
     bytes: usize,
 }
 
 /// The names and records of a zone.
 pub struct Zone {
     origin: Name,
-    /// Whether a key may begin with the zone's own labels.
-    takes_whole_names: bool,
+    /// Whether the keys are laid out for CoreDNS: they may begin with the zone's own labels, and describe the zone itself.
+    is_of_coredns: bool,
+    /// Whether the prefix ends in the zone's labels.
+    prefix_names_zone: bool,
     entries: HashMap<Box<[u8]>, Entry>,
     /// A name exists exactly while it has a set here, and no set is empty.
     names: HashMap<Box<Path>, Vec<(RecordType, RecordSet)>>,
@@ -89,22 +102,27 @@ pub struct Zone {
     is_partial: bool,
     /// The serial number of the SOA record.
     pub serial: u32,
+    /// The host names outside the zone, whose addresses the server must enter.
+    pub hosts: Hosts,
 }
 
 impl Zone {
     /// Creates an empty zone for the keys below a prefix.
     pub fn new(Origin(origin): Origin, prefix: &[u8]) -> Self {
+        let labels: String = origin.iter().rev().map(|part| format!("/{}", label(part))).collect();
         Self {
             origin,
             // The prefixes of CoreDNS begin with a slash. Under any other, the owner of a service that is named like the zone's last
             // label could add addresses to every other service.
-            takes_whole_names: prefix.starts_with(b"/"),
+            is_of_coredns: prefix.starts_with(b"/"),
+            prefix_names_zone: prefix.ends_with(format!("{labels}/").as_bytes()),
             entries: HashMap::new(),
             names: HashMap::new(),
             bytes: 0,
             bytes_max: BYTES_MAX,
             is_partial: false,
             serial: 0,
+            hosts: Hosts::default(),
         }
     }
 
@@ -118,16 +136,39 @@ impl Zone {
     /// # Errors
     /// The key cannot be published. Its earlier records are gone all the same.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), Skipped> {
-        self.delete(key);
+        // The earlier host leaves last, so that a key that keeps its host also keeps the addresses.
+        let earlier_host = self.remove(key);
+        let entered = self.enter(key, value);
+        if let Some(host) = earlier_host {
+            self.hosts.remove(&host);
+        }
+        entered
+    }
 
-        let (place, name) = self.name_of(key).ok_or(Skipped::Name)?;
+    /// Removes a key, which is given without the prefix.
+    pub fn delete(&mut self, key: &[u8]) {
+        if let Some(host) = self.remove(key) {
+            self.hosts.remove(&host);
+        }
+    }
+
+    fn enter(&mut self, key: &[u8], value: &[u8]) -> Result<(), Skipped> {
+        let (mut place, name) = self.name_of(key).ok_or(Skipped::Name)?;
         let instance = Instance::parse(value)?;
-        let records: Vec<Arc<Data>> = records_of(&instance, &name).into_iter().map(Arc::new).collect();
+        place.tag(&instance.tags);
+
+        let is_name_server = self.is_of_coredns && place.path.starts_with(NAME_SERVERS);
+        let records: Vec<Arc<Data>> = records_of(&instance, &name, is_name_server).into_iter().map(Arc::new).collect();
+        let host = records.iter().find_map(|record| match &record.data {
+            RData::CNAME(target) if !self.origin.zone_of(target) => Some(target.0.clone()),
+            _ => None,
+        });
 
         let places: usize = place.names().map(|name| PLACE_BYTES * records.len() + name.len()).sum();
         let new_names = place.names().filter(|name| !self.names.contains_key(*name)).count();
         let texts = key.len() + instance.text.len() + (place.path.len() + NAME_BYTES) * records.len();
         let bytes = KEY_BYTES + RECORD_BYTES * records.len() + NAME_BYTES * records.len() * new_names + places + texts;
+        let bytes = bytes + host.as_ref().map_or(0, |_| HOST_BYTES);
         if self.bytes + bytes > self.bytes_max {
             self.is_partial = true;
             return Err(Skipped::Full);
@@ -146,14 +187,17 @@ impl Zone {
             }
         }
 
+        if let Some(host) = &host {
+            self.hosts.add(host);
+        }
         self.bytes += bytes;
-        self.entries.insert(key.into(), Entry { place, records, bytes });
+        self.entries.insert(key.into(), Entry { place, records, host, bytes });
         Ok(())
     }
 
-    /// Removes a key, which is given without the prefix.
-    pub fn delete(&mut self, key: &[u8]) {
-        let Some(Entry { place, records, bytes }) = self.entries.remove(key) else { return };
+    /// Removes the records of a key, and returns its host, which is still entered.
+    fn remove(&mut self, key: &[u8]) -> Option<Name> {
+        let Entry { place, records, host, bytes } = self.entries.remove(key)?;
         self.bytes -= bytes;
 
         for name in place.names() {
@@ -176,11 +220,14 @@ impl Zone {
                 self.names.remove(name);
             }
         }
+        host
     }
 
     fn name_of(&self, key: &[u8]) -> Option<(Place, Name)> {
         let mut labels = Vec::new();
-        for part in key.split(|&byte| byte == b'/') {
+        // A slash at the end adds no part.
+        for part in key.split_inclusive(|&byte| byte == b'/') {
+            let part = part.strip_suffix(b"/").unwrap_or(part);
             if part.is_empty() || labels.len() > u8::MAX.into() {
                 return None;
             }
@@ -189,14 +236,19 @@ impl Zone {
 
         // The keys of CoreDNS begin with the zone's own labels.
         let own = self.origin.iter().len();
-        let is_whole = self.takes_whole_names
+        let is_whole = self.is_of_coredns
             && labels.len() >= own
             && self.origin.iter().rev().eq(labels[..own].iter().map(String::as_bytes));
         let labels = &labels[if is_whole { own } else { 0 }..];
 
+        let is_at_origin = is_whole || self.is_of_coredns && self.prefix_names_zone;
+        if labels.is_empty() && !is_at_origin {
+            return None;
+        }
+
         let name = Name::from_labels(labels.iter().rev().map(String::as_bytes).chain(self.origin.iter())).ok()?;
         let path: String = labels.iter().flat_map(|label| [label, "/"]).collect();
-        Some((Place { path: path.into(), is_at_origin: is_whole }, name))
+        Some((Place { path: path.into(), is_at_origin, tagged: Vec::new() }, name))
     }
 
     fn set(&self, path: &Path, kind: RecordType) -> Option<&RecordSet> {
@@ -205,9 +257,16 @@ impl Zone {
 }
 
 impl Place {
+    /// Adds a name for each tag. Its underscore keeps it apart from the names of instances, and makes HAProxy ask for SRV records.
+    fn tag(&mut self, tags: &[String]) {
+        let Some((service, _)) = self.path.trim_end_matches('/').rsplit_once('/') else { return };
+        let path = |tag| format!("{service}/{}/", label(format!("_{tag}").as_bytes())).into();
+        self.tagged = tags.iter().map(path).collect();
+    }
+
     /// Returns the names under which the key's records are entered.
     fn names(&self) -> impl Iterator<Item = &Path> {
         let below = self.path.match_indices('/').map(|(end, _)| &self.path[..=end]);
-        self.is_at_origin.then_some("").into_iter().chain(below)
+        self.is_at_origin.then_some("").into_iter().chain(below).chain(self.tagged.iter().map(|path| &**path))
     }
 }

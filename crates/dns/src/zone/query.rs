@@ -4,18 +4,19 @@
 //! the response is marked as truncated.
 
 use super::records::TTL_S;
-use super::{Path, Zone};
+use super::{APEX, NAME_SERVERS, Path, Zone};
 use hickory_proto::op::{Edns, Header, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
-use hickory_proto::rr::rdata::{NS, SOA, SRV};
+use hickory_proto::rr::rdata::{CNAME, NS, SOA, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable, BinDecoder, BinEncodable, BinEncoder};
 use std::collections::HashSet;
 
 /// The largest query that is read. A real one has less than 500 bytes.
 pub const QUERY_BYTES_MAX: usize = 1_232;
-/// The largest response over UDP without EDNS, and with it. The latter passes every usual network unfragmented.
+/// The largest response over UDP without EDNS, and with it. Within these bounds the client's size counts, since HAProxy does not
+/// turn to TCP, and takes a truncated answer for all instances.
 const UDP_BYTES: u16 = 512;
-const EDNS_BYTES_MAX: u16 = 1_232;
+const EDNS_BYTES_MAX: u16 = 16 << 10;
 /// The smallest record in a response, which is an IPv4 address with a compressed name.
 const RECORD_BYTES_MIN: u16 = 16;
 /// The most records of one type in a response over TCP.
@@ -71,7 +72,7 @@ impl Zone {
         };
         response.edns = request.edns.as_ref().map(|asked| {
             let mut edns = Edns::new();
-            edns.set_max_payload(EDNS_BYTES_MAX).set_dnssec_ok(asked.flags().dnssec_ok);
+            edns.set_max_payload(QUERY_BYTES_MAX as u16).set_dnssec_ok(asked.flags().dnssec_ok);
             edns
         });
 
@@ -127,13 +128,13 @@ impl Zone {
                 return code;
             }
 
-            let Some(alias) = self.alias(&name, &located) else { break };
+            let Some(alias) = self.alias(&name, &located, query.query_type) else { break };
             let RData::CNAME(target) = &alias.data else { break };
             name = target.0.clone();
             response.answers.push(alias);
 
-            // The client follows an alias that leaves the zone.
             if !self.origin.zone_of(&name) {
+                response.answers.extend(self.addresses_of_host(&name, query.query_type, count));
                 return code;
             }
             if response.answers.len() >= ALIASES_MAX {
@@ -188,10 +189,15 @@ impl Zone {
             RecordType::SRV => self.draw(name, path, kind, count),
             _ if located.is_service => Vec::new(),
             RecordType::SOA if path.is_empty() => vec![self.soa(name)],
-            RecordType::NS if path.is_empty() => {
-                vec![Record::from_rdata(name.clone(), TTL_S, RData::NS(NS(self.origin.clone())))]
+            // Below the origin, such a record would delegate a part of the zone.
+            RecordType::NS if !path.is_empty() => Vec::new(),
+            RecordType::NS if self.set(NAME_SERVERS, kind).is_some() => self.draw(name, NAME_SERVERS, kind, count),
+            RecordType::NS => vec![Record::from_rdata(name.clone(), TTL_S, RData::NS(NS(self.origin.clone())))],
+            RecordType::A | RecordType::AAAA if !self.is_alias(located) => {
+                let has_apex = path.is_empty() && self.is_of_coredns && self.names.contains_key(APEX);
+                self.addresses(name, if has_apex { APEX } else { path }, kind, count)
             }
-            RecordType::CNAME => self.alias(name, located).into_iter().collect(),
+            RecordType::CNAME => self.alias(name, located, kind).into_iter().collect(),
             // One set is a whole answer to ANY (RFC 8482).
             RecordType::ANY => {
                 let kinds = [RecordType::A, RecordType::AAAA, RecordType::CNAME, RecordType::TXT, RecordType::SOA];
@@ -202,17 +208,54 @@ impl Zone {
         }
     }
 
-    /// Returns one of the host names of a name's instances, if none of them has an address.
-    fn alias(&self, name: &Name, located: &Located) -> Option<Record> {
-        let path = located.path.as_str();
+    /// Returns the addresses of a name's instances, also of those that have host names.
+    fn addresses(&self, name: &Name, path: &Path, kind: RecordType, count: usize) -> Vec<Record> {
+        let mut records = self.draw(name, path, kind, count);
+        let aliases = self.draw(name, path, RecordType::CNAME, count);
+        let Some(alias_ttl_s) = aliases.first().map(|alias| alias.ttl) else { return records };
+
+        for target in aliases.iter().filter_map(target_of) {
+            records.extend(self.addresses_of_host(target, kind, count));
+            if records.len() >= 2 * count {
+                break;
+            }
+        }
+
+        let ttl_s = records.iter().map(|record| record.ttl).fold(alias_ttl_s, u32::min);
+        // The order of a hash set is random, as that of an answer must be.
+        let distinct: HashSet<RData> = records.into_iter().map(|record| record.data).collect();
+        distinct.into_iter().take(count).map(|data| Record::from_rdata(name.clone(), ttl_s, data)).collect()
+    }
+
+    /// Returns the addresses of a host inside or outside the zone.
+    fn addresses_of_host(&self, host: &Name, kind: RecordType, count: usize) -> Vec<Record> {
+        if self.origin.zone_of(host) {
+            return self.locate(host).map(|located| self.draw(host, &located.path, kind, count)).unwrap_or_default();
+        }
+        self.hosts.records(host, kind).map(|data| Record::from_rdata(host.clone(), TTL_S, data)).collect()
+    }
+
+    /// Returns whether a name stands for one of its instances' host names, because none of them has an address.
+    fn is_alias(&self, Located { path, is_service }: &Located) -> bool {
         let has_address = [RecordType::A, RecordType::AAAA].into_iter().any(|kind| self.set(path, kind).is_some());
-        if has_address || located.is_service || path.is_empty() {
+        !(has_address || *is_service || path.is_empty())
+    }
+
+    /// Returns one of the host names of a name that is an alias, for a query of this `kind`.
+    fn alias(&self, name: &Name, located: &Located, kind: RecordType) -> Option<Record> {
+        if !self.is_alias(located) {
             return None;
         }
 
-        // A host name within the zone may have gone, and another instance is then the better choice.
-        let is_gone = |alias: &Record| matches!(&alias.data, RData::CNAME(target) if self.origin.zone_of(target) && self.locate(target).is_none());
-        self.draw(name, path, RecordType::CNAME, ALIASES_MAX).into_iter().min_by_key(is_gone)
+        // A host name may have gone, and another instance is then the better choice.
+        let is_gone = |host: &Name| match self.origin.zone_of(host) {
+            true => self.locate(host).is_none(),
+            false => self.hosts.records(host, kind).next().is_none(),
+        };
+        let aliases = self.draw(name, &located.path, RecordType::CNAME, ALIASES_MAX);
+        aliases.into_iter().min_by_key(|alias| {
+            target_of(alias).map(|host| (is_gone(host), is_gone(host) && self.origin.zone_of(host)))
+        })
     }
 
     fn draw(&self, name: &Name, path: &Path, kind: RecordType, count: usize) -> Vec<Record> {
@@ -238,18 +281,13 @@ impl Zone {
         fitting.map(|record| Record::from_rdata(name.clone(), ttl_s, record.data.clone())).collect()
     }
 
-    /// Returns the addresses of the SRV records' targets in the zone, or none if they are more than `count`.
+    /// Returns the addresses of the records' targets, or none if they are more than `count`.
     fn addresses_of_targets(&self, records: &[Record], count: usize) -> Vec<Record> {
         let mut addresses = Vec::new();
         let mut seen = HashSet::new();
-        for record in records {
-            let RData::SRV(SRV { target, .. }) = &record.data else { break };
-            if let Some(Located { path, .. }) = self.origin.zone_of(target).then(|| self.locate(target)).flatten()
-                && seen.insert(path.clone())
-            {
-                addresses.extend(self.draw(target, &path, RecordType::A, count));
-                addresses.extend(self.draw(target, &path, RecordType::AAAA, count));
-            }
+        for target in records.iter().filter_map(target_of).filter(|target| seen.insert(*target)) {
+            addresses.extend(self.addresses_of_host(target, RecordType::A, count));
+            addresses.extend(self.addresses_of_host(target, RecordType::AAAA, count));
             if addresses.len() >= count {
                 return Vec::new();
             }
@@ -260,6 +298,14 @@ impl Zone {
     fn soa(&self, name: &Name) -> Record {
         let soa = SOA::new(self.origin.clone(), Name::root(), self.serial, REFRESH_S, RETRY_S, EXPIRE_S, TTL_S);
         Record::from_rdata(name.clone(), TTL_S, RData::SOA(soa))
+    }
+}
+
+/// Returns the host that a record points to.
+fn target_of(record: &Record) -> Option<&Name> {
+    match &record.data {
+        RData::SRV(SRV { target, .. }) | RData::CNAME(CNAME(target)) | RData::NS(NS(target)) => Some(target),
+        _ => None,
     }
 }
 

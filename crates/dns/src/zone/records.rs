@@ -1,7 +1,7 @@
 //! The records that one instance has.
 
 use crate::instance::{Host, Instance};
-use hickory_proto::rr::rdata::{CNAME, MX, SRV, TXT};
+use hickory_proto::rr::rdata::{CNAME, MX, NS, SRV, TXT};
 use hickory_proto::rr::{Name, RData};
 use std::net::IpAddr;
 
@@ -24,7 +24,7 @@ pub(super) struct Data {
 }
 
 /// Returns the records of an instance that has the name `own`. It has at least one, and at most one of each type.
-pub(super) fn records_of(instance: &Instance, own: &Name) -> Vec<Data> {
+pub(super) fn records_of(instance: &Instance, own: &Name, is_name_server: bool) -> Vec<Data> {
     let or = |given: u16, default: u16| if given == 0 { default } else { given };
     let mut records = Vec::new();
 
@@ -38,6 +38,9 @@ pub(super) fn records_of(instance: &Instance, own: &Name) -> Vec<Data> {
             }
         };
         records.push(address);
+        if is_name_server {
+            records.push(RData::NS(NS(target.clone())));
+        }
 
         let priority = or(instance.priority, PRIORITY);
         if instance.is_mail {

@@ -131,7 +131,7 @@ fn a_large_set_is_shuffled_and_truncated_to_the_clients_size() {
 
     for kind in [RecordType::A, RecordType::SRV] {
         let mut asked = query("web.@", kind);
-        for (payload, bytes_max) in [(None, 512), (Some(100), 512), (Some(800), 800), (Some(4_096), 1_232)] {
+        for (payload, bytes_max) in [(None, 512), (Some(100), 512), (Some(800), 800), (Some(2_048), 2_048)] {
             asked.edns = payload.map(|payload| Edns::new().set_max_payload(payload).clone());
             let bytes = zone.respond(&asked.to_vec().unwrap(), Transport::Udp, true).unwrap();
             let response = Message::from_vec(&bytes).unwrap();
@@ -233,7 +233,7 @@ fn the_zone_follows_a_plain_list_of_keys() {
 fn keys_that_make_no_name_or_find_no_room_are_skipped() {
     let mut zone = zone(&[]);
     let value = br#"{"Addr":"10.0.0.1:80"}"#;
-    for key in ["", "web/", "/web", "web//a", &"x/".repeat(1_000), &format!("{}a", "abcdefg/".repeat(40))] {
+    for key in ["", "web//", "/web", "web//a", &"x/".repeat(1_000), &format!("{}a", "abcdefg/".repeat(40))] {
         assert_eq!(zone.put(key.as_bytes(), value), Err(Skipped::Name), "{key}");
     }
 
@@ -254,4 +254,71 @@ fn a_response_over_tcp_is_never_marked_as_truncated() {
 
     let response = send(&zone, &query("web.@", RecordType::SRV), Transport::Tcp);
     assert!((500..1_000).contains(&response.answers.len()) && !response.metadata.truncation);
+}
+
+#[test]
+fn a_client_with_a_large_buffer_gets_all_instances_over_udp() {
+    let mut zone = zone(&[]);
+    for (instances, payload, is_whole) in [(100, 8_192, true), (250, 16_384, true), (600, u16::MAX, false)] {
+        for number in 0..instances {
+            zone.put(format!("web/host-{number}").as_bytes(), br#"{"Addr":"10.0.0.1:80"}"#).unwrap();
+        }
+
+        let mut asked = query("_web._tcp.@", RecordType::SRV);
+        asked.edns = Some(Edns::new().set_max_payload(payload).clone());
+        let response = send(&zone, &asked, Transport::Udp);
+        assert_eq!((response.answers.len() == instances, response.metadata.truncation), (is_whole, !is_whole));
+    }
+}
+
+#[test]
+fn keys_describe_the_zone_itself_as_for_coredns() {
+    for (prefix, start) in [("/skydns/", "internal/quorate/"), ("/skydns/internal/quorate/", "")] {
+        let mut zone = Zone::new(Origin::parse("quorate.internal").unwrap(), prefix.as_bytes());
+        for (key, host, name, kind, expected) in [
+            ("", "10.0.0.9", "@", RecordType::A, "10.0.0.9"),
+            ("db/", "10.0.0.2", "db.@", RecordType::A, "10.0.0.2"),
+            ("db/x/", "10.0.0.3", "@", RecordType::A, "10.0.0.2, 10.0.0.3, 10.0.0.9"),
+            ("dns/apex/x", "10.0.0.1", "@", RecordType::A, "10.0.0.1"),
+            ("dns/ns/x", "10.0.0.53", "@", RecordType::NS, "x.ns.dns.@"),
+            ("dns/ns/y", "fd00::53", "ns.dns.@", RecordType::NS, ""),
+        ] {
+            zone.put(format!("{start}{key}").as_bytes(), format!(r#"{{"host":"{host}"}}"#).as_bytes()).unwrap();
+            assert_eq!(ask(&zone, name, kind), expected, "{prefix} {key}");
+        }
+
+        let response = send(&zone, &query("@", RecordType::NS), Transport::Udp);
+        assert_eq!(texts(&response.additionals), ["10.0.0.53", "fd00::53"]);
+    }
+}
+
+#[test]
+fn answers_bring_the_addresses_of_host_names() {
+    let mut zone =
+        zone(&[("db/a", "db1.test:1"), ("db/b", "gone.test:1"), ("mix/a", "db1.test:1"), ("mix/b", "10.0.0.2:1")]);
+    let host = zone.hosts.all().into_iter().find(|host| host.text() == "db1.test").unwrap();
+    zone.hosts.set(&host, &["10.0.0.1".parse().unwrap()]);
+    assert_eq!(ask(&zone, "mix.@", RecordType::A), "10.0.0.1, 10.0.0.2");
+
+    zone.delete(b"mix/a");
+    zone.put(b"db/a", br#"{"Addr":"db1.test:2"}"#).unwrap();
+    assert_eq!(ask(&zone, "db.@", RecordType::A), "10.0.0.1, db1.test.");
+    assert_eq!(texts(&send(&zone, &query("db.@", RecordType::SRV), Transport::Udp).additionals), ["10.0.0.1"]);
+
+    zone.delete(b"db/a");
+    zone.delete(b"db/b");
+    assert!(zone.hosts.all().is_empty() && zone.hosts.take_new().is_none());
+}
+
+#[test]
+fn a_tag_has_a_name() {
+    let mut zone = zone(&[
+        ("web/a", r#"{"Addr":"10.0.0.1:80","Tags":["v1.2","V1-2","b"]}"#),
+        ("web/b", r#"{"Addr":"10.0.0.2:80","Tags":"of another program"}"#),
+    ]);
+    assert_eq!(ask(&zone, "_v1-2.web.@", RecordType::SRV), "10 100 80 a.web.@");
+    assert_eq!(ask(&zone, "b.web.@", RecordType::A), "10.0.0.2");
+
+    zone.delete(b"web/a");
+    assert_eq!(ask(&zone, "_v1-2.web.@", RecordType::A), "NXDomain");
 }

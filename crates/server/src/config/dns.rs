@@ -21,6 +21,12 @@ pub(super) fn resolve(given: &Lookup<'_>) -> Result<Option<DnsSettings>, String>
         prefix.push(b'/');
     }
 
+    // A shorter bound would fail queries during every election.
+    let max_age = given.above_zero("quorate-dns-max-age");
+    if max_age.is_some_and(|age| age.as_secs() == 0) || given.text("quorate-dns-max-age").starts_with('-') {
+        return Err("--quorate-dns-max-age must be at least 1s, or 0 for no bound".to_owned());
+    }
+
     let address = given.text("quorate-dns-listen");
     if address.is_empty() {
         return Ok(None);
@@ -28,5 +34,5 @@ pub(super) fn resolve(given: &Lookup<'_>) -> Result<Option<DnsSettings>, String>
     let (host, port) = host_and_port(address).filter(|(host, _)| !host.contains([',', '/'])).ok_or_else(|| {
         format!("--quorate-dns-listen: {address:?} is not HOST:PORT; write one address like 10.0.0.1:8053")
     })?;
-    Ok(Some(DnsSettings { host: host.to_owned(), port, origin, prefix }))
+    Ok(Some(DnsSettings { host: host.to_owned(), port, origin, prefix, max_age }))
 }

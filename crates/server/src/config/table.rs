@@ -227,6 +227,7 @@ pub static FLAGS: &[Flag] = &[
     flag(Section::Features, "quorate-dns-listen", Kind::Text, "", Support::Served, "HOST:PORT at which DNS queries about registered services are answered, over UDP and TCP and without a login; empty: off."),
     flag(Section::Features, "quorate-dns-zone", Kind::Text, "quorate.internal", Support::Served, "The domain below which services have their names."),
     flag(Section::Features, "quorate-dns-prefix", Kind::Text, "services/", Support::Served, "The prefix of the keys that DNS publishes."),
+    flag(Section::Features, "quorate-dns-max-age", Kind::Duration, "0s", Support::Served, "Time without contact to a quorum after which DNS queries fail, so that resolvers ask another member; 0: never."),
     flag(Section::Features, "compaction-batch-limit", Kind::Int, "1000", Support::WithoutEffect, "Revisions that etcd removes in one step of compaction."),
     flag(Section::Features, "peer-skip-client-san-verification", Kind::Bool, "false", Support::Served, "Whether members' certificates may come from addresses that their alternative names do not lead to."),
     flag(Section::Features, "watch-progress-notify-interval", Kind::Duration, "10m0s", Support::Served, "Interval of progress messages to quiet watchers that asked for them."),

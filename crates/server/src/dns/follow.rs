@@ -92,7 +92,8 @@ impl Follower<'_> {
             yield_now().await;
         }
 
-        self.count(&mut zone, reply.revision);
+        self.announce(&mut zone, reply.revision);
+        zone.hosts.inherit(&self.published.zone.lock().hosts);
         *self.published.zone.lock() = zone;
         self.published.is_current.store(true, Relaxed);
         Ok(reply.revision)
@@ -143,7 +144,7 @@ impl Follower<'_> {
             self.enter(&mut zone, event.r#type(), &event.kv.unwrap_or_default());
         }
 
-        self.count(&mut zone, revision);
+        self.announce(&mut zone, revision);
         Ok(())
     }
 
@@ -164,10 +165,11 @@ impl Follower<'_> {
         }
     }
 
-    fn count(&self, zone: &mut Zone, revision: i64) {
+    fn announce(&self, zone: &mut Zone, revision: i64) {
         // Serial numbers wrap around (RFC 1982).
         zone.serial = revision as u32;
         self.published.metrics.counts.dns_keys.set(zone.keys() as i64);
+        self.published.changed.notify_waiters();
     }
 
     fn may_warn(&mut self) -> bool {

@@ -3,20 +3,25 @@
 //! It has a thread of its own with a low priority, and its own copy of the zone, which a watch keeps current. A query never touches
 //! the store, so it needs no quorum, and a flood of queries takes no lock that other clients need.
 
+mod age;
 mod follow;
+mod hosts;
 mod tcp;
 mod udp;
 
+use age::Age;
 use anyhow::Context;
 use parking_lot::Mutex;
 use quorate_dns::{Origin, Transport, Zone};
+use quorate_member::MemberHandle;
 use quorate_net::listen::listen_tcp;
 use quorate_net::thread::spawn_low_priority;
 use quorate_store::reader::StoreReader;
 use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use tokio::sync::watch;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
 
 /// The settings of the DNS server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +34,8 @@ pub struct DnsSettings {
     pub origin: Origin,
     /// `--quorate-dns-prefix`, with a slash at its end.
     pub prefix: Vec<u8>,
+    /// `--quorate-dns-max-age`, if it sets a bound.
+    pub max_age: Option<Duration>,
 }
 
 /// The sockets of the DNS server, before it serves them.
@@ -43,6 +50,9 @@ struct Published {
     zone: Mutex<Zone>,
     /// Whether the zone was read from a store that can be trusted, and has followed it since.
     is_current: AtomicBool,
+    /// Wakes the tasks that look up new host names.
+    changed: Notify,
+    age: Option<Arc<Age>>,
     reader: StoreReader,
     metrics: Arc<Metrics>,
 }
@@ -62,7 +72,7 @@ impl DnsServer {
     /// Serves queries until the process ends. They fail until `readiness` is true, since the store may be far behind until then.
     pub(crate) fn start(
         self,
-        reader: StoreReader,
+        member: &MemberHandle,
         metrics: Arc<Metrics>,
         readiness: watch::Receiver<bool>,
     ) -> anyhow::Result<()> {
@@ -76,7 +86,15 @@ impl DnsServer {
         };
 
         let zone = Mutex::new(Zone::new(settings.origin.clone(), settings.prefix.as_ref()));
-        let published = Arc::new(Published { zone, is_current: AtomicBool::new(false), reader, metrics });
+        let published = Arc::new(Published {
+            zone,
+            is_current: AtomicBool::new(false),
+            changed: Notify::new(),
+            age: settings.max_age.map(|max| Age::start(member.clone(), max)),
+            reader: member.reader().clone(),
+            metrics,
+        });
+        runtime.spawn(hosts::run(published.clone()));
         runtime.spawn(udp::serve(udp, published.clone()));
         runtime.spawn(tcp::serve(tcp, published.clone()));
 
@@ -89,7 +107,8 @@ impl DnsServer {
 impl Published {
     fn respond(&self, message: &[u8], transport: Transport) -> Option<Vec<u8>> {
         self.metrics.counts.dns_queries.increment();
-        self.zone.lock().respond(message, transport, self.is_current())
+        let is_recent = self.age.as_ref().is_none_or(|age| age.is_within_bound());
+        self.zone.lock().respond(message, transport, self.is_current() && is_recent)
     }
 
     /// Returns whether the zone can be trusted. The zone must be read again if its store turned out wrong.

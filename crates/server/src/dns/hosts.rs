@@ -1,0 +1,56 @@
+//! Looks up the host names of instances with the machine's resolver. No query starts a lookup, or waits for one.
+
+use super::Published;
+use dns_lookup::{LookupErrorKind, getaddrinfo};
+use futures::future::join_all;
+use futures::stream::{self, StreamExt};
+use quorate_dns::HostName;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+/// The most lookups at a time of new names, and again of known ones. Each takes a thread.
+const LOOKUPS_MAX: usize = 4;
+/// The pause between two rounds over all names. The resolver does not tell their TTLs.
+const ROUND_PAUSE: Duration = Duration::from_secs(10);
+
+/// Runs until the process ends.
+pub(super) async fn run(published: Arc<Published>) {
+    tokio::join!(join_all((0..LOOKUPS_MAX).map(|_| look_up_new(&published))), look_up_known(&published));
+}
+
+async fn look_up_new(published: &Published) {
+    loop {
+        let changed = published.changed.notified();
+        let new = published.zone.lock().hosts.take_new();
+        match new {
+            Some(host) => look_up(published, host).await,
+            None => changed.await,
+        }
+    }
+}
+
+async fn look_up_known(published: &Published) {
+    loop {
+        sleep(ROUND_PAUSE).await;
+        let hosts = published.zone.lock().hosts.all();
+        stream::iter(hosts).for_each_concurrent(LOOKUPS_MAX, |host| look_up(published, host)).await;
+    }
+}
+
+async fn look_up(published: &Published, host: HostName) {
+    let name = host.text();
+    if let Ok(Some(addresses)) = spawn_blocking(move || addresses_of(&name)).await {
+        published.zone.lock().hosts.set(&host, &addresses);
+    }
+}
+
+/// Returns `None` if the resolver fails. The known addresses are then still the best answer.
+fn addresses_of(name: &str) -> Option<Vec<IpAddr>> {
+    match getaddrinfo(Some(name), None, None) {
+        Ok(found) => Some(found.flatten().map(|found| found.sockaddr.ip()).collect()),
+        Err(error) => matches!(error.kind(), LookupErrorKind::NoName | LookupErrorKind::NoData).then(Vec::new),
+    }
+}
