@@ -68,6 +68,7 @@ func TestALeaderRunsItsCommand(t *testing.T) {
 	s.server.Pause()
 	two.endsWith(1, "session expired")
 	s.holds("log", "one\nstops\ntwo\nstops\n")
+	s.run(128, "a name and a proposal", "elect", "e", "--", "./scheduler")
 	s.run(128, "a name and a proposal", "elect", "e", "--", "sh", "-c", "true")
 }
 

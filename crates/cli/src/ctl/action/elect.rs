@@ -22,9 +22,13 @@ pub(crate) async fn elect(mut run: Invocation) -> Result<(), Failure> {
     let listen = run.values.is_set("listen");
     let is_own = run.program == OWN_PROGRAM;
     let (name, proposal, command) = match run.words() {
-        // The dashes keep the first word of a command from being taken for a proposal.
-        [_, _, ..] if is_own && run.values.words_before_dashes == Some(1) && run.words().len() > 2 => {
-            return Err(Failure::arguments("elect takes a name and a proposal before -- and its command"));
+        // The dashes keep the first word of a command from being taken for a proposal. A proposal that looks like a flag needs them, too.
+        [_, first, rest @ ..]
+            if is_own && run.values.words_before_dashes == Some(1) && !(rest.is_empty() && first.starts_with('-')) =>
+        {
+            return Err(Failure::arguments(
+                "elect takes a name and a proposal before -- and its command, as in: elect boss host-7 -- ./scheduler",
+            ));
         }
         [name] => (name.clone(), None, Vec::new()),
         [name, proposal] => (name.clone(), Some(proposal.clone()), Vec::new()),
