@@ -9,6 +9,7 @@ pub(crate) mod activity;
 pub(crate) mod alarm;
 pub(crate) mod auth;
 pub(crate) mod backup;
+pub(crate) mod change;
 pub(crate) mod check;
 pub(crate) mod comparison;
 pub(crate) mod downgrade;

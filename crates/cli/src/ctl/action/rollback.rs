@@ -9,10 +9,10 @@ use std::mem;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::mvccpb::KeyValue;
 
-use super::make_mirror::{is_too_much, put_or_delete};
+use super::change::{Change, transaction};
+use super::make_mirror::is_too_much;
 use super::pages::Pages;
 use super::revision::{point, revision_of, time_of};
 use crate::ctl::client::Client;
@@ -26,8 +26,6 @@ use quorate_go_compat::{counted, quote, word};
 
 /// Bytes of keys and values in one transaction, unless one key has more: servers take a little more by default.
 const TRANSACTION_BYTES: usize = 1 << 20;
-/// Of a value, so much is shown.
-const SHOWN_BYTES: usize = 64;
 
 /// `rollback`
 pub(crate) async fn rollback(mut run: Invocation) -> Result<(), Failure> {
@@ -40,7 +38,7 @@ pub(crate) async fn rollback(mut run: Invocation) -> Result<(), Failure> {
         _ => restored(&run, &mut client, &prefix, point).await?,
     };
     let difference = Difference::read(&mut client, &prefix, &mut former).await?;
-    let lines: String = difference.changes.iter().map(Change::line).collect();
+    let lines: String = difference.changes.iter().map(|change| change.line("restore")).collect();
     write_out(lines.as_bytes())?;
     let left = match difference.on_leases {
         0 => String::new(),
@@ -121,58 +119,6 @@ async fn restored(
     Ok((outcome.reached.revision, Former::Restored(Pages::new(prefix, 0), Box::new(restored))))
 }
 
-/// One key that is not what it was.
-#[derive(Clone, Debug, PartialEq)]
-struct Change {
-    key: Bytes,
-    /// Its former value; `None`: there was no such key.
-    former: Option<Bytes>,
-    /// Its value now, as it is shown; `None`: there is no such key.
-    shown_now: Option<String>,
-    /// Its newest revision; 0: there is no such key.
-    revision: i64,
-}
-
-impl Change {
-    /// The change from `now` to `then`; `None`: there is none, or it is not to be made.
-    fn between(then: Option<KeyValue>, now: Option<KeyValue>) -> Option<Self> {
-        let key = then.as_ref().or(now.as_ref())?.key.clone();
-        let (shown_now, revision) = now.map_or((None, 0), |kv| (Some(shown(&kv.value)), kv.mod_revision));
-        Some(Self { key, former: then.map(|kv| kv.value), shown_now, revision })
-    }
-
-    fn line(&self) -> String {
-        let key = quote(&self.key);
-        match (&self.former, &self.shown_now) {
-            (Some(former), Some(now)) => format!("change  {key}: {now} -> {}\n", shown(former)),
-            (Some(former), None) => format!("restore {key}: {}\n", shown(former)),
-            (None, now) => format!("delete  {key}: {}\n", now.as_deref().unwrap_or_default()),
-        }
-    }
-
-    fn bytes(&self) -> usize {
-        self.key.len() + self.former.as_ref().map_or(0, Bytes::len)
-    }
-
-    fn condition(&self) -> pb::Compare {
-        pb::Compare {
-            result: CompareResult::Equal.into(),
-            target: CompareTarget::Mod.into(),
-            key: self.key.clone(),
-            target_union: Some(TargetUnion::ModRevision(self.revision)),
-            ..Default::default()
-        }
-    }
-}
-
-/// A value on one line, cut when it is long.
-fn shown(value: &[u8]) -> String {
-    match value.get(..SHOWN_BYTES) {
-        Some(start) if value.len() > SHOWN_BYTES => format!("{}... ({} bytes)", quote(start), value.len()),
-        _ => quote(value),
-    }
-}
-
 /// The keys as they were.
 enum Former {
     /// The cluster still has them.
@@ -240,8 +186,8 @@ impl Difference {
         }
         if then.iter().chain(&now).any(|kv| kv.lease != 0) {
             self.on_leases += 1;
-        } else {
-            self.changes.extend(Change::between(then, now));
+        } else if let Some(key) = then.iter().chain(&now).next().map(|kv| kv.key.clone()) {
+            self.changes.push(Change::new(key, then.map(|kv| kv.value), now.as_ref()));
         }
     }
 }
@@ -269,12 +215,7 @@ impl Writing {
         let mut waiting: Vec<&[Change]> = batches(changes);
         waiting.reverse();
         while let Some(batch) = waiting.pop() {
-            let request = pb::TxnRequest {
-                compare: batch.iter().map(Change::condition).collect(),
-                success: batch.iter().map(|change| put_or_delete(change.key.clone(), change.former.clone())).collect(),
-                ..Default::default()
-            };
-            match commit(request).await {
+            match commit(transaction(batch)).await {
                 Ok(reply) if reply.succeeded => {
                     self.count += batch.len();
                     self.revisions.insert(reply.header.unwrap_or_default().revision);
@@ -307,7 +248,7 @@ impl Writing {
             }
 
             let key = change.key.clone();
-            let header = match change.former {
+            let header = match change.wanted {
                 Some(value) => client
                     .call(pb::PutRequest { key, value, ..Default::default() }, None)
                     .await
@@ -362,7 +303,7 @@ mod tests {
         difference.add(kv("other", "1", 0), kv("other", "2", 0));
         difference.add(None, kv("worker", "", 5));
         difference.add(kv("worker-2", "x", 5), None);
-        let lines: Vec<String> = difference.changes.iter().map(Change::line).collect();
+        let lines: Vec<String> = difference.changes.iter().map(|change| change.line("restore")).collect();
         assert_eq!(
             lines,
             ["restore \"gone\": \"1\"\n", "delete  \"new\": \"a\\n\\x1b[2J\"\n", "change  \"other\": \"2\" -> \"1\"\n"]
@@ -376,7 +317,7 @@ mod tests {
         let changes: Vec<Change> = (0..20_u8)
             .map(|number| Change {
                 key: vec![number].into(),
-                former: Some(Bytes::new()),
+                wanted: Some(Bytes::new()),
                 shown_now: None,
                 revision: number.into(),
             })
@@ -408,7 +349,7 @@ mod tests {
     fn transactions_stay_below_the_limit() {
         let change = |bytes: usize| Change {
             key: Bytes::from_static(b"k"),
-            former: Some(vec![0; bytes].into()),
+            wanted: Some(vec![0; bytes].into()),
             shown_now: None,
             revision: 0,
         };
