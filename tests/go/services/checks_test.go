@@ -140,3 +140,72 @@ func TestAnInstanceFollowsItsCheckWithoutAReaderOfTheOutput(t *testing.T) {
 		Must(t, os.Remove(s.path("down")))
 	}
 }
+
+func TestAnOperatorSeesWhyACheckFails(t *testing.T) {
+	s := newScene(t)
+	s.write("check", "test -e up || { echo disk full >&2; exit 2; }")
+	operator := s.start("discover", "services", "--failing", "--watch")
+	p := s.register("a:1", "--tag=v2", "--check-command=sh check --token=secret")
+	operator.says("web/a a:1 tags=v2 fails since ", 1)
+	operator.says("Z: sh: exit status 2: disk full\n", 1)
+	s.prints("", "discover", "services/web")
+
+	s.write("up", "")
+	operator.says("- web/a", 1)
+	Must(t, os.Remove(s.path("up")))
+	operator.says("disk full", 2)
+	p.Process.Signal(syscall.SIGTERM)
+	p.endsWith(0, "disk full")
+	s.prints("", "discover", "services/web", "--failing")
+}
+
+func TestAnInstanceNeedsNoRightToReportItsCheck(t *testing.T) {
+	s := newScene(t, "--bcrypt-cost=4")
+	for _, line := range []string{"user add root:r", "user grant-role root root", "user add u:p", "role add web",
+		"role grant-permission web readwrite services/web/ --prefix", "user grant-role u web", "auth enable"} {
+		s.run(0, "", strings.Fields(line)...)
+	}
+	p := s.register("a:1", "--user=u:p", "--check-command=test -e up")
+	p.says("cannot write failing-checks/services/web/a", 1)
+	s.write("up", "")
+	p.says("registered", 1)
+}
+
+func TestInstancesAreSelectedByTag(t *testing.T) {
+	s := newScene(t)
+	s.put("services/web/b", `{"Addr":"b:1","Metadata":{"of":"the library"}}`)
+	s.start("register", "services/web", "a", "a:1", "--tag=v2,canary", "--meta=zone=b", "--meta=note=x,\ny").says("registered", 1)
+	const line = `a a:1 tags=v2,canary note="x,\ny" zone=b` + "\n"
+	s.prints(line+"b b:1\n", "discover", "services/web/")
+	s.prints(line, "discover", "services/web", "--tag=canary", "--tag=v2")
+	s.prints("", "discover", "services/web", "--tag=canary", "--tag=v3")
+
+	watcher := s.start("discover", "services/web", "--tag=v2", "--watch")
+	watcher.says(line, 1)
+	s.delete("services/web/b")
+	s.put("services/web/a", instance("a:1"))
+	watcher.says(line+"- a\n", 1)
+
+	s.run(128, "--tag needs", "register", "services/web", "c", "c:1", "--tag=a b")
+	s.run(128, "an address to listen on", "register", "services/web", "c", "0.0.0.0:80")
+}
+
+func TestADrainWithdrawsBeforeTheCommandIsTold(t *testing.T) {
+	s := newScene(t)
+	drain := func(time string) *process {
+		p := s.register("a:1", "--check-command=true", "--drain="+time, "--", "sh", "-c",
+			"trap 'exit 7' TERM; trap 'echo serving' USR1; echo ready; while sleep 0.05; do :; done")
+		p.says("ready", 1)
+		s.after(p, "registered", 1, 1)
+		p.Process.Signal(syscall.SIGTERM)
+		s.after(p, "withdrawn", 1, 0)
+		return p
+	}
+	drain("100ms").endsWith(7, "")
+
+	p := drain("1h")
+	p.Process.Signal(syscall.SIGUSR1)
+	s.after(p, "serving", 1, 0)
+	p.Process.Signal(syscall.SIGTERM)
+	p.endsWith(7, "")
+}

@@ -106,7 +106,7 @@ func TestAFolderHoldsOnlyItsKeysAndSparesOtherFiles(t *testing.T) {
 	s.run(0, "", "render", "other", "--to-folder=out", "--once")
 	s.delete("app/")
 	once(0, "removed")
-	s.holds("out/d", absent, "out/shared/x", absent, "out/foreign", "mine", "out/same", "same", "out/shared/foreign", "mine", "out/o", "o")
+	s.holds("out/d", absent, "out/shared/x", absent, "out/foreign", "mine", "out/same", absent, "out/shared/foreign", "mine", "out/o", "o")
 	if _, err := os.Stat(s.path("out/a")); err == nil {
 		t.Error("an empty folder stays")
 	}
@@ -115,7 +115,7 @@ func TestAFolderHoldsOnlyItsKeysAndSparesOtherFiles(t *testing.T) {
 func TestEveryRoundShowsOneRevision(t *testing.T) {
 	s := newScene(t)
 	s.put("app/a", "0", "app/b", "0")
-	p := s.start("render", "app", "--to-folder=out", `--check=cmp "$RENDERED/a" "$RENDERED/b"`, "--reload=cmp out/a out/b")
+	p := s.start("render", "app", "--to-folder=out", `--check=cmp "$RENDERED/a" "$RENDERED/b"`, "--reload=cmp out/a out/b", "--wait=20ms")
 	last := ""
 	for number := 1; strings.Count(p.said.Text(), "out/b") < 5 && number < 100_000; number++ {
 		last = fmt.Sprint(number)
@@ -299,4 +299,87 @@ func TestAFileThatCannotBeMovedInChangesNoOther(t *testing.T) {
 	s.delete("app/gone")
 	s.run(1, "m/x", "render", "app", "--to-folder=out", "--once")
 	s.holds("out/a", "1", "out/gone", "1")
+}
+
+func TestACheckFindsTheNeighboursOfTheNewFiles(t *testing.T) {
+	s := newScene(t)
+	s.put("app/d/a", "1", "app/e/gone", "1")
+	s.write("t.j2", "new")
+	s.write("out/d/mime.types", "")
+	words := []string{"render", "app", "--template=t.j2", "--to=out/d/n.conf", "--once"}
+	s.run(1, "--check refuses", append(words, "--check=false")...)
+	if left, _ := filepath.Glob(s.path("out/d/*.conf")); len(left) > 0 {
+		t.Errorf("a refused file stays: %v", left)
+	}
+	s.run(0, "mime.types\n", append(words, `--check=test "${RENDERED##*.}" = conf && ls "${RENDERED%/*}"`)...)
+
+	s.run(0, "", "render", "app", "--to-folder=out", "--once")
+	s.delete("app/e/")
+	s.run(0, "d d/a d/mime.types d/n.conf\n", "render", "app", "--to-folder=out", "--once", `--check=cd "$RENDERED"; echo * */*`)
+}
+
+func TestPruneTakesOverAFolder(t *testing.T) {
+	s := newScene(t)
+	for _, name := range []string{"a", "old/key", ".git/HEAD"} {
+		s.write("out/"+name, "theirs")
+	}
+	words := []string{"render", "app", "--to-folder=out", "--prune", "--once"}
+	s.run(0, "", words...)
+	s.holds("out/old/key", "theirs")
+
+	s.put("app/a", "1")
+	s.run(0, "removed", words...)
+	s.holds("out/a", "1", "out/old/key", absent, "out/.git/HEAD", "theirs")
+
+	s.run(0, "", "render", "other", "--to-folder=out", "--once")
+	s.run(1, "another render writes there", words...)
+}
+
+func TestAFileComesBackWithItsMode(t *testing.T) {
+	s := newScene(t)
+	s.write("t.j2", "{{ keys.a | default('') }}")
+	for file, target := range map[string]string{"out/a": "--to-folder=out", "file": "--template=t.j2 --to=file"} {
+		words := strings.Fields("render app --once " + target)
+		gives := func(mode os.FileMode, flags ...string) {
+			t.Helper()
+			s.put("app/a", "1")
+			s.run(0, "wrote", append(words, flags...)...)
+			if found, _ := os.Stat(s.path(file)); found.Mode() != mode {
+				t.Fatalf("%s has the mode %v, not %v", file, found.Mode(), mode)
+			}
+		}
+		gives(0o640, "--mode=640")
+		gives(0o440, "--mode=0440")
+
+		Must(t, os.Chmod(s.path(file), 0o600))
+		s.delete("app/a")
+		s.run(0, "", words...)
+		Must(t, os.RemoveAll(s.path(file)))
+		gives(0o600)
+	}
+}
+
+func TestChangesWaitForTheQuietPeriodOrAHangup(t *testing.T) {
+	s := newScene(t)
+	s.put("app/a", "first")
+	s.write("t.j2", "{{ env.ROLE }}={{ keys.a }} ")
+	p := s.prepare("render", "app", "--template=t.j2", "--to=out", "--wait=1h", "--reload=cat out >> reloads")
+	p.Env = append(os.Environ(), "ROLE=web")
+	p.launch()
+	s.start("render", "app", "--to-folder=prompt", "--wait=0")
+	s.awaitFile("reloads", "web=first ")
+
+	for number := range 30 {
+		s.put("app/a", fmt.Sprint(number))
+		s.awaitFile("prompt/a", fmt.Sprint(number))
+	}
+	s.holds("reloads", "web=first ")
+
+	Eventually(t, ReadyLimit, "a round at SIGHUP", func() error {
+		p.Process.Signal(syscall.SIGHUP)
+		if !strings.HasSuffix(s.read("reloads"), "web=29 ") {
+			return Wanted("%s", p.said.Text())
+		}
+		return nil
+	})
 }

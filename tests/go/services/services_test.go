@@ -65,6 +65,21 @@ func (s *scene) run(code int, text string, words ...string) {
 	s.start(words...).endsWith(code, text)
 }
 
+// prints runs a command to its end, and checks its whole output.
+func (s *scene) prints(text string, words ...string) {
+	s.t.Helper()
+	if got := s.output(words...); got != text {
+		s.t.Fatalf("%v prints %q, not %q", words, got, text)
+	}
+}
+
+func (s *scene) output(words ...string) string {
+	s.t.Helper()
+	p := s.start(words...)
+	p.endsWith(0, "")
+	return p.said.Text()
+}
+
 // kill ends the process with all that it has started.
 func (p *process) kill() {
 	if !p.hasEnded() {

@@ -4,12 +4,15 @@
 //! end takes with it what it started.
 
 pub mod guard;
+mod last_line;
 mod process;
+
+pub(crate) use last_line::LastLine;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
-use std::os::unix::process::ExitStatusExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{ExitStatus, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -82,6 +85,9 @@ const SIGNALS: [&str; 16] = [
     "terminated",
 ];
 
+/// The longest variable that a command gets. Linux starts no program with one of 128 KiB.
+pub(crate) const VARIABLE_BYTES_MAX: usize = 100 << 10;
+
 /// A command that was asked to end has so long to do it.
 const GRACE: Duration = Duration::from_secs(1);
 /// Pause between two looks whether what it started has ended, too.
@@ -105,7 +111,7 @@ pub(crate) async fn run_until(
     variables: &[(&str, String)],
     over: impl Future<Output = ()>,
 ) -> Result<bool, ChildFault> {
-    attend(words, variables, Orphans::Left, async || std::future::pending().await, over).await
+    attend(words, variables, None, Orphans::Left, async || std::future::pending().await, over).await
 }
 
 /// Works like [`run_until`], for the one command that a process is there to run. After a signal from `stops` the command may take its
@@ -122,7 +128,7 @@ pub(crate) async fn supervise(
 ) -> Result<bool, ChildFault> {
     // This makes the process the parent of every descendant whose own parent ends.
     let _ = set_child_subreaper(Some(getpid()));
-    attend(words, variables, Orphans::Adopted, stops, over).await
+    attend(words, variables, None, Orphans::Adopted, stops, over).await
 }
 
 /// Whether the orphans that this process has adopted count as part of a command.
@@ -135,6 +141,7 @@ enum Orphans {
 async fn attend(
     words: &[String],
     variables: &[(&str, String)],
+    last_line: Option<&LastLine>,
     orphans: Orphans,
     mut stops: impl AsyncFnMut() -> Stop,
     over: impl Future<Output = ()>,
@@ -142,7 +149,7 @@ async fn attend(
     let [program, ..] = words else { return Ok(true) };
     let mut guard = (orphans == Orphans::Adopted).then(start_guard).flatten();
     let mark = guard.as_ref().and_then(|(guard, _)| guard.mark());
-    let (mut child, _started) = start(words, &[variables, mark.as_slice()].concat())?;
+    let (mut child, _started) = start(words, &[variables, mark.as_slice()].concat(), last_line)?;
     if let (Some((guard, _)), Some(command)) = (&mut guard, pid_of(&child)) {
         guard.assign(command);
     }
@@ -193,6 +200,7 @@ async fn attend(
 pub(crate) async fn run_line(
     line: &str,
     variables: &[(&str, String)],
+    last_line: Option<&LastLine>,
     timeout: Duration,
     stop: impl Future<Output = ()>,
 ) -> Result<(), String> {
@@ -200,7 +208,7 @@ pub(crate) async fn run_line(
     let mut is_stopped = false;
     let over = async { is_stopped = tokio::time::timeout(timeout, stop).await.is_ok() };
 
-    match run_until(&words, variables, over).await {
+    match attend(&words, variables, last_line, Orphans::Left, std::future::pending, over).await {
         Ok(true) => Ok(()),
         Ok(false) if is_stopped => Err("it was interrupted".to_owned()),
         Ok(false) => Err(format!("it did not end within {}", duration_text(timeout))),
@@ -208,17 +216,37 @@ pub(crate) async fn run_line(
     }
 }
 
-fn start(words: &[String], variables: &[(&str, String)]) -> Result<(Child, Option<Started>), ChildFault> {
+/// Makes this process the command, which so keeps its input and gets its signals. Returns only if it cannot be started.
+pub(crate) fn replace_process(words: &[String], variables: &[(&str, String)]) -> ChildFault {
+    not_run(&words[0], &command_of(words, variables).as_std_mut().exec())
+}
+
+fn command_of(words: &[String], variables: &[(&str, String)]) -> Command {
     let [program, arguments @ ..] = words else { unreachable!("callers look for a program") };
     let mut command = Command::new(word::os_string(program));
-    command.args(arguments.iter().map(|argument| word::os_string(argument))).stdin(Stdio::null());
+    command.args(arguments.iter().map(|argument| word::os_string(argument)));
     command.envs(variables.iter().map(|(name, value)| (*name, word::os_string(value))));
+    command
+}
+
+fn start(
+    words: &[String],
+    variables: &[(&str, String)],
+    last_line: Option<&LastLine>,
+) -> Result<(Child, Option<Started>), ChildFault> {
+    let output = || if last_line.is_some() { Stdio::piped() } else { Stdio::inherit() };
+    let mut command = command_of(words, variables);
+    command.stdin(Stdio::null()).stdout(output()).stderr(output());
 
     // The lock keeps `reap_orphans` from taking the exit code of a child that ends at once.
     let mut started = started();
-    let child = command.spawn().map_err(|error| not_run(program, &error))?;
+    let mut child = command.spawn().map_err(|error| not_run(&words[0], &error))?;
     let pid = pid_of(&child).map(|pid| pid.as_raw_nonzero().get());
     started.extend(pid);
+
+    if let Some(last_line) = last_line {
+        last_line.follow(&mut child);
+    }
     Ok((child, pid.map(Started)))
 }
 

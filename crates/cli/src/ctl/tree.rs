@@ -49,6 +49,13 @@ const CONSISTENCY: Flag = Flag::new("consistency", Kind::Text, "Linearizable(l) 
     .or("l")
     .offering(Hint::OneOf(&["l", "s"]));
 
+const QUIET_PERIOD: Flag = Flag::new(
+    "wait",
+    Kind::Text,
+    "MIN[:MAX]: after a change, wait until the keys have rested for MIN, but at most for MAX",
+)
+.or("500ms:5s");
+
 /// The root of the tree for a program of this name: under its own, this one has commands that etcdctl has not.
 pub(crate) fn root(program: &str) -> &'static Command<Action> {
     if program == OWN_PROGRAM { &OWN_ROOT } else { &ROOT }

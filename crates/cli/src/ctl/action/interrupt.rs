@@ -50,6 +50,16 @@ impl Interrupt {
         Ok(Self { others, ..Self::listen()? })
     }
 
+    /// Works like [`Self::listen_for_all`], but returns SIGHUP apart, for a command that it does not end.
+    ///
+    /// # Errors
+    /// The system does not let this process listen.
+    pub(crate) fn listen_beside_hangup() -> Result<(Self, Signal), Failure> {
+        let mut interrupt = Self::listen_for_all()?;
+        interrupt.others.retain(|(_, stop)| *stop != Stop::Terminate);
+        Ok((interrupt, listen(SignalKind::hangup())?))
+    }
+
     /// Waits for a signal that asks for the end.
     pub(crate) async fn wait(&mut self) {
         while matches!(self.next().await, Stop::Foreign(_)) {}

@@ -75,6 +75,12 @@ impl Live {
         &self.known
     }
 
+    /// Returns the same keys without their prefix, and their values.
+    pub(crate) fn below(&self, prefix: &str) -> Vec<(&[u8], &[u8])> {
+        let prefix = word::bytes(prefix);
+        self.known.iter().filter_map(|(key, pair)| Some((key.strip_prefix(&prefix[..])?, &pair.value[..]))).collect()
+    }
+
     /// Waits for the next changes. The future may be dropped at any time.
     ///
     /// # Errors

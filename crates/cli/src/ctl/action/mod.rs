@@ -29,6 +29,7 @@ pub(crate) mod make_mirror;
 pub(crate) mod member;
 pub(crate) mod pages;
 pub(crate) mod queue;
+pub(crate) mod quiet;
 pub(crate) mod register;
 pub(crate) mod render;
 pub(crate) mod replace;

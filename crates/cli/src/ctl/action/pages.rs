@@ -23,6 +23,11 @@ pub(crate) fn range_of(prefix: &[u8]) -> (Bytes, Bytes) {
     }
 }
 
+/// Returns a prefix with a slash at its end, so that `app` does not take in `apple/`. An empty one stands for all keys.
+pub(crate) fn folder(prefix: &str) -> String {
+    if prefix.is_empty() || prefix.ends_with('/') { prefix.to_owned() } else { format!("{prefix}/") }
+}
+
 /// The keys with a prefix at one revision, in order.
 pub(crate) struct Pages {
     /// The range that was not read yet.

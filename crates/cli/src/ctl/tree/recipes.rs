@@ -1,6 +1,6 @@
 //! `elect`, `lock`, and the recipes that only `quorate ctl` has.
 
-use super::{Action, CONCURRENCY, leaf};
+use super::{Action, CONCURRENCY, QUIET_PERIOD, leaf};
 use crate::command_line::tree::Command;
 use crate::ctl::action::{elect, lock, register, render, service};
 use quorate_go_compat::flags::{Flag, Hint, Kind};
@@ -12,8 +12,10 @@ const LISTEN: Flag = Flag::new("listen", Kind::Bool, "observation mode").short('
 pub(super) const DISCOVER: Command<Action> =
     leaf("discover <service> [options]", "Shows the registered instances of a service", &service::discover)
         .group(CONCURRENCY)
-        .flags(&[Flag::new("watch", Kind::Bool, "show each change, until interrupted")])
-        .lesson("PROGRAM discover services/web\nPROGRAM discover services/web --watch");
+        .flags(&[Flag::new("watch", Kind::Bool, "show each change, until interrupted"),
+Flag::new("tag", Kind::Text, "show only instances with this tag; if repeated, with all of them"),
+Flag::new("failing", Kind::Bool, "show the instances that fail their checks instead, and why"),])
+        .lesson("PROGRAM discover services/web\nPROGRAM discover services/web --tag=canary --watch\nPROGRAM discover services --failing");
 
 pub(super) const MEMBERS: Command<Action> =
     leaf("members <group> [options]", "Shows the members of an application's group", &service::members)
@@ -38,6 +40,9 @@ pub(super) const REGISTER: Command<Action> = leaf(
 .group(CONCURRENCY)
 .flags(&[
     TTL,
+    Flag::new("tag", Kind::Text, "a tag by which clients can select the instance; may be repeated"),
+    Flag::new("meta", Kind::Text, "NAME=TEXT for the instance's metadata; may be repeated"),
+    Flag::new("drain", Kind::Duration, "at SIGTERM, withdraw the instance, and tell the command only after this time"),
     Flag::new("check-tcp", Kind::Bool, "list the instance only while its address accepts connections"),
     Flag::new("check-http", Kind::Text, "list it only while a GET of this URL has a status from 200 to 399"),
     Flag::new("check-command", Kind::Text, "list it only while this line for sh ends with code 0"),
@@ -46,12 +51,13 @@ pub(super) const REGISTER: Command<Action> = leaf(
     Flag::new("check-failures", Kind::Uint, "failures in a row that withdraw the instance").or("1"),
 ])
 .lesson(
-    "PROGRAM register services/web host-7 10.0.0.7:80 --check-tcp\n\
-     PROGRAM register services/web host-7 10.0.0.7:80 --check-http=http://10.0.0.7/health -- ./web-server",
+    "PROGRAM register services/web host-7 10.0.0.7:80 --check-tcp --tag=canary --meta=zone=b\n\
+     PROGRAM register services/web host-7 10.0.0.7:80 --check-http=http://10.0.0.7/health --drain=10s -- ./web-server",
 );
 
 pub(super) const RENDER: Command<Action> =
     leaf("render <prefix> [options]", "Keeps files up to date with the keys below a prefix", &render::render)
+        .long("Keeps files up to date with the keys below a prefix. SIGHUP starts a round at once.")
         .group(CONCURRENCY)
         .flags(&[
             Flag::new("to-folder", Kind::Text, "write each key as a file below this folder").offering(Hint::File),
@@ -69,6 +75,9 @@ pub(super) const RENDER: Command<Action> =
             ),
             Flag::new("reload", Kind::Text, "line for sh that runs after files have changed"),
             Flag::new("timeout", Kind::Duration, "time after which --check or --reload has failed").or("1m0s"),
+            QUIET_PERIOD,
+            Flag::new("mode", Kind::Text, "permissions of the files, such as 0640; by default a file keeps its own"),
+            Flag::new("prune", Kind::Bool, "with --to-folder: also replace and remove files that others wrote"),
             Flag::new("once", Kind::Bool, "render once, and end"),
         ])
         .lesson(

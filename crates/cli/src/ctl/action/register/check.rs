@@ -7,10 +7,11 @@ use http_body_util::Empty;
 use hyper::client::conn::http1;
 use hyper::{Request, Uri, header};
 use hyper_util::rt::TokioIo;
+use quorate_dns::authority;
 use quorate_dns::instance::parse_address;
 use quorate_go_compat::{duration_text, io_text};
 
-use crate::child;
+use crate::child::{self, LastLine};
 use crate::ctl::failure::Failure;
 use crate::ctl::transport::{Stream, Tls, TlsFiles};
 
@@ -22,6 +23,15 @@ pub(super) enum Check {
     Http { url: Uri, host: String, port: u16, tls: Option<Tls> },
     /// A line for `sh -c` ends with the code 0.
     Command(String),
+}
+
+/// The reason why a check does not pass.
+#[derive(Clone)]
+pub(super) struct Fault {
+    /// The text for this process's own output.
+    pub(super) text: String,
+    /// The text for other users. It leaves out a URL's query and a command's arguments, which may hold passwords.
+    pub(super) public: String,
 }
 
 impl Check {
@@ -50,18 +60,32 @@ impl Check {
     ///
     /// # Errors
     /// The reason why it does not pass, for the user.
-    pub(super) async fn run(&self, timeout: Duration, stop: impl Future<Output = ()>) -> Result<(), String> {
+    pub(super) async fn run(&self, timeout: Duration, stop: impl Future<Output = ()>) -> Result<(), Fault> {
         match self {
             Self::Tcp { host, port } => {
                 let connected = within(timeout, stop, async { connect(host, *port).await.map(drop) }).await;
-                connected.map_err(|reason| format!("{}: {reason}", quorate_dns::authority(host, *port)))
+                connected.map_err(|reason| {
+                    let text = format!("{}: {reason}", authority(host, *port));
+                    Fault { public: text.clone(), text }
+                })
             }
             Self::Http { url, host, port, tls } => {
                 let answered = within(timeout, stop, get(url, host, *port, tls.as_ref())).await;
-                answered.map_err(|reason| format!("{url}: {reason}"))
+                answered.map_err(|reason| Fault {
+                    text: format!("{url}: {reason}"),
+                    public: format!("GET {}{}: {reason}", authority(host, *port), url.path()),
+                })
             }
             Self::Command(line) => {
-                child::run_line(line, &[], timeout, stop).await.map_err(|reason| format!("{line}: {reason}"))
+                let last_line = LastLine::default();
+                let Err(reason) = child::run_line(line, &[], Some(&last_line), timeout, stop).await else {
+                    return Ok(());
+                };
+
+                let program = line.split_whitespace().next().filter(|word| !word.contains('=')).unwrap_or("sh");
+                let said = last_line.read().await;
+                let colon = if said.is_empty() { "" } else { ": " };
+                Err(Fault { text: format!("{line}: {reason}"), public: format!("{program}: {reason}{colon}{said}") })
             }
         }
     }

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::check::Check;
+use super::check::{Check, Fault};
 use crate::ctl::failure::Failure;
 use crate::notice;
 
@@ -20,9 +20,16 @@ pub(super) struct Checks {
     failures_max: u64,
 }
 
+/// The verdict of the checks.
+pub(super) enum State {
+    Unchecked,
+    Passing,
+    Failing(Fault),
+}
+
 /// Whether an instance is healthy. One without checks always is.
 pub(super) struct Health {
-    is_healthy: watch::Receiver<bool>,
+    state: watch::Receiver<State>,
     checking: Option<JoinHandle<()>>,
 }
 
@@ -66,36 +73,43 @@ impl Checks {
     }
 
     /// Runs the checks until the receiver is dropped.
-    async fn repeat(self, is_healthy: watch::Sender<bool>) {
+    async fn repeat(self, state: watch::Sender<State>) {
         let mut failures = 0;
         let mut last_reason = String::new();
         loop {
             let began = Instant::now();
-            let outcome = self.run(&is_healthy).await;
-            if is_healthy.is_closed() {
+            let outcome = self.run(&state).await;
+            if state.is_closed() {
                 return;
             }
 
-            let reason = outcome.err().unwrap_or_default();
+            let reason = outcome.as_ref().err().map(|fault| fault.text.clone()).unwrap_or_default();
             if !reason.is_empty() && reason != last_reason {
                 notice::warn(format!("the check fails: {reason}"));
             }
-            failures = if reason.is_empty() { 0 } else { failures + 1 };
-            if failures == 0 || failures >= self.failures_max {
-                is_healthy.send_replace(failures == 0);
-            }
             last_reason = reason;
+
+            // A command's output alone is no news, since it may differ in each run.
+            failures = if outcome.is_ok() { 0 } else { failures + 1 };
+            let is_news = match (&*state.borrow(), &outcome) {
+                (State::Passing, _) => failures >= self.failures_max,
+                (State::Failing(known), Err(fault)) => known.text != fault.text,
+                _ => true,
+            };
+            if is_news {
+                state.send_replace(outcome.map_or_else(State::Failing, |()| State::Passing));
+            }
 
             tokio::select! {
                 () = sleep(self.interval.saturating_sub(began.elapsed())) => {}
-                () = is_healthy.closed() => return,
+                () = state.closed() => return,
             }
         }
     }
 
-    async fn run(&self, is_healthy: &watch::Sender<bool>) -> Result<(), String> {
+    async fn run(&self, state: &watch::Sender<State>) -> Result<(), Fault> {
         for check in &self.all {
-            check.run(self.timeout, is_healthy.closed()).await?;
+            check.run(self.timeout, state.closed()).await?;
         }
         Ok(())
     }
@@ -104,8 +118,13 @@ impl Checks {
 impl Health {
     /// Starts the checks. An instance with checks is unhealthy until they have passed.
     pub(super) fn start(checks: Option<Checks>) -> Self {
-        let (sender, is_healthy) = watch::channel(checks.is_none());
-        Self { is_healthy, checking: checks.map(|checks| tokio::spawn(checks.repeat(sender))) }
+        let (sender, state) = watch::channel(if checks.is_none() { State::Passing } else { State::Unchecked });
+        Self { state, checking: checks.map(|checks| tokio::spawn(checks.repeat(sender))) }
+    }
+
+    /// Returns a receiver of the verdicts. The checks go on until it is dropped.
+    pub(super) fn subscribe(&self) -> watch::Receiver<State> {
+        self.state.clone()
     }
 
     /// Returns when the instance is healthy.
@@ -120,7 +139,7 @@ impl Health {
 
     /// Ends the checks, and a command that one of them runs.
     pub(super) async fn stop(self) {
-        drop(self.is_healthy);
+        drop(self.state);
         if let Some(checking) = self.checking {
             let _ = checking.await;
         }
@@ -128,7 +147,7 @@ impl Health {
 
     async fn becomes(&mut self, wanted: bool) {
         // Without checks there is no sender, and the state never changes.
-        if self.is_healthy.wait_for(|is_healthy| *is_healthy == wanted).await.is_err() {
+        if self.state.wait_for(|state| matches!(state, State::Passing) == wanted).await.is_err() {
             std::future::pending().await
         }
     }

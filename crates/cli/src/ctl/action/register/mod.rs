@@ -4,12 +4,17 @@
 //! The checks run here, beside the service, so no member ever connects to an address that a client names.
 
 mod check;
+mod failing;
 mod health;
+mod value;
+
+pub(super) use failing::FAILING_PREFIX;
+pub(super) use value::tags;
 
 use std::convert::Infallible;
 use std::time::Duration;
 
-use quorate_dns::instance::parse_address;
+use futures::future::LocalBoxFuture;
 use quorate_go_compat::word;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::event::EventType;
@@ -21,10 +26,12 @@ use super::interrupt::Interrupt;
 use super::live::Live;
 use super::lock::canceled;
 use super::queue::take;
+use crate::child::Stop;
 use crate::ctl::client::{Client, NO_LEASE, Session};
 use crate::ctl::failure::{CallError, Failure};
 use crate::ctl::invocation::Invocation;
 use crate::{child, notice};
+use failing::Report;
 use health::{Checks, Health};
 
 /// The pause before another attempt to register.
@@ -38,8 +45,11 @@ struct Registration {
     ttl_seconds: i64,
     /// It is kept here, not in a future, so that its lease is revoked wherever the work is interrupted.
     session: Option<Session>,
+    closing: Option<LocalBoxFuture<'static, Result<(), CallError>>>,
     was_listed: bool,
     has_checks: bool,
+    /// The time for which clients may still come after the instance is withdrawn.
+    drain: Option<Duration>,
 }
 
 /// `register`
@@ -56,28 +66,29 @@ pub(crate) async fn register(mut run: Invocation) -> Result<(), Failure> {
     if ttl_seconds <= 0 {
         return Err(Failure::arguments("--ttl is not a number of seconds above zero"));
     }
+    if run.values.text("drain").starts_with('-') {
+        return Err(Failure::arguments("--drain is below zero"));
+    }
 
     let key = format!("{service}/{instance}");
-    let value = serde_json::json!({ "Op": 0, "Addr": address, "Metadata": null }).to_string();
+    let value = value::read(&run.values, address)?;
     let checks = Checks::read(&run.values, address)?;
-    if parse_address(address).is_none() {
-        notice::warn(format!(
-            "{address:?} is not HOST or HOST:PORT, so DNS and templates will leave this instance out"
-        ));
-    }
     let command = command.to_vec();
     let (client, _) = run.waiting_client(None).await?;
     let mut interrupt = Interrupt::listen_for_all()?;
+    let mut report = Report::new(client.clone(), &key, value.clone(), ttl_seconds);
 
     // A command with checks must run before they can pass. Any other starts only when its instance is listed.
     let mut registration = Registration {
         client,
         key,
-        value,
+        value: value.to_string(),
         ttl_seconds,
         session: None,
+        closing: None,
         was_listed: false,
         has_checks: checks.is_some(),
+        drain: run.values.is_given("drain").then(|| run.values.duration("drain")),
     };
     if checks.is_none() {
         tokio::select! {
@@ -90,16 +101,19 @@ pub(crate) async fn register(mut run: Invocation) -> Result<(), Failure> {
     }
 
     let mut health = Health::start(checks);
-    let ended = if command.is_empty() {
-        tokio::select! {
-            Err(failure) = registration.keep(&mut health) => Err(failure),
-            () = interrupt.wait() => Ok(()),
+    let reporting = report.follow(health.subscribe());
+    let keeping = async {
+        match command.is_empty() {
+            true => registration.keep_alone(&mut health, &mut interrupt).await,
+            false => registration.keep_beside(&command, &mut health, &mut interrupt).await,
         }
-    } else {
-        registration.keep_beside(&command, &mut health, &mut interrupt).await
+    };
+    let ended = tokio::select! {
+        ended = keeping => ended,
+        never = reporting => match never {},
     };
 
-    let (withdrawn, ()) = tokio::join!(registration.withdraw(), health.stop());
+    let (withdrawn, (), ()) = tokio::join!(registration.withdraw(), report.remove(), health.stop());
     match withdrawn {
         Err(error) if command.is_empty() => return ended.and(Err(error.into())),
         // The exit code is the command's.
@@ -110,6 +124,20 @@ pub(crate) async fn register(mut run: Invocation) -> Result<(), Failure> {
 }
 
 impl Registration {
+    /// Keeps the instance listed until the process is asked to end.
+    async fn keep_alone(&mut self, health: &mut Health, interrupt: &mut Interrupt) -> Result<(), Failure> {
+        tokio::select! {
+            Err(failure) = self.keep(health) => return Err(failure),
+            () = interrupt.wait() => {}
+        }
+
+        tokio::select! {
+            () = self.drain() => {}
+            () = interrupt.wait() => {}
+        }
+        Ok(())
+    }
+
     /// Runs a command, and keeps the instance listed until that has ended. If the instance cannot be listed, the command is ended.
     async fn keep_beside(
         &mut self,
@@ -117,18 +145,53 @@ impl Registration {
         health: &mut Health,
         interrupt: &mut Interrupt,
     ) -> Result<(), Failure> {
-        let refused = Notify::new();
-        let child = child::supervise(command, &[], async || interrupt.next().await, refused.notified());
+        let (refused, leaving, drained) = (Notify::new(), Notify::new(), Notify::new());
+
+        // With `--drain`, the first request to end is held back. A second one is not.
+        let drains = self.drain.is_some();
+        let mut is_leaving = false;
+        let stops = async || loop {
+            let stop = tokio::select! {
+                stop = interrupt.next() => stop,
+                () = drained.notified() => return Stop::Terminate,
+            };
+            if !(drains && matches!(stop, Stop::Terminate | Stop::Interrupt)) {
+                return stop;
+            }
+            if std::mem::replace(&mut is_leaving, true) {
+                return Stop::Terminate;
+            }
+            leaving.notify_one();
+        };
+
+        let refusal = async {
+            tokio::select! {
+                Err(failure) = self.keep(health) => return failure,
+                () = leaving.notified() => {}
+            }
+            self.drain().await;
+            drained.notify_one();
+            std::future::pending().await
+        };
+
+        let child = child::supervise(command, &[], stops, refused.notified());
         tokio::pin!(child);
 
         tokio::select! {
             ran = &mut child => ran.map(drop).map_err(|fault| Failure::new(fault.code, fault.message)),
-            Err(failure) = self.keep(health) => {
+            failure = refusal => {
                 refused.notify_one();
                 let _ = child.await;
                 Err(failure)
             }
         }
+    }
+
+    /// Withdraws the instance, and gives clients the time of `--drain` to notice.
+    async fn drain(&mut self) {
+        let Some(time) = self.drain else { return };
+        self.withdraw_and_tell().await;
+        sleep(time).await;
     }
 
     /// Keeps the instance listed exactly while it is healthy. Fails only if the first attempt to list it is refused.
@@ -140,12 +203,7 @@ impl Registration {
                 () = health.failing() => {}
             }
 
-            match self.withdraw().await {
-                Ok(()) => {
-                    notice::report(format!("withdrawn {}", self.key));
-                }
-                Err(error) => self.warn_of_remaining(&error),
-            }
+            self.withdraw_and_tell().await;
         }
     }
 
@@ -168,7 +226,9 @@ impl Registration {
     /// Writes the key on a new lease. A refusal at the first time is probably a mistake of the user, so it ends the command.
     /// With checks the service may already run, and a refusal that can pass is retried.
     async fn list(&mut self) -> Result<(), Failure> {
-        while let Err(error) = self.put().await {
+        while let Err(error) =
+            put_on_lease(&mut self.session, &self.client, self.ttl_seconds, &self.key, &self.value).await
+        {
             // The lease ends by itself if this fails.
             let _ = self.withdraw().await;
             let may_pass = matches!(error.code, Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted);
@@ -185,27 +245,48 @@ impl Registration {
         Ok(())
     }
 
-    async fn put(&mut self) -> Result<(), CallError> {
-        let session = self.session.insert(Session::start(self.client.clone(), self.ttl_seconds).await?);
-        let mut client = session.client();
+    /// Revokes the lease, which removes the key unless another process has taken it over. If the future is dropped, the next call
+    /// completes its work.
+    async fn withdraw(&mut self) -> Result<(), CallError> {
+        if let Some(session) = self.session.take() {
+            self.closing = Some(Box::pin(session.close()));
+        }
 
-        let key = word::bytes(&self.key).into();
-        let value = word::bytes(&self.value).into();
-        let put = pb::PutRequest { key, value, lease: session.lease, ..Default::default() };
-        client.insist(put, client.command_deadline()).await.map(drop)
+        let Some(closing) = &mut self.closing else { return Ok(()) };
+        let closed = closing.await;
+        self.closing = None;
+        closed
     }
 
-    /// Revokes the lease, which removes the key unless another process has taken it over.
-    async fn withdraw(&mut self) -> Result<(), CallError> {
-        match self.session.take() {
-            Some(session) => session.close().await,
-            None => Ok(()),
+    async fn withdraw_and_tell(&mut self) {
+        match self.withdraw().await {
+            Ok(()) => notice::report(format!("withdrawn {}", self.key)),
+            Err(error) => self.warn_of_remaining(&error),
         }
     }
 
     fn warn_of_remaining(&self, error: &CallError) {
         notice::warn(format!("{} stays until its lease has ended: {}", self.key, error.message));
     }
+}
+
+/// Writes a key on the lease of a session, which is started if there is none.
+async fn put_on_lease<'a>(
+    session: &'a mut Option<Session>,
+    client: &Client,
+    ttl_seconds: i64,
+    key: &str,
+    value: &str,
+) -> Result<&'a mut Session, CallError> {
+    let session = match session {
+        Some(session) => session,
+        None => session.insert(Session::start(client.clone(), ttl_seconds).await?),
+    };
+    let mut client = session.client();
+
+    let (key, value) = (word::bytes(key).into(), word::bytes(value).into());
+    let put = pb::PutRequest { key, value, lease: session.lease, ..Default::default() };
+    client.insist(put, client.command_deadline()).await.map(|_| session)
 }
 
 /// Writes the key again whenever it is missing: a client may delete it, or another process of the same name may replace it and leave.

@@ -1,30 +1,28 @@
 //! `render --to-folder`: one file for each key.
 //!
 //! Clients choose the keys, so a key is a path only if it stays inside the folder, and no symbolic link is followed. A list in the hidden
-//! folder names the files and folders that this command made. It replaces and removes no others.
+//! folder names the files and folders that this command made or took over. It replaces and removes no others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
-use quorate_go_compat::{hex, quote};
+use quorate_go_compat::quote;
 use rustix::fs::{Access, access};
 use rustix::io::Errno;
-use sha2::{Digest, Sha256};
 
-use super::staging::{self, HIDDEN, Staging, failed, has_content};
+use super::permissions::Permissions;
+use super::staging::{HIDDEN, Staging, failed, has_content, mark_of, mark_of_file};
 use super::{Commands, Keys, report, resolve};
 
 /// The list of the paths that were made here. Each entry is a mark, a space, the path and a zero byte. A folder's mark is `FOLDER`, and a
-/// file's is the hash of the content that was written, or `ADOPTED`.
+/// file's is the hash of the content that its key gave it.
 const LIST: &str = "written";
 const FOLDER: &str = "folder";
-/// The mark of a file that already had its key's value. It is replaced when the value changes, but not removed before.
-const ADOPTED: &str = "adopted";
 /// The longest name of a file on Linux, and the longest path that a key may make.
 const NAME_BYTES_MAX: usize = 255;
 const PATH_BYTES_MAX: usize = 2_048;
@@ -35,6 +33,8 @@ const SKIPPED_SHOWN_MAX: usize = 10;
 pub(super) struct Folder {
     root: PathBuf,
     staging: Staging,
+    /// Whether files that no key asks for are removed, whoever wrote them.
+    prunes: bool,
 }
 
 /// The paths that were made here, below the root.
@@ -52,12 +52,12 @@ struct Wanted<'a> {
 }
 
 impl Folder {
-    pub(super) fn open(root: &Path, prefix: &str) -> Result<Self, String> {
+    pub(super) fn open(root: &Path, prefix: &str, prunes: bool) -> Result<Self, String> {
         let root = fs::create_dir_all(resolve(root))
             .and_then(|()| fs::canonicalize(root))
             .map_err(|error| failed("create", root, &error))?;
         let staging = Staging::open(&root, format!("folder {prefix}").as_bytes())?;
-        Ok(Self { root, staging })
+        Ok(Self { root, staging, prunes })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -69,8 +69,13 @@ impl Folder {
     }
 
     /// Makes the folder mirror the keys. A key that cannot be a file is skipped; the result then has a text that names it.
-    pub(super) async fn update(&self, keys: &Keys<'_>, commands: &Commands) -> Result<Option<String>, String> {
-        let mut owned = self.read_list()?;
+    pub(super) async fn update(
+        &self,
+        keys: &Keys<'_>,
+        permissions: &mut Permissions,
+        commands: &Commands,
+    ) -> Result<Option<String>, String> {
+        let mut listed = self.read_list()?;
         let mut wanted = BTreeMap::new();
         let mut skipped = Vec::new();
 
@@ -79,36 +84,49 @@ impl Folder {
             || keys.iter().filter(|(key, value)| !(value.is_empty() && key.last().is_none_or(|&last| last == b'/')));
         let needed: BTreeSet<&Path> = keys().filter_map(|(key, _)| path_of(key).ok()).flat_map(parents).collect();
 
+        // A prefix without keys may be mistyped, and must not empty the folder.
+        let mut owned = listed.clone();
+        if self.prunes && keys().next().is_some() {
+            self.take_over(Path::new(""), &mut owned).map_err(|error| failed("prune", &self.root, &error))?;
+        }
+
         for &(key, content) in keys() {
             // If one key asks for a file and another for a folder at the same path, the one that is there already stays.
             let path = path_of(key).and_then(|path| match needed.contains(path) && !owned.files.contains_key(path) {
                 true => Err("other keys need a folder where this one would be a file"),
                 false => Ok(path),
             });
-            match path.and_then(|path| Ok((path, self.inspect(path, content, &owned, &wanted)?))) {
+            match path.and_then(|path| Ok((path, self.inspect(path, content, &owned, &wanted, permissions)?))) {
                 Ok((path, file)) => drop(wanted.insert(path, file)),
                 Err(reason) => skipped
                     .push(format!("the key {} is skipped: {reason}", quote(&key[..key.len().min(PATH_BYTES_MAX)]))),
             }
         }
 
-        let known = owned.files.len();
-        for (path, _) in wanted.iter().filter(|(_, file)| file.is_current) {
-            owned.files.entry(path.to_path_buf()).or_insert_with(|| [ADOPTED.to_owned()].into());
+        // A file that has its key's value belongs to that key, also if another tool wrote it.
+        for (path, file) in wanted.iter().filter(|(_, file)| file.is_current) {
+            let marks = BTreeSet::from([mark_of(file.content)]);
+            listed.files.insert(path.to_path_buf(), marks.clone());
+            owned.files.insert(path.to_path_buf(), marks);
         }
-        if owned.files.len() > known {
-            self.write_list(&owned)?;
-        }
+        self.write_list(&listed)?;
 
         let gone: Vec<&Path> =
             owned.files.keys().map(PathBuf::as_path).filter(|path| !wanted.contains_key(path)).collect();
+        permissions.observe(&self.staging, wanted.keys().chain(&gone).copied())?;
+
         if !gone.is_empty() || wanted.values().any(|file| !file.is_current) {
             let changed = wanted.iter().filter(|(_, file)| !file.is_current).map(|(path, _)| path);
             changed.chain(&gone).try_for_each(|path| self.ensure_changeable(path))?;
 
-            let new = self.stage(&wanted, commands.check.is_some())?;
+            let new = self.stage(&wanted, permissions, commands.check.is_some())?;
+            if commands.check.is_some() {
+                let leaving = gone.iter().copied().filter(|path| self.is_as_written(path, &owned)).collect();
+                self.link_others(&new, Path::new(""), &leaving).map_err(|error| failed("read", &self.root, &error))?;
+            }
             commands.check(&new).await?;
             self.install(&new, &wanted, &gone, owned.clone())?;
+            permissions.observe(&self.staging, wanted.keys().copied())?;
         }
 
         match skipped.len().checked_sub(SKIPPED_SHOWN_MAX) {
@@ -118,6 +136,53 @@ impl Folder {
         }
     }
 
+    /// Counts all regular files and folders below `folder` as made here, except for hidden ones such as `.git`.
+    fn take_over(&self, folder: &Path, owned: &mut Owned) -> io::Result<()> {
+        for entry in fs::read_dir(self.root.join(folder))? {
+            let entry = entry?;
+            let (name, kind) = (entry.file_name(), entry.file_type()?);
+            if name.as_bytes().starts_with(HIDDEN.as_bytes()) && entry.path() != self.staging.path() {
+                return Err(io::Error::other(format!(
+                    "another render writes there; if it does no longer, remove {:?}",
+                    entry.path()
+                )));
+            }
+            if name.as_bytes().starts_with(b".") {
+                continue;
+            }
+
+            let path = folder.join(name);
+            if kind.is_dir() {
+                self.take_over(&path, owned)?;
+                owned.folders.insert(path);
+            } else if kind.is_file() {
+                owned.files.insert(path, [mark_of_file(&entry.path())?].into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Links the files that stay into `new`, so that a check finds the folder as it will be.
+    fn link_others(&self, new: &Path, folder: &Path, leaving: &BTreeSet<&Path>) -> io::Result<()> {
+        for entry in fs::read_dir(self.root.join(folder))? {
+            let name = entry?.file_name();
+            let path = folder.join(&name);
+            let staged = new.join(&path);
+            if name.as_bytes().starts_with(HIDDEN.as_bytes()) || leaving.contains(&*path) || staged.is_file() {
+                continue;
+            }
+
+            let loses_files = leaving.range(&*path..).next().is_some_and(|next| next.starts_with(&path));
+            if staged.is_dir() || loses_files {
+                self.link_others(new, &path, leaving)?;
+            } else {
+                fs::create_dir_all(new.join(folder))?;
+                symlink(self.root.join(&path), staged)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Compares a wanted file with what is there. The keys come in order, so a key that is a parent of this one is in `earlier`.
     fn inspect<'a>(
         &self,
@@ -125,6 +190,7 @@ impl Folder {
         content: &'a [u8],
         owned: &Owned,
         earlier: &BTreeMap<&Path, Wanted<'_>>,
+        permissions: &Permissions,
     ) -> Result<Wanted<'a>, &'static str> {
         let missing = Wanted { content, is_current: false };
         if parents(path).any(|parent| earlier.contains_key(parent)) {
@@ -144,7 +210,9 @@ impl Folder {
         let whole = self.root.join(path);
         match fs::symlink_metadata(&whole) {
             Err(_) => Ok(missing),
-            Ok(found) if has_content(&whole, &found, content) => Ok(Wanted { content, is_current: true }),
+            Ok(found) if has_content(&whole, &found, content) => {
+                Ok(Wanted { content, is_current: permissions.has_mode(&found) })
+            }
             Ok(found) if found.is_file() && owned.files.contains_key(path) => Ok(missing),
             Ok(found) if found.is_dir() && self.holds_only_own(path, owned) => Ok(missing),
             Ok(_) => Err("this command did not write what is at its path; remove that to let the key have it"),
@@ -176,13 +244,18 @@ impl Folder {
     }
 
     /// Writes the changed files into the hidden folder, and the others too if a check needs the whole set.
-    fn stage(&self, wanted: &BTreeMap<&Path, Wanted<'_>>, is_whole: bool) -> Result<PathBuf, String> {
+    fn stage(
+        &self,
+        wanted: &BTreeMap<&Path, Wanted<'_>>,
+        permissions: &Permissions,
+        is_whole: bool,
+    ) -> Result<PathBuf, String> {
         let new = self.staging.clear()?;
         for (path, file) in wanted.iter().filter(|(_, file)| is_whole || !file.is_current) {
             let staged = new.join(path);
             let written = staged.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| match file.is_current {
                 true => fs::write(&staged, file.content),
-                false => staging::write(&staged, file.content, &self.root.join(path)),
+                false => permissions.write(&self.staging, path, &staged, file.content),
             });
             written.map_err(|error| failed("write", &self.root.join(path), &error))?;
         }
@@ -236,7 +309,7 @@ impl Folder {
         let whole = self.root.join(path);
         let is_inside = path.parent().is_none_or(|parent| self.is_folder(parent));
         let is_file = is_inside && fs::symlink_metadata(&whole).is_ok_and(|found| found.is_file());
-        is_file && fs::read(&whole).is_ok_and(|content| marks.contains(&mark_of(&content)))
+        is_file && mark_of_file(&whole).is_ok_and(|mark| marks.contains(&mark))
     }
 
     fn remove(&self, path: &Path, owned: &Owned) -> Result<(), String> {
@@ -290,17 +363,8 @@ impl Folder {
         let entries = files.chain(owned.folders.iter().map(|path| (FOLDER, path)));
         let parts = entries.flat_map(|(mark, path)| [mark.as_bytes(), b" ", path.as_os_str().as_bytes(), b"\0"]);
         let bytes: Vec<u8> = parts.flatten().copied().collect();
-
-        let list = self.staging.note(LIST);
-        let next = list.with_extension("next");
-        staging::write(&next, &bytes, &list)
-            .and_then(|()| fs::rename(&next, &list))
-            .map_err(|error| failed("write", &list, &error))
+        self.staging.write_note(LIST, &bytes)
     }
-}
-
-fn mark_of(content: &[u8]) -> String {
-    hex(&Sha256::digest(content)[..16])
 }
 
 /// Returns the path that a key names below the folder.

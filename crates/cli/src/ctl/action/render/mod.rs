@@ -6,6 +6,7 @@
 
 mod file;
 mod folder;
+mod permissions;
 mod staging;
 mod template;
 
@@ -15,21 +16,24 @@ use std::time::Duration;
 
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::word;
+use tokio::signal::unix::Signal;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::sleep;
 
 use super::interrupt::Interrupt;
 use super::live::Live;
+use super::pages;
+use super::quiet::Quiet;
+use crate::ctl::client::Client;
 use crate::ctl::failure::Failure;
 use crate::ctl::invocation::Invocation;
 use crate::ctl::print::write_out;
 use crate::{child, notice};
 use file::File;
 use folder::Folder;
+use permissions::Permissions;
 use staging::Staging;
 
-/// Changes that follow the first one within this time share its round.
-const GATHER_TIME: Duration = Duration::from_millis(100);
 /// The longest pause between rounds. A round without a change of keys repeats what has failed, and repairs files that others changed.
 const ROUND_PAUSE: Duration = Duration::from_secs(5);
 /// Linux follows no more symbolic links in one path.
@@ -41,13 +45,22 @@ type Keys<'a> = [(&'a [u8], &'a [u8])];
 /// The files that the flags name.
 enum Place {
     File { template: PathBuf, to: PathBuf },
-    Folder(PathBuf),
+    Folder { path: PathBuf, prunes: bool },
 }
 
 /// The files that are kept up to date.
 enum Target {
     File(File),
     Folder(Folder),
+}
+
+/// Everything that a round works with, except the keys.
+struct Job {
+    prefix: String,
+    place: Place,
+    target: Target,
+    permissions: Permissions,
+    commands: Commands,
 }
 
 /// The user's commands.
@@ -61,17 +74,19 @@ struct Commands {
 
 /// `render`
 pub(crate) async fn render(mut run: Invocation) -> Result<(), Failure> {
-    let [mut prefix] = run.exactly("render takes a prefix of keys")?;
-    if !prefix.is_empty() && !prefix.ends_with('/') {
-        prefix.push('/');
-    }
+    let [prefix] = run.exactly("render takes a prefix of keys")?;
+    let prefix = pages::folder(&prefix);
+    let quiet = Quiet::read(&run.values)?;
+    let mode = run.values.given("mode").map(permissions::parse_mode).transpose().map_err(Failure::arguments)?;
 
+    let prunes = run.values.is_set("prune");
     let is_once = run.values.is_set("once");
     let given = |name| run.values.given(name).map(|path| PathBuf::from(word::os_string(path)));
     let place = match (given("to-folder"), given("template"), given("to")) {
-        (Some(folder), None, None) => Place::Folder(folder),
+        (Some(path), None, None) => Place::Folder { path, prunes },
+        _ if prunes => return Err(Failure::arguments("--prune needs --to-folder, and no template")),
         (None, Some(template), Some(to)) => Place::File { template, to },
-        (None, Some(template), None) if is_once && given("check").or(given("reload")).is_none() => {
+        (None, Some(template), None) if is_once && given("check").or(given("reload")).or(given("mode")).is_none() => {
             return print(run, &template, &prefix).await;
         }
         _ => return Err(Failure::arguments("render needs either --to-folder, or --template and --to")),
@@ -80,76 +95,86 @@ pub(crate) async fn render(mut run: Invocation) -> Result<(), Failure> {
 
     let (ending, is_ending) = watch::channel(false);
     let commands = Commands::read(&run.values, is_ending)?;
-    let (client, _) = if is_once { run.client().await? } else { run.waiting_client(None).await? };
+    let permissions = Permissions::load(target.staging(), mode);
+    let mut job = Job { prefix, place, target, permissions, commands };
 
+    // The settings may ask for a password, which Ctrl-C must still be able to end.
+    let settings = run.settings()?;
     // A signal does not interrupt a round, except for its commands, so that no half-written file remains.
-    let mut interrupt = Interrupt::listen_for_all()?;
+    let (mut interrupt, hangup) = Interrupt::listen_beside_hangup()?;
     tokio::spawn(async move {
         interrupt.wait().await;
         ending.send_replace(true);
     });
 
     // A process that runs for good may start before its cluster.
-    let deadline = client.command_deadline().filter(|_| is_once);
+    let start = async {
+        match is_once {
+            true => Live::start(Client::new(&settings).await?, &job.prefix).await,
+            false => Live::start_by(Client::waiting(&settings, None).await?, &job.prefix, None).await,
+        }
+    };
     let (live, _) = tokio::select! {
-        started = Live::start_by(client, &prefix, deadline) => started?,
-        () = commands.ended() => return if is_once { Err(super::lock::canceled()) } else { Ok(()) },
+        started = start => started?,
+        () = job.commands.ended() => return if is_once { Err(super::lock::canceled()) } else { Ok(()) },
     };
 
-    if is_once {
-        return target.round(&keys(&live, &prefix), &commands).await.map_err(Failure::failed);
-    }
-    follow(live, &prefix, &place, target, &commands).await
+    if is_once { job.round(&live).await.map_err(Failure::failed) } else { job.follow(live, quiet, hangup).await }
 }
 
 async fn print(mut run: Invocation, template: &Path, prefix: &str) -> Result<(), Failure> {
     let (client, _) = run.client().await?;
     let (live, _) = Live::start(client, prefix).await?;
-    write_out(template::render(template, prefix, &keys(&live, prefix)).map_err(Failure::failed)?.as_bytes())
+    write_out(template::render(template, prefix, &live.below(prefix)).map_err(Failure::failed)?.as_bytes())
 }
 
-/// Runs a round after every change, until the process is asked to end or the cluster refuses the watch.
-async fn follow(
-    mut live: Live,
-    prefix: &str,
-    place: &Place,
-    mut target: Target,
-    commands: &Commands,
-) -> Result<(), Failure> {
-    let mut last_error = None;
-    loop {
-        let round = async {
-            // The hidden folder, and with it the lock, is gone if its parent was removed. A link may also lead elsewhere by now.
-            if !target.staging().is_intact() || resolve(place.path()) != target.path() {
-                target = place.open(prefix)?;
+impl Job {
+    /// Runs a round after every change, until the process is asked to end or the cluster refuses the watch.
+    async fn follow(mut self, mut live: Live, quiet: Quiet, mut hangup: Signal) -> Result<(), Failure> {
+        let mut last_error = None;
+        loop {
+            let error = self.round(&live).await.err();
+            if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+                notice::warn(format!("Error: {error}"));
             }
-            target.round(&keys(&live, prefix), commands).await
-        };
-        let error = round.await.err();
-        if let Some(error) = error.as_ref().filter(|_| error != last_error) {
-            notice::warn(format!("Error: {error}"));
-        }
-        last_error = error;
+            last_error = error;
 
-        tokio::select! {
-            biased;
-            () = commands.ended() => return Ok(()),
-            changes = live.next() => drop(changes?),
-            () = sleep(ROUND_PAUSE) => {}
-        }
-
-        let gathered = Instant::now() + GATHER_TIME;
-        while Instant::now() < gathered
-            && let Ok(changes) = timeout_at(gathered, live.next()).await
-        {
-            changes?;
+            let due = async {
+                tokio::select! {
+                    changes = live.next() => drop(changes?),
+                    () = sleep(ROUND_PAUSE) => return Ok(()),
+                }
+                quiet.wait(&mut live).await
+            };
+            tokio::select! {
+                biased;
+                () = self.commands.ended() => return Ok(()),
+                // An operator who asks for a round should see its error, also a known one.
+                _ = hangup.recv() => last_error = None,
+                due = due => due?,
+            }
         }
     }
-}
 
-fn keys<'a>(live: &'a Live, prefix: &str) -> Vec<(&'a [u8], &'a [u8])> {
-    let prefix = word::bytes(prefix);
-    live.keys().iter().filter_map(|(key, pair)| Some((key.strip_prefix(&prefix[..])?, &pair.value[..]))).collect()
+    async fn round(&mut self, live: &Live) -> Result<(), String> {
+        let Self { prefix, place, target, permissions, commands } = self;
+
+        // The hidden folder, and with it the lock, is gone if its parent was removed. A link may also lead elsewhere by now.
+        if !target.staging().is_intact() || resolve(place.path()) != target.path() {
+            *target = place.open(prefix)?;
+        }
+
+        // After an error there is no reload, since a folder may be half changed.
+        let keys = live.below(prefix);
+        let skipped = match target {
+            Target::File(file) => file.update(&keys, permissions, commands).await.map(|()| None)?,
+            Target::Folder(folder) => folder.update(&keys, permissions, commands).await?,
+        };
+
+        let errors: Vec<String> =
+            skipped.into_iter().chain(commands.reload_if_due(target.staging()).await.err()).collect();
+        if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
+    }
 }
 
 /// Returns the absolute path at the end of all symbolic links. The file or folder there need not exist.
@@ -167,14 +192,14 @@ fn resolve(path: &Path) -> PathBuf {
 impl Place {
     fn path(&self) -> &Path {
         match self {
-            Self::File { to: path, .. } | Self::Folder(path) => path,
+            Self::File { to: path, .. } | Self::Folder { path, .. } => path,
         }
     }
 
     fn open(&self, prefix: &str) -> Result<Target, String> {
         match self {
             Self::File { template, to } => File::open(template.clone(), to, prefix).map(Target::File),
-            Self::Folder(folder) => Folder::open(folder, prefix).map(Target::Folder),
+            Self::Folder { path, prunes } => Folder::open(path, prefix, *prunes).map(Target::Folder),
         }
     }
 }
@@ -192,18 +217,6 @@ impl Target {
             Self::File(file) => file.staging(),
             Self::Folder(folder) => folder.staging(),
         }
-    }
-
-    async fn round(&self, keys: &Keys<'_>, commands: &Commands) -> Result<(), String> {
-        // After an error there is no reload, since a folder may be half changed.
-        let skipped = match self {
-            Self::File(file) => file.update(keys, commands).await.map(|()| None)?,
-            Self::Folder(folder) => folder.update(keys, commands).await?,
-        };
-
-        let errors: Vec<String> =
-            skipped.into_iter().chain(commands.reload_if_due(self.staging()).await.err()).collect();
-        if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
     }
 }
 
@@ -228,7 +241,7 @@ impl Commands {
     async fn check(&self, rendered: &Path) -> Result<(), String> {
         let Some(line) = &self.check else { return Ok(()) };
         let variables = [("RENDERED", word::argument(rendered.as_os_str()))];
-        let checked = child::run_line(line, &variables, self.timeout, self.ended()).await;
+        let checked = child::run_line(line, &variables, None, self.timeout, self.ended()).await;
         checked.map_err(|reason| format!("--check refuses the new content, and the old one stays: {reason}"))
     }
 
@@ -238,7 +251,7 @@ impl Commands {
         }
 
         if let Some(line) = &self.reload {
-            let reloaded = child::run_line(line, &[], self.timeout, self.ended()).await;
+            let reloaded = child::run_line(line, &[], None, self.timeout, self.ended()).await;
             reloaded.map_err(|reason| format!("the new content is in place, but --reload failed: {reason}"))?;
         }
         staging.end_change()

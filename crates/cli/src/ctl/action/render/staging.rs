@@ -4,12 +4,11 @@
 //! says that files have changed and the service was not reloaded, so a reload is not lost when the process is killed.
 
 use std::fs::{self, DirBuilder, File, Metadata, TryLockError};
-use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown};
+use std::io::{self, BufRead, BufReader, ErrorKind, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use quorate_go_compat::{hex, io_text};
-use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, lgetxattr};
 use sha2::{Digest, Sha256};
 
 /// The beginning of the names of these folders.
@@ -17,10 +16,7 @@ pub(super) const HIDDEN: &str = ".quorate-render-";
 /// The folder for new files, and the marker of a reload that is due.
 const NEW: &str = "new";
 const RELOAD: &str = "reload";
-
-/// The extended attribute with a file's access control list, and the largest attribute on Linux.
-const ACCESS_LIST: &str = "system.posix_acl_access";
-const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
+const MARK_BYTES: usize = 16;
 
 /// A hidden folder that this process has locked.
 pub(super) struct Staging {
@@ -59,6 +55,31 @@ impl Staging {
         fs::symlink_metadata(&self.path).ok().map(identity) == self.lock.metadata().ok().map(identity)
     }
 
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the folder of the job's files.
+    pub(super) fn parent(&self) -> &Path {
+        self.path.parent().expect("it was opened in a folder")
+    }
+
+    /// Replaces a note in one step, unless it has this content.
+    pub(super) fn write_note(&self, name: &str, content: &[u8]) -> Result<(), String> {
+        let note = self.note(name);
+        if fs::read(&note).is_ok_and(|read| read == content) {
+            return Ok(());
+        }
+
+        let next = note.with_extension("next");
+        let written = File::create(&next).and_then(|mut file| {
+            file.write_all(content)?;
+            file.sync_all()?;
+            fs::rename(&next, &note)
+        });
+        written.map_err(|error| failed("write", &note, &error))
+    }
+
     /// Returns the path of a note in the hidden folder.
     pub(super) fn note(&self, name: &str) -> PathBuf {
         self.path.join(name)
@@ -93,26 +114,19 @@ impl Staging {
     }
 }
 
-/// Writes and syncs a new file. It gets the owner and the permissions of the regular file at `replaced`, if there is one.
-pub(super) fn write(path: &Path, content: &[u8], replaced: &Path) -> io::Result<()> {
-    let mut file = File::create(path)?;
-    file.write_all(content)?;
+/// Returns a hash by which a note knows some bytes.
+pub(super) fn mark_of(bytes: &[u8]) -> String {
+    hex(&Sha256::digest(bytes)[..MARK_BYTES])
+}
 
-    if let Some(old) = fs::symlink_metadata(replaced).ok().filter(Metadata::is_file) {
-        let own = file.metadata()?;
-        if (own.uid(), own.gid()) != (old.uid(), old.gid()) {
-            fchown(&file, Some(old.uid()), Some(old.gid()))?;
-        }
-
-        // With an access control list, the group's bits of the mode are the list's mask. Alone they would open the file to the group.
-        let mut list = vec![0; ATTRIBUTE_BYTES_MAX];
-        match lgetxattr(replaced, ACCESS_LIST, &mut list[..]) {
-            Ok(length) => fsetxattr(&file, ACCESS_LIST, &list[..length], XattrFlags::empty())?,
-            Err(_) => drop(fremovexattr(&file, ACCESS_LIST)),
-        }
-        file.set_permissions(old.permissions())?;
+/// Returns [`mark_of`] a file's content, which may be larger than the memory.
+pub(super) fn mark_of_file(path: &Path) -> io::Result<String> {
+    let (mut file, mut hash) = (BufReader::new(File::open(path)?), Sha256::new());
+    while !file.fill_buf()?.is_empty() {
+        hash.update(file.buffer());
+        file.consume(file.buffer().len());
     }
-    file.sync_all()
+    Ok(hex(&hash.finalize()[..MARK_BYTES]))
 }
 
 /// Returns whether a regular file has this content.

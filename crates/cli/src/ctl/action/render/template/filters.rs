@@ -1,0 +1,113 @@
+//! The filters and tests of a template that the engine lacks, or that need our rules for values.
+
+use std::sync::LazyLock;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use minijinja::value::{Rest, Serde, Value, ValueOrKwargs};
+use minijinja::{Environment, Error, State};
+
+use super::values::{Binary, Use, ensure_present, ensure_usable, invalid, number, truth};
+
+/// The engine's own filters and tests.
+static BUILT_IN: LazyLock<Environment<'static>> = LazyLock::new(Environment::new);
+
+/// The filters that would pass over a missing or binary value, or turn it into text.
+const LENIENT_FILTERS: &str = "capitalize chain e escape format indent join lines lower pprint replace reverse safe split string sum title tojson trim upper zip";
+
+const TESTS: [(Use, &str); 5] = [
+    (Use::Equality, "== eq equalto != ne"),
+    (Use::Order, "< lt lessthan <= le > gt greaterthan >= ge"),
+    (Use::Membership, "in"),
+    (Use::Number, "odd even divisibleby"),
+    (Use::Truth, "true false"),
+];
+
+pub(super) fn add(environment: &mut Environment<'_>) {
+    for name in LENIENT_FILTERS.split(' ') {
+        environment.add_filter(name, move |state: &mut State<'_, '_>, arguments: Rest<ValueOrKwargs>| {
+            BUILT_IN.empty_state().apply_filter(name, &Use::Text.prepare(state, values(arguments))?)
+        });
+    }
+    for name in ["sort", "min", "max"] {
+        environment.add_filter(name, move |state: &mut State<'_, '_>, arguments: Rest<ValueOrKwargs>| {
+            order(state, name, &values(arguments))
+        });
+    }
+    for (kind, name) in TESTS.into_iter().flat_map(|(kind, names)| names.split(' ').map(move |name| (kind, name))) {
+        environment.add_test(name, move |state: &mut State<'_, '_>, arguments: Rest<ValueOrKwargs>| {
+            test(state, kind, name, values(arguments))
+        });
+    }
+
+    environment.add_filter("bool", to_bool);
+    environment.add_filter("fromjson", from_json);
+    environment.add_filter("b64encode", to_base64);
+    environment.add_filter("b64decode", from_base64);
+}
+
+fn values(arguments: Rest<ValueOrKwargs>) -> Vec<Value> {
+    arguments.0.into_iter().map(ValueOrKwargs::into_value).collect()
+}
+
+fn test(state: &mut State<'_, '_>, kind: Use, name: &str, mut operands: Vec<Value>) -> Result<bool, Error> {
+    // `selectattr("metadata.zone", "eq", "b")` must pass over an instance without a zone.
+    if matches!(kind, Use::Equality | Use::Membership) && operands.first().is_some_and(Value::is_undefined) {
+        operands[0] = Value::from(());
+    }
+    BUILT_IN.empty_state().perform_test(name, &kind.prepare(state, operands)?)
+}
+
+/// Runs a filter that compares the items of a list: as numbers, if all of them are or spell one.
+fn order(state: &mut State<'_, '_>, name: &str, arguments: &[Value]) -> Result<Value, Error> {
+    let [list, options @ ..] = arguments else { return Err(invalid(format!("{name} needs a list"))) };
+    ensure_present(state, list)?;
+    list.try_iter()?.try_for_each(|item| ensure_present(state, &item))?;
+
+    // This run also checks the options.
+    let as_texts = BUILT_IN.empty_state().apply_filter(name, arguments)?;
+    let option = |name| options.last()?.get_attr(name).ok().filter(|value| !value.is_undefined());
+    let path = option("attribute").map(|path| path.to_string()).unwrap_or_default();
+    let numbered = list.try_iter()?.map(|item| {
+        let step = |value: Value, part: &str| {
+            value.get_item(&part.parse::<u64>().map_or_else(|_| part.into(), Value::from)).ok()
+        };
+        let number = number(&path.split_terminator('.').try_fold(item.clone(), step)?)?;
+        Some((number, item))
+    });
+    let Some(mut numbered) = numbered.collect::<Option<Vec<_>>>() else { return Ok(as_texts) };
+
+    let is_falling = name == "max" || option("reverse").is_some_and(|reverse| reverse.is_true());
+    numbered.sort_by(|(left, _), (right, _)| if is_falling { right.cmp(left) } else { left.cmp(right) });
+    let mut items = numbered.into_iter().map(|(_, item)| item);
+    Ok(if name == "sort" { items.collect() } else { items.next().unwrap_or_default() })
+}
+
+fn to_bool(state: &mut State<'_, '_>, value: Value) -> Result<bool, Error> {
+    ensure_present(state, &value)?;
+    value
+        .as_str()
+        .map_or(Some(value.is_true()), truth)
+        .ok_or_else(|| invalid("bool: the text is neither true nor false, yes nor no, on nor off, 1 nor 0"))
+}
+
+fn from_json(state: &mut State<'_, '_>, value: Value) -> Result<Value, Error> {
+    let read = serde_json::from_str::<serde_json::Value>(&text(state, &value)?);
+    read.map(|value| Serde(value).into()).map_err(|error| invalid(format!("fromjson: {error}")))
+}
+
+fn to_base64(state: &mut State<'_, '_>, value: Value) -> Result<String, Error> {
+    match value.downcast_object_ref() {
+        Some(Binary { bytes, .. }) => Ok(BASE64_STANDARD.encode(bytes)),
+        None => Ok(BASE64_STANDARD.encode(text(state, &value)?)),
+    }
+}
+
+fn from_base64(state: &mut State<'_, '_>, value: Value) -> Result<String, Error> {
+    let joined: String = text(state, &value)?.split_ascii_whitespace().collect();
+    let bytes = BASE64_STANDARD.decode(joined).map_err(|_| invalid("b64decode: the text is not base64"))?;
+    String::from_utf8(bytes).map_err(|_| invalid("b64decode: the result is not UTF-8"))
+}
+
+fn text(state: &mut State<'_, '_>, value: &Value) -> Result<String, Error> {
+    ensure_usable(state, value).map(|()| value.to_string())
+}
