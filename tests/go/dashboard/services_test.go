@@ -109,6 +109,24 @@ func TestServicesAndLocks(t *testing.T) {
 		p.awaitRows("#instances", web)
 	})
 
+	part("tags and failing checks", func(t *testing.T, p *page) {
+		const tagged = `{"Addr":"10.0.0.7:80","Tags":["canary","v2"],"Metadata":{"zone":"<b>"}}`
+		put(t, client, "shop/web/a", tagged)
+		put(t, client, "failing-checks/shop/web/b", `{"Instance":`+tagged+`,"Reason":"<i>disk full","Since":"2026-01-02T03:04:05Z"}`)
+		put(t, client, "failing-checks/other/web/c", "junk")
+
+		p.narrowTo("shop/")
+		p.awaitRows("#instances", "shop/web 1 instance a 10.0.0.7:80 tags: canary, v2 zone=<b> no lease")
+		p.awaitRows("#failing", "shop/web/b 10.0.0.7:80 tags: canary, v2 zone=<b> <i>disk full since 2026-01-02T03:04:05Z")
+		p.photograph("failing-checks")
+
+		for _, prefix := range []string{"failing-checks/", "shop/"} {
+			_, err := client.Delete(within(t), prefix, clientv3.WithPrefix())
+			Must(t, err)
+		}
+		p.awaitTrue("document.querySelector('#failing-section').hidden")
+	})
+
 	part("handover", func(t *testing.T, p *page) {
 		session, err := concurrency.NewSession(client, concurrency.WithLease(grant(t, client, 0xabc)))
 		Must(t, err)

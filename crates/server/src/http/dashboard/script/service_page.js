@@ -65,12 +65,33 @@ function showScan(scan) {
   showGaps(scan);
 }
 
+/**
+ * Shows the instances below the prefix that fail their checks. A user may lack the right to read only these.
+ * @param {() => boolean} isDropped
+ */
+async function refreshFailing(isDropped) {
+  try {
+    const { keys, isCut } = await scanKeys(typed(FAILING_PREFIX + place.under), () => true, isDropped);
+    if (isDropped()) return;
+    fill("failing", keys.slice(0, ROWS_MAX).map(failingRow), "");
+    say("failing-count", `${isCut ? "at least " : ""}${count(keys.length)}${cutNote(keys.length, ROWS_MAX)}`);
+    $("failing-section").hidden = !keys.length;
+  } catch (error) {
+    if (isDropped()) return;
+    fill("failing", [], `The page cannot read ${FAILING_PREFIX}${place.under}. ${reason(error)}`);
+    say("failing-count", "unknown");
+    $("failing-section").hidden = false;
+  }
+}
+
 /** Empties the page, and drops the scan in progress. Both tables show the note. */
 function clearServices(note = "") {
   scanTurn++;
   nextScanAt = 0;
   timesLeft.clear();
 
+  $("failing-section").hidden = true;
+  fill("failing", [], "");
   for (const id of SERVICE_TABLES) fill(id, [], note);
   for (const id of ["service-count", "queue-count", "scan-revision", "scan-gaps"]) say(id, "");
 }
@@ -88,6 +109,7 @@ async function refreshServices() {
         stored => isClaim(stored) || addressOf(stored) !== undefined,
         () => turn !== scanTurn,
       );
+      await refreshFailing(() => turn !== scanTurn);
       if (turn !== scanTurn) return;
       nextScanAt = began + scan.requests * REST_PER_REQUEST_MS;
       showScan(scan);

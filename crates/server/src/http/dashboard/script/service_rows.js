@@ -1,4 +1,4 @@
-// This file builds the rows of the two tables on the page of services and locks.
+// This file builds the rows of the tables on the page of services and locks.
 
 const ROWS_MAX = 300;
 /** If a table has too many rows, each service or lock that it shows keeps at least this many. */
@@ -72,6 +72,29 @@ function groupedRows(groups, sizeOf, rowsOf) {
 /** @type {(size: number, most: number) => string} */
 const cutNote = (size, most) => (size > most ? `, the first ${count(most)} shown` : "");
 
+/** @param {unknown} field */
+const fieldText = field => (typeof field === "string" ? shortened(utf8(field)) : "");
+
+/**
+ * @param {unknown} address
+ * @param {Record<string, unknown>} fields
+ */
+function addressCell(address, fields) {
+  const details = detailsOf(fields).map(line => element("small", {}, bytesText(fieldText(line))));
+  return element("div", {}, bytesText(fieldText(address)), ...details);
+}
+
+/** @param {Stored} report */
+function failingRow({ key, value }) {
+  const { Instance, Reason, Since } = fieldsOf(value);
+  const instance = Object(Instance);
+  return row(
+    keyLink(key, key.slice(FAILING_PREFIX.length)),
+    addressCell(instance.Addr, instance),
+    element("div", {}, bytesText(fieldText(Reason), { className: "bytes slow" }), small(`since ${fieldText(Since)}`)),
+  );
+}
+
 /**
  * @param {Scan} scan
  * @param {Service} service
@@ -83,11 +106,11 @@ function serviceRows(scan, { folder, instances }, most) {
 
   return instances
     .slice(0, most)
-    .map(({ key, address, lease }, at) =>
+    .map(({ key, value, address, lease }, at) =>
       row(
         at ? "" : name,
         keyLink(key, key.slice(folder.length)),
-        bytesText(shortened(utf8(address))),
+        addressCell(address, fieldsOf(value)),
         lease ? element("code", {}, hex(lease)) : "",
         timeCell(lease),
       ),

@@ -2,6 +2,8 @@
 
 /** CoreDNS keeps its records below this prefix by default. */
 const COREDNS_PREFIX = "/skydns/";
+/** `quorate ctl register` reports a failing check at this prefix and the instance's key. */
+const FAILING_PREFIX = "failing-checks/";
 
 /**
  * @typedef {object} Service
@@ -39,6 +41,18 @@ function addressOf({ key, value }) {
 
   // A DNS record needs no port. Elsewhere, a host alone is more likely an application's setting.
   return key.startsWith(COREDNS_PREFIX) ? host : undefined;
+}
+
+/**
+ * Returns the tags and the metadata of an instance, one line for each if it has any.
+ * @param {Record<string, unknown>} fields
+ */
+function detailsOf({ Tags, Metadata }) {
+  /** @param {unknown} value */
+  const text = value => (typeof value === "string" ? value : JSON.stringify(value));
+  const tags = Array.isArray(Tags) ? Tags.map(text).join(", ") : "";
+  const pairs = Object.entries(typeof Metadata === "object" ? (Metadata ?? {}) : {});
+  return [tags && `tags: ${tags}`, pairs.map(([name, value]) => `${name}=${text(value)}`).join(", ")].filter(Boolean);
 }
 
 /** @param {Scan} scan */
