@@ -6,6 +6,7 @@
 mod accounts;
 mod activity;
 mod cluster;
+mod config;
 mod keys;
 mod leases;
 mod members;
@@ -18,6 +19,7 @@ use crate::command_line::tree::Command;
 use accounts::{AUTH, OWN_AUTH, ROLE, USER};
 use activity::{CLIENTS, DU, LIMIT, SLOW};
 use cluster::{ALARM, BACKUP, DEFRAG, DOWNGRADE, ENDPOINT, HEALTH, IMPORT, MOVE_LEADER, SNAPSHOT, TOP};
+use config::CONFIG;
 use keys::{COMPACTION, DEL, GET, HISTORY, OWN_GET, PUT, REVISION, ROLLBACK, TXN, WATCH};
 use leases::LEASE;
 use members::{MEMBER, OWN_MEMBER};
@@ -68,6 +70,7 @@ static OWN_ROOT: Command<Action> = Command {
     lesson: "PROGRAM put greeting hello\nPROGRAM get greeting\nPROGRAM --endpoints=10.0.0.1:2379,10.0.0.2:2379 endpoint status -w table",
     children: &[
         COMPACTION,
+        CONFIG,
         DEL,
         OWN_GET,
         HISTORY,

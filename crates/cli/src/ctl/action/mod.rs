@@ -12,6 +12,7 @@ pub(crate) mod backup;
 pub(crate) mod change;
 pub(crate) mod check;
 pub(crate) mod comparison;
+pub(crate) mod config;
 pub(crate) mod downgrade;
 pub(crate) mod elect;
 pub(crate) mod endpoint;
