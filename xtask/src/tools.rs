@@ -69,6 +69,7 @@ const PARTS: [(&str, &[Tool]); 20] = [
             command!("unshare", "util-linux"),
             command!("dig", "bind9-dnsutils"),
             command!("haproxy", "haproxy"),
+            command!("pgrep", "procps"),
         ],
     ),
     (
