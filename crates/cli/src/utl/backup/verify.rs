@@ -56,7 +56,7 @@ struct Flaws {
 impl Flaws {
     fn look_at(&mut self, found: &RestorePoint, run: &Run) -> anyhow::Result<()> {
         let manifest = run.manifest.clone().unwrap_or_default();
-        if run.folder != found.plan.run.folder && manifest.key_id != key::id_of(found.key.as_ref()) {
+        if run.folder != found.plan.run.folder && !key::fits(found.key.as_ref(), manifest.key_id) {
             self.lines.push(format!("Order {} was not read: it needs {}.", run.folder, key::describe(manifest.key_id)));
             return Ok(());
         }

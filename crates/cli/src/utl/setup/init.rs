@@ -7,7 +7,7 @@ use super::member::{CONFIG_FILE, ENVIRONMENT_FILE, Listed, Member, endpoints_lin
 use crate::ctl::failure::Failure;
 use crate::new_member::path;
 use quorate_go_compat::flags::Values;
-use quorate_go_compat::hex;
+use quorate_go_compat::{hex, shell_word};
 
 const ROOT: &str = "root";
 const USERS_FILE: &str = "users.json";
@@ -99,9 +99,4 @@ fn environment(cluster: &[Listed]) -> String {
          unset quorate_root\n",
         endpoints_line(cluster)
     )
-}
-
-fn shell_word(text: &str) -> String {
-    let is_plain = text.chars().all(|letter| letter.is_alphanumeric() || "/._-".contains(letter));
-    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
