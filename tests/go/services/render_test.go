@@ -318,6 +318,34 @@ func TestACheckFindsTheNeighboursOfTheNewFiles(t *testing.T) {
 	s.run(0, "d d/a d/mime.types d/n.conf\n", "render", "app", "--to-folder=out", "--once", `--check=cd "$RENDERED"; echo * */*`)
 }
 
+func TestACheckFollowsLinksToTheNewFiles(t *testing.T) {
+	s := newScene(t)
+	s.write("out/enabled/README", "")
+	Must(t, os.Symlink("../available/a", s.path("out/enabled/a")))
+	words := []string{"render", "app", "--to-folder=out", "--once", `--check=grep good "$RENDERED/enabled/a"`}
+
+	s.put("app/available/a", "good")
+	s.run(0, "wrote", words...)
+	s.put("app/available/a", "bad")
+	s.run(1, "--check refuses", words...)
+}
+
+func TestAPrivateFolderOutlastsItsKeys(t *testing.T) {
+	s := newScene(t)
+	words := []string{"render", "app", "--to-folder=out", "--once"}
+	s.put("app/private/a", "1")
+	s.run(0, "wrote", words...)
+	Must(t, os.Chmod(s.path("out/private"), 0o700))
+
+	s.delete("app/")
+	s.run(0, "removed", words...)
+	s.put("app/private/a", "1")
+	s.run(0, "wrote", words...)
+	if found, _ := os.Stat(s.path("out/private")); found.Mode().Perm() != 0o700 {
+		t.Errorf("the folder has the mode %v", found.Mode())
+	}
+}
+
 func TestPruneTakesOverAFolder(t *testing.T) {
 	s := newScene(t)
 	for _, name := range []string{"a", "old/key", ".git/HEAD"} {
@@ -325,8 +353,11 @@ func TestPruneTakesOverAFolder(t *testing.T) {
 	}
 	words := []string{"render", "app", "--to-folder=out", "--prune", "--once"}
 	s.run(0, "", words...)
+	s.put("app//unusable", "1")
+	s.run(1, "is skipped", words...)
 	s.holds("out/old/key", "theirs")
 
+	s.delete("app/")
 	s.put("app/a", "1")
 	s.run(0, "removed", words...)
 	s.holds("out/a", "1", "out/old/key", absent, "out/.git/HEAD", "theirs")

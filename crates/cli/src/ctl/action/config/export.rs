@@ -111,6 +111,7 @@ fn scalar(bytes: &[u8]) -> String {
 
     let is_number = text.parse::<i32>().is_ok_and(|number| number.to_string() == text);
     let is_word = text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '/')
+        && !text.starts_with("//")
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/._-".contains(&byte));
     let is_keyword = "true false yes no y n on off null".split(' ').any(|keyword| text.eq_ignore_ascii_case(keyword));
 

@@ -47,9 +47,6 @@ pub(crate) async fn run(mut run: Invocation) -> Result<(), Failure> {
     let (client, _) = if restarts { run.waiting_client(None).await? } else { run.client().await? };
     let deadline = client.command_deadline().filter(|_| !restarts);
     let (live, _) = Live::start_by(client, &prefix, deadline).await?;
-    if live.keys().is_empty() {
-        notice::warn(format!("there are no keys below {prefix:?}"));
-    }
     let mut followed = Followed { live, prefix, rules, quiet, variables: Variables::default() };
     followed.update().map_err(Failure::failed)?;
 
@@ -140,7 +137,10 @@ impl Followed {
 
     /// Makes the variables of the known keys, and returns whether they have changed.
     fn update(&mut self) -> Result<bool, String> {
-        let variables = self.rules.variables(&self.live.below(&self.prefix))?;
+        let mut variables = self.rules.variables(&self.live.below(&self.prefix))?;
+        if self.live.keys().is_empty() {
+            variables.warnings.insert(format!("there are no keys below {:?}", self.prefix));
+        }
         variables.warnings.difference(&self.variables.warnings).cloned().for_each(notice::warn);
 
         let has_changed = variables.values != self.variables.values;

@@ -86,7 +86,7 @@ impl Folder {
 
         // A prefix without keys may be mistyped, and must not empty the folder.
         let mut owned = listed.clone();
-        if self.prunes && keys().next().is_some() {
+        if self.prunes && keys().any(|(key, _)| path_of(key).is_ok()) {
             self.take_over(Path::new(""), &mut owned).map_err(|error| failed("prune", &self.root, &error))?;
         }
 
@@ -172,12 +172,19 @@ impl Folder {
                 continue;
             }
 
+            let whole = self.root.join(&path);
             let loses_files = leaving.range(&*path..).next().is_some_and(|next| next.starts_with(&path));
             if staged.is_dir() || loses_files {
                 self.link_others(new, &path, leaving)?;
+            } else if !name.as_bytes().starts_with(b".") && self.is_folder(&path) && fs::read_dir(&whole).is_ok() {
+                fs::create_dir_all(staged)?;
+                self.link_others(new, &path, leaving)?;
             } else {
+                // A link such as those in `sites-enabled` must lead to the new file.
+                let end = resolve(&whole);
+                let inside = end.strip_prefix(&self.root).ok().filter(|inside| *inside != path);
                 fs::create_dir_all(new.join(folder))?;
-                symlink(self.root.join(&path), staged)?;
+                symlink(inside.map_or(whole, |inside| new.join(inside)), staged)?;
             }
         }
         Ok(())
@@ -254,7 +261,7 @@ impl Folder {
         for (path, file) in wanted.iter().filter(|(_, file)| is_whole || !file.is_current) {
             let staged = new.join(path);
             let written = staged.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| match file.is_current {
-                true => fs::write(&staged, file.content),
+                true => fs::copy(self.root.join(path), &staged).map(drop),
                 false => permissions.write(&self.staging, path, &staged, file.content),
             });
             written.map_err(|error| failed("write", &self.root.join(path), &error))?;
@@ -289,8 +296,12 @@ impl Folder {
         let needed: BTreeSet<&Path> = wanted.keys().flat_map(|path| parents(path)).collect();
         let unneeded: Vec<PathBuf> =
             owned.folders.iter().rev().filter(|path| !needed.contains(path.as_path())).cloned().collect();
+        let mode = |path: &Path| fs::metadata(path).map_or(0, |found| found.mode() & 0o777);
         for folder in unneeded {
-            if !self.is_folder(&folder) || fs::remove_dir(self.root.join(&folder)).is_ok() {
+            // So does one that would come back open to more users, unless a file needs its place.
+            let whole = self.root.join(&folder);
+            let stays = mode(new) & !mode(&whole) != 0 && !folder.ancestors().any(|path| wanted.contains_key(path));
+            if !self.is_folder(&folder) || (!stays && fs::remove_dir(whole).is_ok()) {
                 owned.folders.remove(&folder);
             }
         }

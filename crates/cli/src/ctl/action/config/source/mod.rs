@@ -85,6 +85,9 @@ fn parse(bytes: &[u8], is_json: bool, prefix: &[u8]) -> Result<Settings, Flaw> {
         return Err(Flaw::new(index + 1, "it has a control character; save the file as UTF-8"));
     }
 
+    // YAML would take a comment in JSON for a part of the next name.
+    let is_json =
+        is_json || (["{", "//", "/*"].iter().any(|start| text.trim_start().starts_with(start)) && text.contains("\":"));
     let empty = || Flaw::new(1, "the file is empty, or has no settings. To delete all keys, use `del --prefix`");
     let root = match json::read(&text) {
         Err(_) if !is_json || text.trim().is_empty() => yaml::read(&text)?.ok_or_else(empty)?,
@@ -92,13 +95,14 @@ fn parse(bytes: &[u8], is_json: bool, prefix: &[u8]) -> Result<Settings, Flaw> {
     };
 
     let settings = match &root.content {
-        Content::Map(_) => tree::flatten(&root)?,
+        Content::Map(fields) => tree::flatten(fields, !prefix.is_empty())?,
         Content::List(entries) => consul::read(entries, prefix)?,
         Content::Scalar(_) | Content::Null => {
             return Err(Flaw::new(root.line, "this is one text, not settings like `name: value`"));
         }
     };
-    if settings.is_empty() { Err(empty()) } else { Ok(settings) }
+    let has_only_folders = settings.iter().all(|(name, value)| value.is_empty() && matches!(name[..], [] | [.., b'/']));
+    if has_only_folders { Err(empty()) } else { Ok(settings) }
 }
 
 fn read_bounded(input: impl Read) -> io::Result<Vec<u8>> {

@@ -20,6 +20,7 @@ fn a_file_gives_the_same_settings_however_it_was_saved() {
     for (text, expected) in [
         ("a: 010\nb: 1.10\nno: no\nc:\nd: ~\ne: 0x1F # hex\n", "a=010 b=1.10 c= d=~ e=0x1F no=no"),
         ("---\ndb:\n  hosts: [a, {n: ü}]\n  none: {}\n---\n", "db/hosts/0=a db/hosts/1/n=ü"),
+        ("/db/host: a\nlog/: {level: 1}\nroutes: {/api: b}\n", "db/host=a log/level=1 routes//api=b"),
         ("b: !!binary /wA=\nt: |\n  one\n  two\n", r"b=\xff\x00 t=one\ntwo\n"),
         ("a: &a {x: 1, y: 1}\nb:\n  y: 2\n  <<: [*a, {x: 3, z: 3}]\n", "a/x=1 a/y=1 b/x=1 b/y=2 b/z=3"),
         ("{\"a\":\t[1.10, 1E400, null],\n\t\"b\": \"\\ud83d\\ude00\\/\"}\n", "a/0=1.10 a/1=1E400 a/2=null b=😀/"),
@@ -43,6 +44,8 @@ fn a_bad_file_is_refused_with_its_line() {
         ("# nothing\n---\n", "1: the file is empty"),
         ("a: {}", "1: the file is empty"),
         ("[]", "1: the file is empty"),
+        (r#"[{"key":"app/","flags":0,"value":""}]"#, "1: the file is empty"),
+        ("{\n// the host\n\"host\": 1}", "2: key must be a string"),
         ("A=1\nB=2\n", "1: this is one text"),
         ("a:\n  b: 1\na:\n  c: 1\n", "3: \"a\" is also set in line 1"),
         ("a/b: 1\na:\n  b: 2\n", "3: \"a/b\" is also set in line 1"),

@@ -95,17 +95,30 @@ pub(super) fn from_base64(text: &[u8], line: usize) -> Result<Bytes, Flaw> {
 }
 
 /// Returns a setting for each scalar of a map. The items of a list are named by their positions, from 0.
-pub(super) fn flatten(root: &Node) -> Result<Settings, Flaw> {
-    let mut flat = Fields::default();
-    collect(root, b"", &mut flat, &mut Budget::default())?;
+///
+/// `follows_slash` says that the names go below a prefix, whose slash is then the one with which confd's names begin.
+pub(super) fn flatten(root: &Fields, follows_slash: bool) -> Result<Settings, Flaw> {
+    // An export has such a name only beside the empty one, and means it literally.
+    let shares_slash = follows_slash && !root.0.contains_key(&b""[..]);
+
+    let (mut flat, mut budget) = (Fields::default(), Budget::default());
+    for (name, node) in &root.0 {
+        let name = name.strip_prefix(b"/").filter(|_| shares_slash).unwrap_or(name);
+        collect(node, &join(b"", name, node), &mut flat, &mut budget)?;
+    }
     Ok(flat.into_settings())
+}
+
+fn join(path: &[u8], name: &[u8], node: &Node) -> Vec<u8> {
+    let name = name.strip_suffix(b"/").filter(|_| node.scalar().is_none()).unwrap_or(name);
+    [path, name, b"/"].concat()
 }
 
 /// `path` has a slash after each name.
 fn collect(node: &Node, path: &[u8], flat: &mut Fields, budget: &mut Budget) -> Result<(), Flaw> {
     budget.take(path.len() + node.scalar().map_or(0, Bytes::len)).map_err(|reason| Flaw::new(node.line, reason))?;
 
-    let mut descend = |name: &[u8], below| collect(below, &[path, name, b"/"].concat(), flat, budget);
+    let mut descend = |name: &[u8], below| collect(below, &join(path, name, below), flat, budget);
     match &node.content {
         Content::Scalar(_) | Content::Null => flat.add(Bytes::copy_from_slice(&path[..path.len() - 1]), node.clone()),
         Content::List(items) => {

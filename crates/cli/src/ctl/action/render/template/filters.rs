@@ -51,13 +51,17 @@ fn values(arguments: Rest<ValueOrKwargs>) -> Vec<Value> {
 
 fn test(state: &mut State<'_, '_>, kind: Use, name: &str, mut operands: Vec<Value>) -> Result<bool, Error> {
     // `selectattr("metadata.zone", "eq", "b")` must pass over an instance without a zone.
-    if matches!(kind, Use::Equality | Use::Membership) && operands.first().is_some_and(Value::is_undefined) {
-        operands[0] = Value::from(());
+    if operands.first().is_some_and(Value::is_undefined) {
+        match kind {
+            Use::Equality | Use::Membership => operands[0] = Value::from(()),
+            Use::Order => return Ok(false),
+            _ => {}
+        }
     }
     BUILT_IN.empty_state().perform_test(name, &kind.prepare(state, operands)?)
 }
 
-/// Runs a filter that compares the items of a list: as numbers, if all of them are or spell one.
+/// Runs a filter that compares the items of a list: as numbers, if all of them are or spell one, or are empty or missing.
 fn order(state: &mut State<'_, '_>, name: &str, arguments: &[Value]) -> Result<Value, Error> {
     let [list, options @ ..] = arguments else { return Err(invalid(format!("{name} needs a list"))) };
     ensure_present(state, list)?;
@@ -66,20 +70,39 @@ fn order(state: &mut State<'_, '_>, name: &str, arguments: &[Value]) -> Result<V
     // This run also checks the options.
     let as_texts = BUILT_IN.empty_state().apply_filter(name, arguments)?;
     let option = |name| options.last()?.get_attr(name).ok().filter(|value| !value.is_undefined());
-    let path = option("attribute").map(|path| path.to_string()).unwrap_or_default();
-    let numbered = list.try_iter()?.map(|item| {
-        let step = |value: Value, part: &str| {
-            value.get_item(&part.parse::<u64>().map_or_else(|_| part.into(), Value::from)).ok()
-        };
-        let number = number(&path.split_terminator('.').try_fold(item.clone(), step)?)?;
-        Some((number, item))
-    });
-    let Some(mut numbered) = numbered.collect::<Option<Vec<_>>>() else { return Ok(as_texts) };
+    let is_set = |name| option(name).is_some_and(|value| value.is_true());
 
-    let is_falling = name == "max" || option("reverse").is_some_and(|reverse| reverse.is_true());
-    numbered.sort_by(|(left, _), (right, _)| if is_falling { right.cmp(left) } else { left.cmp(right) });
-    let mut items = numbered.into_iter().map(|(_, item)| item);
+    // Each attribute adds one value to the rank of each item.
+    let mut ranked: Vec<(Vec<Value>, Value)> = list.try_iter()?.map(|item| (Vec::new(), item)).collect();
+    let mut has_numbers = false;
+    for path in option("attribute").map(|paths| paths.to_string()).unwrap_or_default().split(',') {
+        let column: Vec<Value> =
+            ranked.iter().map(|(_, item)| attribute(item, path.trim()).unwrap_or_default()).collect();
+        let is_numeric = column.iter().all(|value| !value.is_true() || number(value).is_some());
+        has_numbers |= is_numeric;
+
+        for ((rank, _), value) in ranked.iter_mut().zip(column) {
+            rank.push(match value.as_str() {
+                _ if is_numeric => number(&value).unwrap_or_default(),
+                Some(text) if !is_set("case_sensitive") => text.to_lowercase().into(),
+                _ => value,
+            });
+        }
+    }
+    if !has_numbers {
+        return Ok(as_texts);
+    }
+
+    let is_falling = name == "max" || is_set("reverse");
+    ranked.sort_by(|(left, _), (right, _)| if is_falling { right.cmp(left) } else { left.cmp(right) });
+    let mut items = ranked.into_iter().map(|(_, item)| item);
     Ok(if name == "sort" { items.collect() } else { items.next().unwrap_or_default() })
+}
+
+fn attribute(item: &Value, path: &str) -> Option<Value> {
+    path.split_terminator('.').try_fold(item.clone(), |value, part| {
+        value.get_item(&part.parse::<u64>().map_or_else(|_| part.into(), Value::from)).ok()
+    })
 }
 
 fn to_bool(state: &mut State<'_, '_>, value: Value) -> Result<bool, Error> {

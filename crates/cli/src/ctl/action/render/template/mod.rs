@@ -227,6 +227,14 @@ mod tests {
             ("['b', 'a'] | sort | join ~ '-' * 2 + keys.debug[1:3]", "ab--al"),
             ("keys.nine + '.' + keys.nine", "9.9"),
             ("keys.nine | int * 2", "18"),
+            ("keys.nine + '000'", "9000"),
+            ("'0' * (keys.nine | int - 7)", "00"),
+            ("'10,9,80,' | split(',') | max", "80"),
+            (
+                "[{'w': '10', 'n': 'a'}, {'n': 'b'}, {'w': '9', 'n': 'c'}] | sort(attribute='w,n') | map(attribute='n') | join",
+                "bca",
+            ),
+            ("[{'w': '10'}, {}] | selectattr('w', 'ge', 9) | list | length", "1"),
         ] {
             let in_macro = format!("{{% macro m() %}}{{{{ {expression} }}}}{{% endmacro %}}{{{{ m() }}}}");
             assert_eq!(rendered(&in_macro).as_deref(), Ok(expected), "{expression}");

@@ -9,7 +9,7 @@ use minijinja::machinery::{
 use minijinja::value::{Object, Rest, Value};
 use minijinja::{AutoEscape, Environment, Error, State};
 
-use super::values::{Use, invalid};
+use super::values::{Use, invalid, number};
 
 /// The filter of the trampolines.
 const PREPARE: &str = "(operands)";
@@ -27,7 +27,7 @@ pub(super) fn render(
     environment.add_filter(PREPARE, prepare);
     environment.template_from_named_str(name, source)?;
 
-    let source = without_constant_texts(&environment, source)?;
+    let source = without_constant_texts(&environment, &with_marked_numerals(&environment, source)?)?;
     let mut generator = CodeGenerator::new(name, &source);
     generator.compile_stmt(&parse(&source, name, environment.syntax().clone())?);
     let (mut instructions, blocks) = generator.finish();
@@ -36,6 +36,23 @@ pub(super) fn render(
     let mut text = String::new();
     eval(&environment, &instructions, variables, &blocks, &mut make_string_output(&mut text), AutoEscape::None)?;
     Ok(text)
+}
+
+/// Marks the quoted numbers beside `+` and `*`, so that `keys.seconds + "000"` joins texts.
+fn with_marked_numerals(environment: &Environment<'_>, source: &str) -> Result<String, Error> {
+    let tokens = tokenize(source, false, environment.syntax().clone()).collect::<Result<Vec<_>, _>>()?;
+
+    let mut source = source.to_owned();
+    for window in tokens.windows(3).rev() {
+        if let [(before, _), (Token::Str(text), span), (after, _)] = window
+            && number(&Value::from(*text)).is_some()
+            && [before, after].iter().any(|token| matches!(token, Token::Plus | Token::Mul))
+            && !matches!(after, Token::BracketOpen | Token::Dot | Token::Str(_) | Token::String(_))
+        {
+            source.insert_str(span.end_offset as usize, "|safe ");
+        }
+    }
+    Ok(source)
 }
 
 /// Appends `[:]` to the texts beside a comparison. The compiler would else work out `"9" > 10` by its own rules.

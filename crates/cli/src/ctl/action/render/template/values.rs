@@ -44,7 +44,8 @@ impl Use {
             _ => operands.iter().try_for_each(|value| ensure_present(state, value))?,
         }
 
-        let is_numeral = |value: &Value| value.as_str().is_some() && number(value).is_some();
+        // The template's own texts are marked as safe, and meant as texts.
+        let is_numeral = |value: &Value| value.as_str().is_some() && !value.is_safe() && number(value).is_some();
         match (self, &mut operands[..]) {
             (Self::Equality, [left, right]) => (*left, *right) = alike(left, right),
             (Self::Order, [left, right]) => match number(left).zip(number(right)) {
