@@ -81,7 +81,9 @@ pub(super) async fn take_part(backup: Arc<Backup>, trial: BackupTrial) {
     }
 
     let problem = in_place(&trial, move |storage, trial| trial::take_part(storage, trial, member)).await.err();
-    let (problem, key_id) = (problem.unwrap_or_default(), id_of(backup.member.key.as_ref()));
+    let in_use = handle.reader().backup().running().map_or(0, |(order, _)| order.key_id);
+    let key = backup.member.key.as_ref().map(|key| key.for_id(in_use));
+    let (problem, key_id) = (problem.unwrap_or_default(), id_of(key.as_ref()));
     let report = BackupReport {
         subject: trial.id,
         member,

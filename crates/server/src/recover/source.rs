@@ -5,7 +5,7 @@ use crate::join::first_members;
 use anyhow::{Context, ensure};
 use quorate_backup::catalog::{Run, survey};
 use quorate_backup::choice::{Selector, owner};
-use quorate_backup::key::{describe, id_of};
+use quorate_backup::key::{describe, fits, id_of};
 use quorate_backup::target::Target;
 use quorate_datadir::build::Built;
 use quorate_datadir::from_backup::RestorePoint;
@@ -59,7 +59,7 @@ pub(super) fn inspect(config: &Config, source: &RecoverySource) -> anyhow::Resul
     // The operator waits for the answer, so the storage gets few attempts.
     let found = find(config, source, Purpose::Upload)?;
     let (manifest, own_key) = (found.plan.run.manifest.as_ref(), id_of(found.key.as_ref()));
-    if let Some(needed) = manifest.map(|manifest| manifest.key_id).filter(|&needed| needed != own_key) {
+    if let Some(needed) = manifest.map(|manifest| manifest.key_id).filter(|&needed| !fits(found.key.as_ref(), needed)) {
         anyhow::bail!(
             "the backup has {}, and the member has {} (--quorate-backup-key-file)",
             describe(needed),
