@@ -154,6 +154,8 @@ func TestAnOperatorSeesWhyACheckFails(t *testing.T) {
 	operator.says("- web/a", 1)
 	Must(t, os.Remove(s.path("up")))
 	operator.says("disk full", 2)
+	s.delete("failing-checks/")
+	operator.says("disk full", 3)
 	p.Process.Signal(syscall.SIGTERM)
 	p.endsWith(0, "disk full")
 	s.prints("", "discover", "services/web", "--failing")

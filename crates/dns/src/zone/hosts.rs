@@ -5,7 +5,7 @@
 
 use hickory_proto::rr::{Name, RData, RecordType};
 use indexmap::IndexSet;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 
 /// The most addresses of each family that are kept for a host.
@@ -30,6 +30,8 @@ pub struct Hosts {
     known: HashMap<Name, Known>,
     /// The names that were not looked up yet.
     new: IndexSet<Name>,
+    /// The names whose first lookup since the member's start is not over. Other members know their addresses already.
+    pub(super) awaited: HashSet<Name>,
 }
 
 #[derive(Default)]
@@ -49,9 +51,10 @@ impl Hosts {
         self.new.pop().map(HostName)
     }
 
-    /// Enters the result of a lookup, unless no key has the name any more.
-    pub fn set(&mut self, HostName(name): &HostName, addresses: &[IpAddr]) {
-        let Some(known) = self.known.get_mut(name) else { return };
+    /// Enters the result of a lookup, unless no key has the name any more. After a failure, `None`, the known addresses stay.
+    pub fn set(&mut self, HostName(name): &HostName, addresses: Option<&[IpAddr]>) {
+        self.awaited.remove(name);
+        let Some((known, addresses)) = self.known.get_mut(name).zip(addresses) else { return };
         let distinct: IndexSet<IpAddr> = addresses.iter().copied().collect();
         let family = |is_v4| distinct.iter().filter(move |address| address.is_ipv4() == is_v4).take(ADDRESSES_MAX);
         known.addresses = family(true).chain(family(false)).copied().collect();
@@ -61,6 +64,9 @@ impl Hosts {
     pub fn inherit(&mut self, former: &Self) {
         for (name, known) in &mut self.known {
             known.addresses = former.addresses(name).into();
+            if !former.known.contains_key(name) {
+                self.awaited.insert(name.clone());
+            }
         }
     }
 
@@ -78,6 +84,7 @@ impl Hosts {
         if known.keys == 0 {
             self.known.remove(name);
             self.new.swap_remove(name);
+            self.awaited.remove(name);
         }
     }
 

@@ -121,6 +121,11 @@ impl Zone {
                 break;
             };
 
+            if self.awaits_lookup(&name, &located.path, count) {
+                response.answers.clear();
+                return ResponseCode::ServFail;
+            }
+
             let records = self.records(&name, &located, query.query_type, count);
             if !records.is_empty() {
                 response.additionals = self.addresses_of_targets(&records, count);
@@ -225,6 +230,16 @@ impl Zone {
         // The order of a hash set is random, as that of an answer must be.
         let distinct: HashSet<RData> = records.into_iter().map(|record| record.data).collect();
         distinct.into_iter().take(count).map(|data| Record::from_rdata(name.clone(), ttl_s, data)).collect()
+    }
+
+    fn awaits_lookup(&self, name: &Name, path: &Path, count: usize) -> bool {
+        let awaited = &self.hosts.awaited;
+        !awaited.is_empty()
+            && self
+                .draw(name, path, RecordType::CNAME, count)
+                .iter()
+                .filter_map(target_of)
+                .any(|host| awaited.contains(host))
     }
 
     /// Returns the addresses of a host inside or outside the zone.

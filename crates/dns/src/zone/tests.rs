@@ -297,7 +297,7 @@ fn answers_bring_the_addresses_of_host_names() {
     let mut zone =
         zone(&[("db/a", "db1.test:1"), ("db/b", "gone.test:1"), ("mix/a", "db1.test:1"), ("mix/b", "10.0.0.2:1")]);
     let host = zone.hosts.all().into_iter().find(|host| host.text() == "db1.test").unwrap();
-    zone.hosts.set(&host, &["10.0.0.1".parse().unwrap()]);
+    zone.hosts.set(&host, Some(&["10.0.0.1".parse().unwrap()]));
     assert_eq!(ask(&zone, "mix.@", RecordType::A), "10.0.0.1, 10.0.0.2");
 
     zone.delete(b"mix/a");
@@ -308,6 +308,17 @@ fn answers_bring_the_addresses_of_host_names() {
     zone.delete(b"db/a");
     zone.delete(b"db/b");
     assert!(zone.hosts.all().is_empty() && zone.hosts.take_new().is_none());
+}
+
+#[test]
+fn a_member_that_starts_leaves_host_names_to_the_others_until_it_has_tried_them() {
+    let mut zone = zone(&[("db/a", "db1.test:1"), ("web/a", "10.0.0.2:1")]);
+    zone.hosts.inherit(&Default::default());
+    assert_eq!(["db.@", "web.@"].map(|name| ask(&zone, name, RecordType::A)), ["ServFail", "10.0.0.2"]);
+
+    let host = zone.hosts.take_new().unwrap();
+    zone.hosts.set(&host, None);
+    assert_eq!(ask(&zone, "db.@", RecordType::A), "db1.test.");
 }
 
 #[test]

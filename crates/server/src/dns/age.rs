@@ -31,10 +31,18 @@ impl Age {
     }
 
     async fn measure(self: Arc<Self>, member: MemberHandle) {
+        let mut was_recent = false;
         loop {
             let asked = Instant::now();
             if let Ok(Ok(())) = timeout(self.max, member.read_barrier()).await {
                 *self.confirmed.lock() = Some(asked);
+            }
+
+            let is_recent = self.is_within_bound();
+            if std::mem::replace(&mut was_recent, is_recent) && !is_recent {
+                tracing::warn!(
+                    "DNS answers SERVFAIL until a quorum confirms this member's copy (--quorate-dns-max-age)"
+                );
             }
             sleep(PAUSE_MAX.min(self.max / 4).saturating_sub(asked.elapsed())).await;
         }

@@ -5,7 +5,7 @@ use dns_lookup::{LookupErrorKind, getaddrinfo};
 use futures::future::join_all;
 use futures::stream::{self, StreamExt};
 use quorate_dns::HostName;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
@@ -15,6 +15,8 @@ use tokio::time::sleep;
 const LOOKUPS_MAX: usize = 4;
 /// The pause between two rounds over all names. The resolver does not tell their TTLs.
 const ROUND_PAUSE: Duration = Duration::from_secs(10);
+/// Debian's `/etc/hosts` gives a machine's own name this address, which would lead each client to itself.
+const OWN_NAME: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 
 /// Runs until the process ends.
 pub(super) async fn run(published: Arc<Published>) {
@@ -42,15 +44,16 @@ async fn look_up_known(published: &Published) {
 
 async fn look_up(published: &Published, host: HostName) {
     let name = host.text();
-    if let Ok(Some(addresses)) = spawn_blocking(move || addresses_of(&name)).await {
-        published.zone.lock().hosts.set(&host, &addresses);
-    }
+    let addresses = spawn_blocking(move || addresses_of(&name)).await.ok().flatten();
+    published.zone.lock().hosts.set(&host, addresses.as_deref());
 }
 
 /// Returns `None` if the resolver fails. The known addresses are then still the best answer.
 fn addresses_of(name: &str) -> Option<Vec<IpAddr>> {
     match getaddrinfo(Some(name), None, None) {
-        Ok(found) => Some(found.flatten().map(|found| found.sockaddr.ip()).collect()),
+        Ok(found) => {
+            Some(found.flatten().map(|found| found.sockaddr.ip()).filter(|&address| address != OWN_NAME).collect())
+        }
         Err(error) => matches!(error.kind(), LookupErrorKind::NoName | LookupErrorKind::NoData).then(Vec::new),
     }
 }

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::health::State;
-use super::put_on_lease;
+use super::{put_on_lease, restore};
 use crate::ctl::client::{Client, Session};
 use crate::notice;
 
@@ -82,7 +82,11 @@ impl Report {
         loop {
             match put_on_lease(&mut self.session, &self.client, self.ttl_seconds, &self.key, value).await {
                 Ok(session) => {
-                    session.lost().await;
+                    let (key, lease) = (&self.key, session.lease);
+                    tokio::select! {
+                        never = session.following(|client| restore(client, key, value, lease)) => match never {},
+                        () = session.lost() => {}
+                    }
                     self.session = None;
                 }
                 Err(error) => {
