@@ -328,6 +328,9 @@ func TestACheckFollowsLinksToTheNewFiles(t *testing.T) {
 	s.run(0, "wrote", words...)
 	s.put("app/available/a", "bad")
 	s.run(1, "--check refuses", words...)
+
+	s.run(0, "wrote", "render", "app", "--to-folder=out", "--once", `--check=echo changed > "$RENDERED/enabled/README"`)
+	s.holds("out/enabled/README", "")
 }
 
 func TestAPrivateFolderOutlastsItsKeys(t *testing.T) {

@@ -26,6 +26,8 @@ const FOLDER: &str = "folder";
 /// The longest name of a file on Linux, and the longest path that a key may make.
 const NAME_BYTES_MAX: usize = 255;
 const PATH_BYTES_MAX: usize = 2_048;
+/// The largest other file of which a check gets a copy instead of a link.
+const COPY_BYTES_MAX: u64 = 1 << 20;
 /// The most skipped keys that one error names.
 const SKIPPED_SHOWN_MAX: usize = 10;
 
@@ -122,7 +124,7 @@ impl Folder {
             let new = self.stage(&wanted, permissions, commands.check.is_some())?;
             if commands.check.is_some() {
                 let leaving = gone.iter().copied().filter(|path| self.is_as_written(path, &owned)).collect();
-                self.link_others(&new, Path::new(""), &leaving).map_err(|error| failed("read", &self.root, &error))?;
+                self.stage_others(&new, Path::new(""), &leaving).map_err(|error| failed("read", &self.root, &error))?;
             }
             commands.check(&new).await?;
             self.install(&new, &wanted, &gone, owned.clone())?;
@@ -162,8 +164,8 @@ impl Folder {
         Ok(())
     }
 
-    /// Links the files that stay into `new`, so that a check finds the folder as it will be.
-    fn link_others(&self, new: &Path, folder: &Path, leaving: &BTreeSet<&Path>) -> io::Result<()> {
+    /// Puts the files that stay into `new`, so that a check finds the folder as it will be.
+    fn stage_others(&self, new: &Path, folder: &Path, leaving: &BTreeSet<&Path>) -> io::Result<()> {
         for entry in fs::read_dir(self.root.join(folder))? {
             let name = entry?.file_name();
             let path = folder.join(&name);
@@ -175,16 +177,22 @@ impl Folder {
             let whole = self.root.join(&path);
             let loses_files = leaving.range(&*path..).next().is_some_and(|next| next.starts_with(&path));
             if staged.is_dir() || loses_files {
-                self.link_others(new, &path, leaving)?;
+                self.stage_others(new, &path, leaving)?;
             } else if !name.as_bytes().starts_with(b".") && self.is_folder(&path) && fs::read_dir(&whole).is_ok() {
                 fs::create_dir_all(staged)?;
-                self.link_others(new, &path, leaving)?;
+                self.stage_others(new, &path, leaving)?;
             } else {
                 // A link such as those in `sites-enabled` must lead to the new file.
                 let end = resolve(&whole);
                 let inside = end.strip_prefix(&self.root).ok().filter(|inside| *inside != path);
                 fs::create_dir_all(new.join(folder))?;
-                symlink(inside.map_or(whole, |inside| new.join(inside)), staged)?;
+
+                // A check that writes must not change a file that is in use.
+                let is_small =
+                    fs::symlink_metadata(&whole).is_ok_and(|found| found.is_file() && found.len() <= COPY_BYTES_MAX);
+                if !is_small || fs::copy(&whole, &staged).is_err() {
+                    symlink(inside.map_or(whole, |inside| new.join(inside)), staged)?;
+                }
             }
         }
         Ok(())

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use minijinja::value::{Rest, Serde, Value, ValueOrKwargs};
+use minijinja::value::{Rest, Serde, Value, ValueKind, ValueOrKwargs};
 use minijinja::{Environment, Error, State};
 
 use super::values::{Binary, Use, ensure_present, ensure_usable, invalid, number, truth};
@@ -12,7 +12,14 @@ use super::values::{Binary, Use, ensure_present, ensure_usable, invalid, number,
 static BUILT_IN: LazyLock<Environment<'static>> = LazyLock::new(Environment::new);
 
 /// The filters that would pass over a missing or binary value, or turn it into text.
-const LENIENT_FILTERS: &str = "capitalize chain e escape format indent join lines lower pprint replace reverse safe split string sum title tojson trim upper zip";
+/// Those that only move the items of a list leave a missing item to a later `select` or `default`.
+const LENIENT_FILTERS: [(Use, &str); 2] = [
+    (
+        Use::Text,
+        "capitalize e escape format indent join lines lower pprint replace safe split string sum title tojson trim upper",
+    ),
+    (Use::Part, "chain reverse zip"),
+];
 
 const TESTS: [(Use, &str); 5] = [
     (Use::Equality, "== eq equalto != ne"),
@@ -23,9 +30,9 @@ const TESTS: [(Use, &str); 5] = [
 ];
 
 pub(super) fn add(environment: &mut Environment<'_>) {
-    for name in LENIENT_FILTERS.split(' ') {
+    for (kind, name) in LENIENT_FILTERS.into_iter().flat_map(each_name) {
         environment.add_filter(name, move |state: &mut State<'_, '_>, arguments: Rest<ValueOrKwargs>| {
-            BUILT_IN.empty_state().apply_filter(name, &Use::Text.prepare(state, values(arguments))?)
+            BUILT_IN.empty_state().apply_filter(name, &kind.prepare(state, values(arguments))?)
         });
     }
     for name in ["sort", "min", "max"] {
@@ -33,7 +40,7 @@ pub(super) fn add(environment: &mut Environment<'_>) {
             order(state, name, &values(arguments))
         });
     }
-    for (kind, name) in TESTS.into_iter().flat_map(|(kind, names)| names.split(' ').map(move |name| (kind, name))) {
+    for (kind, name) in TESTS.into_iter().flat_map(each_name) {
         environment.add_test(name, move |state: &mut State<'_, '_>, arguments: Rest<ValueOrKwargs>| {
             test(state, kind, name, values(arguments))
         });
@@ -43,6 +50,10 @@ pub(super) fn add(environment: &mut Environment<'_>) {
     environment.add_filter("fromjson", from_json);
     environment.add_filter("b64encode", to_base64);
     environment.add_filter("b64decode", from_base64);
+}
+
+fn each_name((kind, names): (Use, &str)) -> impl Iterator<Item = (Use, &str)> {
+    names.split(' ').map(move |name| (kind, name))
 }
 
 fn values(arguments: Rest<ValueOrKwargs>) -> Vec<Value> {
@@ -65,17 +76,24 @@ fn test(state: &mut State<'_, '_>, kind: Use, name: &str, mut operands: Vec<Valu
 fn order(state: &mut State<'_, '_>, name: &str, arguments: &[Value]) -> Result<Value, Error> {
     let [list, options @ ..] = arguments else { return Err(invalid(format!("{name} needs a list"))) };
     ensure_present(state, list)?;
-    list.try_iter()?.try_for_each(|item| ensure_present(state, &item))?;
+    if name != "sort" {
+        list.try_iter()?.try_for_each(|item| ensure_present(state, &item))?;
+    }
 
     // This run also checks the options.
     let as_texts = BUILT_IN.empty_state().apply_filter(name, arguments)?;
     let option = |name| options.last()?.get_attr(name).ok().filter(|value| !value.is_undefined());
     let is_set = |name| option(name).is_some_and(|value| value.is_true());
 
-    // Each attribute adds one value to the rank of each item.
+    // Each attribute, or each position in a pair, adds one value to the rank of each item.
     let mut ranked: Vec<(Vec<Value>, Value)> = list.try_iter()?.map(|item| (Vec::new(), item)).collect();
     let mut has_numbers = false;
-    for path in option("attribute").map(|paths| paths.to_string()).unwrap_or_default().split(',') {
+    let positions = || {
+        let widths = ranked.iter().filter(|(_, item)| item.kind() == ValueKind::Seq).filter_map(|(_, item)| item.len());
+        Vec::from_iter((0..widths.max().unwrap_or(0)).map(|at| at.to_string())).join(",")
+    };
+    let paths = option("attribute").map_or_else(positions, |paths| paths.to_string());
+    for path in paths.split(',') {
         let column: Vec<Value> =
             ranked.iter().map(|(_, item)| attribute(item, path.trim()).unwrap_or_default()).collect();
         let is_numeric = column.iter().all(|value| !value.is_true() || number(value).is_some());

@@ -115,7 +115,7 @@ fn environment() -> Environment<'static> {
 /// Reads the argument `tag`, which is one tag or a list.
 fn wanted_tags(options: &Kwargs) -> Result<Vec<String>, Error> {
     let tags: Vec<Value> = match options.has("tag").then(|| options.get::<Value>("tag")).transpose()? {
-        Some(list) if list.kind() == ValueKind::Seq => list.try_iter()?.collect(),
+        Some(list) if matches!(list.kind(), ValueKind::Seq | ValueKind::Iterable) => list.try_iter()?.collect(),
         tag => tag.into_iter().collect(),
     };
     options.assert_all_used()?;
@@ -228,6 +228,8 @@ mod tests {
             ("keys.nine + '.' + keys.nine", "9.9"),
             ("keys.nine | int * 2", "18"),
             ("keys.nine + '000'", "9000"),
+            ("[['10', 'a'], ['9', 'b']] | sort | map('last') | join", "ba"),
+            ("[{'z': 'b'}, {}] | map(attribute='z') | sort | reverse | select | join", "b"),
             ("'0' * (keys.nine | int - 7)", "00"),
             ("'10,9,80,' | split(',') | max", "80"),
             (
