@@ -151,7 +151,7 @@ pub(crate) fn check_at_start(reader: &StoreReader) {
 
 /// Repairs what the start has found broken from the member's own log, if it has no other member to ask.
 pub(crate) fn repair_alone(reader: &StoreReader, log: &Recovered) {
-    if reader.has_one_voter()
+    if reader.members().iter().filter(|member| !member.is_learner).count() == 1
         && !reader.is_quarantined()
         && let records @ 1.. = reader.repair_from_log(&log.batches())
     {

@@ -91,6 +91,10 @@ func TestTwoDamagedMembersServeWhileTheThirdIsDown(t *testing.T) {
 		wipe(t, s, 10+10*number)
 		flip(t, s, 50)
 	}
+	unchanged := clientv3.Compare(clientv3.Value("rot/00050"), "=", rotValue(50))
+	if _, err := Client(t, up[0]).Txn(within(t)).If(unchanged).Then(clientv3.OpPut("guarded", "x")).Commit(); !errors.Is(err, rpctypes.ErrCorrupt) {
+		t.Errorf("the comparison that finds the damage is answered with %v", err)
+	}
 	for number, s := range up {
 		Eventually(t, ReadyLimit, "the other member's copy", func() error { return read(t, s, 10+10*number) })
 	}

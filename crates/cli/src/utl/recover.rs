@@ -99,7 +99,7 @@ fn report(outlook: &Outlook, revision_bump: u64) -> Vec<String> {
         )),
         LogEnd::Lost(damage) => Some(format!(
             "Lost: what the log holds behind its damage ({damage}). Revisions after {revision} are in doubt: acknowledged writes to \
-             any key may be missing"
+             any key may be missing, and so may changes of leases, users and rights"
         )),
     });
 

@@ -45,7 +45,7 @@ impl Authorized {
     /// This method and [`Self::send`] are not `async fn`, in order to keep the future of every put small. An `async fn`
     /// stores its arguments in its future, so each of the two methods would add the size of an `Operation`.
     pub(crate) fn propose(&self, operation: Operation) -> impl Future<Output = Result<Reply, CallError>> + Send {
-        let needed = NeededValues::of(&operation).filter(|_| !self.reader().can_count_on_repair());
+        let needed = NeededValues::of(&operation);
         if needed.is_some() || cost::needs_allowance(&operation) {
             Either::Left(Box::pin(self.prepare_and_propose(operation, needed)))
         } else {

@@ -1,7 +1,7 @@
 //! Finds the stored values that a write may need, and reads them before the write enters the log.
 //!
 //! A command in the log must have the same outcome wherever it is applied, also in a restore. So it cannot be refused for a
-//! broken record there, and can only wait for a repair. A member that cannot count on a repair reads first.
+//! broken record there, and can only wait for a repair. None may come, so the member that proposes it reads first.
 
 use super::StoreReader;
 use crate::error::Error;
@@ -20,19 +20,6 @@ pub struct NeededValues {
     outcome: Vec<RangeRequest>,
     /// The values in the reply. Without them the client would get an error for a write that was applied.
     reply: Vec<RangeRequest>,
-}
-
-impl StoreReader {
-    /// Returns whether a record that turns out broken will most likely be repaired: the quorum of a write includes another
-    /// member, and no damage is outstanding.
-    pub fn can_count_on_repair(&self) -> bool {
-        !self.has_one_voter() && self.core.health.is_sound()
-    }
-
-    /// Returns whether the cluster commits without a second member.
-    pub fn has_one_voter(&self) -> bool {
-        self.core.state.read().members.iter().filter(|member| !member.is_learner).count() == 1
-    }
 }
 
 impl NeededValues {

@@ -6,7 +6,7 @@
 use super::event::EventRecord;
 use super::steps::step;
 use crate::error::DiskError;
-use crate::kv::encode::key_of;
+use crate::kv::encode::{TAG_KEY, key_of, put_bytes};
 use crate::mvcc::state::Core;
 use crate::storage::key_index::Version;
 use crate::storage::revlog::{Found, SegmentSet};
@@ -54,12 +54,23 @@ pub(super) fn of_key(core: &Core, key: &[u8], from: i64, to: i64, bytes_max: usi
 
         let mut events = Vec::with_capacity(versions.len());
         for version in versions {
-            let record = view.read(version.location).map_err(Missing::Broken)?;
+            let read = view.read(version.location);
+            let unread_sub = (read.is_err() && !version.is_deletion()).then_some(version.sub);
+            let key_value = read.map_or_else(|_| only_key(key), |record| record.key_value);
+
             let previous_bytes = core.state.read().previous_bytes(key, version.main);
-            events.push(Arc::new(EventRecord::new(version.main, record.deletion, record.key_value, previous_bytes)));
+            let mut event = EventRecord::new(version.main, version.is_deletion(), key_value, previous_bytes);
+            event.unread_sub = unread_sub;
+            events.push(Arc::new(event));
         }
         Ok(Piece { events, next })
     })
+}
+
+fn only_key(key: &[u8]) -> Bytes {
+    let mut key_value = Vec::new();
+    put_bytes(&mut key_value, TAG_KEY, key);
+    key_value.into()
 }
 
 /// Selects the versions of a key for one read. Returns them, and the revision at which the next read must start. The

@@ -1,7 +1,8 @@
 //! A broken record keeps its version, and costs only the requests that need its value.
 
 use crate::member::{Member, RAISE, compact, history, put};
-use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
+use quorate_proto::quoratepb::command::Operation;
 use quorate_store::error::Error;
 use quorate_store::kv::range::KeyRange;
 use quorate_store::store::record_repair::Examined;
@@ -29,16 +30,19 @@ fn count(member: &Member, key: &'static str, keys_only: bool) -> Result<usize, E
 }
 
 pub(crate) fn watch(member: &Member, prefix: &'static [u8]) -> WatchStream {
+    watch_range(member, KeyRange::of_prefix(prefix), false)
+}
+
+fn watch_range(member: &Member, range: KeyRange, only_deletions: bool) -> WatchStream {
     let limits = StreamLimits { watchers_max: 1, queue_bytes_max: 1 << 20 };
     let stream = member.store.reader().watch_hub().open_stream(limits, Arc::new(|| {}));
-    let range = KeyRange::of_prefix(prefix);
     let spec = WatchSpec {
         watch_id: 0,
         range,
         start_revision: 1,
-        no_put: false,
+        no_put: only_deletions,
         no_delete: false,
-        prev_kv: true,
+        prev_kv: !only_deletions,
         progress_notify: false,
     };
     stream.create(spec).unwrap();
@@ -66,6 +70,20 @@ fn a_store_starts_with_a_lost_block_and_serves_everything_else() {
         member.repair_from(&sound);
         assert_eq!(next(&waiting), next(&watch(&sound, b"bad/")));
         member.copy().unwrap().assert_same(&sound, "repaired");
+    }
+}
+
+#[test]
+fn a_watcher_of_deletions_needs_no_record() {
+    let delete = Operation::DeleteRange(DeleteRangeRequest { key: "lock".into(), ..DeleteRangeRequest::default() });
+    let sound = Member::with(&[RAISE, put("lock", "holder", 0), delete], 1 << 20);
+    let damaged = sound.copy().unwrap();
+    zero(&damaged, 16..sound.disk.contents(FIRST).unwrap().len());
+
+    for end in ["", "z"] {
+        let [found, expected] =
+            [&damaged, &sound].map(|member| next(&watch_range(member, KeyRange::new("lock".into(), end.into()), true)));
+        assert!(found == expected && !found.is_empty(), "{found:?}");
     }
 }
 
