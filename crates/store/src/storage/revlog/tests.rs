@@ -448,27 +448,25 @@ fn open_damaged(harness: &Harness, references: &[SegmentRef], path: &str, conten
         .collect();
     assert_eq!(told, expected);
     let view = log.view();
-    let mut outcome = Ok(());
+    let (mut outcome, mut scan) = (Ok(()), view.scan(0));
     for written in &harness.written {
-        match view.read(written.location) {
-            Ok(record) => assert_eq!(record, written.record),
+        let found = scan.next_found()?.expect("a scan passes damage");
+        let read = view.read(written.location);
+        assert_eq!(found.record.revision, written.record.revision);
+        assert_eq!(found.damage.is_some(), read.is_err(), "a scan and a read disagree");
+        match read {
+            Ok(record) => assert!(record == written.record && record == found.record),
             Err(error) => outcome = Err(error),
         }
     }
-    let mut expected = harness.written.iter();
-    for record in view.scan(0) {
-        match record {
-            Ok(record) => assert_eq!(record, expected.next().unwrap().record),
-            Err(error) => return Err(error),
-        }
-    }
-    assert_eq!(expected.count(), 0);
-    assert!(outcome.is_ok(), "a scan and a read disagree");
+    assert!(scan.next().is_none());
+    outcome?;
+
     // The header is left to the scrub.
     let [opened, written] =
         [&disk, &harness.disk].map(|disk| disk.contents(path).unwrap().split_off(super::HEADER_BYTES as usize));
     assert_eq!(opened, written, "what could be opened is as it was written");
-    outcome
+    Ok(())
 }
 
 fn damaged_harness() -> (Harness, Vec<SegmentRef>) {
