@@ -78,7 +78,7 @@ impl Ahead {
 enum State {
     Preamble,
     Checkpoint { encoded: Vec<u8> },
-    Segments { checkpoint: Checkpoint, missing: VecDeque<SegmentRef>, writing: Option<Writing> },
+    Segments { checkpoint: Checkpoint, missing: VecDeque<SegmentRef>, writing: Option<Box<Writing>> },
     Complete { checkpoint: Checkpoint },
     Failed,
 }
@@ -306,7 +306,7 @@ impl SnapshotSink {
         }
         let path = segment_path(&self.folder, reference.id);
         let file = self.disk.create(&path).map_err(|error| DiskError::io(&path, error))?;
-        *writing = Some(Writing { position, reference, file, written: 0 });
+        *writing = Some(Box::new(Writing { position, reference, file, written: 0 }));
         Ok(())
     }
 
@@ -326,7 +326,7 @@ impl SnapshotSink {
             && let State::Segments { writing, .. } = &mut self.state
             && let Some(whole) = writing.take()
         {
-            self.keep_arrived(whole, true)?;
+            self.keep_arrived(*whole, true)?;
         }
         Ok(())
     }
@@ -370,7 +370,7 @@ impl SnapshotSink {
         let Some(current) = writing.take_if(|current| current.reference.sealed) else {
             return self.corrupt("a footer outside of a sealed segment");
         };
-        self.keep_arrived(current, false)
+        self.keep_arrived(*current, false)
     }
 
     fn keep_arrived(&mut self, whole: Writing, has_footer: bool) -> Result<(), DiskError> {
