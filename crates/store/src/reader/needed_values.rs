@@ -12,6 +12,7 @@ use quorate_proto::etcdserverpb::compare::CompareTarget;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use quorate_proto::quoratepb::command::Operation;
+use std::collections::BTreeSet;
 
 /// The ranges whose values a write needs in any of its branches.
 #[derive(Clone, Default)]
@@ -32,6 +33,10 @@ impl NeededValues {
             Operation::Txn(txn) => needed.add_txn(txn, false),
             _ => {}
         }
+
+        // Many comparisons of one range need one read.
+        let mut seen = BTreeSet::new();
+        needed.outcome.retain(|range| seen.insert((range.key.clone(), range.range_end.clone(), range.revision)));
         Some(needed).filter(|needed| !needed.outcome.is_empty() || !needed.reply.is_empty())
     }
 
