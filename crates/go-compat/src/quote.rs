@@ -28,7 +28,7 @@ pub fn backquote(text: &str) -> String {
     if word::is_text(text) && !text.contains(is_hidden) { format!("`{text}`") } else { quote(&word::bytes(text)) }
 }
 
-/// Returns a word as a shell reads it back. One that a terminal cannot show gets the form `$'...'`.
+/// Returns a word as a shell reads it back. An unprintable word gets the form `$'...'`.
 pub fn shell_word(text: &str) -> String {
     if !text.is_empty() && text.chars().all(|letter| letter.is_alphanumeric() || "/._-:,".contains(letter)) {
         text.to_owned()

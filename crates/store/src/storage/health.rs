@@ -19,7 +19,7 @@ pub(crate) struct Wanted {
     pub(crate) told: Option<Bytes>,
 }
 
-/// What is known to be wrong with a store. Its locks are taken last, and never held across a read of a file.
+/// The known damage of a store. The locks here are taken last, and never held across a read of a file.
 #[derive(Default)]
 pub(crate) struct Health {
     /// The first finding since the store was last sound.

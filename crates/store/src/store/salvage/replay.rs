@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering::Release;
 
-/// What a salvaged store lacks. A key that none of this concerns is as the old store and its log left it.
+/// The losses of a salvaged store. A key that no loss concerns is as the old store and its log left it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Losses {
     /// The keys whose newest value is lost, with the revision of that value. The new store has deleted them.
@@ -81,7 +81,7 @@ pub struct Replay {
     placeholders: BTreeSet<(Bytes, Revision)>,
 }
 
-/// What a command may do in any of its branches.
+/// The writes in all branches of a command.
 #[derive(Default)]
 struct Reach {
     puts: Vec<PutRequest>,

@@ -1,4 +1,4 @@
-//! What is found in damaged segments, with and without a list of their records.
+//! Tests the salvage of damaged segments, with and without a list of their records.
 
 use super::*;
 use crate::storage::revlog::{RECORD_OVERHEAD, RevLogConfig, segment_path};
@@ -142,7 +142,7 @@ fn with_records_in_a_value() -> (Arc<MemoryDisk>, String, Vec<usize>) {
     (disk, path, places)
 }
 
-/// What is told of each key: whether it is there.
+/// Returns for each reported key whether it is there.
 fn told(disk: &MemoryDisk) -> Vec<(String, bool)> {
     let salvage = Salvage::open(Arc::new(disk.clone()), "store").expect("a store");
     let mut told = Vec::new();
