@@ -4,7 +4,7 @@
 const { configs } = require("@eslint/js");
 const globals = require("globals");
 
-const DASHBOARD = "crates/server/src/http/dashboard/**";
+const DASHBOARD = "dashboard/**";
 
 module.exports = [
   configs.recommended,

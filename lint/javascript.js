@@ -9,11 +9,11 @@ const path = require("node:path");
 const { ESLint } = require("eslint");
 
 const PAGE = "crates/server/src/http/dashboard.rs";
-const SCRIPT_FOLDER = "crates/server/src/http/dashboard/script/";
+const SCRIPT_FOLDER = "dashboard/script/";
 
 /** Returns the paths of the scripts that the page includes, in their order. */
 function includedScripts() {
-  const matches = fs.readFileSync(PAGE, "utf8").matchAll(/^\s*include_str!\("dashboard\/script\/([^"]+)"\)/gm);
+  const matches = fs.readFileSync(PAGE, "utf8").matchAll(/^\s*include_str!\("[./]+dashboard\/script\/([^"]+)"\)/gm);
   return Array.from(matches, ([, name]) => SCRIPT_FOLDER + name);
 }
 
