@@ -3,31 +3,24 @@
 //! Owns the checks that need the asked member's view of the world (who is connected, who ever started), as in etcd with
 //! `--strict-reconfig-check`. What depends on the table of members alone is decided in the log, on every member alike.
 
-use crate::api::call;
 use crate::api::kv::unexpected;
-use crate::request::{Authorized, ClientProtocol, Gate, Origin};
+use crate::request::Authorized;
 use bytes::Bytes;
-use http::header::AUTHORIZATION;
-use http_body_util::Full;
 use quorate_datadir::member_ids::added_member_id;
 use quorate_go_compat::urls::parse as parse_url;
-use quorate_member::peer::Promotion;
 use quorate_net::grpc::failure::{LEARNER_NOT_READY, MEMBER_BAD_URLS, UNHEALTHY};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::Status;
-use quorate_net::load::Opened;
 use quorate_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
     MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
     ResponseHeader,
 };
-use quorate_proto::method::Method;
 use quorate_proto::quoratepb::MemberChange;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::member_change::Action;
 use quorate_store::apply::outcome::ReplyBody;
 use quorate_store::error::Error;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// A connection counts when it stands for so long, as in etcd.
@@ -176,20 +169,6 @@ pub(super) async fn member_promote(call: &Authorized, request: MemberPromoteRequ
         }
     }
     Ok(framed(&MemberPromoteResponse { header: header(call), members: promoted? }))
-}
-
-/// The same for the peer port.
-pub(crate) fn promotion(gate: Arc<Gate>, connection: Opened) -> Promotion {
-    let origin = Origin { protocol: ClientProtocol::Peer, connection, common_name: None };
-    Arc::new(move |id, headers| {
-        let (gate, origin) = (gate.clone(), origin.clone());
-        Box::pin(async move {
-            let token = headers.get(AUTHORIZATION).map(|token| (AUTHORIZATION, token.clone()));
-            let body = Full::new(framed(&MemberPromoteRequest { id }));
-            let (method, metadata) = (Method::MemberPromote, token.into_iter().collect());
-            call(&gate, origin, method, &metadata, body).await.map(drop)
-        })
-    })
 }
 
 async fn promote(call: &Authorized, id: u64) -> Result<Vec<Member>, Status> {

@@ -1,16 +1,15 @@
 //! Takes a request message to its handler: decodes it, validates it, authorizes it, and calls the handler.
 
 use super::action::{Action, Arrival};
+use super::errors::{failed, malformed};
 use super::{
     auth, backup, cluster, downgrade, election, health, inspect, kv, lease, lock, maintenance, operator, snapshot,
 };
 use crate::request::{Authorized, Freshness, Origin, Reply, Request};
 use bytes::Bytes;
-use quorate_net::grpc::failure::STOPPED;
-use quorate_net::grpc::request::{decode, decode_checked};
-use quorate_net::grpc::status::{Code, Status};
-use quorate_proto::Message;
-use quorate_proto::method::{Kind, Method};
+use quorate_net::grpc::request::decode_checked;
+use quorate_net::grpc::status::Status;
+use quorate_proto::method::Method;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::Act;
 use std::sync::Arc;
@@ -39,12 +38,6 @@ pub(super) async fn decode_and_authorize<M: Action>(
         Err(waiting) => waiting,
     };
     Ok((waiting.await?, message))
-}
-
-/// Decodes one message of a client's stream. The decoded message is not counted against the connection's memory limit,
-/// because the caller uses and drops it at once.
-pub(super) fn decode_streamed<M: Message + Default>(method: Method, bytes: Bytes) -> Result<M, Status> {
-    decode(bytes, method.shape(), 1).map_err(|status| malformed(method, status))
 }
 
 /// Decodes, validates and authorizes the only message of a call, and runs the handler of its method.
@@ -138,22 +131,4 @@ pub(super) async fn answer(request: &Arc<Request>, method: Method, bytes: Bytes)
             }
         }
     }
-}
-
-/// Adapts a decoding error to the kind of the method: gRPC-Go uses a different text for streaming methods.
-fn malformed(method: Method, status: Status) -> Status {
-    match status.message.strip_prefix("grpc: error unmarshalling request: ") {
-        Some(reason) if method.kind() != Kind::Unary => {
-            Status::new(status.code, format!("grpc: failed to unmarshal the received message: {reason}"))
-        }
-        _ => status,
-    }
-}
-
-/// Returns the error that etcd would send for `method`. etcd's lock and election services keep an error's text, but
-/// replace its gRPC code with `Unknown`. Only the error `STOPPED` (the server is stopping) keeps its code. Errors of
-/// other services are returned unchanged.
-pub(super) fn failed(method: Method, status: Status) -> Status {
-    let is_untyped = [Method::Lock.service(), Method::Campaign.service()].contains(&method.service());
-    if is_untyped && status != STOPPED { Status { code: Code::Unknown, ..status } } else { status }
 }

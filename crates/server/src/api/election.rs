@@ -1,6 +1,6 @@
 //! The election service: the leader is the oldest key of a queue, its word that key's value.
 
-use crate::api::dispatch;
+use crate::api::errors;
 use crate::api::queue::{CallPlace, commit, session};
 use crate::request::{Authorized, Ending, Reply};
 use bytes::Bytes;
@@ -87,5 +87,5 @@ pub(super) fn observe(call: &Authorized, request: LeaderRequest) -> Reply {
         let response = LeaderResponse { header: Some(header), kv: Some(kv) };
         Ok(Some((Chunk { bytes: framed(&response), messages: 1 }, (observer, name))))
     });
-    Ending::of_events(call.request()).limit(stream.map_err(|status| dispatch::failed(Method::Observe, status)).boxed())
+    Ending::of_events(call.request()).limit(stream.map_err(|status| errors::failed(Method::Observe, status)).boxed())
 }

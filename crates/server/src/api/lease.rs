@@ -1,6 +1,6 @@
 //! The handlers of the lease service: LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive and LeaseLeases.
 
-use crate::api::dispatch::decode_streamed;
+use crate::api::errors::decode_streamed;
 use crate::api::kv::{done, unexpected};
 use crate::request::{Authorized, Ending, Freshness, Reply, Request};
 use bytes::Bytes;

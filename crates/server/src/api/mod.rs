@@ -14,6 +14,7 @@ mod dispatch;
 mod downgrade;
 mod eager_progress;
 mod election;
+mod errors;
 mod header;
 mod health;
 mod inspect;
@@ -22,6 +23,7 @@ mod lease;
 mod lock;
 pub(crate) mod maintenance;
 mod operator;
+mod promotion;
 mod queue;
 mod range;
 mod snapshot;
@@ -30,6 +32,7 @@ mod watch;
 mod watch_response;
 
 pub(crate) use call::{Opened, UnaryCall, call, open};
+pub(crate) use promotion::promotion;
 
 use crate::request::Reply;
 use http::Response;

@@ -7,8 +7,8 @@
 //! again after each change of users or roles, before it gets further events.
 
 use crate::activity::Client;
-use crate::api::dispatch::decode_streamed;
 use crate::api::eager_progress::{EagerProgress, Recipients};
+use crate::api::errors::decode_streamed;
 use crate::api::watch_response::{Fields, put_response};
 use crate::request::{Admission, Authorized, Ending, Reply, Request, every};
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! The ports of a member: their certificates, their addresses, and the tasks that accept connections on them.
 
 use super::ready::Served;
-use crate::api::cluster::promotion;
+use crate::api::promotion;
 use crate::auto;
 use crate::config::Config;
 use crate::http::watching;
