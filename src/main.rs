@@ -54,7 +54,7 @@ fn main() -> ExitCode {
     let mut arguments: Vec<String> = arguments.collect();
     let name = program.rsplit('/').next().unwrap_or_default();
     let code = match name {
-        "etcd" => entry::main(&arguments, entry::Called::AsEtcd),
+        "etcd" => serve(&arguments, entry::Called::AsEtcd),
         "etcdctl" if std::env::var_os("ETCDCTL_API").is_some_and(|api| api == "2") => {
             quorate_cli::v2::main(&arguments, Called::AsEtcd)
         }
@@ -67,6 +67,11 @@ fn main() -> ExitCode {
         }
     };
     ExitCode::from(u8::try_from(code).unwrap_or(u8::MAX))
+}
+
+/// Runs the proxy that the first argument names, or else a member, as `etcd` does.
+fn serve(arguments: &[String], called: entry::Called) -> i32 {
+    quorate_proxy::main(arguments).unwrap_or_else(|| entry::main(arguments, called))
 }
 
 /// The tools, for a shell that completes their names.
@@ -149,7 +154,7 @@ fn write_manual(arguments: &[String]) -> i32 {
 
 fn run(command: &str, mut arguments: Vec<String>) -> i32 {
     match command {
-        "server" => entry::main(&arguments, entry::Called::AsQuorate),
+        "server" => serve(&arguments, entry::Called::AsQuorate),
         "ctl" if speaks_v2(&mut arguments) => quorate_cli::v2::main(&arguments, Called::AsQuorate),
         "ctl" => quorate_cli::ctl::main(arguments, Called::AsQuorate),
         "utl" => quorate_cli::utl::main(arguments, Called::AsQuorate),
@@ -161,7 +166,7 @@ fn run(command: &str, mut arguments: Vec<String>) -> i32 {
         "demo" => quorate_cli::demo::main(&called_as(), &arguments),
         "gateway" | "grpc-proxy" => {
             arguments.insert(0, command.to_owned());
-            entry::main(&arguments, entry::Called::AsQuorate)
+            serve(&arguments, entry::Called::AsQuorate)
         }
         "man" => write_manual(&arguments),
         quorate_cli::QUESTION | quorate_cli::BRIEF_QUESTION => complete(command, arguments),

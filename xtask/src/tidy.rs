@@ -15,7 +15,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 /// The crates and the crates of ours that each may name. An edge is added here, in a commit that says why.
-const EDGES: [(&str, &[&str]); 22] = [
+const EDGES: [(&str, &[&str]); 24] = [
     // The forms of text that users know from etcd's tools.
     ("quorate-go-compat", &[]),
     // Asking name servers: both who starts a member and who talks to one may have to.
@@ -49,7 +49,30 @@ const EDGES: [(&str, &[&str]); 22] = [
     // Metrics describe calls, the store and the disk, and spans are sent over gRPC.
     (
         "quorate-telemetry",
-        &["quorate-go-compat", "quorate-net", "quorate-proto", "quorate-store", "quorate-datadir", "quorate-dns"],
+        &[
+            "quorate-go-compat",
+            "quorate-net",
+            "quorate-proto",
+            "quorate-store",
+            "quorate-datadir",
+            "quorate-dns",
+            "quorate-profile",
+        ],
+    ),
+    // Members and proxies both run as services.
+    ("quorate-daemon", &["quorate-go-compat"]),
+    // The proxies hold no data. Of the store they use only the arithmetic of key ranges.
+    (
+        "quorate-proxy",
+        &[
+            "quorate-daemon",
+            "quorate-dns",
+            "quorate-go-compat",
+            "quorate-net",
+            "quorate-proto",
+            "quorate-store",
+            "quorate-telemetry",
+        ],
     ),
     // A running member without its client port.
     (
@@ -71,7 +94,7 @@ const EDGES: [(&str, &[&str]); 22] = [
             "quorate-net",
             "quorate-member",
             "quorate-telemetry",
-            "quorate-profile",
+            "quorate-daemon",
             "quorate-proto",
             "quorate-store",
             "quorate-node",
@@ -97,7 +120,7 @@ const EDGES: [(&str, &[&str]); 22] = [
         ],
     ),
     ("quorate-sim", &["quorate-proto", "quorate-store", "quorate-node", "quorate-backup", TESTING]),
-    ("quorate", &["quorate-server", "quorate-cli", "quorate-net", "quorate-profile"]),
+    ("quorate", &["quorate-server", "quorate-proxy", "quorate-cli", "quorate-net", "quorate-profile"]),
     // The coverage-guided targets reach every decoder; those of the server are included as files.
     ("quorate-fuzz", &["quorate-go-compat", "quorate-net", "quorate-proto", "quorate-store", "quorate-node", TESTING]),
     // For applications, against any store with etcd's API: it knows the published client only.

@@ -4,8 +4,9 @@
 //! the log ([`quorate_store::meta::downgrade`]). Invariant: the version never changes while a member's own is unknown.
 
 use crate::handle::MemberHandle;
-use crate::peer::{Fetched, Transport, fetch};
+use crate::peer::Transport;
 use quorate_go_compat::urls::parse as parse_url;
+use quorate_net::client::http1::{Fetched, fetch};
 use quorate_net::version::{self, major_minor};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::command::Operation;

@@ -4,6 +4,7 @@
 
 pub mod access;
 pub mod beat;
+pub mod client;
 pub mod client_threads;
 pub mod connection;
 pub mod floods;
@@ -14,6 +15,7 @@ pub mod grpc;
 pub mod json;
 pub mod listen;
 pub mod load;
+pub mod query;
 pub mod reply;
 pub mod routes;
 pub mod shares;

@@ -27,10 +27,10 @@ use data::{Data, ensure_can_begin, find_start_first, lock_folders, open_data, wi
 use ports::{Claims, Clients, Tls};
 use quorate_backup::key::Key;
 use quorate_backup::ship;
+use quorate_daemon::{StopSignals, reason};
 use quorate_datadir::switch;
 use quorate_member::RunningMember;
 use quorate_member::peer::Token;
-use quorate_member::shutdown::{StopSignals, reason};
 use quorate_net::client_threads::{self, ClientThreads};
 use quorate_net::listen::ensure_files;
 use quorate_net::load::Loads;
@@ -103,7 +103,7 @@ fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
     }
     settings::log(&config);
     if config.operability.debug_pages.profiling {
-        crate::http::profiles::enable();
+        quorate_telemetry::profiles::enable();
     }
 
     let runtime = tokio::runtime::Builder::new_current_thread()

@@ -2,7 +2,7 @@
 
 use crate::boot::{self, Greeting};
 use crate::config::{self, ConfigError, Parsed};
-use crate::proxy;
+use quorate_daemon::raise_open_files;
 use quorate_net::version;
 use quorate_telemetry::logging::{self, FATAL, LogFormat};
 use std::io::IsTerminal;
@@ -18,12 +18,6 @@ pub enum Called {
 
 /// Runs the server with the arguments behind its name, until it is stopped; the exit code.
 pub fn main(arguments: &[String], called: Called) -> i32 {
-    if let Some((program, rest)) = arguments.split_first()
-        && let Some(run) = proxy::find(program)
-    {
-        raise_open_files();
-        return run(rest).err().unwrap_or(0);
-    }
     let mut config = match config::parse(arguments, &config::environment()) {
         Ok(Parsed::Run(config)) => *config,
         Ok(Parsed::Help) => {
@@ -94,14 +88,6 @@ pub fn offered(before: &[String], typed: &str) -> (Vec<(String, &'static str)>, 
 /// Every flag of the server: name, default, use.
 pub fn flags() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
     config::FLAGS.iter().map(|flag| (flag.name, flag.default, flag.help))
-}
-
-/// As many open files as the system allows: each client and each segment takes one.
-fn raise_open_files() {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    let limit = getrlimit(Resource::Nofile);
-    // Where it is not allowed, the smaller limit holds.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum });
 }
 
 /// What `quorate --version` prints.

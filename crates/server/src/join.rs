@@ -7,9 +7,8 @@ use crate::config::Config;
 use anyhow::{anyhow, bail, ensure};
 use quorate_datadir::member_ids::{cluster_id, member_id};
 use quorate_go_compat::urls::{Address, parse as parse_url};
-use quorate_member::peer::{
-    CLUSTER_LEVEL_HEADER, ETCD_CLUSTER_HEADER, Fetched, HEARD_HEADER, SEED_HEADER, VERSION_HEADER, fetch,
-};
+use quorate_member::peer::{CLUSTER_LEVEL_HEADER, ETCD_CLUSTER_HEADER, HEARD_HEADER, SEED_HEADER, VERSION_HEADER};
+use quorate_net::client::http1::{Fetched, fetch};
 use quorate_net::tls::TlsDialer;
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::meta::downgrade::MinorVersion;

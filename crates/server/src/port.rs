@@ -3,7 +3,7 @@
 //! This module serves nothing itself: it passes gRPC calls to [`crate::api`] and plain HTTP to [`crate::http`].
 
 use crate::activity::Client;
-use crate::api::{Opened, UnaryCall, open, response, split_path, unknown};
+use crate::api::{Opened, UnaryCall, open};
 use crate::http as plain_http;
 use crate::request::{ClientProtocol, Origin};
 use crate::state::ServerState;
@@ -13,6 +13,7 @@ use hyper::body::Incoming;
 use quorate_net::connection::{self, ConnectionInfo, Sent, Traffic};
 use quorate_net::grpc::body::{Answering, ReplyBody, refused};
 use quorate_net::grpc::head::{content_type, full_path, is_grpc};
+use quorate_net::grpc::reply::{response, split_path, unknown};
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::listen::{Listener, accept_all};
 use quorate_net::reply::refusal;

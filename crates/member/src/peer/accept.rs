@@ -13,7 +13,7 @@ use super::{
     CERTIFICATE_HEADER, CLUSTER_HEADER, CLUSTER_LEVEL_HEADER, CONTROL_PATH, ETCD_CLUSTER_HEADER, FROM_HEADER,
     HEARD_HEADER, HISTORY_HEADER, JOIN_PATH, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER, PROOF_HEADER, PROTOCOL,
     RECOVERY_PATH, REVERSE_PATH, RUNS_DIGEST, SEED_HEADER, SNAPSHOT_PATH, STREAM_PATH, TO_HEADER, URLS_HEADER,
-    VERSION_HEADER, dial, snapshot,
+    VERSION_HEADER, snapshot,
 };
 use crate::membership::{DOUBLED, REMOVED, SUPERSEDED};
 use bytes::Bytes;
@@ -23,6 +23,7 @@ use hyper::body::Incoming as Body;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_go_compat::Moment;
+use quorate_net::client::connect::settle;
 use quorate_net::listen::Listener;
 use quorate_net::reply::version_text;
 use quorate_net::tls::{Handshakes, Stream};
@@ -61,7 +62,7 @@ pub(super) async fn serve(listener: Listener, transport: Transport, services: Se
                 continue;
             }
         };
-        if dial::settle(&connection).is_err() {
+        if settle(&connection).is_err() {
             continue;
         }
         let (transport, questions) = (transport.clone(), questions.clone());

@@ -1,4 +1,4 @@
-//! Connecting to a peer: TCP, the upgrade request, the socket's settings.
+//! Connects to a peer, and asks it to upgrade the connection to the members' protocol.
 
 use super::{
     CERTIFICATE_HEADER, CLUSTER_HEADER, FROM_HEADER, HISTORY_HEADER, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER,
@@ -7,11 +7,10 @@ use super::{
 use crate::membership::{DOUBLED, REMOVED, SUPERSEDED};
 use parking_lot::Mutex;
 use quorate_go_compat::urls::Address;
-use quorate_net::socket::Socket;
-use quorate_net::tls::{Stream, TlsDialer, handshake_text};
+use quorate_net::client::connect::{ConnectError, classify, host_name, open};
+use quorate_net::tls::{Stream, TlsDialer};
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::history::HistoryId;
-use socket2::{SockRef, TcpKeepalive};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -20,17 +19,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use thiserror::Error;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-/// Longest wait for a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest wait for the answer to the upgrade request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes that are sent but not confirmed for this long end the connection.
-const UNCONFIRMED_TIMEOUT: Duration = Duration::from_secs(5);
-/// Silence after which a connection is checked, and between checks.
-const KEEPALIVE: Duration = Duration::from_secs(15);
 /// Bytes of the answer's head at the most.
 const ANSWER_BYTES_MAX: usize = 4096;
 /// What is known of a peer that checks more than TLS does: its list of revocations, and where certificates come from.
@@ -38,13 +30,10 @@ const ENDED: &str = "the peer ended the connection as soon as hands were shaken;
 
 /// Why there is no connection.
 #[derive(Debug, Error)]
-pub enum DialError {
-    /// Nobody listens there.
-    #[error("connection refused")]
-    Refused,
-    /// Another failure on the way.
-    #[error("{0}")]
-    Io(#[from] io::Error),
+pub(super) enum DialError {
+    /// The network or TLS failed.
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
     /// The other side answered, but does not want us.
     #[error("{status}: {body}")]
     Rejected {
@@ -53,9 +42,6 @@ pub enum DialError {
         /// Its words.
         body: String,
     },
-    /// The certificate of one side is not what the other wants.
-    #[error("{0}")]
-    Handshake(String),
     /// The other side knows that this member was removed.
     #[error("{REMOVED}")]
     Removed,
@@ -65,9 +51,12 @@ pub enum DialError {
     /// The other side hears from another process that is this member.
     #[error("{DOUBLED}")]
     Doubled,
-    /// The member has no address that could be reached.
-    #[error("no usable peer URL")]
-    NoAddress,
+}
+
+impl From<io::Error> for DialError {
+    fn from(error: io::Error) -> Self {
+        Self::Connect(error.into())
+    }
 }
 
 impl DialError {
@@ -127,80 +116,6 @@ impl OwnUrls {
         let more = self.given.iter().filter(|url| !table.contains(url));
         *self.all.lock() = table.iter().chain(more).map(String::as_str).collect::<Vec<_>>().join(",");
     }
-}
-
-/// Settings that every connection between members has.
-pub(super) fn settle(socket: &Socket) -> io::Result<()> {
-    let Socket::Tcp(stream) = socket else { return Ok(()) };
-    stream.set_nodelay(true)?;
-    let socket = SockRef::from(stream);
-    socket.set_tcp_user_timeout(Some(UNCONFIRMED_TIMEOUT))?;
-    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))
-}
-
-/// A connection to the first address that accepts one, and that address.
-pub async fn connect(addresses: &[Address]) -> Result<(Socket, &Address), DialError> {
-    let mut result = Err(DialError::NoAddress);
-    for address in addresses {
-        match reach(address, connect_to(address)).await {
-            Ok(socket) => {
-                settle(&socket)?;
-                return Ok((socket, address));
-            }
-            Err(error) => result = Err(error),
-        }
-    }
-    result
-}
-
-/// The same, encrypted where the address says so.
-pub(super) async fn open<'a>(addresses: &'a [Address], dialer: &TlsDialer) -> Result<(Stream, &'a Address), DialError> {
-    let (socket, address) = connect(addresses).await?;
-    Ok((protect(socket, address, dialer).await?, address))
-}
-
-/// A connection to a server that is no member of this cluster: over the proxy that the environment names.
-pub async fn open_outside(address: &Address, dialer: &TlsDialer) -> Result<Stream, DialError> {
-    if address.is_unix() {
-        return open(std::slice::from_ref(address), dialer).await.map(|(stream, _)| stream);
-    }
-    let connecting = quorate_dns::connect_by_environment(&address.host, address.port);
-    let socket = Socket::Tcp(reach(address, connecting).await?);
-    settle(&socket)?;
-    protect(socket, address, dialer).await
-}
-
-async fn protect(socket: Socket, address: &Address, dialer: &TlsDialer) -> Result<Stream, DialError> {
-    if !address.is_encrypted() {
-        return Ok(Stream::Plain(socket));
-    }
-    let connecting = timeout(ANSWER_TIMEOUT, dialer.connect(socket, host_name(address)));
-    connecting.await.map_err(|_| timed_out())?.map_err(classify)
-}
-
-async fn connect_to(address: &Address) -> io::Result<Socket> {
-    if address.is_unix() {
-        return UnixStream::connect(&address.host).await.map(Socket::Unix);
-    }
-    quorate_dns::connect((address.host.as_str(), address.port)).await.map(Socket::Tcp)
-}
-
-/// Waits for a connection, and tells whether nobody listens: of a unix socket, the file may be gone with who did.
-async fn reach<S>(address: &Address, connecting: impl Future<Output = io::Result<S>>) -> Result<S, DialError> {
-    timeout(CONNECT_TIMEOUT, connecting).await.map_err(|_| timed_out())?.map_err(|error| match error.kind() {
-        io::ErrorKind::ConnectionRefused => DialError::Refused,
-        io::ErrorKind::NotFound if address.is_unix() => DialError::Refused,
-        _ => error.into(),
-    })
-}
-
-/// The name in an address that a certificate must be valid for, and that a request is addressed to.
-pub(super) fn host_name(address: &Address) -> &str {
-    if !address.is_unix() {
-        return &address.host;
-    }
-    let file = address.host.rsplit('/').next().unwrap_or_default();
-    file.split(':').next().filter(|name| !name.is_empty()).unwrap_or("localhost")
 }
 
 /// An upgraded connection on which the peer may speak first.
@@ -264,7 +179,7 @@ pub(super) async fn upgrade(
             }
             let mut piece = [0; 512];
             match stream.read(&mut piece).await.map_err(classify)? {
-                0 if is_encrypted && head.is_empty() => return Err(DialError::Handshake(ENDED.to_owned())),
+                0 if is_encrypted && head.is_empty() => return Err(ConnectError::Handshake(ENDED.to_owned()).into()),
                 0 => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
                 count => head.extend_from_slice(&piece[..count]),
             }
@@ -292,7 +207,8 @@ pub(super) async fn upgrade(
             }),
         }
     };
-    let (head, begun) = timeout(ANSWER_TIMEOUT, answer).await.map_err(|_| timed_out())??;
+    let (head, begun) =
+        timeout(ANSWER_TIMEOUT, answer).await.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
     Ok(Upgraded { stream, head, begun })
 }
 
@@ -300,16 +216,4 @@ pub(super) async fn upgrade(
 pub(super) fn header_in<'a>(head: &'a str, wanted: &str) -> Option<&'a str> {
     let mut headers = head.lines().filter_map(|line| line.split_once(':'));
     headers.find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value.trim())
-}
-
-fn timed_out() -> DialError {
-    io::Error::from(io::ErrorKind::TimedOut).into()
-}
-
-/// Tells what TLS found wrong from what is wrong with the connection.
-fn classify(error: io::Error) -> DialError {
-    match error.kind() {
-        io::ErrorKind::InvalidData | io::ErrorKind::Other => DialError::Handshake(handshake_text(&error)),
-        _ => error.into(),
-    }
 }

@@ -10,7 +10,7 @@
 
 use super::clock::{self, ClockWatch, DriftChange, Reading};
 use super::config::PeerConfig;
-use super::dial::{DialError, Route, Upgraded, connect, dial, upgrade};
+use super::dial::{DialError, Route, Upgraded, dial, upgrade};
 use super::lane::{Lane, Receipts};
 use super::offers::{DIRECT_TIMEOUT, Offers};
 use super::queue::{Queued, QueuedKind};
@@ -23,6 +23,7 @@ use crate::membership::DOUBLED;
 use crate::shutdown::die;
 use parking_lot::Mutex;
 use quorate_go_compat::{duration_text, urls::Address};
+use quorate_net::client::connect::{ConnectError, connect};
 use quorate_net::tls::{Stream, TlsDialer};
 use quorate_node::addresses::Addresses;
 use quorate_node::api::Input;
@@ -403,7 +404,7 @@ impl Link {
             }
 
             match error {
-                DialError::Refused => self.report_gone(),
+                DialError::Connect(ConnectError::Refused) => self.report_gone(),
                 DialError::Removed => config.removal.post(self.peer),
                 DialError::Superseded => config.removal.supersede(),
                 DialError::Doubled => {
@@ -415,7 +416,7 @@ impl Link {
                         );
                     }
                 }
-                DialError::Rejected { .. } | DialError::Handshake(_) => {
+                DialError::Rejected { .. } | DialError::Connect(ConnectError::Handshake(_)) => {
                     let text = error.to_string();
                     if text != last_rejection {
                         let cause =
@@ -575,7 +576,7 @@ impl Link {
             // Skip the check if the peer is still heard, because a connection attempt is slow on a network that drops
             // packets.
             if !self.is_heard()
-                && let Err(DialError::Refused) = connect(&self.addresses()).await
+                && let Err(ConnectError::Refused) = connect(&self.addresses()).await
             {
                 self.report_gone();
             }

@@ -31,8 +31,7 @@ mod writer;
 mod tests;
 
 pub(crate) use config::PeerConfig;
-pub use dial::{DialError, connect, open_outside};
-pub use fetch::{Fetched, ask, fetch, post};
+pub use fetch::post;
 pub use questions::{Admission, Promotion, Recovery, Services, read_join, read_recovery};
 use quorate_net::listen::Listener;
 pub use release::Release;

@@ -3,7 +3,7 @@
 
 use super::config::PeerConfig;
 use super::dial::{OwnUrls, Route};
-use super::fetch::{Fetched, fetch_reversed};
+use super::fetch::fetch_reversed;
 use super::link::Link;
 use super::release::Release;
 use super::reminder::Reminder;
@@ -14,6 +14,7 @@ use quorate_go_compat::{
     duration_text,
     urls::{Address, parse as parse_url},
 };
+use quorate_net::client::http1::Fetched;
 use quorate_node::api::Input;
 use quorate_node::wire;
 use quorate_proto::etcdserverpb::Member;

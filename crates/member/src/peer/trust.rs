@@ -9,9 +9,10 @@
 //! A member that was down may not know that host, and only the leader can update its table. So it also believes the tables of the
 //! members that it knows, and a caller with the secret token.
 
-use super::dial::{References, host_name};
+use super::dial::References;
 use super::token::Token;
 use quorate_go_compat::urls::parse as parse_url;
+use quorate_net::client::connect::host_name;
 use quorate_net::tls::{Credential, Stream, TlsAcceptor, TlsDialer};
 use quorate_proto::etcdserverpb::Member;
 use std::sync::Arc;

@@ -6,11 +6,13 @@
 
 pub mod body;
 pub mod bounds;
+pub mod decoding;
 pub mod failure;
 #[cfg(test)]
 mod fuzz;
 mod gzip;
 pub mod head;
+pub mod reply;
 pub mod request;
 pub mod response;
 pub mod room;

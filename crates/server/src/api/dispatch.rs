@@ -5,8 +5,9 @@ use super::errors::{failed, malformed};
 use super::{
     auth, backup, cluster, downgrade, election, health, inspect, kv, lease, lock, maintenance, operator, snapshot,
 };
-use crate::request::{Authorized, Freshness, Origin, Reply, Request};
+use crate::request::{Authorized, Freshness, Reply, Request};
 use bytes::Bytes;
+use quorate_net::grpc::decoding::{decoded_bytes, reserve_decoding};
 use quorate_net::grpc::request::decode_checked;
 use quorate_net::grpc::status::Status;
 use quorate_proto::method::Method;
@@ -21,9 +22,9 @@ pub(super) async fn decode_and_authorize<M: Action>(
     bytes: Bytes,
 ) -> Result<(Authorized, M), Status> {
     let arrival = Arrival { request, method, bytes: bytes.len() };
-    let decoded_bytes = Origin::decoded_bytes(method, &bytes, request.gate().txn_levels_max());
+    let decoded_bytes = decoded_bytes(method, &bytes, request.gate().txn_levels_max());
     if let Some(decoded_bytes) = decoded_bytes.map_err(|status| malformed(method, status))? {
-        request.keep(request.origin().reserve_decoding(decoded_bytes).await?);
+        request.keep(reserve_decoding(&request.origin().connection, decoded_bytes).await?);
     }
     let message: M = decode_checked(bytes).map_err(|status| malformed(method, status))?;
 

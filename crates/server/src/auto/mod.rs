@@ -98,7 +98,7 @@ pub(crate) async fn find_place(
         never = log_wait(&census) => never,
     };
     server.stop().await;
-    crate::service::notify_status("");
+    quorate_daemon::notify_status("");
     place
 }
 
@@ -189,7 +189,7 @@ async fn log_wait(census: &Mutex<Census>) -> Place {
         let reason = census.lock().reason();
         if reason != logged || logged_at.elapsed() >= LOG_PAUSE_MAX {
             tracing::warn!(reason, "this member has no data, and waits for a place in its cluster");
-            crate::service::notify_status(&reason);
+            quorate_daemon::notify_status(&reason);
             (logged, logged_at) = (reason, Instant::now());
         }
     }

@@ -1,10 +1,10 @@
 //! Log lines about states that no single request causes. They have etcd's words, because alerts and runbooks look for them.
 
-use crate::process;
 use quorate_net::beat;
 use quorate_net::version::major_minor;
 use quorate_proto::etcdserverpb::AlarmMember;
 use quorate_store::reader::StoreReader;
+use quorate_telemetry::process;
 use std::time::Duration;
 
 /// A state that lasts less than this may not be logged.

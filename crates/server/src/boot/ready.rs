@@ -1,7 +1,7 @@
 //! The moment from which a member serves: it is known to its cluster by name and addresses.
 
 use crate::config::Config;
-use crate::service::notify_ready;
+use quorate_daemon::notify_ready;
 use quorate_member::MemberHandle;
 use quorate_member::peer::Transport;
 use quorate_net::connection::Traffic;

@@ -5,11 +5,11 @@
 
 use super::{Pauses, Registered, SIZE_MAX, WAIT_TIMEOUT, is_auto, own_entry, parse_size, settled};
 use crate::config::{Config, RegistrySettings};
-use crate::remote::{Remote, RemoteSettings};
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
+use quorate_net::client::remote::{Remote, RemoteSettings};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::tls::{Protocol, TlsDialer};

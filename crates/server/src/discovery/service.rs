@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use http_body_util::Full;
 use quorate_go_compat::urls::Address;
-use quorate_member::peer::ask;
+use quorate_net::client::http1::ask;
 use quorate_net::tls::TlsDialer;
 use serde_json::Value;
 use std::collections::BTreeMap;

@@ -2,7 +2,6 @@
 //!
 //! The invariant: no page shows a key, a value, a password or the command line.
 
-use crate::process;
 use crate::state::ServerState;
 use http::Response;
 use http::header::HeaderValue;
@@ -10,6 +9,7 @@ use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::status::Code;
 use quorate_net::reply::{HTML, content};
 use quorate_proto::method::Method;
+use quorate_telemetry::process;
 use serde_json::json;
 use std::fmt::Write;
 

@@ -1,13 +1,13 @@
 //! Whether this member serves: `/health`, `/livez`, `/readyz`.
 
 use crate::api::maintenance::alarm_text;
-use crate::http::parameters;
 use crate::state::ServerState;
 use http::header::{HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use http::{Response, StatusCode};
 use quorate_member::CallError;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::status::Status;
+use quorate_net::query::parameters;
 use quorate_net::reply::{TEXT, content, refusal};
 use quorate_node::api::Refusal;
 use quorate_proto::etcdserverpb::{AlarmType, RangeRequest};

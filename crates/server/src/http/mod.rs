@@ -5,7 +5,6 @@ mod debug;
 mod form;
 mod health;
 mod path;
-pub(crate) mod profiles;
 pub(crate) mod watching;
 
 use crate::activity::Client;
@@ -24,6 +23,7 @@ use quorate_net::reply::{JSON, content, method_not_allowed, not_found, refusal, 
 use quorate_net::routes::{self, asked_path};
 use quorate_net::turns;
 use quorate_proto::quoratepb::Counts;
+use quorate_telemetry::profiles;
 use std::future::ready;
 use std::io::Read;
 use std::sync::Arc;
@@ -187,14 +187,6 @@ fn metrics_page(headers: &HeaderMap, page: String) -> Response<ReplyBody> {
     response
 }
 
-/// The values of a query's parameter. Percent-encoding is not undone: no value that anybody looks for needs it.
-fn parameters<'a>(query: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
-    query.split('&').filter_map(move |pair| {
-        let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-        (key == name).then_some(value)
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -207,12 +199,5 @@ mod tests {
         };
         assert!(coding("gzip") && coding("deflate, GZIP;q=0.5"));
         assert!(!coding("deflate") && !coding("gzip;q=0") && !coding(""));
-    }
-
-    #[test]
-    fn parameters_may_repeat() {
-        assert_eq!(parameters("exclude=a&verbose&exclude=b", "exclude").collect::<Vec<_>>(), ["a", "b"]);
-        assert_eq!(parameters("exclude=a&verbose", "verbose").collect::<Vec<_>>(), [""]);
-        assert_eq!(parameters("", "verbose").count(), 0);
     }
 }

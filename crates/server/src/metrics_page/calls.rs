@@ -4,6 +4,7 @@ use super::by_success;
 use crate::state::ServerState;
 use quorate_net::grpc::status::Code;
 use quorate_proto::method::Method;
+use quorate_telemetry::metrics::common::method_labels;
 use quorate_telemetry::metrics::exposition::{Exposition, label};
 use quorate_telemetry::metrics::{Metrics, StreamFailure};
 
@@ -132,10 +133,4 @@ fn durations(out: &mut Exposition, metrics: &Metrics) {
     });
     out.histogram("etcd_server_request_duration_seconds", "Response latency distribution in seconds for each type.")
         .show_each(parts);
-}
-
-/// The labels of a method in the `grpc_server_*` families.
-pub(crate) fn method_labels(method: Method) -> String {
-    let (name, service, kind) = (method.name(), method.service(), method.kind().name());
-    [label("grpc_method", name), label("grpc_service", service), label("grpc_type", kind)].join(",")
 }

@@ -7,9 +7,6 @@ mod node;
 mod process;
 mod store;
 
-pub(crate) use calls::method_labels;
-pub(crate) use process::{client_memory, figures};
-
 use crate::state::ServerState;
 use quorate_telemetry::metrics::Histogram;
 use quorate_telemetry::metrics::exposition::Exposition;

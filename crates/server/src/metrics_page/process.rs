@@ -1,56 +1,13 @@
 //! What the operating system and the runtime say of the process.
 
-use crate::process as system;
 use crate::state::ServerState;
-use quorate_net::load::{Loads, Resource};
-use quorate_telemetry::logging;
+use quorate_telemetry::metrics::common::{client_memory, figures};
 use quorate_telemetry::metrics::exposition::{Exposition, label};
 
 pub(super) fn process(out: &mut Exposition, server: &ServerState) {
     figures(out, server.threads.tasks());
     client_memory(out, &server.loads);
     counted(out, server);
-}
-
-/// The memory that clients make a member or proxy hold.
-pub(crate) fn client_memory(out: &mut Exposition, loads: &Loads) {
-    let kinds = [("requests", Resource::Requests), ("watchers", Resource::Watchers), ("answers", Resource::Answers)];
-    out.gauge("quorate_client_memory_bytes", "Memory that is held for clients and counts against a limit.")
-        .show_each(kinds.map(|(name, what)| (label("kind", name), loads.taken(what) as u64)));
-}
-
-/// What any process of this program can say of itself. `tasks`: those of its clients' threads.
-pub(crate) fn figures(out: &mut Exposition, tasks: usize) {
-    let figures = system::figures();
-    out.counter("process_cpu_seconds_total", "Total user and system CPU time spent in seconds.")
-        .show(figures.cpu_seconds);
-    out.gauge("process_start_time_seconds", "Start time of the process since unix epoch in seconds.")
-        .show(figures.start_time_seconds);
-    out.gauge("process_open_fds", "Number of open file descriptors.").show(figures.open_files);
-    out.gauge("process_max_fds", "Maximum number of open file descriptors.").show(figures.open_files_max);
-    out.gauge("process_virtual_memory_max_bytes", "Maximum amount of virtual memory available in bytes.")
-        .show(figures.virtual_bytes_max);
-    out.gauge("process_resident_memory_bytes", "Resident memory size in bytes.").show(figures.resident_bytes);
-    out.gauge("process_virtual_memory_bytes", "Virtual memory size in bytes.").show(figures.virtual_bytes);
-    out.gauge("go_threads", "Number of OS threads created. Here: threads that run.").show(figures.threads);
-    out.gauge("go_goroutines", "Number of goroutines that currently exist. Here: tasks of the threads for clients.")
-        .show(tasks as u64);
-    out.gauge("go_memstats_alloc_bytes", "Number of bytes allocated and still in use. Here: resident memory.")
-        .show(figures.resident_bytes);
-    out.gauge("go_memstats_heap_inuse_bytes", "Number of heap bytes that are in use. Here: resident memory.")
-        .show(figures.resident_bytes);
-    out.gauge("go_memstats_sys_bytes", "Number of bytes obtained from system. Here: resident memory.")
-        .show(figures.resident_bytes);
-    out.gauge("os_fd_used", "The number of used file descriptors.").show(figures.open_files);
-    out.gauge("os_fd_limit", "The file descriptor limit.").show(figures.open_files_max);
-    out.counter("process_network_receive_bytes_total", "Number of bytes received by the process over the network.")
-        .show(figures.network_received_bytes);
-    out.counter("process_network_transmit_bytes_total", "Number of bytes sent by the process over the network.")
-        .show(figures.network_sent_bytes);
-    out.gauge("go_info", "Information about the Go environment. This server is not a Go program.")
-        .show_each([(label("version", "none"), 1u64)]);
-    out.counter("quorate_log_lines_total", "Lines of the log by level. An error or a fatal line is worth a look.")
-        .show_each(logging::line_counts().map(|(level, lines)| (label("level", level), lines)));
 }
 
 fn counted(out: &mut Exposition, server: &ServerState) {

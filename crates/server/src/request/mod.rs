@@ -7,8 +7,6 @@
 //! The types enforce authorization. The [`Gate`] keeps the member in a private field. The code of each protocol creates
 //! a [`Request`], which cannot reach the store. Only a successful authorization turns it into an [`Authorized`],
 //! through which handlers read and propose.
-//!
-//! The gRPC proxy has no member, but it also uses [`Origin`], which counts the memory of a client's messages.
 
 mod account;
 mod admit;
@@ -36,7 +34,8 @@ pub(crate) use authorized::Authorized;
 pub(crate) use ending::{Ending, every};
 pub(crate) use obstacle::Obstacle;
 pub(crate) use origin::{ClientProtocol, Origin};
-pub(crate) use record::{Record, Reply};
+pub(crate) use quorate_net::grpc::reply::Reply;
+pub(crate) use record::Record;
 pub(crate) use repair_wait::RepairWait;
 pub(crate) use slow::log_if_slow_range;
 pub(crate) use v2::V2Request;

@@ -13,6 +13,7 @@ use http::HeaderMap;
 use http::header::HeaderValue;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::failure::{DEADLINE_EXCEEDED, STOPPED};
+use quorate_net::grpc::reply::Reply;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::method::{Kind, Method};
 use quorate_proto::quoratepb::Counts;
@@ -28,20 +29,6 @@ use tokio::time::{Sleep, sleep_until};
 
 /// The status that is recorded for a call that the client abandoned.
 const GIVEN_UP: Status = Status { code: Code::Canceled, message: Cow::Borrowed("context canceled") };
-
-/// The reply of a handler.
-pub(crate) enum Reply {
-    /// One framed message.
-    Message(Bytes),
-    /// A stream of framed messages.
-    Stream(ChunkStream),
-}
-
-impl From<Bytes> for Reply {
-    fn from(message: Bytes) -> Self {
-        Self::Message(message)
-    }
-}
 
 /// Tracks one call from its start to its end, for metrics, tracing and the log of slow requests.
 pub(crate) struct Record {

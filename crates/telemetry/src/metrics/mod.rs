@@ -5,6 +5,7 @@
 
 mod appends;
 mod cluster_versions;
+pub mod common;
 mod counts;
 mod disk;
 pub mod exposition;

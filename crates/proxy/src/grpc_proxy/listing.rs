@@ -5,8 +5,8 @@
 
 use super::Proxy;
 use super::upstream::{placed, whole};
-use crate::remote::{Repeat, message_body};
 use http::HeaderMap;
+use quorate_net::client::remote::{Repeat, message_body};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::Message;

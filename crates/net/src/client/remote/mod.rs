@@ -6,5 +6,5 @@
 mod endpoint;
 mod pool;
 
-pub(crate) use endpoint::{RemoteSettings, STREAM_WINDOW_BYTES, message_body};
-pub(crate) use pool::{Conversation, Remote, Repeat};
+pub use endpoint::{RemoteSettings, RequestBody, STREAM_WINDOW_BYTES, Unreachable, message_body};
+pub use pool::{Conversation, Remote, Repeat};

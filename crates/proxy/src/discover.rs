@@ -6,7 +6,7 @@
 use quorate_dns::Srv;
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::urls::Address;
-use quorate_member::peer::connect;
+use quorate_net::client::connect::connect;
 use quorate_net::tls::{Protocol, TlsDialer, TlsSettings, handshake_text};
 use std::time::Duration;
 use tokio::time::timeout;

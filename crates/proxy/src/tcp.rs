@@ -3,7 +3,7 @@
 //! Owns which endpoint is next and which one is left out because nobody answers there. Knows nothing of what is said.
 //! Invariant: a connection that comes in is closed only when no endpoint is left, or one of its ends is done.
 
-use crate::service::notify_ready;
+use quorate_daemon::notify_ready;
 use quorate_dns::Srv;
 use rand::seq::IndexedRandom;
 use std::io;

@@ -1,9 +1,9 @@
 //! One request to the cluster, for a client or for the proxy itself.
 
 use super::Proxy;
-use crate::remote::{Repeat, message_body};
 use bytes::Bytes;
 use http::HeaderMap;
+use quorate_net::client::remote::{Repeat, message_body};
 use quorate_net::grpc::request::framed_bytes;
 use quorate_net::grpc::response::{CallResponse, Messages};
 use quorate_net::grpc::status::Status;

@@ -1,6 +1,9 @@
 //! The endpoints of one cluster: which of them gets the next request, and who is asked instead when it is gone.
 
 use super::endpoint::{Endpoint, RemoteSettings, RequestBody, Unreachable, message_body};
+use crate::grpc::request::framed;
+use crate::grpc::response::{CallResponse, Messages};
+use crate::grpc::status::{Code, Status};
 use bytes::Bytes;
 use futures::Stream;
 use futures::future::select_ok;
@@ -9,9 +12,6 @@ use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use parking_lot::Mutex;
 use quorate_go_compat::urls::Address;
-use quorate_net::grpc::request::framed;
-use quorate_net::grpc::response::{CallResponse, Messages};
-use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::Message;
 use quorate_proto::method::Method;
 use std::convert::Infallible;
@@ -27,10 +27,10 @@ fn stream_body(framed: impl Stream<Item = Bytes> + Send + 'static) -> RequestBod
 }
 
 /// A call with messages both ways, which stays open until it is dropped.
-pub(crate) struct Conversation {
+pub struct Conversation {
     /// Takes framed messages.
-    pub(crate) requests: mpsc::Sender<Bytes>,
-    pub(crate) answers: Messages,
+    pub requests: mpsc::Sender<Bytes>,
+    pub answers: Messages,
 }
 
 /// Messages of a conversation that wait to be sent.
@@ -38,7 +38,7 @@ const REQUESTS_MAX: usize = 16;
 
 /// Whether a request may be asked of another server when the first one may have heard it.
 #[derive(Clone, Debug)]
-pub(crate) enum Repeat {
+pub enum Repeat {
     Never,
     /// It changes nothing: this is its framed message.
     Harmless(Bytes),
@@ -59,7 +59,7 @@ impl Server {
 }
 
 /// A cluster, reached through any of its endpoints.
-pub(crate) struct Remote {
+pub struct Remote {
     settings: Arc<RemoteSettings>,
     endpoints: Mutex<Vec<Server>>,
     turn: AtomicUsize,
@@ -69,7 +69,7 @@ pub(crate) struct Remote {
 
 impl Remote {
     /// Connects to nobody yet.
-    pub(crate) fn new(settings: RemoteSettings, endpoints: Vec<Address>, answer_bytes_max: usize) -> Self {
+    pub fn new(settings: RemoteSettings, endpoints: Vec<Address>, answer_bytes_max: usize) -> Self {
         let endpoints = endpoints.into_iter().map(Server::new).collect();
         Self {
             settings: Arc::new(settings),
@@ -80,12 +80,12 @@ impl Remote {
     }
 
     /// The endpoints, as URLs.
-    pub(crate) fn endpoints(&self) -> Vec<String> {
+    pub fn endpoints(&self) -> Vec<String> {
         self.endpoints.lock().iter().map(|server| server.calls.address.to_string()).collect()
     }
 
     /// Takes these endpoints instead; connections to those that stay are kept. Whether anything changed.
-    pub(crate) fn set_endpoints(&self, addresses: Vec<Address>) -> bool {
+    pub fn set_endpoints(&self, addresses: Vec<Address>) -> bool {
         let mut endpoints = self.endpoints.lock();
         let is_known = |address: &Address| endpoints.iter().any(|server| server.calls.address == *address);
         if addresses.len() == endpoints.len() && addresses.iter().all(is_known) {
@@ -119,7 +119,7 @@ impl Remote {
     }
 
     /// Waits until somebody is connected; the error is the last endpoint's.
-    pub(crate) async fn reach(&self) -> Result<(), Unreachable> {
+    pub async fn reach(&self) -> Result<(), Unreachable> {
         let mut last = Unreachable { reason: "there is no endpoint".to_owned(), is_refusal: true };
         let mut is_refusal = true;
         for endpoint in self.in_turn(false) {
@@ -133,7 +133,7 @@ impl Remote {
     }
 
     /// Sends a request to the first endpoint that takes it. `metadata`: everything but what HTTP/2 and gRPC demand.
-    pub(crate) async fn send(
+    pub async fn send(
         &self,
         method: Method,
         metadata: &HeaderMap,
@@ -192,12 +192,7 @@ impl Remote {
     }
 
     /// Begins a call with messages both ways by a first, framed one.
-    pub(crate) async fn converse(
-        &self,
-        method: Method,
-        metadata: &HeaderMap,
-        first: Bytes,
-    ) -> Result<Conversation, Status> {
+    pub async fn converse(&self, method: Method, metadata: &HeaderMap, first: Bytes) -> Result<Conversation, Status> {
         let (requests, mut sent) = mpsc::channel(REQUESTS_MAX);
         requests.try_send(first).expect("there is room for one");
         let body = stream_body(futures::stream::poll_fn(move |cx| sent.poll_recv(cx)));
@@ -206,7 +201,7 @@ impl Remote {
     }
 
     /// A unary call of this process, which fails after `timeout`.
-    pub(crate) async fn call<Q: Message, A: Message + Default>(
+    pub async fn call<Q: Message, A: Message + Default>(
         &self,
         method: Method,
         metadata: &HeaderMap,

@@ -7,11 +7,11 @@ mod grpc_proxy;
 mod tcp;
 
 use discover::discover;
+use quorate_daemon::ignore_signals;
 use quorate_dns::Srv;
 use quorate_go_compat::flags::{Fault, Flag, Kind, Values};
 use quorate_go_compat::flags_help;
 use quorate_go_compat::urls::host_and_port;
-use quorate_member::shutdown::ignore_signals;
 use quorate_telemetry::logging;
 use std::net::ToSocketAddrs;
 use std::time::Duration;
@@ -34,17 +34,17 @@ static GATEWAY_FLAGS: [Flag; 7] = [
     ),
 ];
 
-/// A proxy as a program: it takes the arguments behind its name. If it ends early, it prints the reason
-/// and gives the exit code.
-type Program = fn(&[String]) -> Result<(), i32>;
+/// Runs the proxy that the first argument names, and returns its exit code. Returns `None` if it names no proxy.
+pub fn main(arguments: &[String]) -> Option<i32> {
+    let (name, rest) = arguments.split_first()?;
+    let run = match name.as_str() {
+        "gateway" => gateway,
+        "grpc-proxy" => grpc_proxy::grpc_proxy,
+        _ => return None,
+    };
 
-/// The proxy that `etcd NAME` runs, if `name` is one.
-pub(crate) fn find(name: &str) -> Option<Program> {
-    match name {
-        "gateway" => Some(gateway),
-        "grpc-proxy" => Some(grpc_proxy::grpc_proxy),
-        _ => None,
-    }
+    quorate_daemon::raise_open_files();
+    Some(run(rest).err().unwrap_or(0))
 }
 
 /// Runs a proxy on this thread, which serves all its connections.
@@ -128,8 +128,7 @@ async fn start_gateway(flags: &Values) -> Result<(), String> {
         delay => delay,
     };
     ignore_signals().map_err(|error| error.to_string())?;
-    let listener =
-        quorate_net::listen::listen_tcp(host, port).map_err(|error| quorate_member::shutdown::reason(&error))?;
+    let listener = quorate_net::listen::listen_tcp(host, port).map_err(|error| quorate_daemon::reason(&error))?;
     Gateway::new(records.into_iter().map(Remote::new).collect(), retry_delay).run(listener).await;
     Ok(())
 }

@@ -14,25 +14,23 @@ mod settings;
 mod upstream;
 mod watch;
 
-use crate::api::{response, unknown};
-use crate::http::profiles;
-use crate::proxy::discover::discover;
-use crate::proxy::{block_on, start_flags};
-use crate::remote::{Remote, RemoteSettings};
-use crate::request::{ClientProtocol, Origin};
-use crate::service::notify_ready;
+use crate::discover::discover;
+use crate::{block_on, start_flags};
 use cache::Cache;
 use http::{HeaderMap, Request, Response, Version};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
+use quorate_daemon::StopSignals;
+use quorate_daemon::notify_ready;
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::urls::parse_endpoint;
-use quorate_member::shutdown::StopSignals;
+use quorate_net::client::remote::{Remote, RemoteSettings};
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::connection::{self, ConnectionInfo, Traffic};
 use quorate_net::grpc::body::{ReplyBody, refused};
 use quorate_net::grpc::failure::NO_LEADER;
 use quorate_net::grpc::head::{content_type, is_grpc};
+use quorate_net::grpc::reply::{response, unknown};
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::listen::{Listener, ReusePort, accept_all, claim_all, listen_all};
 use quorate_net::load::{Loads, Opened};
@@ -43,6 +41,7 @@ use quorate_proto::etcdserverpb::{MemberListRequest, MemberListResponse, RangeRe
 use quorate_proto::method::Method;
 use quorate_telemetry::logging;
 use quorate_telemetry::metrics::Counter;
+use quorate_telemetry::profiles;
 use settings::Settings;
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
@@ -57,6 +56,9 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const FAREWELL: Duration = Duration::from_millis(500);
 /// How long the cluster may take to list its members.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A signal that becomes true when the proxy stops.
+type Stopping = signal::Receiver<bool>;
 
 /// Shared by all connections.
 struct Proxy {
@@ -156,9 +158,9 @@ async fn serve(proxy: Arc<Proxy>) -> Result<(), String> {
             let (proxy, stopping) = (proxy.clone(), stopping.clone());
             async move {
                 let (info, load) = ConnectionInfo::open(&accepted, Traffic::All, &proxy.loads);
-                let origin = Origin::new(ClientProtocol::Grpc, &info);
+                let client = info.connection.clone();
                 let stopped = stopping.clone();
-                let answer = move |request| answer(proxy.clone(), origin.clone(), request, stopped.clone(), only_pages);
+                let answer = move |request| answer(proxy.clone(), client.clone(), request, stopped.clone(), only_pages);
                 // A broken connection is its client's own matter.
                 let _ =
                     connection::serve_client(connection, load, &info, accepted.stream, (answer, None), stopping).await;
@@ -195,9 +197,9 @@ async fn serve(proxy: Arc<Proxy>) -> Result<(), String> {
 
 async fn answer(
     proxy: Arc<Proxy>,
-    origin: Origin,
+    client: Opened,
     request: Request<Incoming>,
-    stopping: signal::Receiver<bool>,
+    stopping: Stopping,
     only_pages: bool,
 ) -> Response<ReplyBody> {
     let is_call = is_grpc(content_type(&request))
@@ -217,7 +219,7 @@ async fn answer(
     let Some(method) = Method::find(path) else { return refused(&unknown(path)) };
     proxy.calls[method as usize].increment();
     let (parts, body) = request.into_parts();
-    let outcome = calls::answer(&proxy, &origin, method, parts.headers, body, stopping).await;
+    let outcome = calls::answer(&proxy, &client, method, parts.headers, body, stopping).await;
     if proxy.settings.logs_calls {
         let code = outcome.as_ref().err().map_or("OK", |status| status.code.name());
         tracing::info!(method = method.path(), code, "a call was answered");

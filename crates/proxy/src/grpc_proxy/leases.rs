@@ -3,12 +3,11 @@
 //! A renewal that a lost member did not answer is asked of another one: twice does no harm, and a lease must not end because
 //! one member does.
 
-use super::{Proxy, passes};
-use crate::remote::Conversation;
-use crate::request::Stopping;
+use super::{Proxy, Stopping, passes};
 use bytes::Bytes;
 use http::HeaderMap;
 use hyper::body::Incoming;
+use quorate_net::client::remote::Conversation;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::request::{MessageReader, decode, framed, framed_bytes};
 use quorate_net::grpc::status::{Code, Status};

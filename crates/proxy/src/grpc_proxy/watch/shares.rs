@@ -7,7 +7,7 @@
 
 use super::outbox::{Outbox, Outgoing};
 use super::source::{Heard, Part, Source, Terms, event_revision, header_of};
-use crate::proxy::grpc_proxy::Proxy;
+use crate::grpc_proxy::Proxy;
 use parking_lot::Mutex;
 use quorate_net::grpc::failure::TOO_MANY_REQUESTS;
 use quorate_net::shares::NO_CONNECTION;
@@ -87,16 +87,16 @@ struct Share {
 
 /// All shared watches, by terms.
 #[derive(Default)]
-pub(in crate::proxy::grpc_proxy) struct Shares {
+pub(in crate::grpc_proxy) struct Shares {
     shares: Mutex<HashMap<Arc<Terms>, Share>>,
     serials: AtomicU64,
     /// Responses that the cluster did not have to send once more.
-    pub(in crate::proxy::grpc_proxy) events_spared: AtomicU64,
+    pub(in crate::grpc_proxy) events_spared: AtomicU64,
 }
 
 impl Shares {
     /// Watchers that need no watch of their own.
-    pub(in crate::proxy::grpc_proxy) fn coalesced(&self) -> u64 {
+    pub(in crate::grpc_proxy) fn coalesced(&self) -> u64 {
         self.shares.lock().values().map(|share| share.watchers.len().saturating_sub(1) as u64).sum()
     }
 

@@ -7,16 +7,17 @@ use super::cache::Range;
 use super::namespace::{Namespace, TXN_LEVELS_MAX};
 use super::read_ahead::read_ahead;
 use super::upstream::{messages, placed, revision_of, send, whole};
-use super::{Proxy, leases, listing, watch};
-use crate::request::{Origin, Reply, Stopping};
+use super::{Proxy, Stopping, leases, listing, watch};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use http::HeaderMap;
 use http::header::{CONTENT_LENGTH, HOST, HeaderName, HeaderValue};
 use hyper::body::Incoming;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
+use quorate_net::grpc::decoding::{decoded_bytes, reserve_decoding};
 use quorate_net::grpc::head::CallHead;
-use quorate_net::grpc::request::framed_bytes;
+use quorate_net::grpc::reply::Reply;
+use quorate_net::grpc::request::{MessageReader, framed_bytes};
 use quorate_net::grpc::response::Messages;
 use quorate_net::grpc::room::NO_ROOM;
 use quorate_net::grpc::status::{Code, Status};
@@ -46,14 +47,14 @@ struct Passing<'a> {
 /// Answers a call.
 pub(super) async fn answer(
     proxy: &Arc<Proxy>,
-    origin: &Origin,
+    connection: &Opened,
     method: Method,
     headers: HeaderMap,
     body: Incoming,
     stopping: Stopping,
 ) -> Result<Reply, Status> {
-    let (head, connection) = (CallHead::read(&headers)?, &origin.connection);
-    let reader = |bytes_max| origin.messages(body, bytes_max, head.encoding);
+    let head = CallHead::read(&headers)?;
+    let reader = |bytes_max| MessageReader::new(body, bytes_max, head.encoding).within(connection.clone());
     match method {
         Method::Watch => {
             // Equal watches are shared by those who are judged alike.
@@ -72,8 +73,8 @@ pub(super) async fn answer(
 
             // All clients share the proxy's connections to the members. So a client is charged twice what a member charges, and
             // runs out of room here before the proxy does there.
-            let decoded = match Origin::decoded_bytes(method, &message, TXN_LEVELS_MAX)? {
-                Some(bytes) => Some(origin.reserve_decoding(bytes).await?),
+            let decoded = match decoded_bytes(method, &message, TXN_LEVELS_MAX)? {
+                Some(bytes) => Some(reserve_decoding(connection, bytes).await?),
                 None => None,
             };
             let copies = connection

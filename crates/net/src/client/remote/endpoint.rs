@@ -2,6 +2,9 @@
 //!
 //! The invariant: one caller connects at a time, and those who waited for it share what came of it.
 
+use crate::client::connect::{ConnectError, open_outside};
+use crate::grpc::request::framed;
+use crate::tls::TlsDialer;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue, TE};
 use http::uri::{Authority, Scheme, Uri};
@@ -12,16 +15,13 @@ use hyper::client::conn::http2::{self, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use quorate_go_compat::urls::Address;
-use quorate_member::peer::{DialError, open_outside};
-use quorate_net::grpc::request::framed;
-use quorate_net::tls::TlsDialer;
 use quorate_proto::method::Method;
 use std::convert::Infallible;
 use std::error::Error;
 use std::time::{Duration, Instant};
 
 /// Bytes that a server may send on one stream ahead of being read.
-pub(crate) const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+pub const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Bytes that it may send on all streams: as many as HTTP/2 knows, so that one slow reader never holds up another.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// Bytes of a request that wait for the server to take them.
@@ -32,30 +32,30 @@ const RESET_STREAMS_MAX: usize = 4_096;
 const REST: Duration = Duration::from_secs(1);
 
 /// The body of a request.
-pub(super) type RequestBody = UnsyncBoxBody<Bytes, Box<dyn Error + Send + Sync>>;
+pub type RequestBody = UnsyncBoxBody<Bytes, Box<dyn Error + Send + Sync>>;
 
 /// The body of a call with one framed message.
-pub(crate) fn message_body(framed: Bytes) -> RequestBody {
+pub fn message_body(framed: Bytes) -> RequestBody {
     Full::new(framed).map_err(|never: Infallible| match never {}).boxed_unsync()
 }
 
 /// Why there is no connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Unreachable {
-    pub(crate) reason: String,
+pub struct Unreachable {
+    pub reason: String,
     /// One side does not take the other's certificate, or speaks no TLS: time does not heal that.
-    pub(crate) is_refusal: bool,
+    pub is_refusal: bool,
 }
 
 /// How connections to endpoints are made and kept.
-pub(crate) struct RemoteSettings {
-    pub(crate) dialer: TlsDialer,
+pub struct RemoteSettings {
+    pub dialer: TlsDialer,
     /// Longest wait for a connection.
-    pub(crate) dial_timeout: Duration,
+    pub dial_timeout: Duration,
     /// Interval of pings, and the longest wait for an answer; `None`: no pings.
-    pub(crate) keep_alive: Option<(Duration, Duration)>,
+    pub keep_alive: Option<(Duration, Duration)>,
     /// Whether connections without a call are asked, too.
-    pub(crate) pings_idle: bool,
+    pub pings_idle: bool,
 }
 
 /// A server.
@@ -157,7 +157,7 @@ impl Endpoint {
     async fn dial(&self, settings: &RemoteSettings) -> Result<SendRequest<RequestBody>, Unreachable> {
         let stream = open_outside(&self.address, &settings.dialer)
             .await
-            .map_err(|error| self.unreachable(&error.to_string(), matches!(error, DialError::Handshake(_))))?;
+            .map_err(|error| self.unreachable(&error.to_string(), matches!(error, ConnectError::Handshake(_))))?;
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())

@@ -2,11 +2,11 @@
 //!
 //! Invariant: no page shows a key, a value, a password or the command line.
 
-use super::parameters;
 use crate::process;
 use http::header::HeaderValue;
 use http::{Response, StatusCode};
 use quorate_net::grpc::body::ReplyBody;
+use quorate_net::query::parameters;
 use quorate_net::reply::{HTML, TEXT, content, refusal};
 use quorate_net::thread::spawn_low_priority;
 use quorate_profile::heap::{self, Shown};
@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 /// The path below which the pages are.
-pub(crate) const ROOT: &str = "/debug/pprof/";
+pub const ROOT: &str = "/debug/pprof/";
 
 const BINARY: HeaderValue = HeaderValue::from_static("application/octet-stream");
 /// The pages that the index lists.
@@ -32,7 +32,7 @@ static ROOM: Semaphore = Semaphore::const_new(4);
 type Refusal = (StatusCode, String);
 
 /// Starts to sample the heap. Memory that was allocated earlier is in no profile.
-pub(crate) fn enable() {
+pub fn enable() {
     tracing::info!(path = "/debug/pprof", "pprof is enabled");
     if let Err(error) = heap::start() {
         tracing::warn!(error = error.to_string(), "cannot sample the heap");
@@ -40,7 +40,7 @@ pub(crate) fn enable() {
 }
 
 /// Answers a path that begins with [`ROOT`].
-pub(crate) async fn answer(path: &str, query: &str) -> Response<ReplyBody> {
+pub async fn answer(path: &str, query: &str) -> Response<ReplyBody> {
     let page = match path.strip_prefix(ROOT).unwrap_or(path) {
         "" => Ok(content(HTML, index())),
         "profile" => written(cpu_profile(query), false).await,

@@ -3,11 +3,11 @@
 //! Owns where it is, and goes on from there at another member. The invariant: every event is heard once, in order, and
 //! events of one revision together.
 
-use crate::proxy::grpc_proxy::read_ahead::GRACE;
-use crate::proxy::grpc_proxy::{Proxy, passes};
-use crate::remote::{Conversation, STREAM_WINDOW_BYTES};
+use crate::grpc_proxy::read_ahead::GRACE;
+use crate::grpc_proxy::{Proxy, passes};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
+use quorate_net::client::remote::{Conversation, STREAM_WINDOW_BYTES};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::load::{MemoryPermit, Opened, Resource};

@@ -4,28 +4,28 @@ use std::fs;
 
 /// Figures of the process; zero where the system tells nothing.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Figures {
+pub struct Figures {
     /// User and system time.
-    pub(crate) cpu_seconds: f64,
+    pub cpu_seconds: f64,
     /// Since 1970.
-    pub(crate) start_time_seconds: f64,
-    pub(crate) open_files: u64,
-    pub(crate) open_files_max: u64,
-    pub(crate) resident_bytes: u64,
-    pub(crate) virtual_bytes: u64,
-    pub(crate) virtual_bytes_max: u64,
-    pub(crate) threads: u64,
+    pub start_time_seconds: f64,
+    pub open_files: u64,
+    pub open_files_max: u64,
+    pub resident_bytes: u64,
+    pub virtual_bytes: u64,
+    pub virtual_bytes_max: u64,
+    pub threads: u64,
     /// Of the whole network namespace, as Prometheus' own library counts it.
-    pub(crate) network_received_bytes: u64,
-    pub(crate) network_sent_bytes: u64,
+    pub network_received_bytes: u64,
+    pub network_sent_bytes: u64,
 }
 
 /// Kernel ticks of `/proc/self/stat`; 100 a second on every Linux.
-pub(super) const TICKS_PER_SECOND: f64 = 100.0;
+pub(crate) const TICKS_PER_SECOND: f64 = 100.0;
 const PAGE_BYTES: u64 = 4096;
 
 /// Reads them.
-pub(crate) fn figures() -> Figures {
+pub fn figures() -> Figures {
     let mut figures = Figures::default();
     if let Ok(stat) = fs::read_to_string("/proc/self/stat") {
         read_stat(&stat, &mut figures);

@@ -1,11 +1,10 @@
 //! What the proxy serves over plain HTTP: its health and the cluster's, its figures and a member's.
 
 use super::{Proxy, upstream};
-use crate::metrics_page::{client_memory, figures, method_labels};
 use http::header::HeaderValue;
 use http::{HeaderMap, Response, StatusCode};
 use quorate_go_compat::urls::parse as parse_url;
-use quorate_member::peer::fetch;
+use quorate_net::client::http1::fetch;
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::request::framed;
@@ -15,6 +14,7 @@ use quorate_proto::Message;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
 use quorate_proto::method::Method;
+use quorate_telemetry::metrics::common::{client_memory, figures, method_labels};
 use quorate_telemetry::metrics::exposition::Exposition;
 use serde_json::json;
 use std::sync::Arc;

@@ -3,9 +3,9 @@
 //! HTTP/2 lets the member send a window ahead on each stream, into buffers of the library that nobody counts. So the proxy reads
 //! ahead of the client and counts that. Only if there is still more, it charges a whole window beside it.
 
-use crate::remote::STREAM_WINDOW_BYTES;
 use futures::StreamExt;
 use futures::stream::poll_fn;
+use quorate_net::client::remote::STREAM_WINDOW_BYTES;
 use quorate_net::grpc::body::ChunkStream;
 use quorate_net::load::Opened;
 use quorate_proto::method::{Kind, Method};

@@ -1,0 +1,17 @@
+//! The duties of a long-running process towards its operating system: signals, systemd and the limit of open files.
+//!
+//! Members and proxies share this crate. It does not know what the process serves.
+
+mod service;
+mod signals;
+
+pub use service::{notify_ready, notify_status, reason};
+pub use signals::{StopSignals, ignore_signals};
+
+/// Raises the limit of open files as far as the system allows. Each client and each segment takes one.
+pub fn raise_open_files() {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    let limit = getrlimit(Resource::Nofile);
+    // Where it is not allowed, the smaller limit holds.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum });
+}

@@ -1,0 +1,123 @@
+//! Opens a connection to a server: TCP or a Unix socket, the socket's options, and the TLS handshake.
+
+use crate::socket::Socket;
+use crate::tls::{Stream, TlsDialer, handshake_text};
+use quorate_go_compat::urls::Address;
+use socket2::{SockRef, TcpKeepalive};
+use std::io;
+use std::time::Duration;
+use thiserror::Error;
+use tokio::net::UnixStream;
+use tokio::time::timeout;
+
+/// Longest wait for a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longest wait for the TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bytes that are sent but not confirmed for this long end the connection.
+const UNCONFIRMED_TIMEOUT: Duration = Duration::from_secs(5);
+/// Silence after which a connection is checked, and between checks.
+const KEEPALIVE: Duration = Duration::from_secs(15);
+
+/// Why a connection could not be opened.
+#[derive(Debug, Error)]
+pub enum ConnectError {
+    /// No process listens at the address.
+    #[error("connection refused")]
+    Refused,
+    /// The network failed in another way, or the attempt timed out.
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    /// The TLS handshake failed, for example because one side refused the other's certificate.
+    #[error("{0}")]
+    Handshake(String),
+    /// The list of addresses is empty.
+    #[error("no usable peer URL")]
+    NoAddress,
+}
+
+/// Settings that every connection between members has.
+pub fn settle(socket: &Socket) -> io::Result<()> {
+    let Socket::Tcp(stream) = socket else { return Ok(()) };
+    stream.set_nodelay(true)?;
+    let socket = SockRef::from(stream);
+    socket.set_tcp_user_timeout(Some(UNCONFIRMED_TIMEOUT))?;
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))
+}
+
+/// A connection to the first address that accepts one, and that address.
+pub async fn connect(addresses: &[Address]) -> Result<(Socket, &Address), ConnectError> {
+    let mut result = Err(ConnectError::NoAddress);
+    for address in addresses {
+        match reach(address, connect_to(address)).await {
+            Ok(socket) => {
+                settle(&socket)?;
+                return Ok((socket, address));
+            }
+            Err(error) => result = Err(error),
+        }
+    }
+    result
+}
+
+/// The same, encrypted where the address says so.
+pub async fn open<'a>(addresses: &'a [Address], dialer: &TlsDialer) -> Result<(Stream, &'a Address), ConnectError> {
+    let (socket, address) = connect(addresses).await?;
+    Ok((protect(socket, address, dialer).await?, address))
+}
+
+/// A connection to a server that is no member of this cluster: over the proxy that the environment names.
+pub async fn open_outside(address: &Address, dialer: &TlsDialer) -> Result<Stream, ConnectError> {
+    if address.is_unix() {
+        return open(std::slice::from_ref(address), dialer).await.map(|(stream, _)| stream);
+    }
+    let connecting = quorate_dns::connect_by_environment(&address.host, address.port);
+    let socket = Socket::Tcp(reach(address, connecting).await?);
+    settle(&socket)?;
+    protect(socket, address, dialer).await
+}
+
+async fn protect(socket: Socket, address: &Address, dialer: &TlsDialer) -> Result<Stream, ConnectError> {
+    if !address.is_encrypted() {
+        return Ok(Stream::Plain(socket));
+    }
+    let connecting = timeout(HANDSHAKE_TIMEOUT, dialer.connect(socket, host_name(address)));
+    connecting.await.map_err(|_| timed_out())?.map_err(classify)
+}
+
+async fn connect_to(address: &Address) -> io::Result<Socket> {
+    if address.is_unix() {
+        return UnixStream::connect(&address.host).await.map(Socket::Unix);
+    }
+    quorate_dns::connect((address.host.as_str(), address.port)).await.map(Socket::Tcp)
+}
+
+/// Waits for a connection, and tells whether nobody listens: of a unix socket, the file may be gone with who did.
+async fn reach<S>(address: &Address, connecting: impl Future<Output = io::Result<S>>) -> Result<S, ConnectError> {
+    timeout(CONNECT_TIMEOUT, connecting).await.map_err(|_| timed_out())?.map_err(|error| match error.kind() {
+        io::ErrorKind::ConnectionRefused => ConnectError::Refused,
+        io::ErrorKind::NotFound if address.is_unix() => ConnectError::Refused,
+        _ => error.into(),
+    })
+}
+
+/// The name in an address that a certificate must be valid for, and that a request is addressed to.
+pub fn host_name(address: &Address) -> &str {
+    if !address.is_unix() {
+        return &address.host;
+    }
+    let file = address.host.rsplit('/').next().unwrap_or_default();
+    file.split(':').next().filter(|name| !name.is_empty()).unwrap_or("localhost")
+}
+
+fn timed_out() -> ConnectError {
+    io::Error::from(io::ErrorKind::TimedOut).into()
+}
+
+/// Tells what TLS found wrong from what is wrong with the connection.
+pub fn classify(error: io::Error) -> ConnectError {
+    match error.kind() {
+        io::ErrorKind::InvalidData | io::ErrorKind::Other => ConnectError::Handshake(handshake_text(&error)),
+        _ => error.into(),
+    }
+}
