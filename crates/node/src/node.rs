@@ -4,6 +4,9 @@
 //! must wait for a durable write, for an applied index, or for a peer's reply. It has no thread, socket, file or clock
 //! of its own.
 //!
+//! Each module below is a part with private state. [`Node`] routes the inputs to the parts, and lends them the `Replica`,
+//! which holds Raft and the outgoing effects. A part that needs another part takes it as an argument.
+//!
 //! The node guarantees three things:
 //! - Effects are returned in the order in which they must be carried out.
 //! - The entries that follow a snapshot are written to the log only after the store has installed that snapshot.
@@ -17,15 +20,17 @@ mod leases;
 mod members;
 mod read_index;
 mod record_repair;
+mod replica;
+mod snapshots;
 mod v2_clock;
 mod writes;
 
-use crate::api::{Effect, HardState, Input, NodeConfig, NodeStatus, Persist, Refusal, SnapshotPoint};
-use crate::consensus::{Consensus, ConsensusStart, Joint, LogFault, MessageClass, classify};
+use crate::api::{Effect, HardState, Input, NodeConfig, NodeStatus, Payload, Refusal, SnapshotPoint};
+use crate::consensus::{Consensus, ConsensusStart, Joint, LogFault, MessageClass, Round, classify};
 use crate::proposals::{Expired, Proposals, expiry_reason};
-use crate::reads::Reads;
 use crate::wal::Recovered;
-use failover::{Failover, PreVoteRequest};
+use commands::Commands;
+use failover::Failover;
 use handover::Handover;
 use integrity::{Integrity, is_repair};
 use leases::Leases;
@@ -33,129 +38,32 @@ use members::Changes;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{LogDiffers, MemberReport, PeerMessage, RaftMessage};
 use quorate_store::apply::outcome::LeaseChange;
-use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::store::Position;
+use read_index::ReadIndex;
 use record_repair::RecordRepair;
-use std::collections::{BTreeMap, VecDeque};
+use replica::{Replica, Role};
+use snapshots::Snapshots;
 use v2_clock::{Reading, V2Clock};
-use writes::{HeldEntries, StartLog, Write, log_of_store};
+use writes::{StartLog, Writes, log_of_store};
 
 /// The consensus state machine of one member.
 pub struct Node {
-    config: NodeConfig,
-    consensus: Consensus,
-    proposals: Proposals,
-    reads: Reads,
+    replica: Replica,
+    writes: Writes,
+    snapshots: Snapshots,
+    commands: Commands,
+    read_index: ReadIndex,
     leases: Leases,
     v2_clock: V2Clock,
-    /// The cluster's feature level, as last reported by the store. The node uses no command or message of a higher
-    /// level, because some members may run an older release that does not understand it.
-    feature_level: FeatureLevel,
-    effects: Vec<Effect>,
-    ticks: u64,
-    /// When the newest input was handled, in ms on this member's steady clock.
-    now_ms: u64,
-    /// The term in which this process started. The node drops commands that a follower forwarded in that term or an
-    /// earlier one, because this member may already have proposed them before it restarted.
-    start_term: u64,
-    role: Role,
+    changes: Changes,
+    failover: Failover,
+    handover: Handover,
+    integrity: Integrity,
+    record_repair: RecordRepair,
     last_leader: u64,
     leader_changes: u64,
     /// The status that was last published with [`Effect::Status`].
     status_reported: Option<NodeStatus>,
-    /// Index of the last entry that the store has applied.
-    applied: u64,
-    /// Log writes that are not durable yet, oldest first.
-    writes: VecDeque<Write>,
-    /// Bytes of memory that the entries in `writes` take.
-    writes_bytes: usize,
-    /// The sequence number of the newest log write.
-    write_number: u64,
-    /// The sequence number of the newest log write that is durable.
-    write_persisted: u64,
-    /// Raft's hard state (term, vote and commit index), if it has changed since the last log write. The next write must
-    /// include it.
-    hard_state_unwritten: Option<HardState>,
-    /// The commit index at the previous tick. If the index has not changed since then, the cluster is idle, and
-    /// `write_commit` writes the index to disk.
-    commit_at_tick: u64,
-    /// Raft's current term, vote and commit index. They may not be durable yet.
-    hard_state: HardState,
-    /// Committed entries that are not passed to the store yet. A membership change waits here until this member's disk
-    /// records that the change is committed; [`Self::hand_out`] explains why. Later entries queue behind it.
-    applies_held: VecDeque<HeldEntries>,
-    /// The Raft snapshot that the store is installing.
-    installing: Option<SnapshotPoint>,
-    /// Log indexes of the entries (batches of commands) that this leader has appended but not yet synced to its own
-    /// disk.
-    batches_unpersisted: VecDeque<u64>,
-    /// The newest batch of commands that this leader has appended to the log.
-    newest_batch: Batch,
-    /// The commit index at which this leader became the cluster's only member, or `None` if it is not alone. Once the
-    /// store has applied this index, linearizable reads need no read-index round; see [`Self::observe_others`].
-    alone_since: Option<u64>,
-    /// The newest term that is durable on this member's disk.
-    durable_term: u64,
-    /// Counts this process's read-index requests. Each request has a *context*, a byte string by which Raft matches the
-    /// replies to it. The context includes this count, so that no two requests have the same one.
-    context_counter: u64,
-    /// Read-index requests from followers, by sender. They wait until this leader has committed an entry in its term.
-    reads_held: BTreeMap<u64, RaftMessage>,
-    failover: Failover,
-    snapshots: Snapshots,
-    changes: Changes,
-    handover: Handover,
-    integrity: Integrity,
-    record_repair: RecordRepair,
-    /// Index of the store's newest durable checkpoint.
-    checkpointed: u64,
-    /// The write-ahead log may be deleted up to this index. It is the index of the latest [`Effect::TruncateLog`].
-    truncated: u64,
-}
-
-/// Raft's role, leader and term, as the node last observed them. [`Node::observe_role`] reacts to changes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Role {
-    leads: bool,
-    leader: u64,
-    term: u64,
-}
-
-/// A batch of commands that this member appended as the leader.
-#[derive(Clone, Copy, Default)]
-struct Batch {
-    index: u64,
-    proposed_ms: u64,
-}
-
-/// A snapshot that is ready to be sent.
-#[derive(Clone, Copy)]
-struct BuiltSnapshot {
-    /// Index of the last log entry that the snapshot contains.
-    index: u64,
-    /// The tick at which the snapshot became ready.
-    tick: u64,
-}
-
-/// Keeps log entries in memory for a follower that was sent a snapshot and has not caught up.
-struct Pin {
-    /// The follower needs the entries after this index.
-    index: u64,
-    /// The last tick at which the follower was active.
-    heard: u64,
-}
-
-/// The state of the snapshots that are built for followers.
-#[derive(Default)]
-struct Snapshots {
-    building: bool,
-    /// The followers that were sent a snapshot, by id. The log in memory keeps the entries that they need next.
-    pins: BTreeMap<u64, Pin>,
-    /// The commit index at the last tick. A follower whose log reaches this index has caught up after its snapshot, so
-    /// it is removed from `pins`.
-    committed: u64,
-    /// The newest snapshot that was built.
-    built: Option<BuiltSnapshot>,
 }
 
 impl Node {
@@ -177,13 +85,11 @@ impl Node {
 
         // If the recovered log lacked the store's last applied entry, `log_of_store` replaced it with an empty log that
         // starts after that entry. The first write records this new start on disk.
-        let mut writes = VecDeque::new();
-        if is_replaced {
-            let point = SnapshotPoint { index: start_index, term: start_term, conf_state: store.conf_state.clone() };
-            let persist =
-                Persist { number: 1, hard_state: Some(hard_state), entries: Vec::new(), snapshot: Some(point) };
-            writes.push_back(Write::new(0, hard_state.term, persist, Vec::new()));
-        }
+        let new_start = is_replaced.then(|| SnapshotPoint {
+            index: start_index,
+            term: start_term,
+            conf_state: store.conf_state.clone(),
+        });
 
         let consensus = Consensus::new(ConsensusStart {
             id: config.id,
@@ -197,202 +103,169 @@ impl Node {
             members: store.members,
         });
         let mut node = Self {
-            start_term: hard_state.term,
-            consensus,
-            proposals: Proposals::default(),
-            reads: Reads::default(),
+            writes: Writes::new(hard_state, new_start),
+            snapshots: Snapshots::new(store.applied_index),
+            commands: Commands::new(hard_state.term),
+            read_index: ReadIndex::default(),
             leases: Leases::new(now_ms, config.process, &store.leases),
             v2_clock: V2Clock::new(store.v2_time_ns.map(|time_ns| Reading { time_ns, at_ms: now_ms })),
-            feature_level: store.feature_level,
-            effects: Vec::new(),
-            ticks: 0,
-            now_ms,
-            role: Role::default(),
-            last_leader: 0,
-            leader_changes: 0,
-            status_reported: None,
-            applied: store.applied_index,
-            write_number: writes.len() as u64,
-            writes,
-            write_persisted: 0,
-            writes_bytes: 0,
-            hard_state_unwritten: None,
-            commit_at_tick: hard_state.commit,
-            hard_state,
-            applies_held: VecDeque::new(),
-            installing: None,
-            batches_unpersisted: VecDeque::new(),
-            newest_batch: Batch::default(),
-            alone_since: None,
-            durable_term: hard_state.term,
-            context_counter: 0,
-            reads_held: BTreeMap::new(),
-            failover: Failover::default(),
-            snapshots: Snapshots::default(),
             changes: Changes::default(),
+            failover: Failover::default(),
             handover: Handover::default(),
             integrity: Integrity::default(),
             record_repair: RecordRepair::default(),
-            checkpointed: store.applied_index,
-            truncated: 0,
-            config,
+            last_leader: 0,
+            leader_changes: 0,
+            status_reported: None,
+            replica: Replica {
+                config,
+                consensus,
+                proposals: Proposals::default(),
+                effects: Vec::new(),
+                ticks: 0,
+                role: Role::default(),
+                feature_level: store.feature_level,
+                applied: store.applied_index,
+                is_store_broken: false,
+            },
         };
 
-        node.consensus.trim(node.config.log_bytes_max, u64::MAX);
-        node.release_writes();
-        node.begin_early_election();
+        node.replica.consensus.trim(node.replica.config.log_bytes_max, u64::MAX);
+        node.writes.release(&mut node.replica);
+        node.failover.begin_early_election(&node.replica);
         node
     }
 
     /// Handles one input. `now_ms` must never decrease.
     pub fn handle(&mut self, now_ms: u64, input: Input) {
-        self.now_ms = now_ms;
-        let hears_leader = matches!(&input, Input::Peer { from, .. } if *from == self.role.leader);
-        if (self.role.leads || hears_leader) && self.are_leases_served() {
-            self.note_leader(now_ms);
+        let hears_leader = matches!(&input, Input::Peer { from, .. } if *from == self.replica.role.leader);
+        if (self.replica.role.leads || hears_leader) && self.leases.are_served(&self.replica) {
+            self.leases.note_leader(&self.replica, now_ms);
         }
 
         match input {
             Input::Tick => self.tick(now_ms),
             Input::Propose(commands) => {
-                let ids = self.proposals.add(now_ms, &self.config, commands);
-                self.refuse(ids, Refusal::TooManyRequests);
+                let ids = self.replica.proposals.add(now_ms, &self.replica.config, commands);
+                self.replica.refuse(ids, Refusal::TooManyRequests);
             }
-            Input::GivenUp(ids) => self.proposals.give_up(&ids.into_iter().collect()),
-            Input::Read { ticket } => {
-                if !self.reads.add(now_ms, ticket, self.config.reads_max) {
-                    let reason = Refusal::TooManyRequests;
-                    self.effects.push(Effect::ReadFailed { tickets: vec![ticket], reason });
-                }
-            }
-            Input::AskLeases(requests) => self.ask_leases(now_ms, requests),
-            Input::TimeOfDay { unix_ns, at_ms, v2_deadline_ns } => {
-                self.hear_time_of_day(now_ms, Reading { time_ns: unix_ns, at_ms }, v2_deadline_ns)
-            }
-            Input::V2Time(time_ns) => self.v2_clock.applied = Some(Reading { time_ns, at_ms: now_ms }),
-            Input::FeatureLevel(level) => self.feature_level = self.feature_level.max(level),
+            Input::GivenUp(ids) => self.replica.proposals.give_up(&ids.into_iter().collect()),
+            Input::Read { ticket } => self.read_index.add(&mut self.replica, now_ms, ticket),
+            Input::AskLeases(requests) => self.leases.ask(&mut self.replica, now_ms, requests),
+            Input::TimeOfDay { unix_ns, at_ms, v2_deadline_ns } => self.v2_clock.hear_time_of_day(
+                &mut self.replica,
+                now_ms,
+                Reading { time_ns: unix_ns, at_ms },
+                v2_deadline_ns,
+            ),
+            Input::V2Time(time_ns) => self.v2_clock.applied(now_ms, time_ns),
+            Input::FeatureLevel(level) => self.replica.feature_level = self.replica.feature_level.max(level),
             Input::Peer { from, message } => self.hear(now_ms, from, message),
-            Input::PeerLost { peer, refused } => self.lose(peer, refused),
-            Input::Persisted { number } => self.persisted(number),
-            Input::Applied { index, leases } => {
-                if index >= self.applied {
-                    self.store_applied(now_ms, index, leases);
-                    self.trim();
+            Input::PeerLost { peer, refused } => {
+                self.leases.lose(&self.replica, peer);
+                self.failover.lose(&mut self.replica, peer, refused);
+            }
+            Input::Persisted { number } => {
+                if let Some(messages) = self.writes.persisted(&mut self.replica, number) {
+                    self.commands.forget_persisted(&self.replica);
+                    self.send(messages);
                 }
             }
-            Input::Checkpointed { index } => {
-                self.checkpointed = self.checkpointed.max(index);
-                self.truncate_log();
+            Input::Applied { index, leases } => {
+                if index >= self.replica.applied {
+                    self.store_applied(now_ms, index, leases);
+                    self.snapshots.trim(&mut self.replica);
+                }
             }
-            Input::SnapshotBuilt(None) => self.snapshots.building = false,
+            Input::Checkpointed { index } => self.snapshots.checkpointed(&mut self.replica, index),
+            Input::SnapshotBuilt(None) => self.snapshots.build_failed(),
             Input::SnapshotBuilt(Some(point)) => {
-                self.snapshots.building = false;
-                self.snapshots.built = Some(BuiltSnapshot { index: point.index, tick: self.ticks });
-                self.send_repairs(&point);
-                self.consensus.offer_snapshot(point);
+                self.snapshots.built(&self.replica, point.index);
+                self.integrity.send_repairs(&mut self.replica, &point);
+                self.replica.consensus.offer_snapshot(point);
             }
-            Input::SnapshotUnreadable { index } => self.consensus.withdraw_snapshot(index),
+            Input::SnapshotUnreadable { index } => self.replica.consensus.withdraw_snapshot(index),
             Input::SnapshotSent { to, delivered } => {
                 if !delivered {
-                    self.snapshots.pins.remove(&to);
+                    self.snapshots.unpin(to);
                 }
-                self.consensus.report_snapshot(to, delivered);
+                self.replica.consensus.report_snapshot(to, delivered);
             }
-            Input::SnapshotArrived { message } if is_repair(&message) => self.repair_arrived(&message),
+            Input::SnapshotArrived { message } if is_repair(&message) => {
+                self.integrity.repair_arrived(&mut self.replica, &self.writes, &message)
+            }
             Input::SnapshotArrived { message } => {
-                if self.installing.is_none() && !self.is_repairing() && classify(&message) == MessageClass::Snapshot {
-                    self.consensus.step(message.from, message);
+                if !self.writes.is_installing()
+                    && !self.integrity.is_repairing()
+                    && classify(&message) == MessageClass::Snapshot
+                {
+                    self.replica.consensus.step(message.from, message);
                 }
             }
-            Input::StoreBroken => self.store_broken(now_ms),
-            Input::StoreDamaged => self.store_damaged(),
-            Input::StoreWhole => self.store_whole(),
-            Input::RecordsWanted(names) => self.records_wanted(names),
-            Input::OwnAlarm { stands } => self.own_alarm(stands),
-            Input::DigestAsked { index, digest } => self.report_digest(now_ms, index, digest),
-            Input::SnapshotInstalled { point, leases, .. } if self.is_repairing() => {
-                assert!(self.store_replaced(point.index), "only the accepted store is installed");
-                self.leases.clocks.load(now_ms, &leases);
-                self.store_applied(now_ms, self.applied.max(point.index), Vec::new());
+            Input::StoreBroken => {
+                self.record_repair = RecordRepair::default();
+                self.integrity.store_broken(&mut self.replica, &mut self.handover, now_ms);
+            }
+            Input::StoreDamaged => self.integrity.store_damaged(),
+            Input::StoreWhole => self.integrity.store_whole(&mut self.replica),
+            Input::RecordsWanted(names) => self.record_repair.records_wanted(&mut self.replica, names),
+            Input::OwnAlarm { stands } => self.integrity.own_alarm(&self.replica, stands),
+            Input::DigestAsked { index, digest } => integrity::report_digest(&mut self.replica, now_ms, index, digest),
+            Input::SnapshotInstalled { point, leases, .. } if self.integrity.is_repairing() => {
+                assert!(
+                    self.integrity.store_replaced(&mut self.replica, point.index),
+                    "only the accepted store is installed"
+                );
+                self.leases.load(now_ms, &leases);
+                self.store_applied(now_ms, self.replica.applied.max(point.index), Vec::new());
             }
             Input::SnapshotInstalled { point, leases, members } => {
-                self.store_replaced(point.index);
-                let expected = self.installing.take();
-                assert_eq!(
-                    Some(point.index),
-                    expected.map(|point| point.index),
-                    "only the accepted snapshot is installed"
-                );
-                self.applied = point.index;
-                self.leases.clocks.load(now_ms, &leases);
-                self.consensus.set_members(members);
-                self.proposals.applied(point.index);
-                self.release_writes();
+                self.integrity.store_replaced(&mut self.replica, point.index);
+                self.writes.installed(&point);
+                self.replica.applied = point.index;
+                self.leases.load(now_ms, &leases);
+                self.replica.consensus.set_members(members);
+                self.replica.proposals.applied(point.index);
+                self.writes.release(&mut self.replica);
             }
-            Input::TransferLeader { to } => self.transfer_leader(to),
+            Input::TransferLeader { to } => self.handover.transfer_leader(&mut self.replica, to),
         }
 
         self.observe_role();
     }
 
-    /// Returns the election timeout in ms.
-    fn election_ms(&self) -> u64 {
-        self.config.tick_ms.saturating_mul(self.config.election_ticks as u64)
-    }
-
     fn store_applied(&mut self, now_ms: u64, index: u64, changes: Vec<LeaseChange>) {
-        self.applied = index;
-        self.consensus.applied(index);
-        self.proposals.applied(index);
-
-        for change in changes {
-            self.leases.clocks.change(now_ms, change);
-        }
-        if let Some(leader) = &mut self.leases.leader {
-            leader.applied(now_ms, index, &mut self.leases.clocks);
-        }
-    }
-
-    /// Returns whether this member leads and has an intact store that has applied all entries of earlier terms.
-    fn is_store_current(&self) -> bool {
-        self.role.leads && self.consensus.applied_in_term() && !self.is_store_broken()
-    }
-
-    /// Returns the error for a read or a lease request that timed out. If a leader is known, the error is
-    /// `LeaderChanged`, which stands both for a change of leader and for a leader that did not answer.
-    fn timeout_reason(&self) -> Refusal {
-        if self.consensus.leader() == 0 { Refusal::NoLeader } else { Refusal::LeaderChanged }
+        self.replica.applied = index;
+        self.replica.consensus.applied(index);
+        self.replica.proposals.applied(index);
+        self.leases.applied(now_ms, index, changes);
     }
 
     /// Returns the effects of all inputs since the previous call, in the order in which they must be carried out.
     pub fn effects(&mut self, now_ms: u64) -> Vec<Effect> {
-        if self.consensus.is_sole_voter() && !self.consensus.is_leader() {
-            self.consensus.campaign();
+        if self.replica.consensus.is_sole_voter() && !self.replica.consensus.is_leader() {
+            self.replica.consensus.campaign();
         }
 
         // Pass waiting work to Raft and process its output, until Raft has no more output.
         loop {
             self.observe_role();
-            self.release_reads_held();
-            self.move_leases(now_ms);
-            self.take_v2_clock(now_ms);
-            self.move_changes();
-            self.move_commands(now_ms);
-            self.ask_for_reads();
-            let Some(round) = self.consensus.next_round() else { break };
+            self.read_index.release_held(&mut self.replica);
+            self.leases.advance(&mut self.replica, &self.v2_clock, now_ms);
+            self.v2_clock.take_over(&mut self.replica, now_ms);
+            self.changes.advance(&mut self.replica, &self.leases, &mut self.handover);
+            self.commands.advance(&mut self.replica, &self.writes, &mut self.leases, &self.v2_clock, now_ms);
+            self.read_index.ask(&mut self.replica);
+            let Some(round) = self.replica.consensus.next_round() else { break };
             self.carry_out(round);
-            self.observe_others();
+            self.read_index.observe_others(&self.replica);
         }
 
-        let tickets = self.reads.take_ready(self.applied);
-        if !tickets.is_empty() {
-            self.effects.push(Effect::ReadReady { tickets });
-        }
+        self.read_index.release_ready(&mut self.replica);
 
-        let wants_snapshot = self.consensus.take_snapshot_wanted() && !self.is_store_broken();
-        if (wants_snapshot || self.wants_repair_built()) && !self.snapshots.building {
-            self.snapshots.building = true;
-            self.effects.push(Effect::BuildSnapshot);
+        let wants_snapshot = self.replica.consensus.take_snapshot_wanted() && !self.replica.is_store_broken;
+        if wants_snapshot || self.integrity.wants_repair_built(&self.replica) {
+            self.snapshots.build(&mut self.replica);
         }
 
         let status = self.status();
@@ -403,122 +276,99 @@ impl Node {
             // When a member is added, the threads must see the flag cleared before the node sends any message to the
             // new member. So if the flag was set, publish the new status before all other effects.
             let was_newest = self.status_reported.is_some_and(|reported| reported.is_newest);
-            let place = if was_newest { 0 } else { self.effects.len() };
+            let place = if was_newest { 0 } else { self.replica.effects.len() };
             self.status_reported = Some(status);
-            self.effects.insert(place, Effect::Status(status));
+            self.replica.effects.insert(place, Effect::Status(status));
         }
-        std::mem::take(&mut self.effects)
+        std::mem::take(&mut self.replica.effects)
     }
 
     /// Returns whether some work waits for the store to apply more entries. If none does, an [`Input::Applied`] is not
     /// urgent: the code that drives the node may hold it back until another input arrives.
     pub fn awaits_applied(&self) -> bool {
-        self.reads.awaits_applied()
-            || self.proposals.awaits_applied()
-            || self.consensus.joint() != Joint::No
-            || self.leases.leader.as_ref().is_some_and(|leader| leader.awaits_applied())
-            || (self.role.leads && !self.consensus.applied_in_term())
-    }
-
-    /// Records in `alone_since` the commit index at which this leader became the cluster's only member.
-    ///
-    /// A sole member can serve linearizable reads without a read-index round, but only after its store has applied that
-    /// index. A removed voter or learner may have been ahead of this store, and may have shown a put to a client. Until
-    /// this store catches up, a read here could miss that put.
-    fn observe_others(&mut self) {
-        let leads_alone = self.consensus.is_leader() && self.consensus.is_sole_voter();
-        let has_others = || self.consensus.members().iter().any(|member| member.id != self.config.id);
-        if !leads_alone || has_others() {
-            self.alone_since = None;
-        } else {
-            self.alone_since.get_or_insert(self.consensus.commit());
-        }
+        self.read_index.awaits_applied()
+            || self.replica.proposals.awaits_applied()
+            || self.replica.consensus.joint() != Joint::No
+            || self.leases.awaits_applied()
+            || (self.replica.role.leads && !self.replica.consensus.applied_in_term())
     }
 
     /// Returns this member's view of the cluster.
     pub fn status(&self) -> NodeStatus {
         NodeStatus {
-            id: self.config.id,
-            term: self.consensus.term(),
-            leader: self.consensus.leader(),
-            is_learner: self.consensus.is_learner(),
-            sole_voter: self.consensus.is_leader() && self.consensus.is_sole_voter(),
-            is_newest: self.alone_since.is_some_and(|index| self.applied >= index) && self.consensus.applied_in_term(),
-            is_stalled: self.is_stalled() && !self.is_store_broken(),
-            commit: self.consensus.commit(),
-            last_index: self.consensus.last_index(),
-            last_term: self.consensus.last_term(),
+            id: self.replica.config.id,
+            term: self.replica.consensus.term(),
+            leader: self.replica.consensus.leader(),
+            is_learner: self.replica.consensus.is_learner(),
+            sole_voter: self.replica.consensus.is_leader() && self.replica.consensus.is_sole_voter(),
+            is_newest: self.read_index.is_newest(&self.replica),
+            is_stalled: self.handover.is_stalled(&self.replica) && !self.replica.is_store_broken,
+            commit: self.replica.consensus.commit(),
+            last_index: self.replica.consensus.last_index(),
+            last_term: self.replica.consensus.last_term(),
             leader_changes: self.leader_changes,
         }
     }
 
     fn tick(&mut self, now_ms: u64) {
-        self.ticks += 1;
-        self.tick_consensus();
+        self.replica.ticks += 1;
+        self.failover.tick_consensus(&mut self.replica, &self.writes, &mut self.handover);
         self.observe_role();
 
         // Resume forwarding commands, in case a rejection by the leader has paused it. Then fail the commands and reads
         // that have waited too long.
-        self.proposals.release_forwards();
-        let leader = self.consensus.leader();
-        let Expired { ids, rejections } = self.proposals.expire(now_ms, &self.config, leader);
-        self.refuse(ids, expiry_reason(leader));
-        self.reject(rejections);
-        if let Some(before_ms) = now_ms.checked_sub(self.config.waiting_ms_max) {
-            let tickets = self.reads.take_expired(before_ms);
-            if !tickets.is_empty() {
-                self.effects.push(Effect::ReadFailed { tickets, reason: self.timeout_reason() });
-            }
-        }
+        self.replica.proposals.release_forwards();
+        let leader = self.replica.consensus.leader();
+        let Expired { ids, rejections } = self.replica.proposals.expire(now_ms, &self.replica.config, leader);
+        self.replica.refuse(ids, expiry_reason(leader));
+        self.replica.reject(rejections);
+        self.read_index.expire(&mut self.replica, now_ms);
 
-        self.campaign_after_loss();
-        self.tick_leases(now_ms);
-        self.promote_caught_up(now_ms);
-        self.hand_over_when_replaced();
-        self.hand_over_when_stalled();
-        self.tick_integrity(now_ms);
-        self.ask_for_records();
-        self.unpin_snapshots();
-        self.truncate_log();
-        self.write_commit();
+        self.failover.campaign_after_loss(&mut self.replica);
+        self.leases.tick(&mut self.replica, now_ms);
+        self.changes.promote_caught_up(&mut self.replica, &self.handover, now_ms);
+        self.changes.hand_over_when_replaced(&mut self.replica, &mut self.handover);
+        self.handover.hand_over_when_stalled(&mut self.replica, &self.writes);
+        self.integrity.tick(&mut self.replica, &mut self.handover, now_ms);
+        self.record_repair.ask_for_records(&mut self.replica);
+        self.snapshots.unpin_unneeded(&self.replica);
+        self.snapshots.truncate_log(&mut self.replica);
+        self.writes.write_commit(&mut self.replica);
     }
 
     /// Reacts to a change of Raft's role, leader or term since the previous call.
     fn observe_role(&mut self) {
-        let role =
-            Role { leads: self.consensus.is_leader(), leader: self.consensus.leader(), term: self.consensus.term() };
-        if role == self.role {
+        let role = Role {
+            leads: self.replica.consensus.is_leader(),
+            leader: self.replica.consensus.leader(),
+            term: self.replica.consensus.term(),
+        };
+        if role == self.replica.role {
             return;
         }
 
-        let before = std::mem::replace(&mut self.role, role);
+        let before = std::mem::replace(&mut self.replica.role, role);
         if before.leads && !role.leads {
-            let rejections = self.proposals.stop_leading(role.leader);
-            self.reject(rejections);
-            self.batches_unpersisted.clear();
-            self.newest_batch = Batch::default();
-            self.reads_held.clear();
-            self.snapshots.pins.clear();
+            self.commands.stop_leading(&mut self.replica);
+            self.read_index.stop_leading();
+            self.snapshots.stop_leading();
             if role.leader == 0 && role.term == before.term {
-                // This leader stepped down because it heard from no quorum for one election timeout. Clients could not
-                // renew their leases during that time, so move `led_ms` back to count it as time without a leader. When
-                // there is a leader again, all leases are extended by the time since `led_ms`.
-                self.leases.led_ms = self.leases.led_ms.saturating_sub(self.election_ms());
+                self.leases.quorum_lost(&self.replica);
             }
             if role.leader == 0 && role.term > before.term {
-                self.campaign_later();
+                self.failover.campaign_later(&self.replica);
             }
         }
         if role.leads && !before.leads {
             self.changes = Changes::default();
         }
 
-        self.change_lease_role();
+        self.leases.change_role(&self.replica);
         self.v2_clock.change_role();
         self.handover.change_role();
-        self.proposals.release_forwards();
+        self.replica.proposals.release_forwards();
         if role.leader != 0 {
-            self.failover.campaign_in_ticks = None;
+            self.failover.cancel_campaign();
             if role.leader != self.last_leader {
                 self.last_leader = role.leader;
                 self.leader_changes += 1;
@@ -528,28 +378,39 @@ impl Node {
 
     /// Dispatches a message from a peer. Messages from removed members are ignored.
     fn hear(&mut self, now_ms: u64, from: u64, message: PeerMessage) {
-        if self.consensus.members().is_removed(from) {
+        if self.replica.consensus.members().is_removed(from) {
             return;
         }
 
-        self.failover.gone.remove(&from);
+        self.failover.hear(from);
         match message.kind {
             Some(Kind::Raft(message)) => self.hear_raft(from, message),
-            Some(Kind::Forward(forward)) => self.hear_forward(now_ms, from, forward),
+            Some(Kind::Forward(forward)) => self.commands.hear_forward(&mut self.replica, now_ms, from, forward),
             Some(Kind::ForwardRejected(rejected)) => {
-                self.proposals.forward_rejected(from, &self.config, self.consensus.leader(), &rejected);
+                self.replica.proposals.forward_rejected(
+                    from,
+                    &self.replica.config,
+                    self.replica.consensus.leader(),
+                    &rejected,
+                );
             }
-            Some(Kind::ForwardRefused(refused)) => self.hear_refusal(from, &refused),
-            Some(Kind::RepairRequest(request)) => self.hear_repair_request(from, request),
-            Some(Kind::RecordsRequest(request)) => self.hear_records_request(from, request),
-            Some(Kind::RecordsReply(reply)) => self.hear_records(from, reply),
+            Some(Kind::ForwardRefused(refused)) => members::hear_refusal(&mut self.replica, from, &refused),
+            Some(Kind::RepairRequest(request)) => self.integrity.hear_repair_request(&self.replica, from, request),
+            Some(Kind::RecordsRequest(request)) => {
+                record_repair::hear_records_request(&mut self.replica, from, request)
+            }
+            Some(Kind::RecordsReply(reply)) => self.record_repair.hear_records(&mut self.replica, from, reply),
             Some(Kind::LogDiffers(differs)) => self.hear_log_differs(from, differs),
-            Some(Kind::LeaseRequests(requests)) => self.hear_lease_requests(from, requests),
-            Some(Kind::LeaseReplies(replies)) => self.hear_lease_replies(replies),
-            Some(Kind::LeaseUpdate(update)) => self.hear_lease_update(now_ms, from, update),
-            Some(Kind::LeaseUpdateAck(ack)) => self.hear_lease_ack(from, ack),
-            Some(Kind::DeadlinesRequest(request)) => self.hear_deadlines_request(now_ms, from, request),
-            Some(Kind::DeadlinesReply(reply)) => self.hear_deadlines(now_ms, from, reply),
+            Some(Kind::LeaseRequests(requests)) => self.leases.hear_requests(&self.replica, from, requests),
+            Some(Kind::LeaseReplies(replies)) => self.leases.hear_replies(&mut self.replica, replies),
+            Some(Kind::LeaseUpdate(update)) => {
+                self.leases.hear_update(&mut self.replica, &self.writes, now_ms, from, update)
+            }
+            Some(Kind::LeaseUpdateAck(ack)) => self.leases.hear_ack(from, ack),
+            Some(Kind::DeadlinesRequest(request)) => {
+                self.leases.hear_deadlines_request(&mut self.replica, &self.writes, now_ms, from, request)
+            }
+            Some(Kind::DeadlinesReply(reply)) => self.leases.hear_deadlines(now_ms, from, reply),
             // A probe measures the round trip to a peer. The transport layer answers it, so the node has nothing to do.
             Some(Kind::Probe(_)) | None => {}
         }
@@ -561,51 +422,52 @@ impl Node {
             // `Input::SnapshotArrived`, after its files were received.
             MessageClass::Snapshot => return,
             // Raft would drop a read-index request that arrives before the leader has committed an entry in its term.
-            // Keep the request, so that `release_reads_held` can pass it to Raft after that commit.
-            MessageClass::ReadIndex if self.consensus.is_leader() && !self.consensus.committed_in_term() => {
-                if message.from == from && self.consensus.matched(from).is_some() {
-                    self.reads_held.insert(from, message);
-                }
+            // Keep the request, so that `release_held` can pass it to Raft after that commit.
+            MessageClass::ReadIndex
+                if self.replica.consensus.is_leader() && !self.replica.consensus.committed_in_term() =>
+            {
+                self.read_index.hold(&self.replica, from, message);
                 return;
             }
             // Raft ignores a pre-vote request if it has recently heard from a leader. Save a copy, so that the
             // `failover` module can answer the request if the leader turns out to be gone.
-            MessageClass::PreVote if self.consensus.leader() != 0 && self.consensus.leader() != from => {
-                self.failover.pre_vote = Some(PreVoteRequest { tick: self.ticks, from, message: message.clone() });
+            MessageClass::PreVote
+                if self.replica.consensus.leader() != 0 && self.replica.consensus.leader() != from =>
+            {
+                self.failover.keep_pre_vote(&self.replica, from, &message);
             }
             // Back-pressure: this member's disk or store is too far behind, so drop the entries. The leader sends them
             // again later.
-            MessageClass::Append if self.is_overloaded() => return,
+            MessageClass::Append if self.writes.is_overloaded(&self.replica) => return,
             // `TimeoutNow` asks this member to take over as the leader. Ignore the request if this member's disk or
             // store hangs, or if its store is broken.
             MessageClass::TimeoutNow if self.report().stalled => return,
-            MessageClass::HeartbeatReply if self.role.leads && message.term == self.role.term => {
+            MessageClass::HeartbeatReply if self.replica.role.leads && message.term == self.replica.role.term => {
                 self.hear_report(from, message.report);
             }
             _ => {}
         }
 
-        let last_index = self.consensus.last_index();
-        match self.consensus.step(from, message) {
+        let last_index = self.replica.consensus.last_index();
+        match self.replica.consensus.step(from, message) {
             None => {}
             Some(LogFault::TooShort { acknowledged }) => {
-                self.effects.push(Effect::LogTooShort { acknowledged, last_index });
+                self.replica.effects.push(Effect::LogTooShort { acknowledged, last_index });
             }
-            Some(LogFault::Differs { index }) => self.effects.push(Effect::LogDiffers { index }),
+            Some(LogFault::Differs { index }) => self.replica.effects.push(Effect::LogDiffers { index }),
             Some(LogFault::SenderAhead) => {
-                self.send_kind(from, Kind::LogDiffers(LogDiffers { term: self.consensus.term(), last_index }));
+                self.replica
+                    .send_kind(from, Kind::LogDiffers(LogDiffers { term: self.replica.consensus.term(), last_index }));
             }
         }
     }
 
     fn hear_report(&mut self, from: u64, report: Option<MemberReport>) {
-        if self.consensus.matched(from).is_none() {
+        if self.replica.consensus.matched(from).is_none() {
             return;
         }
-        self.handover.hear(from, report, self.ticks);
-        if let (Some(leader), Some(report)) = (&mut self.leases.leader, report) {
-            leader.hear_copy(from, report.lease_copy);
-        }
+        self.handover.hear(from, report, self.replica.ticks);
+        self.leases.hear_report(from, report);
     }
 
     /// Handles the leader's warning that this member's log has entries after the end of the leader's log.
@@ -613,14 +475,10 @@ impl Node {
     /// Reports a fault if this member has committed one of those entries. Raft guarantees that a leader has every
     /// committed entry, so the fault means that some member's files were lost or replaced.
     fn hear_log_differs(&mut self, from: u64, differs: LogDiffers) {
-        let is_of_leader = self.consensus.leader() == from && self.consensus.term() == differs.term;
-        if is_of_leader && self.consensus.commit() > differs.last_index {
-            self.effects.push(Effect::LogDiffers { index: differs.last_index + 1 });
+        let is_of_leader = self.replica.consensus.leader() == from && self.replica.consensus.term() == differs.term;
+        if is_of_leader && self.replica.consensus.commit() > differs.last_index {
+            self.replica.effects.push(Effect::LogDiffers { index: differs.last_index + 1 });
         }
-    }
-
-    fn send_kind(&mut self, to: u64, kind: Kind) {
-        self.effects.push(Effect::Send { to, message: PeerMessage { kind: Some(kind) } });
     }
 
     fn send(&mut self, messages: Vec<RaftMessage>) {
@@ -631,14 +489,51 @@ impl Node {
             }
             match &message.snapshot {
                 // Never send a snapshot of a store that cannot be trusted.
-                Some(_) if self.is_store_broken() => self.consensus.report_snapshot(to, false),
+                Some(_) if self.replica.is_store_broken => self.replica.consensus.report_snapshot(to, false),
                 Some(meta) => {
-                    self.snapshots.pins.insert(to, Pin { index: meta.index, heard: self.ticks });
-                    self.effects.push(Effect::SendSnapshot { to, message });
+                    self.snapshots.pin(&self.replica, to, meta.index);
+                    self.replica.effects.push(Effect::SendSnapshot { to, message });
                 }
-                None => self.send_kind(to, Kind::Raft(message)),
+                None => self.replica.send_kind(to, Kind::Raft(message)),
             }
         }
+    }
+
+    /// Turns one round of Raft's output into effects: confirmed reads, a log write, messages, and entries to apply.
+    fn carry_out(&mut self, mut round: Round) {
+        for (context, index) in &round.reads {
+            self.read_index.round_ended(&self.replica, context, *index);
+        }
+
+        let committed = std::mem::take(&mut round.committed);
+        let changes_members = committed.iter().any(|entry| matches!(entry.payload, Payload::Members { .. }));
+        let messages = self.writes.write_round(&mut self.replica, round, changes_members);
+        self.send(messages);
+
+        if !committed.is_empty() {
+            for entry in &committed {
+                self.replica.proposals.committed_entry(entry.index, entry.term);
+                match &entry.payload {
+                    Payload::Commands(batch) => {
+                        if self.replica.proposals.committed(entry.index, batch) {
+                            self.integrity.state_changes(entry.index);
+                        }
+                    }
+                    Payload::Members { change, .. } => {
+                        members::change_committed(&mut self.replica, change);
+                        self.integrity.state_changes(entry.index);
+                    }
+                    Payload::Empty => {}
+                }
+            }
+            self.writes.hand_out(&mut self.replica, committed, changes_members);
+        }
+    }
+
+    /// Returns the report that this member attaches to its heartbeat replies.
+    fn report(&self) -> MemberReport {
+        let stalled = self.handover.is_stalled(&self.replica) || self.replica.is_store_broken;
+        MemberReport { applied: self.replica.applied, stalled, lease_copy: self.leases.copy_name() }
     }
 }
 

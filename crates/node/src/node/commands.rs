@@ -3,14 +3,16 @@
 //!
 //! This module decides when a batch begins. The queues are in [`crate::proposals`].
 
-use super::{Batch, Node, Role};
-use crate::api::{Effect, Refusal};
+use super::leases::Leases;
+use super::replica::{Replica, Role};
+use super::v2_clock::V2Clock;
+use super::writes::Writes;
 use crate::proposals::ForwardVerdict;
-use prost::Message as _;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::peer_message::Kind;
-use quorate_proto::quoratepb::{Command, CommandBatch, Forward, ForwardRejected};
+use quorate_proto::quoratepb::{Forward, ForwardRejected};
+use std::collections::VecDeque;
 
 /// Maximum number of batches that a leader has proposed but not yet synced to its own disk. At this limit the leader
 /// proposes nothing, and new commands gather for the next batch.
@@ -22,103 +24,128 @@ const UNPERSISTED_BATCHES_MAX: usize = 2;
 /// several batches are in flight at once.
 const OVERLAP_AFTER_MS: u64 = 2;
 
-impl Node {
-    pub(super) fn refuse(&mut self, ids: Vec<u64>, reason: Refusal) {
-        if !ids.is_empty() {
-            self.effects.push(Effect::Refused { ids, reason });
-        }
-    }
+/// A batch of commands that this member appended as the leader.
+#[derive(Clone, Copy, Default)]
+struct Batch {
+    index: u64,
+    proposed_ms: u64,
+}
 
-    pub(super) fn reject(&mut self, rejections: Vec<(u64, ForwardRejected)>) {
-        for (to, rejected) in rejections {
-            self.send_kind(to, Kind::ForwardRejected(rejected));
-        }
+/// The state from which a leader decides which commands it takes, and when it begins a batch.
+#[derive(Default)]
+pub(super) struct Commands {
+    /// The term in which this process started. The node drops commands that a follower forwarded in that term or an
+    /// earlier one, because this member may already have proposed them before it restarted.
+    start_term: u64,
+    /// Log indexes of the entries (batches of commands) that this leader has appended but not yet synced to its own
+    /// disk.
+    batches_unpersisted: VecDeque<u64>,
+    /// The newest batch of commands that this leader has appended to the log.
+    newest_batch: Batch,
+}
+
+impl Commands {
+    pub(super) fn new(start_term: u64) -> Self {
+        Self { start_term, ..Self::default() }
     }
 
     /// Appends waiting commands to the log if this member leads, and otherwise forwards them to the leader.
-    pub(super) fn move_commands(&mut self, now_ms: u64) {
-        if !self.role.leads {
-            if self.role.leader != 0 && self.role.leader != self.config.id {
-                let Role { leader, term, .. } = self.role;
-                while let Some(forward) = self.proposals.forward(now_ms, &self.config, leader, term) {
-                    self.send_kind(leader, Kind::Forward(forward));
+    pub(super) fn advance(
+        &mut self,
+        replica: &mut Replica,
+        writes: &Writes,
+        leases: &mut Leases,
+        v2_clock: &V2Clock,
+        now_ms: u64,
+    ) {
+        if !replica.role.leads {
+            if replica.role.leader != 0 && replica.role.leader != replica.config.id {
+                let Role { leader, term, .. } = replica.role;
+                while let Some(forward) = replica.proposals.forward(now_ms, &replica.config, leader, term) {
+                    replica.send_kind(leader, Kind::Forward(forward));
                 }
             }
             return;
         }
 
-        if !self.may_begin_batch(now_ms) {
+        if !self.may_begin_batch(replica, now_ms) {
             return;
         }
-        while !self.proposals.is_empty()
+        while !replica.proposals.is_empty()
             && self.batches_unpersisted.len() < UNPERSISTED_BATCHES_MAX
-            && self.consensus.has_room()
-            && !self.is_overloaded()
+            && replica.consensus.has_room()
+            && !writes.is_overloaded(replica)
         {
-            let (count, changed_leases) = self.prepare_batch(now_ms);
-            if count == 0 || !self.consensus.propose(self.proposals.encode_batch(count)) {
+            let (count, changed_leases) = prepare_batch(replica, v2_clock, now_ms);
+            if count == 0 || !replica.consensus.propose(replica.proposals.encode_batch(count)) {
                 return;
             }
 
-            let index = self.consensus.last_index();
+            let index = replica.consensus.last_index();
             self.newest_batch = Batch { index, proposed_ms: now_ms };
-            if let Some(leader) = &mut self.leases.leader {
-                changed_leases.into_iter().for_each(|id| leader.proposed_change(index, id));
-            }
-            self.proposals.proposed(count, index, self.consensus.term());
+            leases.proposed_changes(index, changed_leases);
+            replica.proposals.proposed(count, index, replica.consensus.term());
             self.batches_unpersisted.push_back(index);
         }
     }
 
-    /// Chooses the commands for the next log entry, and stamps the v2 API writes among them with the leader's time.
-    /// Returns the number of commands, and the ids of the leases that these commands grant or revoke.
-    fn prepare_batch(&mut self, now_ms: u64) -> (usize, Vec<i64>) {
-        let mut count = 0;
-        let mut changed_leases = Vec::new();
-        for command in self.proposals.next_batch(self.config.entry_bytes_max) {
-            let is_ready = match &mut command.operation {
-                Some(Operation::V2Change(change)) => self.v2_clock.stamp(now_ms, self.feature_level, change),
-                Some(
-                    Operation::LeaseGrant(LeaseGrantRequest { id, .. })
-                    | Operation::LeaseRevoke(LeaseRevokeRequest { id }),
-                ) => {
-                    changed_leases.push(*id);
-                    true
-                }
-                _ => true,
-            };
-            if !is_ready {
-                break;
-            }
-            count += 1;
-        }
-        (count, changed_leases)
-    }
-
-    /// Appends an entry with commands that the leader issues itself, such as lease expiries. The entry bypasses the
-    /// queue of waiting commands. Returns `false` if this member does not lead or is transferring leadership.
-    pub(super) fn propose_own(&mut self, operations: impl IntoIterator<Item = Operation>) -> bool {
-        let command = |operation| Command { id: 0, operation: Some(operation), ..Command::default() };
-        let batch = CommandBatch { commands: operations.into_iter().map(command).collect() };
-        self.consensus.propose(batch.encode_to_vec().into())
-    }
-
-    fn may_begin_batch(&self, now_ms: u64) -> bool {
+    fn may_begin_batch(&self, replica: &mut Replica, now_ms: u64) -> bool {
         let Batch { index, proposed_ms } = self.newest_batch;
-        self.consensus.commit() >= index || now_ms >= proposed_ms + OVERLAP_AFTER_MS
+        replica.consensus.commit() >= index || now_ms >= proposed_ms + OVERLAP_AFTER_MS
     }
 
-    pub(super) fn hear_forward(&mut self, now_ms: u64, from: u64, mut forward: Forward) {
-        let leads = self.consensus.is_leader() && self.consensus.term() == forward.term;
-        let verdict = self.proposals.add_forwarded(now_ms, &self.config, from, &mut forward, leads, self.start_term);
+    pub(super) fn hear_forward(&mut self, replica: &mut Replica, now_ms: u64, from: u64, mut forward: Forward) {
+        let leads = replica.consensus.is_leader() && replica.consensus.term() == forward.term;
+        let verdict =
+            replica.proposals.add_forwarded(now_ms, &replica.config, from, &mut forward, leads, self.start_term);
         if verdict == ForwardVerdict::Rejected {
             let rejected = ForwardRejected {
                 sequence: forward.sequence,
-                leader: self.consensus.leader(),
+                leader: replica.consensus.leader(),
                 ids: forward.commands.iter().map(|command| command.id).collect(),
                 incarnation: forward.incarnation,
             };
-            self.send_kind(from, Kind::ForwardRejected(rejected));
+            replica.send_kind(from, Kind::ForwardRejected(rejected));
         }
     }
+
+    /// Forgets the batches that have reached this member's disk.
+    pub(super) fn forget_persisted(&mut self, replica: &Replica) {
+        let persisted = replica.consensus.persisted_index();
+        while self.batches_unpersisted.front().is_some_and(|&index| index <= persisted) {
+            self.batches_unpersisted.pop_front();
+        }
+    }
+
+    /// Rejects the commands that followers have forwarded, and forgets this leader's batches.
+    pub(super) fn stop_leading(&mut self, replica: &mut Replica) {
+        let rejections = replica.proposals.stop_leading(replica.role.leader);
+        replica.reject(rejections);
+        self.batches_unpersisted.clear();
+        self.newest_batch = Batch::default();
+    }
+}
+
+/// Chooses the commands for the next log entry, and stamps the v2 API writes among them with the leader's time.
+/// Returns the number of commands, and the ids of the leases that these commands grant or revoke.
+fn prepare_batch(replica: &mut Replica, v2_clock: &V2Clock, now_ms: u64) -> (usize, Vec<i64>) {
+    let mut count = 0;
+    let mut changed_leases = Vec::new();
+    for command in replica.proposals.next_batch(replica.config.entry_bytes_max) {
+        let is_ready = match &mut command.operation {
+            Some(Operation::V2Change(change)) => v2_clock.stamp(now_ms, replica.feature_level, change),
+            Some(
+                Operation::LeaseGrant(LeaseGrantRequest { id, .. }) | Operation::LeaseRevoke(LeaseRevokeRequest { id }),
+            ) => {
+                changed_leases.push(*id);
+                true
+            }
+            _ => true,
+        };
+        if !is_ready {
+            break;
+        }
+        count += 1;
+    }
+    (count, changed_leases)
 }

@@ -5,7 +5,8 @@
 //! made progress since the stall began, and may take over. If all disks hang, no voter qualifies, so the leader stays
 //! and keeps renewing leases.
 
-use super::Node;
+use super::replica::Replica;
+use super::writes::Writes;
 use bytes::Bytes;
 use quorate_proto::quoratepb::MemberReport;
 use std::cmp::Reverse;
@@ -87,47 +88,39 @@ impl Handover {
     fn report_of(&self, id: u64) -> Option<MemberReport> {
         self.followers.get(&id)?.report
     }
-}
 
-impl Node {
-    pub(super) fn is_stalled(&self) -> bool {
-        self.handover.stalled_ticks >= self.config.election_ticks as u64
-    }
-
-    /// Returns the report that this member attaches to its heartbeat replies.
-    pub(super) fn report(&self) -> MemberReport {
-        let stalled = self.is_stalled() || self.is_store_broken();
-        MemberReport { applied: self.applied, stalled, lease_copy: self.leases.copy.name() }
+    pub(super) fn is_stalled(&self, replica: &Replica) -> bool {
+        self.stalled_ticks >= replica.config.election_ticks as u64
     }
 
     /// Returns whether a follower has replied within the last `timeouts` election timeouts.
-    pub(super) fn is_heard(&self, id: u64, timeouts: u64) -> bool {
-        let ticks = timeouts * self.config.election_ticks as u64;
-        let is_recent = |follower: &Follower| self.ticks < follower.tick + ticks;
-        self.consensus.is_active(id) || self.handover.followers.get(&id).is_some_and(is_recent)
+    pub(super) fn is_heard(&self, replica: &Replica, id: u64, timeouts: u64) -> bool {
+        let ticks = timeouts * replica.config.election_ticks as u64;
+        let is_recent = |follower: &Follower| replica.ticks < follower.tick + ticks;
+        replica.consensus.is_active(id) || self.followers.get(&id).is_some_and(is_recent)
     }
 
     fn may_succeed(&self, id: u64) -> bool {
-        !self.handover.report_of(id).is_some_and(|report| report.stalled)
+        !self.report_of(id).is_some_and(|report| report.stalled)
     }
 
     /// Chooses the next leader among the other voters that `is_fit` accepts. Skips voters that report a hanging disk or
     /// a hanging or broken store. Prefers a voter that has replied recently, then the highest applied index, then the
     /// longest log.
-    fn best_successor(&self, is_fit: impl Fn(u64) -> bool) -> Option<u64> {
-        let candidates = self.consensus.other_voters().into_iter().filter(|&id| self.may_succeed(id) && is_fit(id));
+    fn best_successor(&self, replica: &Replica, is_fit: impl Fn(u64) -> bool) -> Option<u64> {
+        let candidates = replica.consensus.other_voters().into_iter().filter(|&id| self.may_succeed(id) && is_fit(id));
         candidates.max_by_key(|&id| {
-            let applied = self.handover.report_of(id).map(|report| report.applied);
-            (self.is_heard(id, 1), applied, self.consensus.matched(id), Reverse(id))
+            let applied = self.report_of(id).map(|report| report.applied);
+            (self.is_heard(replica, id, 1), applied, replica.consensus.matched(id), Reverse(id))
         })
     }
 
     /// Transfers leadership to the voter `to`, or to the best successor if `to` is 0. Never transfers it to a voter
     /// that reports a hanging disk or a hanging or broken store.
-    pub(super) fn transfer_leader(&mut self, to: u64) {
-        if let Some(to) = self.best_successor(|id| to == 0 || id == to) {
-            self.handover.extensions = 0;
-            self.consensus.transfer_leader(to);
+    pub(super) fn transfer_leader(&mut self, replica: &mut Replica, to: u64) {
+        if let Some(to) = self.best_successor(replica, |id| to == 0 || id == to) {
+            self.extensions = 0;
+            replica.consensus.transfer_leader(to);
         }
     }
 
@@ -137,9 +130,9 @@ impl Node {
     /// abort, the leader appends new entries. The successor then campaigns, and its higher term deposes the leader. But
     /// the successor lacks the new entries, so it loses the election and the cluster has no leader. Restarting the
     /// transfer prevents this, because a leader appends nothing during a transfer.
-    pub(super) fn extend_transfer(&mut self, to: u64) {
-        let is_given_up = self.consensus.can_propose();
-        let has_caught_up = self.consensus.matched(to) == Some(self.consensus.last_index());
+    pub(super) fn extend_transfer(&mut self, replica: &mut Replica, to: u64) {
+        let is_given_up = replica.consensus.can_propose();
+        let has_caught_up = replica.consensus.matched(to) == Some(replica.consensus.last_index());
         // Choose how many times the transfer may be restarted, and for how many election timeouts the successor may be
         // silent.
         //
@@ -147,47 +140,46 @@ impl Node {
         // is on disk. That can take two slow fsyncs: one that is already running, and one for the vote. So such a
         // successor may be silent for two timeouts.
         let (extensions_max, timeouts) = if has_caught_up { (EXTENSIONS_MAX, 2) } else { (CATCH_UP_EXTENSIONS_MAX, 1) };
-        let is_coming = self.is_heard(to, timeouts) && self.may_succeed(to);
+        let is_coming = self.is_heard(replica, to, timeouts) && self.may_succeed(to);
 
-        if is_given_up && self.handover.extensions < extensions_max && is_coming {
-            self.handover.extensions += 1;
-            self.consensus.transfer_leader(to);
+        if is_given_up && self.extensions < extensions_max && is_coming {
+            self.extensions += 1;
+            replica.consensus.transfer_leader(to);
         }
     }
 
     /// Checks the progress of the disk and the store, once per tick. If syncing a write or applying an entry takes
     /// longer than an election timeout, a leader tries to transfer leadership to a healthy follower.
-    pub(super) fn hand_over_when_stalled(&mut self) {
-        let writing = (!self.writes.is_empty()).then_some(self.write_persisted);
-        let applying = (self.applied < self.consensus.handed_out()).then_some(self.applied);
-        let Handover { disk, store, stalled_ticks, .. } = &mut self.handover;
-        *stalled_ticks = disk.observe(writing, self.ticks).max(store.observe(applying, self.ticks));
-        if !self.is_stalled() {
-            self.handover.probe = None;
+    pub(super) fn hand_over_when_stalled(&mut self, replica: &mut Replica, writes: &Writes) {
+        let writing = writes.is_writing().then_some(writes.durable_number());
+        let applying = (replica.applied < replica.consensus.handed_out()).then_some(replica.applied);
+        self.stalled_ticks = self.disk.observe(writing, replica.ticks).max(self.store.observe(applying, replica.ticks));
+        if !self.is_stalled(replica) {
+            self.probe = None;
             return;
         }
 
         // Append a probe: an empty entry that shows which followers can still apply entries. Replace the probe when it
         // gets old, because a follower that applied it may have stalled since. Do not replace a probe that is still
         // uncommitted: entries commit in order, so a new probe would only wait behind it.
-        let age_max = 4 * self.config.election_ticks as u64;
-        let commit = self.consensus.commit();
-        self.handover.probe.take_if(|probe| self.ticks >= probe.tick + age_max && commit >= probe.index);
-        if self.handover.probe.is_none() && self.consensus.propose(Bytes::new()) {
-            self.handover.probe = Some(Probe { index: self.consensus.last_index(), tick: self.ticks, is_used: false });
+        let age_max = 4 * replica.config.election_ticks as u64;
+        let commit = replica.consensus.commit();
+        self.probe.take_if(|probe| replica.ticks >= probe.tick + age_max && commit >= probe.index);
+        if self.probe.is_none() && replica.consensus.propose(Bytes::new()) {
+            self.probe = Some(Probe { index: replica.consensus.last_index(), tick: replica.ticks, is_used: false });
         }
 
         // Hand over to a follower that has applied the probe entry. Followers on old releases do not report their
         // applied index, so they qualify as soon as their log contains the probe.
-        let Some(probe) = self.handover.probe.filter(|probe| !probe.is_used) else { return };
-        let has_applied = |id: u64| match self.handover.followers.get(&id) {
+        let Some(probe) = self.probe.filter(|probe| !probe.is_used) else { return };
+        let has_applied = |id: u64| match self.followers.get(&id) {
             Some(Follower { report: Some(report), .. }) => report.applied >= probe.index,
-            Some(Follower { report: None, .. }) => self.consensus.matched(id) >= Some(probe.index),
+            Some(Follower { report: None, .. }) => replica.consensus.matched(id) >= Some(probe.index),
             None => false,
         };
-        if let Some(to) = self.best_successor(has_applied) {
-            self.handover.probe = Some(Probe { is_used: true, ..probe });
-            self.transfer_leader(to);
+        if let Some(to) = self.best_successor(replica, has_applied) {
+            self.probe = Some(Probe { is_used: true, ..probe });
+            self.transfer_leader(replica, to);
         }
     }
 }

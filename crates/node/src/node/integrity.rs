@@ -7,8 +7,9 @@
 //! The repair does not involve Raft's log. The member keeps voting and acknowledging entries, so the quorum is not
 //! weakened. A store is replaced only by a store that has applied at least as many entries.
 
-use super::Node;
-use super::record_repair::RecordRepair;
+use super::handover::Handover;
+use super::replica::Replica;
+use super::writes::Writes;
 use crate::api::{Effect, SnapshotPoint};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
@@ -32,7 +33,6 @@ const ASK_ELECTIONS: u64 = 10;
 /// this member's CORRUPT alarm, and the requests for a replacement store.
 #[derive(Default)]
 pub(super) struct Integrity {
-    is_broken: bool,
     /// Whether the store stays in use with broken records. That only raises the alarm.
     is_damaged: bool,
     /// Whether the store's list of active alarms has a CORRUPT alarm for this member.
@@ -76,70 +76,57 @@ pub(super) fn is_repair(message: &RaftMessage) -> bool {
     message.message_type == REPAIR
 }
 
-impl Node {
+impl Integrity {
     /// Marks the store as broken, proposes a CORRUPT alarm for this member, and asks another member for a replacement
     /// store.
-    pub(super) fn store_broken(&mut self, now_ms: u64) {
-        self.record_repair = RecordRepair::default();
-        if !std::mem::replace(&mut self.integrity.is_broken, true) {
-            self.integrity.alarm_tick = self.ticks;
-            self.integrity.ask_tick = self.ticks;
-            self.tick_store_repair(now_ms);
+    pub(super) fn store_broken(&mut self, replica: &mut Replica, handover: &mut Handover, now_ms: u64) {
+        if !std::mem::replace(&mut replica.is_store_broken, true) {
+            self.alarm_tick = replica.ticks;
+            self.ask_tick = replica.ticks;
+            self.tick_store_repair(replica, handover, now_ms);
         }
     }
 
     /// Lets the next tick propose a CORRUPT alarm for this member, which goes on as before.
     pub(super) fn store_damaged(&mut self) {
-        self.integrity.is_damaged = true;
+        self.is_damaged = true;
     }
 
     /// Marks the store as intact. The next tick then proposes to clear this member's CORRUPT alarm, if it is raised.
-    pub(super) fn store_whole(&mut self) {
-        self.integrity.is_broken = false;
-        self.integrity.is_damaged = false;
-        self.integrity.is_given_up = false;
-        self.integrity.alarm_tick = self.ticks;
+    pub(super) fn store_whole(&mut self, replica: &mut Replica) {
+        replica.is_store_broken = false;
+        self.is_damaged = false;
+        self.is_given_up = false;
+        self.alarm_tick = replica.ticks;
     }
 
     /// Records whether the store's list of active alarms has a CORRUPT alarm for this member.
-    pub(super) fn own_alarm(&mut self, stands: bool) {
-        if std::mem::replace(&mut self.integrity.is_alarmed, stands) != stands {
-            self.integrity.alarm_tick = self.ticks;
+    pub(super) fn own_alarm(&mut self, replica: &Replica, stands: bool) {
+        if std::mem::replace(&mut self.is_alarmed, stands) != stands {
+            self.alarm_tick = replica.ticks;
         }
     }
 
     /// Records that the committed entry at `index` may change the store's data. The leader's periodic comparison of the
     /// members' data uses this to tell whether there is anything new to compare.
     pub(super) fn state_changes(&mut self, index: u64) {
-        self.integrity.changed_at = index;
-    }
-
-    /// Proposes a report of `digest`, the hash of this member's data at the log entry `index`. Members compare these
-    /// reports to detect a store that differs from the others.
-    pub(super) fn report_digest(&mut self, now_ms: u64, index: u64, digest: u64) {
-        let report = DigestReport { member_id: self.config.id, index, digest };
-        self.proposals.add_own(now_ms, Operation::DigestReport(report), None);
-    }
-
-    /// Returns whether the store is broken. A broken store must not be sent to other members.
-    pub(super) fn is_store_broken(&self) -> bool {
-        self.integrity.is_broken
+        self.changed_at = index;
     }
 
     /// Runs once per tick. A leader starts a comparison of the members' data if one is due. Every member keeps its
     /// CORRUPT alarm up to date, and requests a replacement for its store if the store is broken.
-    pub(super) fn tick_integrity(&mut self, now_ms: u64) {
-        self.open_round(now_ms);
-        self.tick_store_repair(now_ms);
+    pub(super) fn tick(&mut self, replica: &mut Replica, handover: &mut Handover, now_ms: u64) {
+        self.open_round(replica, now_ms);
+        self.tick_store_repair(replica, handover, now_ms);
     }
 
     /// Starts a digest round if this member leads and a round is due. The leader proposes a `DigestCheck` entry. Each
     /// member that applies the entry reports a hash of its data, so that the hashes can be compared.
-    fn open_round(&mut self, now_ms: u64) {
-        let interval_ms = self.config.digest_interval_ms;
-        let commit = self.consensus.commit();
-        let rounds = &mut self.integrity.rounds;
-        if interval_ms == 0 || !self.consensus.can_propose() {
+    fn open_round(&mut self, replica: &mut Replica, now_ms: u64) {
+        let interval_ms = replica.config.digest_interval_ms;
+        let commit = replica.consensus.commit();
+        let rounds = &mut self.rounds;
+        if interval_ms == 0 || !replica.consensus.can_propose() {
             *rounds = Rounds { next_ms: now_ms.saturating_add(interval_ms), ..Rounds::default() };
             return;
         }
@@ -152,123 +139,130 @@ impl Node {
         // - The data may have changed since the previous comparison.
         // - A member was behind at the previous comparison, and has now caught up. If it caught up through a snapshot,
         //   it skipped the previous `DigestCheck` entry, so its data is still unchecked.
-        let has_all = |id: &u64| self.consensus.matched(*id) >= Some(commit);
-        let is_compared = rounds.opened_at.is_some_and(|opened_at| self.integrity.changed_at <= opened_at);
+        let has_all = |id: &u64| replica.consensus.matched(*id) >= Some(commit);
+        let is_compared = rounds.opened_at.is_some_and(|opened_at| self.changed_at <= opened_at);
         if !is_compared || rounds.lagging.iter().any(has_all) {
             rounds.opened_at = Some(commit);
-            let members = self.consensus.members().iter().map(|member| member.id);
+            let members = replica.consensus.members().iter().map(|member| member.id);
             rounds.lagging = members.filter(|id| !has_all(id)).collect();
-            self.proposals.add_own(now_ms, Operation::DigestCheck(DigestCheck {}), None);
+            replica.proposals.add_own(now_ms, Operation::DigestCheck(DigestCheck {}), None);
         }
     }
 
     /// Proposes to raise this member's CORRUPT alarm if its store is broken, and to clear the alarm if the store is
     /// intact. Also requests a replacement for a broken store.
-    fn tick_store_repair(&mut self, now_ms: u64) {
-        let election_ticks = self.config.election_ticks as u64;
-        let needs_alarm = self.integrity.is_broken || self.integrity.is_damaged;
-        if needs_alarm != self.integrity.is_alarmed && self.ticks >= self.integrity.alarm_tick {
-            self.integrity.alarm_tick = self.ticks + election_ticks;
+    fn tick_store_repair(&mut self, replica: &mut Replica, handover: &mut Handover, now_ms: u64) {
+        let election_ticks = replica.config.election_ticks as u64;
+        let needs_alarm = replica.is_store_broken || self.is_damaged;
+        if needs_alarm != self.is_alarmed && replica.ticks >= self.alarm_tick {
+            self.alarm_tick = replica.ticks + election_ticks;
             let action = if needs_alarm { AlarmAction::Activate } else { AlarmAction::Deactivate };
             let request =
-                AlarmRequest { action: action as i32, member_id: self.config.id, alarm: AlarmType::Corrupt as i32 };
-            self.proposals.add_own(now_ms, Operation::Alarm(request), Some(cluster_caller()));
+                AlarmRequest { action: action as i32, member_id: replica.config.id, alarm: AlarmType::Corrupt as i32 };
+            replica.proposals.add_own(now_ms, Operation::Alarm(request), Some(cluster_caller()));
         }
 
-        if self.integrity.is_broken {
-            self.consensus.store_stopped();
+        if replica.is_store_broken {
+            replica.consensus.store_stopped();
         }
-        if self.integrity.is_broken && !self.integrity.is_given_up && self.is_alone() {
-            self.integrity.is_given_up = true;
-            self.effects.push(Effect::NoRepairSource);
+        if replica.is_store_broken && !self.is_given_up && is_alone(replica) {
+            self.is_given_up = true;
+            replica.effects.push(Effect::NoRepairSource);
         }
-        if self.integrity.is_broken && !self.is_repairing() && self.ticks >= self.integrity.ask_tick {
-            self.integrity.ask_tick = self.ticks + ASK_ELECTIONS * election_ticks;
-            self.ask_for_repair();
+        if replica.is_store_broken && !self.is_repairing() && replica.ticks >= self.ask_tick {
+            self.ask_tick = replica.ticks + ASK_ELECTIONS * election_ticks;
+            self.ask_for_repair(replica, handover);
         }
-    }
-
-    /// Returns whether this member leads and no other member could supply a replacement store. There are two such
-    /// cases:
-    /// - All other members are reachable, but so far behind that they need a snapshot themselves.
-    /// - There are no other members. A new leader knows this only after it has committed an entry in its own term.
-    ///   Until then, its log may hold an uncommitted entry that adds a member.
-    fn is_alone(&self) -> bool {
-        let mut others = self.consensus.members().iter().filter(|member| member.id != self.config.id).peekable();
-        self.consensus.is_leader()
-            && (others.peek().is_some() || self.consensus.committed_in_term())
-            && others.all(|other| self.consensus.needs_snapshot(other.id))
     }
 
     /// Asks one other member for a replacement store. Successive calls cycle through the members, starting with the
     /// leader. If this member leads, it also transfers leadership, because it cannot serve clients from a broken store.
-    fn ask_for_repair(&mut self) {
-        let others = self.others_leader_first();
+    fn ask_for_repair(&mut self, replica: &mut Replica, handover: &mut Handover) {
+        let others = replica.others_leader_first();
         if others.is_empty() {
             return;
         }
 
-        self.transfer_leader(0);
-        let to = others[self.integrity.asked % others.len()];
-        self.integrity.asked += 1;
-        self.send_kind(to, Kind::RepairRequest(RepairRequest { index: self.applied }));
+        handover.transfer_leader(replica, 0);
+        let to = others[self.asked % others.len()];
+        self.asked += 1;
+        replica.send_kind(to, Kind::RepairRequest(RepairRequest { index: replica.applied }));
     }
 
     /// Records that the member `from` wants a copy of this member's store to replace its own broken store.
-    pub(super) fn hear_repair_request(&mut self, from: u64, request: RepairRequest) {
-        if self.consensus.members().get(from).is_some() {
-            self.integrity.askers.insert(from, request.index);
+    pub(super) fn hear_repair_request(&mut self, replica: &Replica, from: u64, request: RepairRequest) {
+        if replica.consensus.members().get(from).is_some() {
+            self.askers.insert(from, request.index);
         }
     }
 
     /// Returns whether this member should build a snapshot to replace another member's broken store.
-    pub(super) fn wants_repair_built(&self) -> bool {
-        !self.integrity.is_broken && self.integrity.askers.values().any(|&index| index <= self.applied)
+    pub(super) fn wants_repair_built(&self, replica: &Replica) -> bool {
+        !replica.is_store_broken && self.askers.values().any(|&index| index <= replica.applied)
     }
 
     /// Sends the snapshot at `point` to the members that asked for a replacement store. A member that has applied more
     /// entries than the snapshot contains keeps waiting for a newer one.
-    pub(super) fn send_repairs(&mut self, point: &SnapshotPoint) {
-        let (ready, waiting) = std::mem::take(&mut self.integrity.askers)
+    pub(super) fn send_repairs(&mut self, replica: &mut Replica, point: &SnapshotPoint) {
+        let (ready, waiting) = std::mem::take(&mut self.askers)
             .into_iter()
-            .partition(|&(_, index)| index <= point.index && !self.integrity.is_broken);
-        self.integrity.askers = waiting;
+            .partition(|&(_, index)| index <= point.index && !replica.is_store_broken);
+        self.askers = waiting;
 
         let ready: BTreeMap<u64, u64> = ready;
         for to in ready.into_keys() {
             let message = RaftMessage {
                 message_type: REPAIR,
-                from: self.config.id,
+                from: replica.config.id,
                 to,
                 snapshot: Some(point.clone().into()),
                 ..RaftMessage::default()
             };
-            self.effects.push(Effect::SendSnapshot { to, message });
+            replica.effects.push(Effect::SendSnapshot { to, message });
         }
     }
 
     /// Installs the snapshot that another member sent to replace this member's broken store. Ignores the snapshot if
     /// the store is no longer broken, if another snapshot is being installed, or if it would move the applied index
     /// back.
-    pub(super) fn repair_arrived(&mut self, message: &RaftMessage) {
+    pub(super) fn repair_arrived(&mut self, replica: &mut Replica, writes: &Writes, message: &RaftMessage) {
         let Some(meta) = &message.snapshot else { return };
-        let is_wanted = self.integrity.is_broken && self.integrity.installing.is_none() && self.installing.is_none();
-        if is_wanted && meta.index >= self.applied {
+        let is_wanted = replica.is_store_broken && self.installing.is_none() && !writes.is_installing();
+        if is_wanted && meta.index >= replica.applied {
             let point = SnapshotPoint::from(meta.clone());
-            self.integrity.installing = Some(point.clone());
-            self.effects.push(Effect::InstallSnapshot(point));
+            self.installing = Some(point.clone());
+            replica.effects.push(Effect::InstallSnapshot(point));
         }
     }
 
     /// Returns whether a replacement store is being installed. No other snapshot may be installed in the meantime.
     pub(super) fn is_repairing(&self) -> bool {
-        self.integrity.installing.is_some()
+        self.installing.is_some()
     }
 
     /// Records that the snapshot at `index` has replaced the store. Returns `true` if this member had requested the
     /// snapshot to replace its broken store, and `false` for an ordinary Raft snapshot.
-    pub(super) fn store_replaced(&mut self, index: u64) -> bool {
-        self.store_whole();
-        self.integrity.installing.take_if(|point| point.index == index).is_some()
+    pub(super) fn store_replaced(&mut self, replica: &mut Replica, index: u64) -> bool {
+        self.store_whole(replica);
+        self.installing.take_if(|point| point.index == index).is_some()
     }
+}
+
+/// Proposes a report of `digest`, the hash of this member's data at the log entry `index`. Members compare these
+/// reports to detect a store that differs from the others.
+pub(super) fn report_digest(replica: &mut Replica, now_ms: u64, index: u64, digest: u64) {
+    let report = DigestReport { member_id: replica.config.id, index, digest };
+    replica.proposals.add_own(now_ms, Operation::DigestReport(report), None);
+}
+
+/// Returns whether this member leads and no other member could supply a replacement store. There are two such
+/// cases:
+/// - All other members are reachable, but so far behind that they need a snapshot themselves.
+/// - There are no other members. A new leader knows this only after it has committed an entry in its own term.
+///   Until then, its log may hold an uncommitted entry that adds a member.
+fn is_alone(replica: &Replica) -> bool {
+    let mut others = replica.consensus.members().iter().filter(|member| member.id != replica.config.id).peekable();
+    replica.consensus.is_leader()
+        && (others.peek().is_some() || replica.consensus.committed_in_term())
+        && others.all(|other| replica.consensus.needs_snapshot(other.id))
 }

@@ -5,7 +5,9 @@
 //! forget the term in a crash, and then acknowledge renewals from the previous, deposed leader. The new leader would
 //! never learn of those renewals.
 
-use super::Node;
+use super::replica::Replica;
+use super::v2_clock::V2Clock;
+use super::writes::Writes;
 use crate::api::{Effect, Refusal};
 use crate::consensus::Consensus;
 use crate::leases::{Asker, ITEMS_PER_MESSAGE_MAX, LeaseCallers, LeaseClocks, LeaseCopy, LeaseLeader};
@@ -13,21 +15,27 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{
     DeadlinesReply, DeadlinesRequest, LeaseExpire, LeaseRecord, LeaseReplies, LeaseReply, LeaseRequest, LeaseRequests,
-    LeaseUpdate, LeaseUpdateAck,
+    LeaseUpdate, LeaseUpdateAck, MemberReport,
 };
+use quorate_store::apply::outcome::LeaseChange;
 use quorate_store::meta::feature_level::FeatureLevel;
 
 /// A member's in-memory state of lease deadlines.
 pub(super) struct Leases {
-    pub(super) clocks: LeaseClocks,
-    pub(super) copy: LeaseCopy,
-    pub(super) callers: LeaseCallers,
-    pub(super) leader: Option<LeaseLeader>,
+    clocks: LeaseClocks,
+    copy: LeaseCopy,
+    callers: LeaseCallers,
+    leader: Option<LeaseLeader>,
     /// The last time at which this member knew that the cluster had a leader able to renew leases.
-    pub(super) led_ms: u64,
-    /// Set at each tick, and cleared by `serve_leases`. It tells the leader to send its periodic updates of lease
+    led_ms: u64,
+    /// Set at each tick, and cleared by `serve`. It tells the leader to send its periodic updates of lease
     /// deadlines to the followers.
     is_tick: bool,
+}
+
+/// Returns a function that checks whether the given followers and this leader form a quorum.
+fn is_quorum_with(consensus: &Consensus, own_id: u64) -> impl Fn(&mut dyn Iterator<Item = u64>) -> bool {
+    move |followers| consensus.is_quorum(followers.chain([own_id]))
 }
 
 impl Leases {
@@ -42,117 +50,98 @@ impl Leases {
         let copy = if is_first { LeaseCopy::first(process) } else { LeaseCopy::new(now_ms, process) };
         Self { clocks, copy, callers: LeaseCallers::default(), leader: None, led_ms: now_ms, is_tick: false }
     }
-}
-
-/// Returns a function that checks whether the given followers and this leader form a quorum.
-fn is_quorum_with(consensus: &Consensus, own_id: u64) -> impl Fn(&mut dyn Iterator<Item = u64>) -> bool {
-    move |followers| consensus.is_quorum(followers.chain([own_id]))
-}
-
-impl Node {
-    /// Returns whether renewals bypass the log and are replicated in memory. Below feature level 3, some members may
-    /// run an older release that does not know the messages for this, so every renewal is a log entry.
-    fn renews_in_memory(&self) -> bool {
-        self.feature_level >= FeatureLevel::V0_3
-    }
 
     /// Returns whether the current leader has begun to renew leases. Always returns `true` if there are no leases, or
     /// if renewals go through the log.
     ///
     /// A new leader sends heartbeats at once, but renews leases only later. It must first apply the first entry of its
     /// term, and collect the lease deadlines from a quorum.
-    pub(super) fn are_leases_served(&self) -> bool {
-        let Leases { leader, copy, clocks, .. } = &self.leases;
-        let has_begun = leader.as_ref().map_or(copy.term() == self.role.term, LeaseLeader::is_serving);
-        has_begun || clocks.is_empty() || !self.renews_in_memory()
+    pub(super) fn are_served(&self, replica: &Replica) -> bool {
+        let Self { leader, copy, clocks, .. } = self;
+        let has_begun = leader.as_ref().map_or(copy.term() == replica.role.term, LeaseLeader::is_serving);
+        has_begun || clocks.is_empty() || !renews_in_memory(replica)
     }
 
     /// Records that the cluster has a leader that can renew leases. If this member knew of no such leader for more than
     /// an election timeout, extends all leases by the length of that gap, because clients could not renew them.
-    pub(super) fn note_leader(&mut self, now_ms: u64) {
-        let silence_ms = now_ms.saturating_sub(std::mem::replace(&mut self.leases.led_ms, now_ms));
-        if silence_ms > self.election_ms() {
-            self.leases.clocks.postpone(now_ms, silence_ms);
+    pub(super) fn note_leader(&mut self, replica: &Replica, now_ms: u64) {
+        let silence_ms = now_ms.saturating_sub(std::mem::replace(&mut self.led_ms, now_ms));
+        if silence_ms > replica.election_ms() {
+            self.clocks.postpone(now_ms, silence_ms);
             // Perhaps the cluster had a leader all along, and only this member was cut off. In that case the leases
             // should not have been extended. So ask the leader for all its lease deadlines, which overwrite the local
             // ones.
-            self.leases.copy.request_all();
+            self.copy.request_all();
         }
     }
 
     /// Resets the lease state that only a leader keeps, after a change of leader or term. Unanswered lease requests of
     /// local clients are marked to be sent again.
-    pub(super) fn change_lease_role(&mut self) {
-        self.leases.clocks.end_order();
-        self.leases.leader = self.role.leads.then(|| LeaseLeader::new(self.role.term));
-        self.leases.callers.resend(u64::MAX);
+    pub(super) fn change_role(&mut self, replica: &Replica) {
+        self.clocks.end_order();
+        self.leader = replica.role.leads.then(|| LeaseLeader::new(replica.role.term));
+        self.callers.resend(u64::MAX);
     }
 
     /// Queues the lease renewals and TTL queries of this member's clients, to be sent to the leader.
     ///
     /// Below feature level 3, this member answers TTL queries itself. At those levels every renewal is a log entry, so
     /// every member knows all deadlines.
-    pub(super) fn ask_leases(&mut self, now_ms: u64, requests: Vec<LeaseRequest>) {
+    pub(super) fn ask(&mut self, replica: &mut Replica, now_ms: u64, requests: Vec<LeaseRequest>) {
         let (mut replies, mut refused) = (Vec::new(), Vec::new());
         for request in requests {
             let LeaseRequest { ticket, id, renews } = request;
-            if !renews && !self.renews_in_memory() {
-                replies.push(LeaseReply { ticket, remaining_ms: self.leases.clocks.remaining_ms(now_ms, id) });
-            } else if !self.leases.callers.add(now_ms, request, self.config.reads_max) {
+            if !renews && !renews_in_memory(replica) {
+                replies.push(LeaseReply { ticket, remaining_ms: self.clocks.remaining_ms(now_ms, id) });
+            } else if !self.callers.add(now_ms, request, replica.config.reads_max) {
                 refused.push(ticket);
             }
         }
 
         if !replies.is_empty() {
-            self.effects.push(Effect::LeaseReplies(replies));
+            replica.effects.push(Effect::LeaseReplies(replies));
         }
-        self.refuse_leases(refused, Refusal::TooManyRequests);
-    }
-
-    fn refuse_leases(&mut self, tickets: Vec<u64>, reason: Refusal) {
-        if !tickets.is_empty() {
-            self.effects.push(Effect::LeasesRefused { tickets, reason });
-        }
+        refuse_leases(replica, refused, Refusal::TooManyRequests);
     }
 
     /// Resends lease requests that may have been lost, and refuses those that have waited too long. Runs once per tick.
-    pub(super) fn tick_leases(&mut self, now_ms: u64) {
-        let election_ticks = self.config.election_ticks as u64;
-        self.leases.is_tick = true;
+    pub(super) fn tick(&mut self, replica: &mut Replica, now_ms: u64) {
+        let election_ticks = replica.config.election_ticks as u64;
+        self.is_tick = true;
 
-        if let Some(before_ms) = now_ms.checked_sub(self.config.waiting_ms_max) {
-            let tickets = self.leases.callers.take_expired(before_ms);
-            self.refuse_leases(tickets, self.timeout_reason());
+        if let Some(before_ms) = now_ms.checked_sub(replica.config.waiting_ms_max) {
+            let tickets = self.callers.take_expired(before_ms);
+            refuse_leases(replica, tickets, replica.timeout_reason());
         }
-        if let Some(tick) = self.ticks.checked_sub(election_ticks / 2) {
-            self.leases.callers.resend(tick);
+        if let Some(tick) = replica.ticks.checked_sub(election_ticks / 2) {
+            self.callers.resend(tick);
         }
 
-        if self.ticks.is_multiple_of(election_ticks) {
-            self.leases.clocks.forget_outdated(now_ms);
+        if replica.ticks.is_multiple_of(election_ticks) {
+            self.clocks.forget_outdated(now_ms);
         }
-        if let Some(leader) = &mut self.leases.leader {
-            leader.retain_members(|id| self.consensus.matched(id).is_some());
+        if let Some(leader) = &mut self.leader {
+            leader.retain_members(|id| replica.consensus.matched(id).is_some());
         }
     }
 
     /// Passes the lease renewals and TTL queries of local clients to the leader. If this member is the leader, it
     /// serves all queued requests itself, and then proposes the expiry of overdue leases.
-    pub(super) fn move_leases(&mut self, now_ms: u64) {
-        if self.role.leader == 0 {
+    pub(super) fn advance(&mut self, replica: &mut Replica, v2_clock: &V2Clock, now_ms: u64) {
+        if replica.role.leader == 0 {
             return;
         }
 
-        let process = self.config.process;
-        let requests = self.leases.callers.take_unsent(self.ticks);
-        if let Some(leader) = &mut self.leases.leader {
-            leader.add(Asker { member: self.config.id, process }, requests, self.config.reads_max);
-            self.recover_leases(now_ms);
-            self.serve_leases(now_ms);
-            self.propose_expiries(now_ms);
+        let process = replica.config.process;
+        let requests = self.callers.take_unsent(replica.ticks);
+        if let Some(leader) = &mut self.leader {
+            leader.add(Asker { member: replica.config.id, process }, requests, replica.config.reads_max);
+            self.recover(replica, now_ms);
+            self.serve(replica, now_ms);
+            self.propose_expiries(replica, v2_clock, now_ms);
         } else {
             for requests in requests.chunks(ITEMS_PER_MESSAGE_MAX).map(<[LeaseRequest]>::to_vec) {
-                self.send_kind(self.role.leader, Kind::LeaseRequests(LeaseRequests { process, requests }));
+                replica.send_kind(replica.role.leader, Kind::LeaseRequests(LeaseRequests { process, requests }));
             }
         }
     }
@@ -160,10 +149,10 @@ impl Node {
     /// Lets a new leader collect the lease deadlines of the other voters, and then begin to serve lease requests. The
     /// collection starts once the store has applied all entries of earlier terms. It ends once a quorum has sent its
     /// deadlines.
-    fn recover_leases(&mut self, now_ms: u64) {
-        let is_current = self.is_store_current();
-        let is_needed = self.renews_in_memory();
-        let Leases { leader: Some(leader), clocks, led_ms, .. } = &mut self.leases else { return };
+    fn recover(&mut self, replica: &Replica, now_ms: u64) {
+        let is_current = replica.is_store_current();
+        let is_needed = renews_in_memory(replica);
+        let Self { leader: Some(leader), clocks, led_ms, .. } = self else { return };
 
         // Clients cannot renew leases during a change of leader, so `give_back` extends all leases by the time that was
         // lost. It is called twice below: first for the time without a leader, and then for the time spent collecting
@@ -176,10 +165,10 @@ impl Node {
             if !is_needed || clocks.is_empty() {
                 return leader.begin_serving(clocks);
             }
-            leader.begin_recovery(self.config.id, self.consensus.other_voters());
+            leader.begin_recovery(replica.config.id, replica.consensus.other_voters());
         }
 
-        if leader.recovered_from().is_some_and(|members| self.consensus.is_quorum(members.iter().copied())) {
+        if leader.recovered_from().is_some_and(|members| replica.consensus.is_quorum(members.iter().copied())) {
             give_back(clocks);
             leader.begin_serving(clocks);
         }
@@ -187,22 +176,22 @@ impl Node {
 
     /// Processes the lease renewals and TTL queries that are queued on the leader, and sends changed deadlines to the
     /// followers. The reply to a client is delayed until a quorum has stored the lease's deadline.
-    fn serve_leases(&mut self, now_ms: u64) {
-        let Leases { leader: Some(leader), clocks, is_tick, .. } = &mut self.leases else { return };
-        leader.serve(now_ms, self.consensus.commit(), self.config.reads_max, clocks);
-        let messages = leader.messages(now_ms, self.ticks, std::mem::take(is_tick), clocks);
-        let confirmed = leader.take_confirmed(is_quorum_with(&self.consensus, self.config.id));
+    fn serve(&mut self, replica: &mut Replica, now_ms: u64) {
+        let Self { leader: Some(leader), clocks, is_tick, .. } = self else { return };
+        leader.serve(now_ms, replica.consensus.commit(), replica.config.reads_max, clocks);
+        let messages = leader.messages(now_ms, replica.ticks, std::mem::take(is_tick), clocks);
+        let confirmed = leader.take_confirmed(is_quorum_with(&replica.consensus, replica.config.id));
 
         for (to, kind) in messages {
-            self.send_kind(to, kind);
+            replica.send_kind(to, kind);
         }
         for (Asker { member, process }, replies) in confirmed {
-            if member == self.config.id {
-                self.hear_lease_replies(LeaseReplies { process, replies });
+            if member == replica.config.id {
+                self.hear_replies(replica, LeaseReplies { process, replies });
                 continue;
             }
             for replies in replies.chunks(ITEMS_PER_MESSAGE_MAX).map(<[LeaseReply]>::to_vec) {
-                self.send_kind(member, Kind::LeaseReplies(LeaseReplies { process, replies }));
+                replica.send_kind(member, Kind::LeaseReplies(LeaseReplies { process, replies }));
             }
         }
     }
@@ -212,16 +201,16 @@ impl Node {
     /// This is safe even if a newer leader exists and this member does not know it yet. Either the entry is never
     /// committed, or the newer leader applies it before it renews any lease. So the entry cannot end a lease that the
     /// newer leader has renewed.
-    fn propose_expiries(&mut self, now_ms: u64) {
-        if !self.consensus.can_propose() || self.is_store_broken() {
+    fn propose_expiries(&mut self, replica: &mut Replica, v2_clock: &V2Clock, now_ms: u64) {
+        if !replica.consensus.can_propose() || replica.is_store_broken {
             return;
         }
 
-        let Leases { leader: Some(leader), clocks, .. } = &mut self.leases else { return };
-        let expiries = leader.take_expiries(now_ms, self.consensus.last_index() + 1, clocks);
+        let Self { leader: Some(leader), clocks, .. } = self else { return };
+        let expiries = leader.take_expiries(now_ms, replica.consensus.last_index() + 1, clocks);
         if !expiries.is_empty() {
-            let unix_s = self.v2_clock.unix_s(now_ms);
-            self.propose_own(
+            let unix_s = v2_clock.unix_s(now_ms);
+            replica.propose_own(
                 expiries.into_iter().map(|expiry| Operation::LeaseExpire(LeaseExpire { unix_s, ..expiry })),
             );
         }
@@ -233,59 +222,144 @@ impl Node {
     /// Without the wait, two changes in a row could lose a renewal. For example, the voters are A, B and C, and only A
     /// and B store a renewal. Then D and E are added. A new leader may now collect the lease deadlines from the quorum
     /// C, D and E, and none of them knows of the renewal.
-    pub(super) fn are_leases_replicated(&self) -> bool {
-        let is_quorum = is_quorum_with(&self.consensus, self.config.id);
-        !self.renews_in_memory() || self.leases.leader.as_ref().is_some_and(|leader| leader.is_replicated(is_quorum))
+    pub(super) fn are_replicated(&self, replica: &Replica) -> bool {
+        let is_quorum = is_quorum_with(&replica.consensus, replica.config.id);
+        !renews_in_memory(replica) || self.leader.as_ref().is_some_and(|leader| leader.is_replicated(is_quorum))
     }
 
-    pub(super) fn hear_lease_replies(&mut self, LeaseReplies { process, mut replies }: LeaseReplies) {
-        replies.retain(|reply| process == self.config.process && self.leases.callers.close(reply.ticket));
+    pub(super) fn hear_replies(&mut self, replica: &mut Replica, LeaseReplies { process, mut replies }: LeaseReplies) {
+        replies.retain(|reply| process == replica.config.process && self.callers.close(reply.ticket));
         if !replies.is_empty() {
-            self.effects.push(Effect::LeaseReplies(replies));
+            replica.effects.push(Effect::LeaseReplies(replies));
         }
     }
 
-    pub(super) fn hear_lease_requests(&mut self, from: u64, LeaseRequests { process, requests }: LeaseRequests) {
-        if let Some(leader) = &mut self.leases.leader {
-            leader.add(Asker { member: from, process }, requests, self.config.reads_max);
+    pub(super) fn hear_requests(
+        &mut self,
+        replica: &Replica,
+        from: u64,
+        LeaseRequests { process, requests }: LeaseRequests,
+    ) {
+        if let Some(leader) = &mut self.leader {
+            leader.add(Asker { member: from, process }, requests, replica.config.reads_max);
         }
     }
 
-    pub(super) fn hear_lease_ack(&mut self, from: u64, ack: LeaseUpdateAck) {
-        if let Some(leader) = &mut self.leases.leader {
-            leader.hear_ack(from, ack, &self.leases.clocks);
+    pub(super) fn hear_ack(&mut self, from: u64, ack: LeaseUpdateAck) {
+        if let Some(leader) = &mut self.leader {
+            leader.hear_ack(from, ack, &self.clocks);
         }
     }
 
     pub(super) fn hear_deadlines(&mut self, now_ms: u64, from: u64, reply: DeadlinesReply) {
-        if let Some(leader) = &mut self.leases.leader {
-            leader.hear_deadlines(now_ms, from, reply, &mut self.leases.clocks);
+        if let Some(leader) = &mut self.leader {
+            leader.hear_deadlines(now_ms, from, reply, &mut self.clocks);
         }
     }
 
-    /// Returns whether this member may answer a leader's lease messages of `term`. It must be a follower in that term,
-    /// and have the term on disk. Callers need not check who sent the message, because only the leader of a term sends
-    /// `LeaseUpdate` and `DeadlinesRequest`.
-    fn follows_in(&self, term: u64) -> bool {
-        !self.role.leads && self.consensus.term() == term && self.durable_term == term
-    }
-
-    pub(super) fn hear_lease_update(&mut self, now_ms: u64, from: u64, update: LeaseUpdate) {
-        if !self.follows_in(update.term) {
+    pub(super) fn hear_update(
+        &mut self,
+        replica: &mut Replica,
+        writes: &Writes,
+        now_ms: u64,
+        from: u64,
+        update: LeaseUpdate,
+    ) {
+        if !follows_in(replica, writes, update.term) {
             return;
         }
 
-        self.note_leader(now_ms);
-        if let Some(ack) = self.leases.copy.take(now_ms, update, &mut self.leases.clocks) {
-            self.send_kind(from, Kind::LeaseUpdateAck(ack));
+        self.note_leader(replica, now_ms);
+        if let Some(ack) = self.copy.take(now_ms, update, &mut self.clocks) {
+            replica.send_kind(from, Kind::LeaseUpdateAck(ack));
         }
     }
 
-    pub(super) fn hear_deadlines_request(&mut self, now_ms: u64, from: u64, request: DeadlinesRequest) {
-        if self.follows_in(request.term) {
-            self.note_leader(now_ms);
-            let reply = self.leases.copy.reply(now_ms, request, &self.leases.clocks);
-            self.send_kind(from, Kind::DeadlinesReply(reply));
+    pub(super) fn hear_deadlines_request(
+        &mut self,
+        replica: &mut Replica,
+        writes: &Writes,
+        now_ms: u64,
+        from: u64,
+        request: DeadlinesRequest,
+    ) {
+        if follows_in(replica, writes, request.term) {
+            self.note_leader(replica, now_ms);
+            let reply = self.copy.reply(now_ms, request, &self.clocks);
+            replica.send_kind(from, Kind::DeadlinesReply(reply));
         }
     }
+
+    /// Records that the entry at `index` grants or revokes these leases.
+    pub(super) fn proposed_changes(&mut self, index: u64, changed_leases: Vec<i64>) {
+        if let Some(leader) = &mut self.leader {
+            changed_leases.into_iter().for_each(|id| leader.proposed_change(index, id));
+        }
+    }
+
+    /// Follows the changes of leases that the store has applied up to `index`.
+    pub(super) fn applied(&mut self, now_ms: u64, index: u64, changes: Vec<LeaseChange>) {
+        for change in changes {
+            self.clocks.change(now_ms, change);
+        }
+        if let Some(leader) = &mut self.leader {
+            leader.applied(now_ms, index, &mut self.clocks);
+        }
+    }
+
+    /// Takes over the leases of a store that was installed from a snapshot.
+    pub(super) fn load(&mut self, now_ms: u64, records: &[LeaseRecord]) {
+        self.clocks.load(now_ms, records);
+    }
+
+    /// Returns whether a lease request waits for the store.
+    pub(super) fn awaits_applied(&self) -> bool {
+        self.leader.as_ref().is_some_and(|leader| leader.awaits_applied())
+    }
+
+    /// Called when this leader steps down because it heard from no quorum for one election timeout.
+    ///
+    /// Clients could not renew their leases during that time, so it counts as time without a leader. When there is a
+    /// leader again, all leases are extended by the time since `led_ms`.
+    pub(super) fn quorum_lost(&mut self, replica: &Replica) {
+        self.led_ms = self.led_ms.saturating_sub(replica.election_ms());
+    }
+
+    /// Tells the leader which copy of the deadlines a follower holds.
+    pub(super) fn hear_report(&mut self, from: u64, report: Option<MemberReport>) {
+        if let (Some(leader), Some(report)) = (&mut self.leader, report) {
+            leader.hear_copy(from, report.lease_copy);
+        }
+    }
+
+    /// Returns the name of this member's copy of the deadlines, for its reports to the leader.
+    pub(super) fn copy_name(&self) -> u64 {
+        self.copy.name()
+    }
+
+    /// Sends the unanswered requests again if the connection to the leader broke.
+    pub(super) fn lose(&mut self, replica: &Replica, peer: u64) {
+        if peer == replica.role.leader {
+            self.callers.resend(u64::MAX);
+        }
+    }
+}
+
+/// Returns whether renewals bypass the log and are replicated in memory. Below feature level 3, some members may
+/// run an older release that does not know the messages for this, so every renewal is a log entry.
+fn renews_in_memory(replica: &Replica) -> bool {
+    replica.feature_level >= FeatureLevel::V0_3
+}
+
+fn refuse_leases(replica: &mut Replica, tickets: Vec<u64>, reason: Refusal) {
+    if !tickets.is_empty() {
+        replica.effects.push(Effect::LeasesRefused { tickets, reason });
+    }
+}
+
+/// Returns whether this member may answer a leader's lease messages of `term`. It must be a follower in that term,
+/// and have the term on disk. Callers need not check who sent the message, because only the leader of a term sends
+/// `LeaseUpdate` and `DeadlinesRequest`.
+fn follows_in(replica: &Replica, writes: &Writes, term: u64) -> bool {
+    !replica.role.leads && replica.consensus.term() == term && writes.durable_term() == term
 }

@@ -8,7 +8,9 @@
 //! A leader does not propose the entry that removes it from the voters. It hands over first, and its successor proposes
 //! the entry.
 
-use super::Node;
+use super::handover::Handover;
+use super::leases::Leases;
+use super::replica::Replica;
 use crate::api::{Effect, Refusal};
 use crate::consensus::{Joint, MembersStep};
 use crate::proposals::Origin;
@@ -58,49 +60,49 @@ enum Decision {
     HandOver,
 }
 
-impl Node {
+impl Changes {
     /// Proposes the entry that ends a joint configuration, if one is active. Otherwise proposes the waiting membership
     /// changes, one at a time.
-    pub(super) fn move_changes(&mut self) {
-        let is_wanted = self.consensus.joint() != Joint::No || self.proposals.next_change().is_some();
-        if !is_wanted || !self.are_leases_replicated() {
+    pub(super) fn advance(&mut self, replica: &mut Replica, leases: &Leases, handover: &mut Handover) {
+        let is_wanted = replica.consensus.joint() != Joint::No || replica.proposals.next_change().is_some();
+        if !is_wanted || !leases.are_replicated(replica) {
             return;
         }
 
-        self.consensus.propose_leave();
-        while self.consensus.can_change_members()
-            && self.consensus.joint() == Joint::No
-            && let Some(command) = self.proposals.next_change()
+        replica.consensus.propose_leave();
+        while replica.consensus.can_change_members()
+            && replica.consensus.joint() == Joint::No
+            && let Some(command) = replica.proposals.next_change()
         {
             let Some(Operation::MemberChange(change)) = &command.operation else {
                 unreachable!("the queue of changes holds changes")
             };
-            match self.decide_change(change) {
+            match decide_change(replica, change) {
                 Decision::Propose(steps) => {
                     let context = Bytes::from(command.encode_to_vec());
-                    if !self.consensus.propose_change(steps, context) {
+                    if !replica.consensus.propose_change(steps, context) {
                         return;
                     }
-                    self.proposals.take_change();
+                    replica.proposals.take_change();
                 }
                 Decision::Refuse(reason) => {
-                    if let Some((id, origin)) = self.proposals.take_change() {
-                        self.refuse_change(id, origin, reason);
+                    if let Some((id, origin)) = replica.proposals.take_change() {
+                        refuse_change(replica, id, origin, reason);
                     }
                 }
                 Decision::HandOver => {
-                    self.hand_over_for_change();
+                    self.hand_over_for_change(replica, handover);
                     return;
                 }
             }
         }
     }
 
-    fn hand_over_for_change(&mut self) {
-        let retry_ticks = 2 * self.config.election_ticks as u64;
-        if self.changes.handed_over.is_none_or(|tick| self.ticks >= tick + retry_ticks) {
-            self.changes.handed_over = Some(self.ticks);
-            self.transfer_leader(0);
+    fn hand_over_for_change(&mut self, replica: &mut Replica, handover: &mut Handover) {
+        let retry_ticks = 2 * replica.config.election_ticks as u64;
+        if self.handed_over.is_none_or(|tick| replica.ticks >= tick + retry_ticks) {
+            self.handed_over = Some(replica.ticks);
+            handover.transfer_leader(replica, 0);
         }
     }
 
@@ -109,94 +111,12 @@ impl Node {
     /// During the replacement, the cluster is in a joint configuration, and this leader is only among the old voters.
     /// The transfer starts after `JOINT_TICKS` in that state. The next leader proposes the entry that ends the joint
     /// configuration.
-    pub(super) fn hand_over_when_replaced(&mut self) {
-        if self.consensus.joint() != Joint::Goes || !self.consensus.can_change_members() {
-            self.changes.goes_since = None;
-        } else if self.ticks >= *self.changes.goes_since.get_or_insert(self.ticks) + JOINT_TICKS {
-            self.hand_over_for_change();
+    pub(super) fn hand_over_when_replaced(&mut self, replica: &mut Replica, handover: &mut Handover) {
+        if replica.consensus.joint() != Joint::Goes || !replica.consensus.can_change_members() {
+            self.goes_since = None;
+        } else if replica.ticks >= *self.goes_since.get_or_insert(replica.ticks) + JOINT_TICKS {
+            self.hand_over_for_change(replica, handover);
         }
-    }
-
-    /// Decides whether this leader proposes a membership change, refuses it, or leaves it to the next leader.
-    fn decide_change(&self, change: &MemberChange) -> Decision {
-        let members = self.consensus.members();
-        let id = change.member.as_ref().map_or(0, |member| member.id);
-        let is_learner = match change.action() {
-            Action::Add => change.member.as_ref().is_some_and(|member| member.is_learner),
-            Action::Update => members.get(id).is_some_and(|member| member.is_learner),
-            Action::Promote | Action::Remove => false,
-        };
-
-        match change.action() {
-            Action::Remove if id == self.config.id && members.check(change).is_ok() => return Decision::HandOver,
-            // This change promotes a learner and removes this leader, so the next leader must propose it. But if this
-            // leader is the only voter, no other member can lead yet. It then proposes the change itself, and
-            // `hand_over_when_replaced` transfers leadership afterwards.
-            Action::Promote
-                if change.replaces == self.config.id
-                    && members.check(change).is_ok()
-                    && !self.consensus.is_sole_voter() =>
-            {
-                return Decision::HandOver;
-            }
-            Action::Promote => {
-                let own = self.consensus.matched(self.config.id).unwrap_or(0);
-                match self.consensus.matched(id) {
-                    None => return Decision::Refuse(Refusal::MemberNotFound),
-                    Some(matched) if matched * 10 < own * READY_TENTHS => {
-                        return Decision::Refuse(Refusal::LearnerNotReady);
-                    }
-                    Some(_) => {}
-                }
-            }
-            Action::Add | Action::Remove | Action::Update => {}
-        }
-
-        // Translate the change into Raft's steps. Replacing a voter takes two steps, which Raft carries out together as
-        // a joint change: promote the learner, and remove the voter.
-        let change_type = match change.action() {
-            Action::Remove => REMOVE,
-            _ if is_learner => MAKE_LEARNER,
-            _ => MAKE_VOTER,
-        };
-        let mut steps = vec![MembersStep { change_type, node_id: id }];
-        if change.action() == Action::Promote && change.replaces != 0 {
-            steps.push(MembersStep { change_type: REMOVE, node_id: change.replaces });
-        }
-        Decision::Propose(steps)
-    }
-
-    fn refuse_change(&mut self, id: u64, origin: Origin, reason: Refusal) {
-        match origin {
-            Origin::Here if id == 0 => {}
-            Origin::Here => self.effects.push(Effect::Refused { ids: vec![id], reason }),
-            Origin::Forwarded { from, incarnation, .. } => {
-                let reason = match reason {
-                    Refusal::LearnerNotReady => Reason::LearnerNotReady,
-                    _ => Reason::MemberNotFound,
-                };
-                self.send_kind(from, Kind::ForwardRefused(ForwardRefused { id, incarnation, reason: reason as i32 }));
-            }
-        }
-    }
-
-    /// Handles the leader's refusal of a membership change that this member forwarded. Passes the refusal on to the
-    /// local caller.
-    pub(super) fn hear_refusal(&mut self, from: u64, refused: &ForwardRefused) {
-        if self.proposals.forward_refused(from, &self.config, refused) {
-            let reason = match refused.reason() {
-                Reason::LearnerNotReady => Refusal::LearnerNotReady,
-                Reason::MemberNotFound => Refusal::MemberNotFound,
-            };
-            self.effects.push(Effect::Refused { ids: vec![refused.id], reason });
-        }
-    }
-
-    /// Stops tracking a forwarded membership change once its entry is committed. This includes a change that has no
-    /// effect because it fails the checks that every member runs at commit time.
-    pub(super) fn change_committed(&mut self, change: &Bytes) {
-        let (id, _) = decode_change(change.clone());
-        self.proposals.committed_change(id);
     }
 
     /// Promotes a learner that is marked for automatic promotion, once it has all entries that were committed one
@@ -204,15 +124,15 @@ impl Node {
     ///
     /// Under steady writes a learner always seems one round trip behind. The election timeout is the operator's bound
     /// for a round trip, so a learner that keeps up passes however far away it is.
-    pub(super) fn promote_caught_up(&mut self, now_ms: u64) {
-        self.changes.led_ticks += 1;
-        let commits = &mut self.changes.commits;
+    pub(super) fn promote_caught_up(&mut self, replica: &mut Replica, handover: &Handover, now_ms: u64) {
+        self.led_ticks += 1;
+        let commits = &mut self.commits;
         let oldest =
-            if commits.len() < self.config.election_ticks { commits.front().copied() } else { commits.pop_front() };
-        commits.push_back(self.consensus.commit());
+            if commits.len() < replica.config.election_ticks { commits.front().copied() } else { commits.pop_front() };
+        commits.push_back(replica.consensus.commit());
         let Some(caught_up) = oldest else { return };
 
-        if !self.consensus.can_change_members() || self.proposals.next_change().is_some() {
+        if !replica.consensus.can_change_members() || replica.proposals.next_change().is_some() {
             return;
         }
 
@@ -220,20 +140,102 @@ impl Node {
         // learner may replace that voter only if the voter is silent, that is, has stopped replying. A new leader waits
         // one election timeout before it calls any voter silent, because the first replies may still be on their way.
         let is_silent = |voter: u64| {
-            voter != self.config.id
-                && self.changes.led_ticks > self.config.election_ticks as u64
-                && !self.is_heard(voter, 2)
+            voter != replica.config.id
+                && self.led_ticks > replica.config.election_ticks as u64
+                && !handover.is_heard(replica, voter, 2)
         };
         let is_ready = |&(id, voter): &(u64, u64)| {
             let has_caught_up =
-                self.consensus.is_active(id) && self.consensus.matched(id).is_some_and(|has| has >= caught_up);
-            has_caught_up && (!self.consensus.members().is_rejoining(id) || is_silent(voter))
+                replica.consensus.is_active(id) && replica.consensus.matched(id).is_some_and(|has| has >= caught_up);
+            has_caught_up && (!replica.consensus.members().is_rejoining(id) || is_silent(voter))
         };
 
-        if let Some((id, replaces)) = self.consensus.members().auto_promoted().find(is_ready) {
+        if let Some((id, replaces)) = replica.consensus.members().auto_promoted().find(is_ready) {
             let member = Some(Member { id, ..Member::default() });
             let change = MemberChange { member, action: Action::Promote as i32, replaces, ..MemberChange::default() };
-            self.proposals.add_own(now_ms, Operation::MemberChange(change), None);
+            replica.proposals.add_own(now_ms, Operation::MemberChange(change), None);
         }
     }
+}
+
+/// Decides whether this leader proposes a membership change, refuses it, or leaves it to the next leader.
+fn decide_change(replica: &Replica, change: &MemberChange) -> Decision {
+    let members = replica.consensus.members();
+    let id = change.member.as_ref().map_or(0, |member| member.id);
+    let is_learner = match change.action() {
+        Action::Add => change.member.as_ref().is_some_and(|member| member.is_learner),
+        Action::Update => members.get(id).is_some_and(|member| member.is_learner),
+        Action::Promote | Action::Remove => false,
+    };
+
+    match change.action() {
+        Action::Remove if id == replica.config.id && members.check(change).is_ok() => return Decision::HandOver,
+        // This change promotes a learner and removes this leader, so the next leader must propose it. But if this
+        // leader is the only voter, no other member can lead yet. It then proposes the change itself, and
+        // `hand_over_when_replaced` transfers leadership afterwards.
+        Action::Promote
+            if change.replaces == replica.config.id
+                && members.check(change).is_ok()
+                && !replica.consensus.is_sole_voter() =>
+        {
+            return Decision::HandOver;
+        }
+        Action::Promote => {
+            let own = replica.consensus.matched(replica.config.id).unwrap_or(0);
+            match replica.consensus.matched(id) {
+                None => return Decision::Refuse(Refusal::MemberNotFound),
+                Some(matched) if matched * 10 < own * READY_TENTHS => {
+                    return Decision::Refuse(Refusal::LearnerNotReady);
+                }
+                Some(_) => {}
+            }
+        }
+        Action::Add | Action::Remove | Action::Update => {}
+    }
+
+    // Translate the change into Raft's steps. Replacing a voter takes two steps, which Raft carries out together as
+    // a joint change: promote the learner, and remove the voter.
+    let change_type = match change.action() {
+        Action::Remove => REMOVE,
+        _ if is_learner => MAKE_LEARNER,
+        _ => MAKE_VOTER,
+    };
+    let mut steps = vec![MembersStep { change_type, node_id: id }];
+    if change.action() == Action::Promote && change.replaces != 0 {
+        steps.push(MembersStep { change_type: REMOVE, node_id: change.replaces });
+    }
+    Decision::Propose(steps)
+}
+
+fn refuse_change(replica: &mut Replica, id: u64, origin: Origin, reason: Refusal) {
+    match origin {
+        Origin::Here if id == 0 => {}
+        Origin::Here => replica.effects.push(Effect::Refused { ids: vec![id], reason }),
+        Origin::Forwarded { from, incarnation, .. } => {
+            let reason = match reason {
+                Refusal::LearnerNotReady => Reason::LearnerNotReady,
+                _ => Reason::MemberNotFound,
+            };
+            replica.send_kind(from, Kind::ForwardRefused(ForwardRefused { id, incarnation, reason: reason as i32 }));
+        }
+    }
+}
+
+/// Handles the leader's refusal of a membership change that this member forwarded. Passes the refusal on to the
+/// local caller.
+pub(super) fn hear_refusal(replica: &mut Replica, from: u64, refused: &ForwardRefused) {
+    if replica.proposals.forward_refused(from, &replica.config, refused) {
+        let reason = match refused.reason() {
+            Reason::LearnerNotReady => Refusal::LearnerNotReady,
+            Reason::MemberNotFound => Refusal::MemberNotFound,
+        };
+        replica.effects.push(Effect::Refused { ids: vec![refused.id], reason });
+    }
+}
+
+/// Stops tracking a forwarded membership change once its entry is committed. This includes a change that has no
+/// effect because it fails the checks that every member runs at commit time.
+pub(super) fn change_committed(replica: &mut Replica, change: &Bytes) {
+    let (id, _) = decode_change(change.clone());
+    replica.proposals.committed_change(id);
 }

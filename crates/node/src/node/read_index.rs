@@ -3,42 +3,42 @@
 //! Each request carries a unique context, which matches a reply to its round. A new leader holds back requests until it
 //! has committed an entry in its term.
 
-use super::{Node, Role};
-use crate::reads::Asked;
+use super::replica::{Replica, Role};
+use crate::api::{Effect, Refusal};
+use crate::reads::{Asked, Reads};
+use quorate_proto::quoratepb::RaftMessage;
+use std::collections::BTreeMap;
 
-impl Node {
-    /// Builds the context for the read-index request with the sequence number `counter`. A context is a request id that
-    /// Raft returns with the reply. The member id and the process id make it unique across members and restarts.
-    fn context(&self, counter: u64) -> [u8; 24] {
-        let mut context = [0; 24];
-        context[..8].copy_from_slice(&self.config.id.to_le_bytes());
-        context[8..16].copy_from_slice(&self.config.process.to_le_bytes());
-        context[16..].copy_from_slice(&counter.to_le_bytes());
-        context
-    }
+/// The linearizable reads that wait on this member, and the read-index rounds for them.
+#[derive(Default)]
+pub(super) struct ReadIndex {
+    reads: Reads,
+    /// Counts this process's read-index requests. Each request has a *context*, a byte string by which Raft matches the
+    /// replies to it. The context includes this count, so that no two requests have the same one.
+    context_counter: u64,
+    /// Read-index requests from followers, by sender. They wait until this leader has committed an entry in its term.
+    reads_held: BTreeMap<u64, RaftMessage>,
+    /// The commit index at which this leader became the cluster's only member, or `None` if it is not alone. Once the
+    /// store has applied this index, linearizable reads need no read-index round; see [`Self::observe_others`].
+    alone_since: Option<u64>,
+}
 
-    /// Extracts the request number from a read-index context. Returns `None` if this process did not create the
-    /// context.
-    fn counter_of(&self, context: &[u8]) -> Option<u64> {
-        let counter = u64::from_le_bytes(*context.get(16..)?.first_chunk()?);
-        (context == self.context(counter)).then_some(counter)
-    }
-
+impl ReadIndex {
     /// Starts or retries a read-index round for the waiting reads. A sole voter confirms them without a round.
-    pub(super) fn ask_for_reads(&mut self) {
-        let Role { leads, leader, term } = self.role;
+    pub(super) fn ask(&mut self, replica: &mut Replica) {
+        let Role { leads, leader, term } = replica.role;
         // A leader knows the true commit index only after it has committed an entry in its own term.
-        if leader == 0 || (leads && !self.consensus.committed_in_term()) {
+        if leader == 0 || (leads && !replica.consensus.committed_in_term()) {
             return;
         }
-        if leads && self.consensus.is_sole_voter() {
-            self.reads.confirm_waiting(self.consensus.commit());
+        if leads && replica.consensus.is_sole_voter() {
+            self.reads.confirm_waiting(replica.consensus.commit());
             return;
         }
 
-        let asked = Asked { leader, term, tick: self.ticks };
+        let asked = Asked { leader, term, tick: replica.ticks };
         if self.reads.ask(self.context_counter + 1, asked) {
-            self.ask_round();
+            self.ask_round(replica);
         }
     }
 
@@ -47,24 +47,104 @@ impl Node {
     /// Every request, even a retry, gets a new id (its context), which the heartbeats and their replies carry. If ids
     /// were reused, a delayed reply to an old heartbeat could pass for a reply to a new one. A deposed leader could
     /// mistake such replies for a quorum, and serve stale reads.
-    fn ask_round(&mut self) {
+    fn ask_round(&mut self, replica: &mut Replica) {
         self.context_counter += 1;
-        let context = self.context(self.context_counter);
-        self.consensus.read_index(&context);
+        let context = context_of(replica, self.context_counter);
+        replica.consensus.read_index(&context);
     }
 
-    pub(super) fn read_round_ended(&mut self, context: &[u8], index: u64) {
-        let Some(ended) = self.counter_of(context) else { return };
+    pub(super) fn round_ended(&mut self, replica: &Replica, context: &[u8], index: u64) {
+        let Some(ended) = counter_of(replica, context) else { return };
         self.reads.round_ended(ended, index);
     }
 
     /// Passes other members' read-index requests to Raft once this leader has committed an entry in its term. Until
     /// then the leader does not know the true commit index, so the requests wait in `reads_held`.
-    pub(super) fn release_reads_held(&mut self) {
-        if !self.reads_held.is_empty() && self.role.leads && self.consensus.committed_in_term() {
+    pub(super) fn release_held(&mut self, replica: &mut Replica) {
+        if !self.reads_held.is_empty() && replica.role.leads && replica.consensus.committed_in_term() {
             for (from, message) in std::mem::take(&mut self.reads_held) {
-                self.consensus.step(from, message);
+                replica.consensus.step(from, message);
             }
         }
     }
+
+    /// Queues a read, or refuses it if too many reads wait.
+    pub(super) fn add(&mut self, replica: &mut Replica, now_ms: u64, ticket: u64) {
+        if !self.reads.add(now_ms, ticket, replica.config.reads_max) {
+            let reason = Refusal::TooManyRequests;
+            replica.effects.push(Effect::ReadFailed { tickets: vec![ticket], reason });
+        }
+    }
+
+    /// Lets the reads go on whose index the store has applied.
+    pub(super) fn release_ready(&mut self, replica: &mut Replica) {
+        let tickets = self.reads.take_ready(replica.applied);
+        if !tickets.is_empty() {
+            replica.effects.push(Effect::ReadReady { tickets });
+        }
+    }
+
+    /// Fails the reads that have waited too long.
+    pub(super) fn expire(&mut self, replica: &mut Replica, now_ms: u64) {
+        if let Some(before_ms) = now_ms.checked_sub(replica.config.waiting_ms_max) {
+            let tickets = self.reads.take_expired(before_ms);
+            if !tickets.is_empty() {
+                replica.effects.push(Effect::ReadFailed { tickets, reason: replica.timeout_reason() });
+            }
+        }
+    }
+
+    /// Keeps a member's read-index request until this leader has committed an entry in its term.
+    pub(super) fn hold(&mut self, replica: &Replica, from: u64, message: RaftMessage) {
+        if message.from == from && replica.consensus.matched(from).is_some() {
+            self.reads_held.insert(from, message);
+        }
+    }
+
+    /// Drops the other members' requests.
+    pub(super) fn stop_leading(&mut self) {
+        self.reads_held.clear();
+    }
+
+    /// Returns whether a read waits for the store.
+    pub(super) fn awaits_applied(&self) -> bool {
+        self.reads.awaits_applied()
+    }
+
+    /// Records in `alone_since` the commit index at which this leader became the cluster's only member.
+    ///
+    /// A sole member can serve linearizable reads without a read-index round, but only after its store has applied that
+    /// index. A removed voter or learner may have been ahead of this store, and may have shown a put to a client. Until
+    /// this store catches up, a read here could miss that put.
+    pub(super) fn observe_others(&mut self, replica: &Replica) {
+        let leads_alone = replica.consensus.is_leader() && replica.consensus.is_sole_voter();
+        let has_others = || replica.consensus.members().iter().any(|member| member.id != replica.config.id);
+        if !leads_alone || has_others() {
+            self.alone_since = None;
+        } else {
+            self.alone_since.get_or_insert(replica.consensus.commit());
+        }
+    }
+
+    /// Returns whether this member can serve linearizable reads without a read-index round.
+    pub(super) fn is_newest(&self, replica: &Replica) -> bool {
+        self.alone_since.is_some_and(|index| replica.applied >= index) && replica.consensus.applied_in_term()
+    }
+}
+
+/// Builds the context for the read-index request with the sequence number `counter`. A context is a request id that
+/// Raft returns with the reply. The member id and the process id make it unique across members and restarts.
+fn context_of(replica: &Replica, counter: u64) -> [u8; 24] {
+    let mut context = [0; 24];
+    context[..8].copy_from_slice(&replica.config.id.to_le_bytes());
+    context[8..16].copy_from_slice(&replica.config.process.to_le_bytes());
+    context[16..].copy_from_slice(&counter.to_le_bytes());
+    context
+}
+
+/// Extracts the request number from a read-index context. Returns `None` if this process did not create the
+/// context.
+fn counter_of(replica: &Replica, context: &[u8]) -> Option<u64> {
+    let counter = u64::from_le_bytes(*context.get(16..)?.first_chunk()?);
+    (context == context_of(replica, counter)).then_some(counter)
 }

@@ -6,7 +6,7 @@
 //! Giving up raises an alarm, and puts the store into quarantine if an entry waits for one of the records. So a member never
 //! gives up while it knows no leader. It may be partitioned from members that have good copies.
 
-use super::Node;
+use super::replica::Replica;
 use crate::api::Effect;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{RecordName, RecordsReply, RecordsRequest};
@@ -25,25 +25,24 @@ pub(super) struct RecordRepair {
     ask_tick: u64,
 }
 
-impl Node {
+impl RecordRepair {
     /// Sets the list of broken records, and asks other members for copies of them. An empty list means that all records
     /// are intact.
-    pub(super) fn records_wanted(&mut self, names: Vec<RecordName>) {
-        let repair = &mut self.record_repair;
-        if repair.wanted != names {
-            *repair = RecordRepair { wanted: names, asked: 0, ask_tick: self.ticks };
+    pub(super) fn records_wanted(&mut self, replica: &mut Replica, names: Vec<RecordName>) {
+        if self.wanted != names {
+            *self = Self { wanted: names, asked: 0, ask_tick: replica.ticks };
         }
-        self.ask_for_records();
+        self.ask_for_records(replica);
     }
 
     /// Sends the next request for the broken records if it is due. The leader is asked first, then the other members in
     /// turn.
-    pub(super) fn ask_for_records(&mut self) {
-        let leader = self.consensus.leader();
-        if self.record_repair.wanted.is_empty() || self.is_store_broken() || self.ticks < self.record_repair.ask_tick {
+    pub(super) fn ask_for_records(&mut self, replica: &mut Replica) {
+        let leader = replica.consensus.leader();
+        if self.wanted.is_empty() || replica.is_store_broken || replica.ticks < self.ask_tick {
             return;
         }
-        let others = self.others_leader_first();
+        let others = replica.others_leader_first();
         if others.is_empty() {
             return;
         }
@@ -51,48 +50,39 @@ impl Node {
         if leader == 0 {
             // Never give up while no leader is known: this member may be cut off from members that have good copies.
             // Wrap the request count around, so that it stays below the limit that is checked next.
-            self.record_repair.asked %= others.len();
+            self.asked %= others.len();
         }
-        if self.record_repair.asked >= ROUNDS_MAX * others.len() {
-            self.record_repair = RecordRepair::default();
-            self.effects.push(Effect::RecordsLost);
+        if self.asked >= ROUNDS_MAX * others.len() {
+            *self = Self::default();
+            replica.effects.push(Effect::RecordsLost);
             return;
         }
 
-        let to = others[self.record_repair.asked % others.len()];
-        self.record_repair.asked += 1;
-        self.record_repair.ask_tick = self.ticks + self.config.election_ticks as u64;
-        let records = self.record_repair.wanted.clone();
-        self.send_kind(to, Kind::RecordsRequest(RecordsRequest { records }));
+        let to = others[self.asked % others.len()];
+        self.asked += 1;
+        self.ask_tick = replica.ticks + replica.config.election_ticks as u64;
+        let records = self.wanted.clone();
+        replica.send_kind(to, Kind::RecordsRequest(RecordsRequest { records }));
     }
 
     /// Passes another member's copies of the broken records to the store.
     ///
     /// The copies may not repair every record, so this also allows the request to the next member to go out at once.
     /// But after every other member has been asked, the node waits one election timeout before it asks them all again.
-    pub(super) fn hear_records(&mut self, from: u64, reply: RecordsReply) {
-        if self.record_repair.wanted.is_empty() {
+    pub(super) fn hear_records(&mut self, replica: &mut Replica, from: u64, reply: RecordsReply) {
+        if self.wanted.is_empty() {
             return;
         }
-        if !self.record_repair.asked.is_multiple_of(self.others_leader_first().len().max(1)) {
-            self.record_repair.ask_tick = self.ticks;
+        if !self.asked.is_multiple_of(replica.others_leader_first().len().max(1)) {
+            self.ask_tick = replica.ticks;
         }
-        self.effects.push(Effect::RepairRecords { from, reply });
+        replica.effects.push(Effect::RepairRecords { from, reply });
     }
+}
 
-    /// Handles another member's request for copies of records.
-    pub(super) fn hear_records_request(&mut self, from: u64, request: RecordsRequest) {
-        if self.consensus.members().get(from).is_some() && !self.is_store_broken() {
-            self.effects.push(Effect::SendRecords { to: from, request });
-        }
-    }
-
-    /// Returns the other members in the order in which to ask them for a repair: the leader first, then by id.
-    pub(super) fn others_leader_first(&self) -> Vec<u64> {
-        let leader = self.consensus.leader();
-        let others = self.consensus.members().iter().map(|member| member.id);
-        let mut others: Vec<u64> = others.filter(|&member| member != self.config.id).collect();
-        others.sort_unstable_by_key(|&member| (member != leader, member));
-        others
+/// Handles another member's request for copies of records.
+pub(super) fn hear_records_request(replica: &mut Replica, from: u64, request: RecordsRequest) {
+    if replica.consensus.members().get(from).is_some() && !replica.is_store_broken {
+        replica.effects.push(Effect::SendRecords { to: from, request });
     }
 }

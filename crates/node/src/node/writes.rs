@@ -1,23 +1,20 @@
 //! Orders the writes to the log and the delivery of committed entries to the store.
 //!
 //! Log writes are asynchronous. This module tracks the writes in flight, and holds back the messages and entries that
-//! depend on them. It also decides how much of the log stays in memory and on disk.
+//! depend on them.
 //!
 //! When a snapshot arrives from the leader, later entries are written to the log only after the store has installed the
 //! snapshot. A membership change is applied only after a commit index that covers it is durable.
 
-use super::Node;
-use crate::api::{CommittedEntry, Effect, Payload, Persist};
+use super::replica::Replica;
+use crate::api::{CommittedEntry, Effect, HardState, Persist, SnapshotPoint};
 use crate::consensus::{ENTRY_OVERHEAD_BYTES, Round};
 use crate::proposals::BACKLOG_BYTES_MAX;
 use crate::wal::Recovered;
 use quorate_proto::quoratepb::{LogEntry, RaftMessage};
 use quorate_store::store::Position;
+use std::collections::VecDeque;
 
-/// While a follower catches up from a snapshot, the leader's log in memory may grow to this multiple of
-/// `log_bytes_max`. The follower needs all entries that are appended during the transfer. Without the extra room, the
-/// leader could drop them too early, and the follower would need one snapshot after another.
-const CATCH_UP_FACTOR: usize = 32;
 /// A member accepts no more log entries while more than this many bytes of entries wait for the disk.
 const UNWRITTEN_BYTES_MAX: usize = 64 << 20;
 /// A member accepts no more log entries while more than this many bytes of committed entries wait to be applied.
@@ -27,24 +24,24 @@ const UNWRITTEN_BYTES_MAX: usize = 64 << 20;
 const UNAPPLIED_BYTES_MAX: usize = BACKLOG_BYTES_MAX / 2 * 3;
 
 /// A log write that is not durable yet.
-pub(super) struct Write {
+struct Write {
     number: u64,
     /// Number of the newest `Round` that waits for this write. A `Round` is one batch of Raft's output (a `Ready` in
     /// the `raft` crate). When the write completes, the node tells Raft that this round is durable.
-    pub(super) round: u64,
+    round: u64,
     /// This member's term when the write was created. That term is on disk when the write completes.
     term: u64,
     /// Bytes of memory that the entries of this write take.
     bytes: usize,
-    /// The data to write, or `None` once `release_writes` has sent it to the disk. The data waits here while the store
+    /// The data to write, or `None` once `release` has sent it to the disk. The data waits here while the store
     /// installs a snapshot.
-    pub(super) persist: Option<Persist>,
+    persist: Option<Persist>,
     /// Messages to send once this write is durable.
     messages: Vec<RaftMessage>,
 }
 
 impl Write {
-    pub(super) fn new(round: u64, term: u64, persist: Persist, messages: Vec<RaftMessage>) -> Self {
+    fn new(round: u64, term: u64, persist: Persist, messages: Vec<RaftMessage>) -> Self {
         let cost = |entry: &LogEntry| entry.data.len() + entry.context.len() + ENTRY_OVERHEAD_BYTES;
         let bytes = persist.entries.iter().map(cost).sum();
         Self { number: persist.number, round, term, bytes, persist: Some(persist), messages }
@@ -52,7 +49,7 @@ impl Write {
 }
 
 /// Committed entries that must not be applied until a write is durable.
-pub(super) struct HeldEntries {
+struct HeldEntries {
     write_number: u64,
     entries: Vec<CommittedEntry>,
 }
@@ -68,30 +65,76 @@ pub(super) struct StartLog {
     pub(super) is_replaced: bool,
 }
 
-impl Node {
+/// The log writes in flight, and the messages and entries that wait for them.
+#[derive(Default)]
+pub(super) struct Writes {
+    /// Log writes that are not durable yet, oldest first.
+    pending: VecDeque<Write>,
+    /// Bytes of memory that the entries in `pending` take.
+    pending_bytes: usize,
+    /// The sequence number of the newest log write.
+    write_number: u64,
+    /// The sequence number of the newest log write that is durable.
+    write_persisted: u64,
+    /// Raft's hard state (term, vote and commit index), if it has changed since the last log write. The next write must
+    /// include it.
+    hard_state_unwritten: Option<HardState>,
+    /// The commit index at the previous tick. If the index has not changed since then, the cluster is idle, and
+    /// `write_commit` writes the index to disk.
+    commit_at_tick: u64,
+    /// Raft's current term, vote and commit index. They may not be durable yet.
+    hard_state: HardState,
+    /// The newest term that is durable on this member's disk.
+    durable_term: u64,
+    /// Committed entries that are not passed to the store yet. A membership change waits here until this member's disk
+    /// records that the change is committed; [`Self::hand_out`] explains why. Later entries queue behind it.
+    applies_held: VecDeque<HeldEntries>,
+    /// The Raft snapshot that the store is installing.
+    installing: Option<SnapshotPoint>,
+}
+
+impl Writes {
+    /// Starts from the hard state on disk. If the log was replaced by an empty one, the first write records `new_start`.
+    pub(super) fn new(hard_state: HardState, new_start: Option<SnapshotPoint>) -> Self {
+        let mut pending = VecDeque::new();
+        if new_start.is_some() {
+            let persist = Persist { number: 1, hard_state: Some(hard_state), entries: Vec::new(), snapshot: new_start };
+            pending.push_back(Write::new(0, hard_state.term, persist, Vec::new()));
+        }
+
+        Self {
+            write_number: pending.len() as u64,
+            pending,
+            commit_at_tick: hard_state.commit,
+            hard_state,
+            durable_term: hard_state.term,
+            ..Self::default()
+        }
+    }
+
     /// Returns whether the disk or the store lags so much that more log entries would only fill memory. The member then
     /// accepts no new entries. This cannot deadlock, because the disk and the store catch up without new entries.
     ///
     /// A broken store does not count as lagging. It applies nothing until it is replaced, but the quorum may need this
     /// member to keep acknowledging entries. [`crate::apply`] limits the memory of the entries that pile up meanwhile.
-    pub(super) fn is_overloaded(&self) -> bool {
-        let is_store_behind = self.proposals.unapplied_bytes() > UNAPPLIED_BYTES_MAX && !self.is_store_broken();
-        self.writes_bytes > UNWRITTEN_BYTES_MAX || is_store_behind
+    pub(super) fn is_overloaded(&self, replica: &Replica) -> bool {
+        let is_store_behind = replica.proposals.unapplied_bytes() > UNAPPLIED_BYTES_MAX && !replica.is_store_broken;
+        self.pending_bytes > UNWRITTEN_BYTES_MAX || is_store_behind
     }
 
-    /// Turns one round of Raft's output into effects: confirmed reads, a log write, messages, and entries to apply.
-    pub(super) fn carry_out(&mut self, mut round: Round) {
-        for (context, index) in &round.reads {
-            self.read_round_ended(context, *index);
-        }
-
+    /// Starts the log write that a round of Raft's output needs, if any. Returns the messages that may be sent at once.
+    pub(super) fn write_round(
+        &mut self,
+        replica: &mut Replica,
+        mut round: Round,
+        changes_members: bool,
+    ) -> Vec<RaftMessage> {
         if let Some(hard_state) = round.hard_state {
             self.hard_state = hard_state;
             self.hard_state_unwritten = Some(hard_state);
         }
 
-        let changes_members = round.committed.iter().any(|entry| matches!(entry.payload, Payload::Members { .. }));
-        if self.must_hold_messages(changes_members) {
+        if self.must_hold_messages(replica, changes_members) {
             round.messages_persisted.splice(..0, std::mem::take(&mut round.messages));
         }
 
@@ -107,10 +150,10 @@ impl Node {
                 // now. They were waiting for the commit index to reach the disk, so that a crash could not undo them.
                 // The snapshot gives the same protection: it includes these entries, and is durable once installed.
                 let held = self.applies_held.drain(..).map(|held| Effect::Apply(held.entries));
-                self.effects.extend(held);
-                self.proposals.skipped_entries(point.index);
+                replica.effects.extend(held);
+                replica.proposals.skipped_entries(point.index);
                 self.installing = Some(point.clone());
-                self.effects.push(Effect::InstallSnapshot(point.clone()));
+                replica.effects.push(Effect::InstallSnapshot(point.clone()));
             }
             let persist = Persist {
                 number: self.write_number,
@@ -119,45 +162,26 @@ impl Node {
                 snapshot: round.snapshot,
             };
             let write = Write::new(round.number, self.hard_state.term, persist, round.messages_persisted);
-            self.writes_bytes += write.bytes;
-            self.writes.push_back(write);
-            self.release_writes();
-        } else if let Some(last) = self.writes.back_mut() {
+            self.pending_bytes += write.bytes;
+            self.pending.push_back(write);
+            self.release(replica);
+        } else if let Some(last) = self.pending.back_mut() {
             // This round of Raft's output has nothing to write. But its `messages_persisted` may be sent only when all
             // earlier writes are durable, so attach them to the newest write.
             last.round = round.number;
             last.messages.extend(round.messages_persisted);
         } else {
-            self.consensus.persisted(round.number);
-            self.send(round.messages_persisted);
+            replica.consensus.persisted(round.number);
+            round.messages.splice(..0, round.messages_persisted);
         }
-        self.send(round.messages);
-
-        if !round.committed.is_empty() {
-            for entry in &round.committed {
-                self.proposals.committed_entry(entry.index, entry.term);
-                match &entry.payload {
-                    Payload::Commands(batch) => {
-                        if self.proposals.committed(entry.index, batch) {
-                            self.state_changes(entry.index);
-                        }
-                    }
-                    Payload::Members { change, .. } => {
-                        self.change_committed(change);
-                        self.state_changes(entry.index);
-                    }
-                    Payload::Empty => {}
-                }
-            }
-            self.hand_out(round.committed, changes_members);
-        }
+        round.messages
     }
 
     /// Returns whether this leader must delay its messages until its writes are durable.
     ///
     /// Normally a leader sends its messages at once. The two exceptions below apply to a leader that is the only voter.
     /// If such a leader loses unsynced state in a crash, no other voter can restore that state.
-    fn must_hold_messages(&self, changes_members: bool) -> bool {
+    fn must_hold_messages(&self, replica: &Replica, changes_members: bool) -> bool {
         // A sole voter becomes the leader before its new term is on disk. Suppose that it sends entries to a learner
         // and then crashes. After the restart it is elected in the same term again, and may send the learner different
         // entries with the same index and term.
@@ -168,7 +192,8 @@ impl Node {
         // with the old membership and waits forever for the removed voter's vote.
         let is_change_unwritten = changes_members || !self.applies_held.is_empty();
 
-        self.consensus.is_leader() && (is_term_unwritten || (is_change_unwritten && self.consensus.is_sole_voter()))
+        replica.consensus.is_leader()
+            && (is_term_unwritten || (is_change_unwritten && replica.consensus.is_sole_voter()))
     }
 
     /// Writes the commit index to disk if the index has not changed for a tick. Normally the index is written with the
@@ -176,18 +201,18 @@ impl Node {
     ///
     /// This write matters if all members crash and only one restarts. That member has no leader to ask, so it can apply
     /// entries only up to the commit index on its disk.
-    pub(super) fn write_commit(&mut self) {
+    pub(super) fn write_commit(&mut self, replica: &mut Replica) {
         let commit = std::mem::replace(&mut self.commit_at_tick, self.hard_state.commit);
-        if commit != self.hard_state.commit || !self.writes.is_empty() || self.installing.is_some() {
+        if commit != self.hard_state.commit || !self.pending.is_empty() || self.installing.is_some() {
             return;
         }
         let Some(hard_state) = self.hard_state_unwritten.take() else { return };
 
-        // No message or entry waits for this write, so it is not tracked in `writes`.
+        // No message or entry waits for this write, so it is not tracked in `pending`.
         self.write_number += 1;
         let number = self.write_number;
         let persist = Persist { number, hard_state: Some(hard_state), entries: Vec::new(), snapshot: None };
-        self.effects.push(Effect::Persist(persist));
+        replica.effects.push(Effect::Persist(persist));
     }
 
     /// Passes committed entries to the store. A membership change, and every entry after it, waits until the commit
@@ -196,107 +221,83 @@ impl Node {
     /// The wait prevents this sequence: Member A applies the removal of member B. B learns of that and shuts down for
     /// good. A crashes before its commit index is on disk, and restarts with B still among the voters. A may now wait
     /// forever for B's vote.
-    fn hand_out(&mut self, entries: Vec<CommittedEntry>, changes_members: bool) {
+    pub(super) fn hand_out(&mut self, replica: &mut Replica, entries: Vec<CommittedEntry>, changes_members: bool) {
         if changes_members {
             self.applies_held.push_back(HeldEntries { write_number: self.write_number, entries });
         } else if let Some(&HeldEntries { write_number, .. }) = self.applies_held.back() {
             self.applies_held.push_back(HeldEntries { write_number, entries });
         } else {
-            self.effects.push(Effect::Apply(entries));
+            replica.effects.push(Effect::Apply(entries));
         }
     }
 
     /// Sends the pending log writes to the disk, as `Effect::Persist`. Does nothing while the store is installing a
     /// snapshot.
-    pub(super) fn release_writes(&mut self) {
+    pub(super) fn release(&mut self, replica: &mut Replica) {
         if self.installing.is_some() {
             return;
         }
-        for write in &mut self.writes {
+        for write in &mut self.pending {
             if let Some(persist) = write.persist.take() {
-                self.effects.push(Effect::Persist(persist));
+                replica.effects.push(Effect::Persist(persist));
             }
         }
     }
 
-    /// Completes the writes up to `number`, and releases the messages and entries that waited for them.
-    pub(super) fn persisted(&mut self, number: u64) {
+    /// Completes the writes up to `number`, and releases the entries that waited for them. Returns the messages that
+    /// waited, or `None` if no pending write was completed.
+    pub(super) fn persisted(&mut self, replica: &mut Replica, number: u64) -> Option<Vec<RaftMessage>> {
         self.write_persisted = number;
         let mut messages = Vec::new();
         let mut round = None;
-        while self.writes.front().is_some_and(|write| write.number <= number)
-            && let Some(write) = self.writes.pop_front()
+        while self.pending.front().is_some_and(|write| write.number <= number)
+            && let Some(write) = self.pending.pop_front()
         {
             assert!(write.persist.is_none(), "write {} was never handed out", write.number);
-            self.writes_bytes -= write.bytes;
+            self.pending_bytes -= write.bytes;
             self.durable_term = self.durable_term.max(write.term);
             round = Some(write.round);
             messages.extend(write.messages);
         }
-        debug_assert!(!self.writes.is_empty() || self.writes_bytes == 0, "only writes in flight count as unwritten");
+        debug_assert!(!self.pending.is_empty() || self.pending_bytes == 0, "only writes in flight count as unwritten");
 
         while self.applies_held.front().is_some_and(|held| held.write_number <= number)
             && let Some(HeldEntries { entries, .. }) = self.applies_held.pop_front()
         {
-            self.effects.push(Effect::Apply(entries));
+            replica.effects.push(Effect::Apply(entries));
         }
 
-        let Some(round) = round else { return };
-        self.consensus.persisted(round);
+        replica.consensus.persisted(round?);
         // Report the store's applied index to Raft again. `Consensus::applied` caps the index at the last durable
         // entry, and more entries have just become durable.
-        self.consensus.applied(self.applied);
-        let persisted = self.consensus.persisted_index();
-        while self.batches_unpersisted.front().is_some_and(|&index| index <= persisted) {
-            self.batches_unpersisted.pop_front();
-        }
-        self.send(messages);
+        replica.consensus.applied(replica.applied);
+        Some(messages)
     }
 
-    /// Drops the oldest applied entries from the log in memory, until the remaining applied entries fit into
-    /// `log_bytes_max`.
-    ///
-    /// Entries that a follower needs after a snapshot are kept longer. They are dropped only if the applied entries
-    /// exceed [`CATCH_UP_FACTOR`] times that limit.
-    pub(super) fn trim(&mut self) {
-        let pinned = self.snapshots.pins.values().map(|pin| pin.index);
-        let keep_after = pinned.chain(self.snapshots.built.map(|built| built.index)).min();
-        self.consensus.trim(self.config.log_bytes_max, keep_after.unwrap_or(u64::MAX));
-        self.consensus.trim(self.config.log_bytes_max.saturating_mul(CATCH_UP_FACTOR), u64::MAX);
+    /// Records that the store has installed the Raft snapshot at `point`.
+    pub(super) fn installed(&mut self, point: &SnapshotPoint) {
+        let expected = self.installing.take();
+        assert_eq!(Some(point.index), expected.map(|point| point.index), "only the accepted snapshot is installed");
     }
 
-    /// Unpins the log entries that followers no longer need for catching up from a snapshot. Runs once per tick.
-    ///
-    /// A follower that was sent a snapshot needs the entries after it, so a `Pin` keeps `trim` from dropping them. The
-    /// pin is removed when the follower has caught up, has left the cluster, or has been silent for two election
-    /// timeouts.
-    ///
-    /// A newly built snapshot may not have been sent to any follower yet. The entries after it are kept for two
-    /// election timeouts.
-    pub(super) fn unpin_snapshots(&mut self) {
-        let consensus = &self.consensus;
-        let ticks = self.ticks;
-        let keep_ticks = 2 * self.config.election_ticks as u64;
-        let committed = std::mem::replace(&mut self.snapshots.committed, consensus.commit());
-        self.snapshots.pins.retain(|&to, pin| {
-            let Some(matched) = consensus.matched(to) else { return false };
-            if consensus.is_active(to) {
-                pin.heard = ticks;
-            }
-            pin.index = pin.index.max(matched);
-            matched < committed && ticks <= pin.heard + keep_ticks
-        });
-        self.snapshots.built.take_if(|built| ticks > built.tick + keep_ticks);
+    /// Returns whether the store is installing a Raft snapshot.
+    pub(super) fn is_installing(&self) -> bool {
+        self.installing.is_some()
     }
 
-    /// Lets the write-ahead log delete old entries from disk. An entry may go once the store's checkpoint includes it
-    /// and the log in memory has dropped it.
-    pub(super) fn truncate_log(&mut self) {
-        let up_to = self.checkpointed.min(self.consensus.first_index() - 1);
-        if up_to > self.truncated {
-            self.truncated = up_to;
-            self.effects.push(Effect::TruncateLog { up_to });
-        }
+    /// Returns whether a write waits for the disk.
+    pub(super) fn is_writing(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    /// Returns the sequence number of the newest durable write.
+    pub(super) fn durable_number(&self) -> u64 {
+        self.write_persisted
+    }
+
+    /// Returns the newest term that is on this member's disk.
+    pub(super) fn durable_term(&self) -> u64 {
+        self.durable_term
     }
 }
 

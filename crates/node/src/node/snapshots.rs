@@ -1,0 +1,137 @@
+//! Tracks the snapshots that are built for other members, and decides how much of the log stays in memory and on disk.
+//!
+//! The two belong together, because a follower that receives a snapshot also needs the entries after it.
+
+use super::replica::Replica;
+use crate::api::Effect;
+use std::collections::BTreeMap;
+
+/// While a follower catches up from a snapshot, the leader's log in memory may grow to this multiple of
+/// `log_bytes_max`. The follower needs all entries that are appended during the transfer. Without the extra room, the
+/// leader could drop them too early, and the follower would need one snapshot after another.
+const CATCH_UP_FACTOR: usize = 32;
+
+/// A snapshot that is ready to be sent.
+#[derive(Clone, Copy)]
+struct BuiltSnapshot {
+    /// Index of the last log entry that the snapshot contains.
+    index: u64,
+    /// The tick at which the snapshot became ready.
+    tick: u64,
+}
+
+/// Keeps log entries in memory for a follower that was sent a snapshot and has not caught up.
+struct Pin {
+    /// The follower needs the entries after this index.
+    index: u64,
+    /// The last tick at which the follower was active.
+    heard: u64,
+}
+
+/// The state of the snapshots that are built for followers, and of the log that they replace.
+#[derive(Default)]
+pub(super) struct Snapshots {
+    building: bool,
+    /// The followers that were sent a snapshot, by id. The log in memory keeps the entries that they need next.
+    pins: BTreeMap<u64, Pin>,
+    /// The commit index at the last tick. A follower whose log reaches this index has caught up after its snapshot, so
+    /// it is removed from `pins`.
+    committed: u64,
+    /// The newest snapshot that was built.
+    built: Option<BuiltSnapshot>,
+    /// Index of the store's newest durable checkpoint.
+    checkpointed: u64,
+    /// The write-ahead log may be deleted up to this index. It is the index of the latest [`Effect::TruncateLog`].
+    truncated: u64,
+}
+
+impl Snapshots {
+    pub(super) fn new(checkpointed: u64) -> Self {
+        Self { checkpointed, ..Self::default() }
+    }
+
+    /// Drops the oldest applied entries from the log in memory, until the remaining applied entries fit into
+    /// `log_bytes_max`.
+    ///
+    /// Entries that a follower needs after a snapshot are kept longer. They are dropped only if the applied entries
+    /// exceed [`CATCH_UP_FACTOR`] times that limit.
+    pub(super) fn trim(&self, replica: &mut Replica) {
+        let pinned = self.pins.values().map(|pin| pin.index);
+        let keep_after = pinned.chain(self.built.map(|built| built.index)).min();
+        replica.consensus.trim(replica.config.log_bytes_max, keep_after.unwrap_or(u64::MAX));
+        replica.consensus.trim(replica.config.log_bytes_max.saturating_mul(CATCH_UP_FACTOR), u64::MAX);
+    }
+
+    /// Unpins the log entries that followers no longer need for catching up from a snapshot. Runs once per tick.
+    ///
+    /// A follower that was sent a snapshot needs the entries after it, so a `Pin` keeps `trim` from dropping them. The
+    /// pin is removed when the follower has caught up, has left the cluster, or has been silent for two election
+    /// timeouts.
+    ///
+    /// A newly built snapshot may not have been sent to any follower yet. The entries after it are kept for two
+    /// election timeouts.
+    pub(super) fn unpin_unneeded(&mut self, replica: &Replica) {
+        let consensus = &replica.consensus;
+        let ticks = replica.ticks;
+        let keep_ticks = 2 * replica.config.election_ticks as u64;
+        let committed = std::mem::replace(&mut self.committed, consensus.commit());
+        self.pins.retain(|&to, pin| {
+            let Some(matched) = consensus.matched(to) else { return false };
+            if consensus.is_active(to) {
+                pin.heard = ticks;
+            }
+            pin.index = pin.index.max(matched);
+            matched < committed && ticks <= pin.heard + keep_ticks
+        });
+        self.built.take_if(|built| ticks > built.tick + keep_ticks);
+    }
+
+    /// Lets the write-ahead log delete old entries from disk. An entry may go once the store's checkpoint includes it
+    /// and the log in memory has dropped it.
+    pub(super) fn truncate_log(&mut self, replica: &mut Replica) {
+        let up_to = self.checkpointed.min(replica.consensus.first_index() - 1);
+        if up_to > self.truncated {
+            self.truncated = up_to;
+            replica.effects.push(Effect::TruncateLog { up_to });
+        }
+    }
+
+    /// Records that the store's checkpoint at `index` is durable.
+    pub(super) fn checkpointed(&mut self, replica: &mut Replica, index: u64) {
+        self.checkpointed = self.checkpointed.max(index);
+        self.truncate_log(replica);
+    }
+
+    /// Asks the store for a snapshot, unless it is building one.
+    pub(super) fn build(&mut self, replica: &mut Replica) {
+        if !std::mem::replace(&mut self.building, true) {
+            replica.effects.push(Effect::BuildSnapshot);
+        }
+    }
+
+    /// Records that the store could not build the snapshot.
+    pub(super) fn build_failed(&mut self) {
+        self.building = false;
+    }
+
+    /// Records that the snapshot at `index` is ready to be sent.
+    pub(super) fn built(&mut self, replica: &Replica, index: u64) {
+        self.building = false;
+        self.built = Some(BuiltSnapshot { index, tick: replica.ticks });
+    }
+
+    /// Keeps the entries after `index` for a follower that is sent a snapshot.
+    pub(super) fn pin(&mut self, replica: &Replica, to: u64, index: u64) {
+        self.pins.insert(to, Pin { index, heard: replica.ticks });
+    }
+
+    /// Stops keeping entries for a follower.
+    pub(super) fn unpin(&mut self, to: u64) {
+        self.pins.remove(&to);
+    }
+
+    /// Stops keeping entries for all followers.
+    pub(super) fn stop_leading(&mut self) {
+        self.pins.clear();
+    }
+}
