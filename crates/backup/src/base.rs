@@ -1,6 +1,6 @@
-//! A copy of the whole store in one object: what its checkpoint says, and all its records.
+//! Writes and reads a base: one object with a full copy of the store, that is its checkpoint and all its records.
 //!
-//! Owns both ways. Invariant: a copy is made while the store goes on, of one moment.
+//! Invariant: a copy shows the store at a single log index, although the store keeps changing during the upload.
 
 use crate::names::{BaseName, Name, folder};
 use crate::piece::{PieceError, Press, kind_of, put_message, take_message};
@@ -20,7 +20,7 @@ const PIECE_BYTES: usize = 4 << 20;
 /// Why no copy was made.
 #[derive(Debug, Error)]
 pub enum BaseError {
-    /// The place did not take it.
+    /// The object storage failed to store the copy.
     #[error(transparent)]
     ObjectStorage(#[from] StorageError),
     /// The store could not be read.
@@ -28,7 +28,8 @@ pub enum BaseError {
     Disk(#[from] DiskError),
 }
 
-/// Uploads a moment of the store, which was taken before `unix_s` ended. Returns the object's length.
+/// Uploads a copy of the store, and returns the object's length. `moment` must have been taken no later than the second
+/// `unix_s`.
 pub fn write(
     storage: &dyn ObjectStorage,
     order: &BackupOrder,

@@ -1,7 +1,8 @@
-//! Coverage: from a list of objects to the stretches of history that can be restored.
+//! Computes from a listing of objects which stretches of history can be restored.
 //!
-//! The uploader, `status`, `list`, `verify`, `restore` and `prune` all go by [`Run::stretches`]. Invariant: a moment is offered
-//! only if a copy of the store and all of the log between them are there.
+//! The uploader, `status`, `list`, `verify`, `restore` and `prune` all use [`Run::stretches`], so they agree.
+//! Invariant: a moment is offered only if the listing has an earlier copy of the store, and the whole log from that
+//! copy to the moment.
 
 use crate::manifest;
 use crate::names::{self, BaseName, LogName, Name, run_of};
@@ -13,9 +14,9 @@ use std::collections::BTreeMap;
 /// The objects of one order.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Run {
-    /// Its folder.
+    /// The name of the order's folder.
     pub folder: String,
-    /// `None`: the order is of release 0.2.0, or its manifest is lost.
+    /// The order's manifest. `None` if it is lost, or if release 0.2.0 wrote the order.
     pub manifest: Option<BackupManifest>,
     /// The copies that may be used, ascending.
     pub bases: Vec<BaseName>,
@@ -28,13 +29,13 @@ pub struct Run {
 /// A part of history of which every moment can be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stretch {
-    /// Where it begins.
+    /// The copy of the store with which the stretch begins.
     pub from: BaseName,
-    /// Its last entry.
+    /// Index of the stretch's last log entry.
     pub last: u64,
-    /// The revision there, or the newest one before that is known.
+    /// The revision at `last`. If the stretch is open, this is the newest revision that an object's name gives.
     pub revision: i64,
-    /// Whether it ends in entries whose revisions the names do not tell.
+    /// Whether the stretch ends in objects whose names give no revision.
     pub is_open: bool,
     /// The time up to which it has every change, s since 1970.
     pub until_s: i64,
@@ -47,7 +48,7 @@ impl Stretch {
     }
 }
 
-/// All orders in a list, oldest first and without manifests. Objects that are not ours are passed over.
+/// Groups a listing by order, oldest first. Reads no manifests, and ignores objects outside the folders of orders.
 pub fn runs(listed: Vec<Listed>) -> Vec<Run> {
     let mut runs: BTreeMap<String, Run> = BTreeMap::new();
     for object in listed {
@@ -95,7 +96,7 @@ pub fn list(storage: &dyn ObjectStorage, folder: &str) -> Result<Run, StorageErr
 }
 
 impl Run {
-    /// The history that it belongs to. An order without a manifest stands alone.
+    /// Returns the id of the order's lineage. An order without a manifest is a lineage of its own.
     pub fn lineage(&self) -> u64 {
         self.manifest.as_ref().map_or_else(|| run_of(&self.folder).unwrap_or(0), |manifest| manifest.lineage)
     }
@@ -110,7 +111,7 @@ impl Run {
         lineages.iter().any(|&lineage| self.lineage() == lineage || self.descends_from(lineage))
     }
 
-    /// The object with a name of this order.
+    /// Returns the listed object with this name. Panics if the order has no such object.
     pub fn object(&self, name: Name) -> &Listed {
         &self.objects[&name.path(&self.folder)]
     }
@@ -120,7 +121,7 @@ impl Run {
         self.bases.iter().copied().map(Name::Base).chain(self.logs.iter().copied().map(Name::Log))
     }
 
-    /// The same order, in which only some objects may be used.
+    /// Returns a copy of the order in which only the objects that pass `may_be_used` are usable.
     pub fn only(&self, may_be_used: impl Fn(&str) -> bool) -> Self {
         let mut run = self.clone();
         run.bases.retain(|&base| may_be_used(&Name::Base(base).path(&self.folder)));
@@ -141,7 +142,7 @@ impl Run {
         named.chain(self.manifest.as_ref().map(|manifest| manifest.index)).max().unwrap_or(0)
     }
 
-    /// The log from behind an entry on, as far as it has no gap, in as few objects as it takes.
+    /// Returns the shortest chain of log objects that continues after entry `index`, up to the first gap.
     pub fn behind(&self, index: u64) -> Vec<LogName> {
         let (mut chain, mut next, mut position) = (Vec::new(), index.saturating_add(1), 0);
         loop {
@@ -158,7 +159,7 @@ impl Run {
         }
     }
 
-    /// The stretches that are whole, oldest first.
+    /// Returns the stretches that can be restored, oldest first.
     pub fn stretches(&self) -> Vec<Stretch> {
         let mut stretches: Vec<Stretch> = Vec::new();
         for &from in &self.bases {

@@ -1,6 +1,6 @@
 //! Chooses the order and the copy that lead to a wanted moment, or says why there is none.
 //!
-//! Invariant: a plan never stands for another moment or another cluster than the wanted one without a [`Plan::doubt`].
+//! Invariant: a plan that may lead to another moment or cluster than the requested one says so in [`Plan::doubt`].
 
 use crate::catalog::{Run, Stretch};
 use crate::horizon::{self, Horizon};
@@ -14,20 +14,20 @@ use std::collections::BTreeSet;
 /// An order may go on for so long after the next one of its cluster has begun, s.
 const HAND_OVER_S_MAX: i64 = 5;
 
-/// The note on a time that the clocks make uncertain.
+/// The warning for a restore to a time that the members' clocks passed more than once.
 pub const WRONG_CLOCKS: &str =
     "The members' clocks were set back, so this time is uncertain. Check the result, or name a revision.";
 
-/// What is asked of a backup.
+/// A request for one moment of a backup.
 #[derive(Clone, Debug)]
 pub struct Selector {
     /// The moment.
     pub target: Target,
     /// The beginning of an order's name; empty: any.
     pub order: String,
-    /// The reader's time, s since 1970.
+    /// The current time, s since 1970.
     pub now_s: i64,
-    /// Objects that turned out to be of no use.
+    /// Objects that a plan must avoid, because an earlier attempt failed on them.
     pub excluded: BTreeSet<String>,
 }
 
@@ -36,17 +36,17 @@ pub struct Selector {
 pub struct Plan {
     /// The order, with the objects that may be used.
     pub run: Run,
-    /// The copy.
+    /// The copy of the store from which the restore starts.
     pub base: BaseName,
-    /// The stretch that it lies in.
+    /// The stretch that contains the copy and the moment.
     pub stretch: Stretch,
     /// The moment.
     pub target: Target,
-    /// For a time: the entries that are known to be earlier.
+    /// If the target is a time, the log position up to which all entries are known to be earlier.
     pub horizon: Option<Horizon>,
-    /// Why the result may not be all that was wanted.
+    /// A warning for the user if the result may differ from the requested moment.
     pub doubt: Option<String>,
-    /// Names other clusters that have used the place.
+    /// A note for the user if another cluster has backed up to the same storage.
     pub others: Option<String>,
 }
 
@@ -66,12 +66,12 @@ impl Plan {
 }
 
 impl Selector {
-    /// For a moment of any order.
+    /// Creates a selector that searches all orders.
     pub fn new(target: Target, now_s: i64) -> Self {
         Self { target, order: String::new(), now_s, excluded: BTreeSet::new() }
     }
 
-    /// Takes the newest order that has the moment. The error is for users.
+    /// Plans a restore from the newest order that has the moment. The error is a message for the user.
     pub fn plan(&self, runs: &[Run]) -> Result<Plan, String> {
         let runs: Vec<&Run> = runs.iter().filter(|run| run.folder.starts_with(&self.order)).collect();
         let Some(&newest) = runs.last() else {
@@ -203,7 +203,8 @@ fn covers(run: &Run, stretch: &Stretch, horizon: &Horizon, wanted_s: i64) -> boo
         && (stretch.until_s >= wanted_s || horizon.is_set_back || horizon::stamps(run).iter().any(reaches))
 }
 
-/// Whether another cluster was backed up at the same time as a lineage. One that follows its end is its successor.
+/// Returns whether another cluster was backed up at the same time as `lineage`. A cluster that began after the lineage
+/// ended is a successor, and does not count.
 pub fn has_rival(runs: &[&Run], lineage: u64, now_s: i64) -> bool {
     // A restored cluster knocks at the earlier orders of its kin, so those that are silent have ended.
     let was_asked = |run: &Run| {
@@ -241,7 +242,7 @@ fn signs_of_life(run: &Run, now_s: i64) -> impl Iterator<Item = i64> + '_ {
     stamps.chain(told)
 }
 
-/// The cluster of an order, as people read it.
+/// Describes the cluster that wrote an order, for messages.
 pub fn owner(run: &Run) -> String {
     match &run.manifest {
         Some(manifest) => format!("cluster {:x} (member {:?})", manifest.cluster_id, manifest.member_name),
@@ -254,7 +255,7 @@ fn end_of(run: &Run) -> String {
     last.map_or_else(String::new, |stretch| format!(", up to {}", moment(stretch.revision, stretch.until_s)))
 }
 
-/// A time as people read and type it.
+/// Formats a time in the form that `--to` accepts.
 pub fn time(unix_s: i64) -> String {
     Moment::of_unix_s(unix_s).to_seconds()
 }

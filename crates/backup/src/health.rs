@@ -1,4 +1,4 @@
-//! Whether the backup is safe, by what the members agree on. `ctl backup status` and the metrics both go by this.
+//! Derives the health of the backup from the replicated state, for both `ctl backup status` and the metrics.
 
 use crate::choice::time;
 
@@ -23,14 +23,14 @@ const SUPERSEDED: &str = "another cluster writes to this backup, so this one upl
 pub struct Health {
     /// Why the newest changes cannot be restored, and what to do.
     pub problem: Option<String>,
-    /// What puts no moment at risk yet.
+    /// Problems that do not keep the newest changes from being restored.
     pub warnings: Vec<String>,
     /// The age of the oldest change that may not be uploaded, s.
     pub waiting_s: i64,
 }
 
 impl Health {
-    /// `name_of` gives a member's name, or `None` if it is no member any more.
+    /// Evaluates the backup at `now_s`. `name_of` returns a member's name, or `None` if the member was removed.
     pub fn of(view: &BackupView, now_s: i64, name_of: impl Fn(u64) -> Option<String>) -> Self {
         let Some((order, mark)) = view.running() else { return Self::default() };
         let covered_s = latest_past([mark.covered_unix_s, mark.unix_s, order.unix_s], now_s);

@@ -1,23 +1,25 @@
-//! Finds the last object that is known to be earlier than a time, by the stamps in the names.
+//! Finds the last object that is known to be earlier than a given time, from the timestamps in the objects' names.
 //!
-//! The log gives the order, and a stamp is only a clock's word. So a stamp counts only while the stamps rise, and the first one that
-//! reaches the time ends the search. Where clocks passed the time twice, the earlier state is taken.
+//! The order of the log is reliable, but a clock may be wrong. So timestamps count only while they rise, and the first
+//! one that reaches the time ends the search. If the clocks passed the time twice, the search takes the earlier state.
 
 use crate::catalog::Run;
 use quorate_store::meta::times::SKEW_S_MAX;
 
-/// A stamp that is further beyond the time may come from a clock that was ahead, so the search goes on behind it, s. Otherwise one
-/// such stamp would hide every moment up to its date. The manifest tells where the clocks have really passed the time.
+/// How far a timestamp may lie beyond the requested time and still end the search, s.
+///
+/// A later timestamp may come from a clock that was ahead, and would otherwise hide every moment up to its date. The
+/// manifest records where the clocks really passed the time.
 pub(crate) const NEAR_S_MAX: i64 = 300;
 
-/// The place in a lineage up to which every entry is earlier than a time.
+/// The log position in a lineage up to which every entry is earlier than the requested time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Horizon {
-    /// The order.
+    /// The folder of the order that contains the position.
     pub(crate) folder: String,
-    /// The last such entry.
+    /// Index of the last entry that is known to be earlier.
     pub(crate) index: u64,
-    /// Behind this entry, the clocks pass the time again.
+    /// Index after which the clocks pass the time a second time; `u64::MAX` if they do not.
     pub(crate) last_index: u64,
     /// The latest time that the clocks had shown by then. A lower stamp on a later entry comes from a clock that was behind.
     pub(crate) floor_s: i64,
@@ -27,7 +29,7 @@ pub struct Horizon {
     pub(crate) follows_jump: bool,
 }
 
-/// An object's last entry, its stamp, and whether it has every change up to that stamp.
+/// Returns for each object its last index, its timestamp, and whether it has every change up to that timestamp.
 pub(crate) fn stamps(run: &Run) -> Vec<(u64, i64, bool)> {
     let bases = run.bases.iter().map(|base| (base.index, base.unix_s, true));
     let mut stamps: Vec<_> =

@@ -1,6 +1,6 @@
-//! Encryption with a key that the objects' keeper never sees.
+//! Derives keys and encrypts pieces with AES-256-GCM. The storage provider never sees a key.
 //!
-//! Owns how keys are derived and used. Invariant: no two pieces are encrypted with the same key, so a nonce is never needed.
+//! Invariant: each piece has a key of its own, derived from a random salt. That makes a constant nonce safe.
 
 use quorate_go_compat::saved;
 use rand::Rng;
@@ -12,9 +12,9 @@ const CONTEXT: &str = "quorate backup, key of all pieces, version 1";
 const ID_CONTEXT: &str = "quorate backup, id of a key, version 1";
 /// A shorter secret could be guessed.
 const SECRET_BYTES_MIN: usize = 32;
-/// Length of what draws a piece's key.
+/// Length of the salt from which a piece's key is derived.
 pub(crate) const SALT_BYTES: usize = 32;
-/// Length of the proof behind each piece.
+/// Length of the authentication tag or checksum that ends each piece.
 pub(crate) const TAG_BYTES: usize = 16;
 
 /// The key of a backup.
@@ -26,7 +26,8 @@ pub struct Key {
 }
 
 impl Key {
-    /// Of a file's contents. White space around them, a byte order mark and UTF-16 make no difference.
+    /// Derives the key from the contents of a key file. Surrounding white space, a byte order mark and UTF-16 make no
+    /// difference.
     pub fn of(contents: &[u8]) -> Result<Self, String> {
         let raw = contents.trim_ascii();
         if raw.len() < SECRET_BYTES_MIN {
@@ -45,7 +46,7 @@ impl Key {
         u64::from_le_bytes(*derived.first_chunk().expect("it has thirty-two bytes")).max(1)
     }
 
-    /// Returns the reading of the file that has this id, or else the same key.
+    /// Returns the interpretation of the key file that has this id. If none has it, returns the key unchanged.
     pub fn for_id(&self, id: u64) -> Self {
         self.each_reading().find(|key| key.id() == id).unwrap_or_else(|| self.clone())
     }
@@ -69,14 +70,14 @@ impl Key {
         LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key.as_bytes()).expect("the length is right"))
     }
 
-    /// Encrypts in place; the answer proves `head` and body.
+    /// Encrypts `body` in place, and returns the tag that authenticates `head` and `body`.
     pub(crate) fn seal(&self, salt: &[u8], head: &[u8], body: &mut [u8]) -> [u8; TAG_BYTES] {
         let nonce = Nonce::assume_unique_for_key([0; 12]);
         let tag = self.of_piece(salt).seal_in_place_separate_tag(nonce, Aad::from(head), body);
         tag.expect("a piece is not too long").as_ref().try_into().expect("a tag has sixteen bytes")
     }
 
-    /// Decrypts body and proof in place; `None`: another key, or other bytes.
+    /// Decrypts a body with its tag in place. Returns `None` if the key is wrong or the bytes were changed.
     pub(crate) fn open<'a>(&self, salt: &[u8], head: &[u8], sealed: &'a mut [u8]) -> Option<&'a [u8]> {
         let nonce = Nonce::assume_unique_for_key([0; 12]);
         self.of_piece(salt).open_in_place(nonce, Aad::from(head), sealed).ok().map(|body| &*body)
@@ -88,17 +89,17 @@ pub fn id_of(key: Option<&Key>) -> u64 {
     key.map_or(0, Key::id)
 }
 
-/// Whether this key, or the lack of one, is what an id asks for.
+/// Returns whether `key` has this id. The id 0 matches only the absence of a key.
 pub fn fits(key: Option<&Key>, id: u64) -> bool {
     key.map_or(0, |key| key.for_id(id).id()) == id
 }
 
-/// An id as people read it.
+/// Formats a key id for messages.
 pub fn describe(key_id: u64) -> String {
     if key_id == 0 { "no key".to_owned() } else { format!("key {key_id:016x}") }
 }
 
-/// The proof of a piece that is not encrypted.
+/// Returns the checksum that an unencrypted piece has in place of a tag.
 pub(crate) fn checksum(head: &[u8], body: &[u8]) -> [u8; TAG_BYTES] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(head).update(body);

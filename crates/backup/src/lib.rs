@@ -1,7 +1,16 @@
-//! Continuous backups: what is uploaded, by whom, how long it is kept, and the way back.
+//! Continuous backups: upload, choice of the uploading member, retention and restore.
 //!
-//! A backup is copies of the whole store and the log behind them. Since a store is a function of its log, that gives back
-//! every moment in between. Knows no clock, thread or socket: time comes in, and objects lie in a [`storage::ObjectStorage`].
+//! A backup consists of full copies of the store, and the log that follows them. The store is a function of its log, so
+//! every moment after a copy can be restored. The crate uses no clock, thread or socket: the caller passes in the time
+//! and a [`storage::ObjectStorage`].
+//!
+//! The modules share these words:
+//!
+//! - An **order** is the cluster's instruction to back up to a URL. Its objects lie in one folder, and its **run** is
+//!   its id.
+//! - A **lineage** is all orders of one history of a cluster.
+//! - A **base** is a full copy of the store.
+//! - A **mark** is the uploader's progress, which the cluster's log replicates.
 
 pub mod base;
 pub mod catalog;

@@ -1,6 +1,6 @@
-//! The manifest of an order: whose it is, which key it needs, how long it is kept and how far it goes.
+//! Reads and writes the manifest, which records an order's cluster, key, retention and newest entry.
 //!
-//! Without it nobody could tell that the newest objects are gone, or that an idle cluster was still backed up.
+//! A listing alone cannot show that the newest objects are missing, or that an idle cluster was still backed up.
 
 use crate::names::{self, run_of};
 use crate::piece::{Pieces, Press};

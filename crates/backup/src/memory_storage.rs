@@ -8,14 +8,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 /// How the next write or removal fails.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Fault {
-    /// It goes well.
+    /// The call succeeds.
     #[default]
     None,
-    /// Nothing happens, and the caller is told.
+    /// The call has no effect, and returns an error.
     Refused,
-    /// It happens, and the caller is told that it did not.
+    /// The call takes effect, but returns an error.
     AnswerLost,
-    /// Writes are refused, and removals go well.
+    /// Writes are refused, and removals succeed.
     Full,
 }
 
@@ -36,7 +36,7 @@ impl MemoryStorage {
         self.0.lock().expect("nobody panics with it")
     }
 
-    /// Lets changes fail from now on.
+    /// Sets the fault for all later writes and removals.
     pub fn fail(&self, fault: Fault) {
         self.state().fault = fault;
     }

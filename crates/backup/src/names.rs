@@ -1,4 +1,4 @@
-//! Names of objects: they tell what is inside, so that a list is enough to choose by.
+//! The names of objects. A name describes the content, so a restore can be planned from a listing.
 //!
 //! ```text
 //! 2026-12-24T10-15-00.000-5eed5eed5eed5eed/             one order: when it was given, and its run
@@ -17,10 +17,10 @@ const BASE: &str = "base";
 const LOG: &str = "log";
 const DIGITS: usize = 20;
 
-/// A copy of the store.
+/// The name of a copy of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BaseName {
-    /// The entry that it is behind.
+    /// Index of the last log entry that this copy contains.
     pub index: u64,
     /// The newest revision in it.
     pub revision: i64,
@@ -28,14 +28,14 @@ pub struct BaseName {
     pub unix_s: i64,
 }
 
-/// A part of the log.
+/// The name of an object with log entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogName {
     /// Its first entry.
     pub first: u64,
     /// Its last entry.
     pub last: u64,
-    /// The store's revision behind it; 0: not known.
+    /// The store's revision after the last entry; 0 if it is unknown.
     pub revision: i64,
     /// When it was uploaded, s since 1970.
     pub unix_s: i64,
@@ -55,7 +55,7 @@ pub fn folder(order: &BackupOrder) -> String {
     format!("{}-{:016x}", Moment::of_unix_s(order.unix_s).for_file_name(), order.run)
 }
 
-/// The lineage of an order. One of release 0.2.0 begins its own.
+/// Returns the lineage of an order. An order of release 0.2.0 has none recorded, and begins its own.
 pub fn lineage(order: &BackupOrder) -> u64 {
     if order.lineage == 0 { order.run } else { order.lineage }
 }
@@ -70,7 +70,7 @@ pub(crate) fn knock(folder: &str) -> String {
     format!("{folder}/trial/knock")
 }
 
-/// The run in a folder's name; `None`: it is none of an order.
+/// Parses the run out of a folder's name. Returns `None` if the folder is not that of an order.
 pub fn run_of(folder: &str) -> Option<u64> {
     let (begun, run) = folder.rsplit_once('-')?;
     let is_run = run.len() == 16 && Moment::is_for_file_name(begun);
@@ -90,7 +90,8 @@ impl Name {
         }
     }
 
-    /// Reads a whole name: the folder, and what the object is. `None`: it is not ours.
+    /// Parses a path into the order's folder and the object's name. Returns `None` unless it names a base or a log
+    /// object.
     pub fn read(path: &str) -> Option<(&str, Self)> {
         let mut parts = path.splitn(3, '/');
         let (folder, kind, name) = (parts.next()?, parts.next()?, parts.next()?);

@@ -1,6 +1,6 @@
-//! Reads one object, and holds it to its name: its order, its kind, its entries and its end.
+//! Reads one object, and checks that its order, kind, entries and end match its name.
 //!
-//! Restores and read-backs share this, so an object that passes one passes the other.
+//! Restores and read-backs share this code, so they find the same damage.
 
 use crate::key::Key;
 use crate::names::{Name, run_of};
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_proto::quoratepb::backup_piece::Kind;
 use quorate_proto::quoratepb::{BackupPiece, LogEntry};
 
-/// Read at once of an object, bytes.
+/// Number of bytes of an object that one request reads.
 pub(crate) const PART_BYTES: u64 = 8 << 20;
 
 /// The parts in which an object is read.
@@ -31,7 +31,7 @@ pub(crate) struct ObjectReader {
 }
 
 impl ObjectReader {
-    /// For an object with a name of ours.
+    /// Creates a reader. Panics unless `path` names a base or a log object.
     pub(crate) fn new(path: &str, key: Option<Key>) -> Self {
         let (folder, name) = Name::read(path).expect("only objects of a backup are read");
         let run = run_of(folder).expect("the name was read");
@@ -43,7 +43,7 @@ impl ObjectReader {
         self.pieces.add(bytes);
     }
 
-    /// The next piece and its body; `None`: not all of it is there.
+    /// Returns the head and body of the next piece, or `None` if more bytes are needed.
     pub(crate) fn next_piece(&mut self) -> Result<Option<(BackupPiece, Bytes)>, PieceError> {
         let Some((head, body)) = self.pieces.next_piece()? else { return Ok(None) };
         if head.run != self.run {
@@ -80,7 +80,7 @@ impl ObjectReader {
     }
 }
 
-/// The pieces of a part of the log with their entries, as far as the object is sound.
+/// Returns the pieces of a log object with their entries, up to the first damage.
 pub(crate) fn log_pieces(
     storage: &dyn ObjectStorage,
     object: &Listed,
@@ -99,7 +99,7 @@ pub(crate) fn log_pieces(
     Ok(pieces)
 }
 
-/// Reads an object back without using it, a part at a time.
+/// Verifies an uploaded object by reading it back, one part at a time.
 pub struct ReadBack {
     object: Listed,
     offset: u64,
@@ -107,7 +107,7 @@ pub struct ReadBack {
 }
 
 impl ReadBack {
-    /// For an object with a name of ours.
+    /// Starts a read-back. Panics unless `object` is a base or a log object.
     pub fn new(object: Listed, key: Option<Key>) -> Self {
         Self { reader: ObjectReader::new(&object.name, key), object, offset: 0 }
     }
@@ -122,7 +122,7 @@ impl ReadBack {
         self.object.bytes - self.offset
     }
 
-    /// Reads to the end, and returns the verdict.
+    /// Reads the rest of the object. The inner result says whether it is intact.
     pub fn finish(mut self, storage: &dyn ObjectStorage) -> Result<Result<(), PieceError>, StorageError> {
         loop {
             if let Some(verdict) = self.step(storage, PART_BYTES)? {

@@ -1,7 +1,8 @@
-//! Pieces, of which objects are made: a head, and a body that is compressed, proven and, with a key, encrypted.
+//! Encodes and decodes pieces, the units of which objects consist. A piece has a head and a compressed body, and is
+//! either encrypted or protected by a checksum. docs/formats-backup.md has the format.
 //!
-//! Does not own what bodies hold. Format: docs/formats-backup.md. Invariants: a piece says itself what it is, so that objects can be
-//! joined; whatever bytes are read, nothing panics and no memory is taken that a head only claims.
+//! Invariants: each piece describes itself, so objects can be concatenated. No input makes the decoder panic, or
+//! allocate much memory for a length that a head merely claims.
 
 use crate::key::{Key, TAG_BYTES, checksum, id_of};
 use bytes::{Bytes, BytesMut};
@@ -24,39 +25,39 @@ const BODY_BYTES_MAX: usize = 1 << 30;
 /// Memory that a body's own word gets it before its bytes are there.
 const CLAIMED_BYTES_MAX: u64 = 16 << 20;
 
-/// Why bytes are no piece.
+/// Why a piece cannot be decoded.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum PieceError {
-    /// They were changed, or never were one.
+    /// The bytes are corrupt, or are not a piece.
     #[error("it is damaged: {0}")]
     Damaged(&'static str),
-    /// A later release wrote them.
+    /// The piece has a format version that this release does not know.
     #[error("it has format version {0}, and this release reads version {FORMAT_VERSION}")]
     Version(u32),
-    /// They are encrypted.
+    /// The piece is encrypted, and no key was given.
     #[error("it is encrypted: give the key (--key-file)")]
     NoKey,
-    /// Anybody could have written it, and whoever gives a key trusts nobody else.
+    /// A key was given, but the piece is not encrypted. It is refused because it could be forged.
     #[error("it is not encrypted: leave out the key (--key-file) if that is how it was made")]
     NotEncrypted,
-    /// The key is another one, or the bytes were changed.
+    /// Decryption failed: the key is wrong, or the bytes were changed.
     #[error("the key does not fit, or it is damaged")]
     WrongKey,
     /// The piece names another key than the given one.
     #[error("the key does not fit: it needs key {needed:016x}, and the file holds key {given:016x}")]
     OtherKey {
-        /// The piece's.
+        /// Id of the key that encrypted the piece.
         needed: u64,
-        /// The reader's.
+        /// Id of the key that was given.
         given: u64,
     },
 }
 
 /// Makes pieces: compresses them, and encrypts them if there is a key.
 pub struct Press {
-    /// `None`: what is uploaded is not encrypted.
+    /// The encryption key, or `None` for an unencrypted backup.
     pub key: Option<Key>,
-    /// Must be secure where there is a key.
+    /// The source of salts. It must be seeded securely if there is a key.
     pub random: StdRng,
 }
 
@@ -88,7 +89,7 @@ impl Press {
     }
 }
 
-/// Cuts objects that arrive in any parts into pieces.
+/// A streaming decoder that splits the bytes of an object into pieces.
 #[derive(Default)]
 pub struct Pieces {
     key: Option<Key>,
@@ -96,7 +97,7 @@ pub struct Pieces {
 }
 
 impl Pieces {
-    /// With the key, if there is one.
+    /// Creates a decoder. With a key, it accepts only encrypted pieces.
     pub fn new(key: Option<Key>) -> Self {
         Self { key, pending: BytesMut::new() }
     }
@@ -106,7 +107,7 @@ impl Pieces {
         self.pending.extend_from_slice(bytes);
     }
 
-    /// The next piece and its body; `None`: not all of it is there.
+    /// Returns the head and body of the next piece, or `None` if more bytes are needed.
     pub fn next_piece(&mut self) -> Result<Option<(BackupPiece, Bytes)>, PieceError> {
         let Some(frame) = self.pending.first_chunk::<FRAME_BYTES>() else { return Ok(None) };
         let number = |offset: usize| u32::from_le_bytes([0, 1, 2, 3].map(|byte| frame[offset + byte]));
@@ -157,7 +158,7 @@ impl Pieces {
         Ok(Some((told, raw)))
     }
 
-    /// Whether all bytes were of whole pieces.
+    /// Returns whether all bytes so far were decoded.
     pub fn is_at_end(&self) -> bool {
         self.pending.is_empty()
     }
@@ -179,17 +180,17 @@ fn inflated(body: &[u8], raw_bytes: u64) -> Result<Bytes, PieceError> {
     Ok(raw.into())
 }
 
-/// Appends a message behind its length.
+/// Appends a length-prefixed message.
 pub(crate) fn put_message(list: &mut Vec<u8>, message: &impl Message) {
     message.encode_length_delimited(list).expect("a vector grows");
 }
 
-/// Takes the next message of such a list.
+/// Removes and decodes the first length-prefixed message of `list`.
 pub(crate) fn take_message<M: Message + Default>(list: &mut Bytes) -> Result<M, PieceError> {
     M::decode_length_delimited(list).map_err(|_| PieceError::Damaged("a body is no list of messages"))
 }
 
-/// A piece's kind, unless a later release made it.
+/// Returns a piece's kind. An unknown kind counts as damage.
 pub(crate) fn kind_of(head: &BackupPiece) -> Result<Kind, PieceError> {
     Kind::try_from(head.kind).map_err(|_| PieceError::Damaged("a piece is of no known kind"))
 }

@@ -1,7 +1,7 @@
 //! Applies the pieces of a log to a store, and stops at the wanted moment.
 //!
-//! Invariants: entries are applied as the members applied them. Wherever an uploader noted its store's digest, this one has the
-//! same. Nothing is applied that was written after the wanted moment.
+//! Invariants: entries are applied as the members applied them. Wherever an uploader recorded its store's digest, the
+//! restored store must have the same. Nothing is applied that was written after the wanted moment.
 
 use crate::choice::{Plan, Target};
 use crate::horizon::NEAR_S_MAX;
@@ -30,21 +30,22 @@ pub struct Reached {
     pub revision: i64,
     /// The time, s since 1970. It is up to a second late unless a time was asked for.
     pub unix_s: i64,
-    /// Digests that were compared.
+    /// Number of recorded digests that were compared with the restored store.
     pub compared: u64,
-    /// Those of them that differed.
+    /// Number of those digests that differed.
     pub differing: u64,
-    /// Whether the log has called entries later than the wanted time that a stamp called earlier.
+    /// Whether a time mark in the log dates entries after the wanted time, although their object's timestamp is
+    /// earlier.
     pub is_time_contradicted: bool,
 }
 
-/// Why no further piece is taken.
+/// Why the replay stops.
 pub(crate) enum Stop {
     /// The moment is reached.
     Reached,
     Piece(PieceError),
     Disk(DiskError),
-    /// The store is not what the uploader had at this revision.
+    /// The restored store differs from the uploader's at this revision.
     Differs(i64),
 }
 
@@ -60,7 +61,7 @@ impl From<DiskError> for Stop {
     }
 }
 
-/// Where the applying stands.
+/// The state of a replay.
 pub(crate) struct Replay {
     target: Target,
     /// The time up to which the backup has every change.
@@ -104,12 +105,13 @@ impl Replay {
         }
     }
 
-    /// The last entry that was taken.
+    /// Returns the index of the last entry that is applied or waits to be applied.
     pub(crate) fn position(&self, store: &Store) -> u64 {
         self.waiting.back().map_or_else(|| store.reader().applied_index(), |entry| entry.index)
     }
 
-    /// Learns from the names of the objects that follow. `all` also has those that others overlap. A time has its horizon instead.
+    /// Finds from the names of the coming `logs` which entries certainly belong to the wanted revision. `all` also has
+    /// the objects that those overlap. Does nothing for a time, where the horizon serves this purpose.
     pub(crate) fn look_ahead(&mut self, logs: &[LogName], all: &[LogName]) {
         let Target::Revision(wanted) = self.target else { return };
         let is_in_time = |log: &&LogName| (1..=wanted).contains(&log.revision);

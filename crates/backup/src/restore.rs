@@ -1,6 +1,7 @@
-//! From objects back to a store, as it was at one moment: the copy, then the log behind it.
+//! Restores a store as it was at one moment: loads a copy, then replays the log that follows it.
 //!
-//! [`crate::choice`] says which objects, and `replay` where to stop. Invariant: a restore reaches the planned moment, or fails.
+//! [`crate::choice`] selects the objects, and `replay` decides where to stop. Invariant: a restore reaches the planned
+//! moment, or fails.
 
 use crate::base::Reading;
 use crate::catalog::{self, Run};
@@ -31,16 +32,16 @@ const MAINTAIN_BYTES: usize = 8 << 20;
 /// Attempts without any progress: while a backup goes on, small objects are joined and removed.
 const ATTEMPTS_MAX: u32 = 3;
 
-/// Is told how many bytes of objects are read so far.
+/// A callback that receives the number of bytes read so far.
 pub type Progress<'a> = dyn FnMut(u64) + 'a;
 
 /// Why a backup cannot be read.
 #[derive(Debug, Error)]
 pub enum ReadError {
-    /// The place does not give it.
+    /// A call to the object storage failed.
     #[error(transparent)]
     ObjectStorage(#[from] StorageError),
-    /// The place does not give an object that it lists.
+    /// The storage lists an object, but fails to return it.
     #[error("{name}: {error}")]
     Unreadable {
         /// Its whole name.
@@ -59,7 +60,7 @@ pub enum ReadError {
     /// The records do not make a store, or the disk failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The log did not make the store again that the members had.
+    /// The restored store differs from the uploader's at this revision.
     #[error("what was restored differs from what the member had that uploaded revision {0}")]
     Differs(i64),
     /// The log ends, or has a gap, before the wanted moment.
@@ -67,7 +68,7 @@ pub enum ReadError {
     TooShort(i64),
 }
 
-/// A backup that is read.
+/// Reads the objects of a plan, and restores a store from them.
 pub struct Source<'a> {
     storage: &'a dyn ObjectStorage,
     key: Option<Key>,
@@ -76,22 +77,23 @@ pub struct Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    /// What a plan names.
+    /// Creates a reader for `plan`.
     pub fn new(storage: &'a dyn ObjectStorage, key: Option<Key>, plan: &'a Plan) -> Self {
         Self { storage, key, plan, accepts_differences: false }
     }
 
-    /// Goes on where the restored store is another one than the uploader had. That member may have been the wrong one.
+    /// Sets whether a restore continues when its digest differs from the uploader's. The uploader's store may have been
+    /// the corrupt one.
     pub fn accepting_differences(self, accepts_differences: bool) -> Self {
         Self { accepts_differences, ..self }
     }
 
-    /// The copy that it begins with.
+    /// Returns the copy of the store from which the restore starts.
     pub fn base(&self) -> &Listed {
         self.plan.run.object(Name::Base(self.plan.base))
     }
 
-    /// The object without which another plan might succeed.
+    /// Returns the object that caused `error`, if a plan without that object might succeed.
     pub fn culprit(&self, error: &ReadError) -> Option<String> {
         match error {
             ReadError::Object { name, reason: PieceError::Damaged(_) } => Some(name.clone()),
@@ -108,7 +110,8 @@ impl<'a> Source<'a> {
         self.plan.run.manifest.as_ref().is_some_and(|manifest| crate::key::fits(self.key.as_ref(), manifest.key_id))
     }
 
-    /// The index and the term of the last entry that it leads to, and the revision there. A copy's name has no term, which is then 0.
+    /// Returns the index, term and revision at the end of the plan's stretch. The term is 0 if the stretch has no log,
+    /// since a copy's name has no term.
     pub fn end(&self) -> Result<(u64, u64, i64), StorageError> {
         let Plan { run, stretch, .. } = self.plan;
         let mut end = (stretch.last, 0, stretch.revision);
@@ -121,7 +124,7 @@ impl<'a> Source<'a> {
         Ok(end)
     }
 
-    /// Makes a store of it, in the empty folder `home`.
+    /// Restores the store into the empty folder `home`.
     pub fn restore(
         &self,
         disk: Arc<dyn Disk>,
@@ -137,7 +140,7 @@ impl<'a> Source<'a> {
         Ok((store, reached))
     }
 
-    /// Puts the copy's records into `seed`; answers what else the store had.
+    /// Appends the copy's records to `seed`, and returns the copy's checkpoint.
     pub fn seed(&self, seed: &mut StoreSeed, progress: &mut Progress<'_>) -> Result<Checkpoint, ReadError> {
         let mut reading = Reading::default();
         self.read(&[self.base()], &mut 0, progress, |head, body| {
@@ -149,7 +152,8 @@ impl<'a> Source<'a> {
         reading.finish().map_err(|reason| ReadError::Object { name: self.base().name.clone(), reason })
     }
 
-    /// Applies the log behind the copy, up to the wanted moment. `progress` is told the bytes since the copy.
+    /// Applies the log that follows the copy, up to the wanted moment. `progress` receives the bytes of log read so
+    /// far.
     pub fn replay(&self, store: &mut Store, progress: &mut Progress<'_>) -> Result<Reached, ReadError> {
         let mut replay = Replay::new(self.plan, self.accepts_differences);
         let (mut run, mut done, mut attempts) = (self.plan.run.clone(), 0, 0);

@@ -1,7 +1,7 @@
-//! What of a backup may go.
+//! Decides which objects of a backup have expired, and removes them.
 //!
-//! Invariants: every moment that is to be kept can still be restored from what is left. Doubt about an object or about the clock
-//! only adds to what is kept. Members remove only objects of their own lineage, and of those that it descends from.
+//! Invariants: every moment within the retention can still be restored afterwards. Doubt about an object or about the
+//! clock keeps more objects, never fewer. Members remove only objects of their own lineage and its ancestors.
 
 use crate::catalog::{Run, survey};
 use crate::manifest::SILENCE_S_MAX;
@@ -16,18 +16,18 @@ const DAY_S: i64 = 24 * HOUR_S;
 /// Every revision of a week, each hour of a month, and each day of a year.
 pub const DEFAULT: BackupRetention = BackupRetention { all_s: 7 * DAY_S, hourly_s: 30 * DAY_S, daily_s: 365 * DAY_S };
 
-/// What a member's pruning came to.
+/// The result of a pruning.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pruned {
     /// How many objects it removed.
     pub objects: usize,
-    /// The keys of the lineage's orders that stay, oldest first.
+    /// Ids of the keys that the remaining orders need, oldest first.
     pub key_ids: Vec<u64>,
-    /// Why some objects are still there.
+    /// The last error of a removal, if one failed.
     pub failure: Option<StorageError>,
 }
 
-/// Everything by which a member prunes.
+/// The inputs of one pruning by a member.
 #[derive(Clone, Debug, Default)]
 pub struct Pruning {
     /// The running order.
@@ -41,7 +41,7 @@ pub struct Pruning {
 }
 
 impl Pruning {
-    /// Removes what need not be kept of the running order, and of the orders before it.
+    /// Removes the expired objects of the running order, and of the orders before it.
     pub fn run(&self, storage: &dyn ObjectStorage) -> Result<Pruned, StorageError> {
         let (order, folder) = (&self.order, names::folder(&self.order));
         let mut runs = survey(storage)?;
@@ -100,8 +100,8 @@ fn has_ended_before(run: &Run, order: &BackupOrder, now_s: i64) -> bool {
     run.manifest.as_ref().is_some_and(|manifest| manifest.has_ended || is_silent(manifest.covered_unix_s))
 }
 
-/// The objects of an order that nothing needs which is to be kept at `now_s`. Of an order that is still carried out the newest moment
-/// stays, however old it is: nothing has changed since.
+/// Returns the objects of an order that no retained moment needs at `now_s`. A running order keeps its newest moment at
+/// any age, since that is the cluster's current state.
 pub fn superfluous(run: &Run, is_running: bool, retention: &BackupRetention, now_s: i64) -> Vec<String> {
     // The first plan keeps the operator's moments if the doubted objects are sound after all, and the second one if they are not.
     let (mut bases, mut logs) = needed(run, is_running, retention, now_s);

@@ -1,13 +1,12 @@
-//! Where objects lie: a folder, a bucket, or memory.
+//! The interface to the place that stores a backup: a folder, a bucket, or memory.
 //!
-//! Owns what is expected of such a place. Invariant: an object appears whole or not at all, and may be written again with the same
-//! name.
+//! Every implementation must make an object appear atomically, and must allow it to be overwritten.
 
 use bytes::Bytes;
 use std::ops::Range;
 use thiserror::Error;
 
-/// The length of an object that is read without a listing, at most.
+/// The maximum length of an object that is read without a listing.
 pub const SMALL_BYTES_MAX: u64 = 1 << 20;
 
 /// Why a call to the object storage failed. No such error says that an object is damaged: only its bytes can show that.
@@ -21,10 +20,10 @@ pub enum StorageError {
     Refused(String),
 }
 
-/// An object that is there.
+/// An object in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// With its folders.
+    /// The object's path below the storage's URL.
     pub name: String,
     /// Its length.
     pub bytes: u64,
@@ -35,13 +34,13 @@ pub struct Listed {
 /// A part of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// The object.
+    /// The object's path.
     pub name: String,
-    /// Which bytes.
+    /// The range of bytes to read.
     pub range: Range<u64>,
 }
 
-/// The objects below one URL. Every call waits until it is done, or until it makes no progress.
+/// The objects below one URL. Every call blocks until it is done, or fails when it makes no progress.
 pub trait ObjectStorage: Send + Sync {
     /// Writes a whole object.
     fn put(&self, name: &str, bytes: Bytes) -> Result<(), StorageError>;
@@ -67,6 +66,6 @@ pub trait Upload {
     /// Appends bytes.
     fn write(&mut self, bytes: Bytes) -> Result<(), StorageError>;
 
-    /// Lets it appear.
+    /// Completes the upload, which makes the object visible.
     fn finish(self: Box<Self>) -> Result<(), StorageError>;
 }

@@ -1,4 +1,4 @@
-//! A moment of a backup, as people name it.
+//! Parses the moment to restore: the end of the backup, a revision or a time.
 
 use quorate_go_compat::{parse_duration, parse_time, quote, word};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 /// The moment that is wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// The newest one.
+    /// The newest moment in the backup.
     End,
     /// The last moment at which the store had this revision.
     Revision(i64),

@@ -1,4 +1,5 @@
-//! Proves that a member can use a place: it finds what another member wrote there, and can write, list, read and remove.
+//! Tests that a member can use a storage: it finds what another member wrote there, and can write, list, read and
+//! remove objects.
 
 use crate::storage::{ObjectStorage, StorageError};
 use bytes::Bytes;
@@ -18,7 +19,7 @@ pub fn begin(storage: &dyn ObjectStorage, trial: &BackupTrial) -> Result<(), Sto
     storage.put(&beacon(trial), contents(&beacon(trial)))
 }
 
-/// One member's part.
+/// Runs the test for one member.
 pub fn take_part(storage: &dyn ObjectStorage, trial: &BackupTrial, member: u64) -> Result<(), StorageError> {
     let failed = |text: &str| Err(StorageError::Refused(text.to_owned()));
     if storage.get(&beacon(trial))? != Some(contents(&beacon(trial))) {

@@ -1,8 +1,10 @@
-//! Makes a member's folder out of history from elsewhere.
+//! Builds a new member's data folder, for a restore, an import or a recovery.
 //!
-//! Owns the order: store, what is applied on top, what the new cluster is, the log. Invariants: a folder that could not be made
-//! whole is removed again, and one that nobody could remove any more says that it is not whole; what another process finished or
-//! still makes is never removed nor written to.
+//! The steps are: write the records, apply further log entries, set the new cluster's members and history, and begin
+//! the write-ahead log. Invariants:
+//!
+//! - A failed build removes its folder. A killed build leaves a marker file, which keeps a member from starting there.
+//! - A build never changes a folder that another process has finished or is still building.
 
 use crate::disk::{Durability, RealDisk, create_mark, create_new_folder_durably};
 use crate::fingerprint::fingerprint;
@@ -29,32 +31,33 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Changes the store that the records made.
+/// A step that changes the new store after its records are written, for example by replaying a log.
 pub type OnTop<'a> = Box<dyn FnOnce(&mut Store) -> anyhow::Result<()> + 'a>;
 
-/// What a folder is made of, beside its records.
+/// The inputs of a build, apart from the records and the checkpoint.
 #[derive(Default)]
 pub struct Plan<'a> {
-    /// Done on top.
+    /// Runs on the store after its records are written.
     pub on_top: Option<OnTop<'a>>,
-    /// Where the new log begins, index and term; `None`: where the store stands.
+    /// The index and term at which the new log begins. `None` keeps those of the store's last applied entry.
     pub position: Option<(u64, u64)>,
-    /// How the new history begins. The term of the data counts as the parent's, too.
+    /// How the new history begins. Its `parent_term` is raised to the store's applied term if that is higher.
     pub beginning: Beginning,
-    /// Whether the CORRUPT alarms of the old cluster end, because only what can be read was taken.
+    /// Whether to clear the old cluster's CORRUPT alarms, because only readable records were copied.
     pub ends_damage: bool,
 }
 
-/// What was made.
+/// The result of a build.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Built {
-    /// The store's own account.
+    /// The checkpoint of the new store.
     pub checkpoint: Checkpoint,
-    /// The newest revision before it was raised.
+    /// The newest revision of the data, before any revision bump.
     pub latest_revision: i64,
 }
 
-/// Refuses places that hold something, in etcdutl's words. What an interrupted restore or import left counts as nothing.
+/// Fails with etcdutl's message if the folders are occupied. The remains of an interrupted restore or import do not
+/// count.
 pub fn ensure_vacant(folders: &Folders) -> anyhow::Result<()> {
     let is_unfinished = folders.is_unfinished();
     if !is_unfinished && !is_vacant(&folders.data) {
@@ -74,7 +77,7 @@ fn wal_exists(wal: &Path) -> String {
     format!("wal-dir {:?} exists", wal.display().to_string())
 }
 
-/// Makes a folder. `seed` appends the records and says everything else.
+/// Builds a data folder. `seed` appends the records, and returns the checkpoint and the plan for the remaining steps.
 pub fn build<'a>(
     folders: &Folders,
     cluster: &NewCluster,
@@ -235,7 +238,7 @@ fn while_unfinished<T>(folders: &Folders, work: impl FnOnce() -> anyhow::Result<
     Ok(made)
 }
 
-/// Entries that are applied on top. `denied` counts their commands that are refused for lack of rights.
+/// Returns a step that applies `entries`. `denied` counts their commands that are refused for lack of rights.
 pub(crate) fn replay(entries: Vec<WalEntry>, denied: &Cell<u64>) -> Option<OnTop<'_>> {
     let apply = |store: &mut Store| {
         for WalEntry { index, term, batch } in entries {

@@ -1,7 +1,7 @@
-//! Judges a member's folder while no member runs on it.
+//! Checks the data folder of a stopped member for damage (`quorate utl check`).
 //!
-//! Reads every byte that counts and changes nothing. Invariant: each finding names a file, a place in it where there is
-//! one, and what can be done.
+//! The check reads the store and the log, and changes nothing. Each finding names a file, an offset if there is one,
+//! and a remedy.
 
 use crate::layout::{Folders, STORE};
 use crate::lock::ensure_unused;
@@ -12,20 +12,20 @@ use quorate_store::storage::disk::Disk;
 use quorate_store::storage::persist::verify;
 use std::sync::Arc;
 
-/// Something that is wrong.
+/// A problem in one file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// The file, below the data folder.
     pub file: String,
-    /// Where in it, bytes; `None`: all of it.
+    /// The byte offset of the problem, or `None` if it concerns the whole file.
     pub offset: Option<u64>,
-    /// What was found.
+    /// A description of the problem.
     pub what: String,
-    /// What can be done.
+    /// The next step for the operator.
     pub advice: String,
 }
 
-/// What was looked at, and what is wrong.
+/// The state of a data folder, and the problems found in it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// The member.
@@ -40,15 +40,15 @@ pub struct Report {
     pub commit_index: u64,
     /// The newest revision in the store.
     pub revision: i64,
-    /// -1: never compacted.
+    /// The revision of the last compaction, or -1 if there was none.
     pub compact_revision: i64,
-    /// Segments of the revision log.
+    /// Number of segments in the revision log.
     pub segments: u64,
-    /// Their bytes.
+    /// Total size of the segments, bytes.
     pub bytes: u64,
-    /// Records alive in them.
+    /// Number of live records in the segments.
     pub records: u64,
-    /// What is wrong.
+    /// The problems found; empty if the folder is intact.
     pub findings: Vec<Finding>,
 }
 
@@ -73,10 +73,10 @@ fn of_file(file: &str, what: &str, advice: &str) -> Finding {
     Finding { file: file.to_owned(), offset: None, what: what.to_owned(), advice: advice.to_owned() }
 }
 
-/// Looks at everything.
+/// Checks the store and the write-ahead log. Damage goes into the report, and is not an error.
 ///
 /// # Errors
-/// A folder that can't be judged: a running member's, or none of ours.
+/// Fails if the folder is unreadable, is in use, or is not a data folder of Quorate.
 pub fn check(folders: &Folders) -> anyhow::Result<Report> {
     let name = folders.data.display();
     anyhow::ensure!(folders.data.is_dir(), "{name} is no folder");

@@ -1,10 +1,10 @@
-//! The disk of the real world: files below one root folder of the operating system.
+//! Implements `Disk` with the operating system's files below one root folder.
 //!
-//! Owns nothing but the root's path, and the closing of files that were removed. The invariant: what `sync`, `sync_dir` and
-//! `create_folder` answer with success is on the disk, unless the user gave that up with `--unsafe-no-fsync`.
+//! Invariant: when `sync`, `sync_dir` or `create_folder` succeeds, the change is durable, unless `--unsafe-no-fsync` is
+//! set.
 //!
-//! The log's syncs are what callers wait for, and each waits for what else is on its way to the disk. So much that was written
-//! does not lie about until somebody syncs it, and deleted files do not free their space all at once.
+//! Clients wait for the log's fsync, which in turn waits for other work of the disk. To keep that wait short, large
+//! writes start their write-back at once, and a background thread frees deleted files in small steps.
 
 #[cfg(target_os = "linux")]
 mod page_cache;
@@ -43,21 +43,21 @@ const AHEAD_BYTES: u64 = 512 << 10;
 /// Whether syncs reach the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// They do.
+    /// Every sync is carried out.
     Synced,
-    /// They are left out (`--unsafe-no-fsync`).
+    /// Syncs are skipped (`--unsafe-no-fsync`).
     Unsynced,
 }
 
-/// Is told how long writes and syncs take.
+/// Receives the durations of writes and syncs, for metrics.
 pub trait DiskTimer: Send + Sync + std::fmt::Debug {
-    /// A write took so long.
+    /// Records the duration of a write.
     fn wrote(&self, took: Duration);
-    /// A sync took so long.
+    /// Records the duration of a sync.
     fn synced(&self, took: Duration);
 }
 
-/// A root folder.
+/// The files below one root folder.
 #[derive(Debug)]
 pub struct RealDisk {
     root: PathBuf,
@@ -71,7 +71,7 @@ impl RealDisk {
         Self { root: root.into(), durability, times: None }
     }
 
-    /// The same disk, its files' writes and syncs timed.
+    /// Makes the disk report the durations of its writes and syncs to `times`.
     pub fn timed(self, times: Arc<dyn DiskTimer>) -> Self {
         Self { times: Some(times), ..self }
     }
@@ -110,7 +110,7 @@ pub fn free_bytes(folder: &Path) -> Option<u64> {
     rustix::fs::statvfs(folder).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Creates a folder and those above it with the mode of data folders, each durable in its parent.
+/// Creates a folder and its missing ancestors with mode 0700, and syncs the parent of each.
 pub fn create_folder_durably(folder: &Path, durability: Durability) -> io::Result<()> {
     if folder.as_os_str().is_empty() || folder.is_dir() {
         return Ok(());
@@ -122,7 +122,7 @@ pub fn create_folder_durably(folder: &Path, durability: Durability) -> io::Resul
     }
 }
 
-/// The same for a folder that nobody else has made: one that exists is an error. Of several processes that try, one succeeds.
+/// Works like [`create_folder_durably`], but fails if the folder exists. So only one of several processes succeeds.
 pub fn create_new_folder_durably(folder: &Path, durability: Durability) -> io::Result<()> {
     create_folder_durably(folder.parent().unwrap_or(Path::new("")), durability)?;
     fs::DirBuilder::new().mode(FOLDER_MODE).create(folder)?;
@@ -172,7 +172,7 @@ fn graver(first: io::Result<()>, second: io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// Makes an empty file whose name says something, durable when this returns; answers its folder.
+/// Creates an empty marker file durably, and returns its open parent folder.
 pub(crate) fn create_mark(path: &Path) -> io::Result<File> {
     File::create(path)?.sync_all()?;
     let folder = File::open(path.parent().unwrap_or(Path::new(".")))?;

@@ -1,8 +1,9 @@
-//! A new member's folder out of a backup of a running cluster, and of what is changed there while it is made.
+//! Builds a data folder from the snapshot of a running cluster, and from the changes that follow the snapshot.
 //!
-//! Owns the way into the folder; where changes come from is the caller's. Invariants: revisions, and the order within each, are the
-//! cluster's own, so that its watchers can go on here; two folders get the same seed exactly if clients find the same data in both,
-//! however much of the history came with the backup.
+//! The caller supplies both through a [`Feed`]. Invariants:
+//!
+//! - Revisions, and the order of changes within each, stay those of the source, so its watchers can resume here.
+//! - Two folders get the same seed exactly if clients find the same data in both, whenever their snapshots were taken.
 
 use crate::build::{Built, Plan, build};
 use crate::history_digest::HistoryDigest;
@@ -23,9 +24,9 @@ use std::path::Path;
 pub trait Feed {
     /// Writes a backup of the cluster to this path, which is in the new folder.
     fn download(&mut self, path: &Path) -> anyhow::Result<()>;
-    /// Is told what the backup holds beside its records.
+    /// Receives the backup's checkpoint once the records are copied.
     fn copied(&mut self, backup: &Checkpoint);
-    /// Returns what happened next, from the revision after the backup's on.
+    /// Returns the next changes, starting at the revision after the backup's.
     fn next(&mut self) -> anyhow::Result<Next>;
 }
 
@@ -34,7 +35,7 @@ pub trait Feed {
 pub enum Next {
     /// Whole revisions, in order.
     Changes(Vec<Change>),
-    /// That was all.
+    /// No more changes follow.
     End(End),
 }
 
@@ -49,14 +50,14 @@ pub struct Change {
     pub key_value: Bytes,
 }
 
-/// The state of the cluster at the end, as far as no change tells it.
+/// The final state of the source cluster that the changes do not carry.
 #[derive(Clone, Debug, PartialEq)]
 pub struct End {
     /// The newest revision.
     pub revision: i64,
     /// The cluster's term.
     pub term: u64,
-    /// Older revisions are gone.
+    /// The revision of the last compaction.
     pub compact_revision: i64,
     /// The number of keys, which the folder must have, too.
     pub keys: u64,
@@ -66,7 +67,7 @@ pub struct End {
     pub alarms: Vec<AlarmMember>,
 }
 
-/// Makes the folder.
+/// Builds the folder from `feed`, and returns when the feed has ended.
 pub fn follow(folders: &Folders, cluster: &NewCluster, feed: &mut dyn Feed) -> anyhow::Result<Built> {
     let position = Some((cluster.members.len() as u64, 1));
     build(folders, cluster, |seed| {
@@ -100,7 +101,7 @@ pub fn follow(folders: &Folders, cluster: &NewCluster, feed: &mut dyn Feed) -> a
     })
 }
 
-/// Everything but the records of a backup that a member has sent.
+/// Verifies a snapshot file, and returns its checkpoint without reading the records into a store.
 pub fn read_backup(file: &Path) -> anyhow::Result<Checkpoint> {
     Ok(open_backup(file, HashCheck::Required)?.1.checkpoint)
 }

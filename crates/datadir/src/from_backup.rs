@@ -1,6 +1,6 @@
-//! A moment of a continuous backup into a store, or into a new member's folder.
+//! Restores a moment of a continuous backup into a store, or into a new member's folder.
 //!
-//! Invariant: another object takes the place of one that fails only if the moment stays the same.
+//! Invariant: if an object fails, the restore tries other objects only if they lead to the same moment.
 
 use crate::build::{Built, Plan as FolderPlan, build};
 use crate::initial_cluster::NewCluster;
@@ -17,16 +17,16 @@ use std::cell::{Cell, RefCell};
 
 /// A moment that was found in a backup.
 pub struct RestorePoint {
-    /// The place.
+    /// The storage that holds the backup.
     pub storage: Box<dyn ObjectStorage>,
     /// All orders there, oldest first.
     pub runs: Vec<Run>,
-    /// The reader's key.
+    /// The key that decrypts the backup, if one was given.
     pub key: Option<Key>,
     selector: Selector,
     /// The objects that lead to the moment.
     pub plan: Plan,
-    /// Whether what other members had is no reason to stop.
+    /// Whether the restore continues when its digest differs from one that a member recorded.
     pub accepts_differences: bool,
 }
 
@@ -45,12 +45,12 @@ impl Outcome {
         format!("revision {revision} as of {}, of {}, from order {}", time(unix_s), owner(run), run.folder)
     }
 
-    /// Why the result may not be all that was wanted.
+    /// Returns a warning if the result may differ from the requested moment.
     pub fn doubt(&self) -> Option<String> {
         self.plan.doubt.clone().or_else(|| self.reached.is_time_contradicted.then(|| WRONG_CLOCKS.to_owned()))
     }
 
-    /// Sentences on what the user may not expect.
+    /// Returns all warnings and notes for the user.
     pub fn notes(&self) -> Vec<String> {
         let Reached { compared, differing, .. } = self.reached;
         let differs = (differing > 0).then(|| {
@@ -68,7 +68,7 @@ impl RestorePoint {
         Ok(Self { storage, runs, key, selector, plan, accepts_differences: false })
     }
 
-    /// The orders of the chosen lineage whose names begin so, with all their objects.
+    /// Returns the orders of the chosen lineage whose names begin with `order`.
     pub fn lineage<'a>(&'a self, order: &'a str) -> impl Iterator<Item = &'a Run> {
         self.runs.iter().filter(move |run| run.lineage() == self.plan.run.lineage() && run.folder.starts_with(order))
     }
@@ -78,8 +78,8 @@ impl RestorePoint {
         Source::new(&*self.storage, self.key.clone(), &self.plan).accepting_differences(self.accepts_differences)
     }
 
-    /// Restores in one way or another. If an object is damaged or unreadable, or leads to another store than the members had, others
-    /// take its place, and `tell` hears of it.
+    /// Runs `attempt` on the plan. If an object is damaged or unreadable, or leads to a wrong digest, reports that to
+    /// `tell` and retries with a plan that avoids the object.
     pub fn restore<T>(
         &mut self,
         tell: &mut dyn FnMut(String),

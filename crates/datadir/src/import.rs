@@ -1,7 +1,7 @@
-//! The data folder of a stopped real etcd into a new folder of ours.
+//! Imports the data folder of a stopped etcd into a new folder of Quorate.
 //!
-//! Owns the joining of its data file with what its log holds beyond it. Invariant: every entry that etcd called committed
-//! arrives; nothing of the old folder is changed.
+//! The import copies etcd's backend file, and then replays the entries of etcd's log that the file lacks. Invariants:
+//! every entry that etcd recorded as committed is imported, and the old folder is not changed.
 
 use crate::build::{Built, Plan, build, replay};
 use crate::initial_cluster::NewCluster;
@@ -21,18 +21,19 @@ use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::time::SystemTime;
 
-/// What was taken over.
+/// The result of an import.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Imported {
     /// The folder.
     pub built: Built,
-    /// Records of the data file.
+    /// Number of records copied from the backend file.
     pub records: u64,
-    /// Entries that came from the log.
+    /// Number of entries replayed from the log.
     pub replayed: u64,
-    /// Those among them that the log did not know to be committed; they may have been acknowledged.
+    /// Number of replayed entries that were not known to be committed. They may have been acknowledged.
     pub uncommitted: u64,
-    /// Those among them that were refused for lack of rights. Older releases of etcd check less, and may have carried them out.
+    /// Number of replayed commands that were refused for lack of rights. Older releases of etcd check less, and may
+    /// have carried them out.
     pub denied: u64,
     /// Whether the old cluster had other voters, which may have gone on without this member.
     pub has_other_voters: bool,

@@ -1,21 +1,21 @@
-//! The members that a restored cluster begins with, as `--initial-cluster` names them to the offline tools.
+//! Parses and validates `--initial-cluster` for the offline tools.
 //!
-//! Owns reading that text and judging it, in etcdutl's words (a server's own start has its own). Invariant: URLs of a
-//! member are valid, sorted, and there once.
+//! The errors are etcdutl's, which differ from the server's. Invariant: a member's URLs are valid and sorted, and no
+//! URL occurs twice.
 
 use crate::member_ids::{cluster_id, member_id};
 use quorate_go_compat::urls;
 use quorate_proto::etcdserverpb::Member;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The members of a new cluster, and which of them is made.
+/// The members of a new cluster, and the one whose folder is being built.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewCluster {
-    /// All members, by their ids.
+    /// All members, sorted by id.
     pub members: Vec<Member>,
-    /// This one.
+    /// Id of the member whose folder is being built. It must be among `members`.
     pub member_id: u64,
-    /// The cluster.
+    /// Id of the new cluster.
     pub cluster_id: u64,
 }
 
@@ -48,9 +48,10 @@ fn pairs(cluster: &BTreeMap<&str, Vec<String>>) -> String {
 }
 
 impl NewCluster {
-    /// `a=http://x:1,a=http://x:2,b=http://y:1`, of which `name`, reached at `advertised`, is this member.
+    /// Parses a list such as `a=http://x:1,a=http://x:2,b=http://y:1`. `name` and `advertised` are this member's name
+    /// and peer URLs.
     ///
-    /// Refuses in etcdutl's words.
+    /// The error is etcdutl's message.
     pub fn parse(cluster: &str, token: &str, name: &str, advertised: &str) -> Result<Self, String> {
         let advertised = checked(&advertised.split(',').collect::<Vec<_>>())?;
         let mut listed: BTreeMap<&str, Vec<&str>> = BTreeMap::new();

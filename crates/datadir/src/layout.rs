@@ -10,9 +10,9 @@ use std::ffi::OsStr;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// The folder that holds everything, in the data folder.
+/// Name of the subfolder of the data folder that holds the member's files.
 pub const MEMBER: &str = "member";
-/// The store, in the member's folder.
+/// Name of the store's subfolder in the member's folder.
 pub const STORE: &str = "store";
 /// The log, in the member's folder; `--wal-dir` is that folder itself, wherever it lies.
 const WAL: &str = "wal";
@@ -21,19 +21,19 @@ const WAL: &str = "wal";
 const NOTE_FOR_SCRIPTS: &str = "This file only tells start scripts that a member of Quorate has data in this folder. It holds no data, \
                                 and a copy of it is no backup: use `etcdctl snapshot save`.\n";
 
-/// A segment of the log, bytes. The log keeps one that grows and up to two spares beside what followers may need, so this
-/// is what an idle member's log costs, three times.
+/// Size of a segment of the write-ahead log. An idle member's log takes up to three times as much: one active segment
+/// and two spares, apart from the segments that followers may need.
 pub const WAL_SEGMENT_BYTES: u64 = 16 << 20;
-/// A segment of the revision log, bytes: what one rewriting moves at the most.
+/// Size of a segment of the revision log. It bounds the bytes that one rewrite moves.
 pub const REVISION_SEGMENT_BYTES: u32 = 16 << 20;
-/// Revisions kept in memory before they are written to their file, bytes.
+/// Size of the revision log's write buffer.
 pub const REVISION_BUFFER_BYTES: usize = 256 << 10;
 
 /// Sizes of the revision log.
 pub const REVISION_LOG: RevLogConfig =
     RevLogConfig { segment_bytes: REVISION_SEGMENT_BYTES, buffer_bytes: REVISION_BUFFER_BYTES };
 
-/// How the log is written by what runs offline.
+/// Returns the settings with which the offline tools write a log.
 pub fn wal_config() -> WalConfig {
     WalConfig { segment_bytes: WAL_SEGMENT_BYTES, sync: true, keeps_spares: true, mark_seed: rand::random() }
 }
@@ -58,14 +58,15 @@ impl Folders {
         self.data.join(MEMBER)
     }
 
-    /// The folder of the log's files. A log that lies a level below `--wal-dir`, where it began with release 0.1.0, goes on there.
+    /// Returns the folder of the log's files. Release 0.1.0 put the log one level below `--wal-dir`; such a log stays
+    /// there.
     pub fn wal_folder(&self) -> PathBuf {
         let Some(folder) = &self.wal else { return self.member().join(WAL) };
         let below = folder.join(WAL);
         if !has_log(folder) && has_log(&below) { below } else { folder.clone() }
     }
 
-    /// The same as the folder above it, and its name there, which the log's messages begin with.
+    /// Splits the log's folder into its parent and its name. The log's error messages begin with that name.
     pub fn wal_parts(&self) -> (PathBuf, String) {
         let folder = self.wal_folder();
         match (folder.parent(), folder.file_name().and_then(OsStr::to_str)) {
@@ -79,12 +80,12 @@ impl Folders {
         self.member().join("begun")
     }
 
-    /// Whether the member had a log.
+    /// Returns whether the member has ever had a log. If so, its store must not be used without one.
     pub fn has_begun(&self) -> bool {
         self.begun().exists()
     }
 
-    /// Says that the member has a log now, durably.
+    /// Records durably that the member has a log.
     pub fn mark_begun(&self) -> anyhow::Result<()> {
         if !self.has_begun() {
             create_mark(&self.begun()).with_context(|| format!("cannot write {}", self.begun().display()))?;
@@ -118,7 +119,7 @@ impl Folders {
         }
     }
 
-    /// The file that only takes room, which a start without any gives up.
+    /// Returns the path of the file that reserves disk space. A member that starts on a full disk gives it up.
     pub fn reserve(&self) -> PathBuf {
         self.member().join("reserve")
     }
@@ -128,7 +129,7 @@ impl Folders {
         has_log(&self.wal_folder())
     }
 
-    /// Refuses folders that this process may not read: they would pass for absent ones.
+    /// Fails if this process may not read the folders, which would otherwise be mistaken for missing ones.
     pub fn ensure_readable(&self) -> anyhow::Result<()> {
         for folder in [self.data.clone(), self.member(), self.member().join(STORE), self.wal_folder()] {
             let opened = std::fs::read_dir(&folder);
@@ -177,7 +178,8 @@ impl Folders {
         self.member().join("download")
     }
 
-    /// Refuses a folder that holds something, but no member: a new one would begin with nothing beside the data that somebody meant.
+    /// Fails if the folder is unreadable, unfinished or etcd's. A member would otherwise start empty beside the data
+    /// that the operator meant it to use.
     pub fn ensure_usable(&self) -> anyhow::Result<()> {
         let name = self.data.display();
         self.ensure_readable()?;

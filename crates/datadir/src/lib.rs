@@ -1,8 +1,7 @@
-//! A member's data folder: where its parts lie, who may use it, and what makes and judges one while no member runs.
+//! A member's data folder: its layout, its lock, the real disk, and the offline restore, import, recovery and check.
 //!
-//! Owns the layout, the lock, the real disk, and the offline work: restore, import, recovery, check. Does not own the
-//! formats of the parts (`store`, `node`, `backend`), nor words for users (`cli`). Invariant: a folder that is being made
-//! becomes one that starts only by its last step, and a folder that is read is never changed.
+//! The file formats belong to `store`, `node` and `etcd-files`, and the commands to `cli`. Invariants: a member can
+//! start on a new folder only after the last step of its build, and a source folder is never changed.
 
 pub mod build;
 pub mod check;

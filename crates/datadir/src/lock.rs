@@ -1,6 +1,7 @@
 //! Keeps every other process out of a folder.
 //!
-//! Invariants: the lock ends with the process, whatever becomes of it; it is always that of the file that other processes find.
+//! Invariants: the lock is released however the process ends. The locked file is the one at the lock's path, never one
+//! that was removed meanwhile.
 
 use crate::disk::{Durability, create_folder_durably};
 use anyhow::{Context, bail};
@@ -17,13 +18,13 @@ const LOCK_WAIT: Duration = Duration::from_secs(1);
 /// Pause between two attempts.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Creates a folder and keeps every other process out of it while the answer lives. Fails when another one uses it for longer
-/// than a moment.
+/// Creates a folder, and locks it until the returned file is dropped. Fails if another process holds the lock for more
+/// than a second.
 pub fn lock_folder(folder: &Path, durability: Durability) -> anyhow::Result<File> {
     lock_folder_while(folder, durability, &mut |waited| waited < LOCK_WAIT)
 }
 
-/// Like [`lock_folder`], for as long as `goes_on` wants to wait; it is asked again and again, with the time so far.
+/// Works like [`lock_folder`], but retries while `goes_on` returns true for the time waited so far.
 pub fn lock_folder_while(
     folder: &Path,
     durability: Durability,

@@ -2,7 +2,7 @@
 
 use sha1::{Digest, Sha1};
 
-/// A member's id: of its sorted peer URLs and the cluster's token.
+/// Derives a member's id from its sorted peer URLs and the cluster's token.
 pub fn member_id(peer_urls: &[String], token: &str) -> u64 {
     let mut sorted: Vec<&str> = peer_urls.iter().map(String::as_str).collect();
     sorted.sort_unstable();
@@ -14,13 +14,13 @@ pub fn member_id(peer_urls: &[String], token: &str) -> u64 {
     first_eight(&hash.finalize())
 }
 
-/// The id of a member that is added to a running cluster: of its peer URLs and the second of its addition, so that a
-/// member that comes again is another one.
+/// Derives the id of a member that joins a running cluster from its peer URLs and the time. So a member that is added
+/// again gets a new id.
 pub fn added_member_id(peer_urls: &[String], unix_seconds: u64) -> u64 {
     member_id(peer_urls, &unix_seconds.to_string())
 }
 
-/// A cluster's id: of its first members' ids.
+/// Derives a cluster's id from the ids of its first members.
 pub fn cluster_id(member_ids: &[u64]) -> u64 {
     let mut sorted = member_ids.to_vec();
     sorted.sort_unstable();

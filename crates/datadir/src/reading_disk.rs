@@ -1,7 +1,7 @@
-//! A disk that is read and never changed: what offline tools see of a folder that must stay as it is.
+//! A read-only disk, for offline tools that must leave a folder unchanged.
 //!
-//! Opening a store or a log tidies up: it cuts tails, removes leftovers, syncs. All that is passed over here, and those
-//! who open see the files as they are. Creating a file is refused, so nothing can be built on it.
+//! Opening a store or a log truncates torn tails, removes leftover files and syncs. This disk ignores those calls. It
+//! refuses to create files, so code that really needs to write fails.
 
 use crate::disk::{Durability, RealDisk, read_at};
 use quorate_store::storage::disk::{Disk, DiskFile};
@@ -10,12 +10,12 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// A root folder, for reading.
+/// A read-only view of the files below a root folder.
 #[derive(Debug)]
 pub struct ReadingDisk(RealDisk);
 
 impl ReadingDisk {
-    /// What lies below `root`.
+    /// Creates a view of `root`.
     pub fn new(root: impl Into<PathBuf>) -> Self {
         Self(RealDisk::new(root, Durability::Unsynced))
     }
@@ -63,7 +63,7 @@ impl Disk for ReadingDisk {
     }
 }
 
-/// A file, for reading.
+/// A read-only file, which ignores writes.
 pub struct ReadingFile(File);
 
 impl ReadingFile {

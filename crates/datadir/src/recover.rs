@@ -40,7 +40,7 @@ pub struct Outlook {
     pub revision: i64,
     /// The number of applied entries that were not known to be committed.
     pub uncommitted: u64,
-    /// The members that the new cluster has no more: ids, names and peer URLs.
+    /// The id, name and peer URLs of each old member that the new cluster drops.
     pub members_lost: Vec<(u64, String, String)>,
     /// The number of keys in the new store.
     pub keys: u64,
@@ -48,7 +48,7 @@ pub struct Outlook {
     pub leases: u64,
     /// Whether the log may have had later entries.
     pub log_end: LogEnd,
-    /// What of the store cannot be read.
+    /// The parts of the store that cannot be read.
     pub losses: Losses,
 }
 
@@ -69,7 +69,7 @@ pub fn survey(folders: &Folders) -> anyhow::Result<Survivor> {
     Ok(Survivor { store, log: log.with_context(|| format!("in {}", folders.wal_folder().display()))? })
 }
 
-/// Opens a folder for reading whose member may run. What the member wrote before this began is there.
+/// Opens the folder of a member that may be running. The result has everything that the member wrote before this call.
 pub fn survey_in_use(folders: &Folders) -> anyhow::Result<Survivor> {
     ensure_store(folders)?;
     let mut attempts = 1;
@@ -110,7 +110,7 @@ impl Survivor {
         self.log.identity.cluster_id
     }
 
-    /// The old member's own name and peer URLs; empty where nobody knows.
+    /// Returns the old member's name and peer URLs, which are empty if they are unknown.
     pub fn member(&self) -> (String, Vec<String>) {
         self.own().map(|member| (member.name.clone(), member.peer_ur_ls.clone())).unwrap_or_default()
     }

@@ -1,7 +1,7 @@
-//! A backup (ours or real etcd's) into a new member's folder.
+//! Restores a snapshot file of Quorate or etcd into a new member's folder.
 //!
-//! Owns the checks of the file in front of it. Invariant: a file whose checksum is wrong, or missing when it must be
-//! there, makes nothing.
+//! The file is verified before the build begins. So a wrong or missing checksum creates no folder, unless the user
+//! skips that check.
 
 use crate::build::{Built, Plan, build};
 use crate::initial_cluster::NewCluster;
@@ -24,10 +24,10 @@ const SUM_MODULUS: u64 = 512;
 /// Read at once for the checksum, bytes.
 const BLOCK_BYTES: usize = 1 << 20;
 
-/// Whether a backup's checksum is looked at.
+/// Whether a snapshot's checksum is verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HashCheck {
-    /// It must be there, and right.
+    /// The checksum must be present and correct.
     Required,
     /// `--skip-hash-check`: for files copied out of a data folder.
     Skipped,
@@ -66,7 +66,7 @@ fn numbers(bytes: &[u8]) -> String {
     format!("[{}]", bytes.iter().map(u8::to_string).collect::<Vec<_>>().join(" "))
 }
 
-/// The checkpoint of what a file holds. Members and position are the new cluster's.
+/// Returns the checkpoint for a snapshot's content, without the old cluster's members and version.
 pub(crate) fn checkpoint_of(content: Content, taken: Taken) -> Checkpoint {
     Checkpoint {
         revision: taken.revision.max(content.checkpoint.compact_revision).max(FIRST_REVISION),

@@ -1,4 +1,4 @@
-//! The switch of a member to another history: its present data is put aside, and a prepared folder or nothing takes its place.
+//! Switches a member to another history: moves its data aside, and moves the prepared folder in if there is one.
 //!
 //! Everything lies inside the data folder and the log's folder, since each may be a volume of its own. A running member only
 //! prepares and orders the switch. The next start carries it out, and goes on with it after a crash. Invariant: no data is removed.

@@ -1,7 +1,7 @@
-//! The judges. They watch what goes in and out of the members and of the clients, and never steer.
+//! The checkers. They observe the members and the clients, and never influence a run.
 //!
-//! [`log`] holds the one true history (the committed log run through the [`crate::model`]); the others compare what
-//! somebody was told with it.
+//! [`log`] runs the committed log through the [`crate::model`], which gives the reference history. The other checkers
+//! compare the replies of members with it.
 
 pub mod access;
 pub mod durable;

@@ -1,4 +1,4 @@
-//! What the clients asked and what they were told, with times: the material of the checkers.
+//! The clients' requests and replies with their times, which the checkers take as input.
 
 use crate::model::Body;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
@@ -15,7 +15,7 @@ pub enum Request {
     Range(RangeRequest),
     /// How much of a lease's time remains.
     LeaseRemaining(i64),
-    /// What a renewal or the question above turns into at a member that has reached feature level 3.
+    /// A renewal or TTL query that bypasses the log, as both do from feature level 3 on.
     LeaseAtLeader {
         /// The lease.
         id: i64,
@@ -27,34 +27,34 @@ pub enum Request {
 /// What a client was told.
 #[derive(Clone, Debug)]
 pub enum Observed {
-    /// Of a command: the revision in the header, and the body without headers.
+    /// The reply to a command.
     Command {
-        /// The store's revision behind the command.
+        /// The store's revision after the command.
         revision: i64,
-        /// The rest.
+        /// The reply without its headers.
         body: Body,
     },
-    /// Of a range.
+    /// The reply to a range.
     Range {
         /// The store's revision when it was read.
         revision: i64,
-        /// The rest.
+        /// The keys that were read.
         response: RangeResponse,
     },
-    /// Of a question for a lease's time, ms; `None`: no such lease.
+    /// The remaining time of a lease in ms, or `None` if the lease does not exist.
     Remaining(Option<u64>),
 }
 
 /// How a call ended for its client.
 #[derive(Clone, Debug)]
 pub enum Outcome {
-    /// No word: it may have happened, or may still happen, or not.
+    /// No reply came. The call may have taken effect, or may still do so.
     Unknown,
-    /// It happened.
+    /// The call succeeded.
     Answered(Observed),
-    /// It was decided against, by the store.
+    /// The store returned an error.
     Rejected(Error),
-    /// It certainly did not happen, anywhere, and never will.
+    /// The call was refused, and must never take effect.
     Refused,
 }
 
@@ -67,11 +67,11 @@ pub struct Call {
     pub member: u64,
     /// What was asked.
     pub request: Request,
-    /// On whose behalf, as the member understood it.
+    /// The user that the member authenticated.
     pub caller: Option<Caller>,
-    /// When, us of virtual time.
+    /// When the client sent the request, us of virtual time.
     pub invoked_us: u64,
-    /// When the client knew the outcome, us; of an unknown outcome without meaning.
+    /// When the client learned the outcome, us. It has no meaning if the outcome is unknown.
     pub completed_us: u64,
     /// The id that the member gave to the command, when it arrived there.
     pub command_id: Option<u64>,
@@ -79,17 +79,17 @@ pub struct Call {
     pub outcome: Outcome,
 }
 
-/// A broken promise.
+/// A guarantee that a run has broken.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Who found it.
+    /// The name of the checker that found it.
     pub checker: &'static str,
     /// What was promised and what was seen.
     pub what: String,
 }
 
 impl Violation {
-    /// Names a finding.
+    /// Creates a violation.
     pub fn new(checker: &'static str, what: impl Into<String>) -> Self {
         Self { checker, what: what.into() }
     }

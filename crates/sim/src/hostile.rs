@@ -1,7 +1,7 @@
-//! Values that hold pieces of the members' own files, as a client sends them that stores a backup, or means harm.
+//! Generates values that contain pieces of the members' own files, as a stored backup or an attack would.
 //!
-//! Owns what such a value is made of: nothing that a value holds may ever be taken for a frame, a record or a footer. Draws from a
-//! generator of its own, so that it changes nothing else of a seed's world.
+//! A member must never mistake such a value for a frame, a record or a footer. The module has its own random generator,
+//! so it changes nothing else in a seed's run.
 
 use crate::random::Random;
 use bytes::Bytes;

@@ -1,8 +1,9 @@
-//! Whole clusters of the real `store` and `node` under virtual time, from one seed.
+//! A deterministic simulator that runs whole clusters of the real `store` and `node` in virtual time.
 //!
-//! Replaces `server`: threads are turns, sockets are events, disks are memory that forgets. Owns time, chance, faults,
-//! clients and the judges; decides nothing that a member decides. A seed gives one run, always the same.
-//! docs/testing.md tells what is simulated and how to follow a red seed.
+//! It takes the place of `member`: threads become turns, sockets become events, and disks become memory that loses
+//! unsynced writes. It supplies time, randomness, faults, clients and checkers, and leaves a member's decisions to the
+//! real code. A seed always gives the same run. docs/testing.md says what is simulated, and how to debug a failing
+//! seed.
 
 pub mod check;
 pub mod history;

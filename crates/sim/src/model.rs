@@ -1,7 +1,7 @@
-//! The store as a page of plain code: what every command comes to, and what every revision held.
+//! A reference model of the store, which gives the result of every command and the keys at every revision.
 //!
-//! Written from etcd's rules and not from `store`, keeps all of history, and knows neither files nor indexes. It is the
-//! judge's own copy: the checkers feed it the committed log and compare what members said with what it says.
+//! It follows etcd's rules and shares no code with `store`. It keeps all history in memory, without files or indexes.
+//! The checkers feed it the committed log, and compare the members' replies with its own.
 //!
 //! Invariant: revisions only grow, and the state at a revision never changes afterwards.
 
@@ -26,22 +26,22 @@ use std::collections::{BTreeMap, BTreeSet};
 /// What a command answers, without headers.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Body {
-    /// Of a put.
+    /// The reply to a put.
     Put(PutResponse),
-    /// Of a delete.
+    /// The reply to a delete.
     DeleteRange(DeleteRangeResponse),
-    /// Of a transaction.
+    /// The reply to a transaction.
     Txn(TxnResponse),
-    /// Of a grant or a renewal.
+    /// The reply to a grant or a renewal.
     Lease {
         /// The lease.
         id: i64,
-        /// Seconds.
+        /// The granted TTL, seconds.
         ttl_s: i64,
     },
-    /// Of a change of members: id, and whether it is a learner, of each.
+    /// The reply to a membership change: each member's id, and whether it is a learner.
     Members(Vec<(u64, bool)>),
-    /// Of everything else.
+    /// The reply to any other command.
     Done,
 }
 
@@ -59,13 +59,13 @@ pub struct Lease {
 /// What happened to a lease in a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseStep {
-    /// It began.
+    /// The lease was granted.
     Granted(i64),
-    /// Its time began anew.
+    /// The lease was renewed.
     Renewed(i64),
-    /// Its owner ended it.
+    /// A client revoked the lease.
     Revoked(i64),
-    /// Its time was up.
+    /// The lease expired.
     Expired(i64),
 }
 
@@ -143,12 +143,12 @@ impl Model {
         &self.accounts
     }
 
-    /// What binds the cluster as a whole.
+    /// Returns the NOSPACE alarms and the cluster version.
     pub fn limits(&self) -> &Limits {
         &self.limits
     }
 
-    /// The members are others.
+    /// Drops the alarms that the cluster raised for members that were removed.
     pub fn keep_members(&mut self, is_member: impl Fn(u64) -> bool) {
         self.limits.keep_members(is_member);
     }
@@ -165,8 +165,7 @@ impl Model {
         versions[..count].last()?.1.as_ref()
     }
 
-    /// What a range request answers at a revision that happened, whatever was compacted. The request's own revision is
-    /// not looked at.
+    /// Returns the reply to a range at a past `revision`. Ignores compactions, and the revision in the request.
     pub fn range_at(&self, request: &RangeRequest, revision: i64) -> RangeResponse {
         let range = range_of(&request.key, &request.range_end);
         let records = self.history.keys().filter(|key| range.contains(key));
@@ -174,8 +173,8 @@ impl Model {
         answer(request, records)
     }
 
-    /// Applies one command of an entry of this term. Answers the revision behind it and its body; after an error
-    /// nothing changed.
+    /// Applies one command of an entry with this term, and returns the new revision and the reply. An error changes
+    /// nothing.
     pub fn apply(&mut self, command: &Command, term: u64) -> Result<(i64, Body), Error> {
         self.lease_steps.clear();
         let caller = command.caller.as_ref();

@@ -1,6 +1,6 @@
 //! The network between members: late, lossy, repeating, reordering, and sometimes cut, one way or both.
 //!
-//! Decides when a message arrives, and how often. Knows nothing of what it says.
+//! The network decides when and how often a message arrives, without looking at its content.
 
 use crate::random::Random;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// How bad the network is. All probabilities in thousandths.
 #[derive(Clone, Copy, Debug)]
 pub struct NetFaults {
-    /// A usual way, us.
+    /// The typical one-way delay, us.
     pub delay_us: u64,
     /// Messages lost.
     pub loss_permille: u64,
@@ -59,7 +59,7 @@ impl Net {
         self.cut.insert((from, to));
     }
 
-    /// Every direction works again.
+    /// Heals all partitions.
     pub fn join_all(&mut self) {
         self.cut.clear();
     }
@@ -106,7 +106,7 @@ impl Net {
         Some(self.random.duration_us(self.faults.delay_us))
     }
 
-    /// How long a piece of a stream takes, us; streams lose nothing while they stand.
+    /// Returns the delay of one piece of a stream, us. A stream loses nothing until it breaks.
     pub fn stream_delay_us(&mut self) -> u64 {
         self.random.duration_us(self.faults.delay_us)
     }

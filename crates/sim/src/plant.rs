@@ -1,39 +1,39 @@
-//! Bugs planted on purpose, in the simulated shell, to show that the checkers can fail.
+//! Bugs that the simulator can plant in its driver, to prove that the checkers find them.
 
 /// A planted bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Plant {
-    /// A write to the log is told as durable when it begins, and a crash may still lose it.
+    /// A write to the log is reported as durable before its sync.
     AcknowledgeBeforeSync,
     /// The log is written and never synced.
     LogWithoutSync,
     /// One member leaves out an entry that has commands.
     SkipEntry,
-    /// Linearizable reads are served without asking anybody.
+    /// Linearizable reads skip the read index.
     StaleRead,
     /// One event of a watcher is left out.
     DropEvent,
     /// One delivery to a watcher is made twice.
     RepeatEvent,
-    /// Somebody ends leases after half of their time.
+    /// Leases expire after half of their TTL.
     ExpireEarly,
     /// The nodes are never told of leases, so that nobody ends them.
     ForgetLeases,
-    /// A command that was handed to the node is told to its client as certainly not done.
+    /// A client is told that its command was refused, although the node has it.
     FalseRefusal,
     /// A client's command is handed to the node twice.
     ProposeTwice,
-    /// One member stops hearing of what its disk did.
+    /// One member's node gets no more completions from its disk.
     DeafMember,
     /// A member that lost its power comes back with an empty disk under its old name.
     EmptyDisk,
-    /// Voters are replaced at once: those before have no say in it.
+    /// Voters are replaced without a joint configuration.
     SkipJoint,
-    /// Members do not say where they are reached.
+    /// Members do not announce their addresses.
     Strangers,
-    /// Nobody looks at the quota.
+    /// Members do not check the quota.
     IgnoreQuota,
-    /// Nobody takes the alarm for want of space back.
+    /// The NOSPACE alarm is never cleared.
     KeepAlarm,
     /// The cluster's version follows no downgrade.
     StuckVersion,
@@ -41,11 +41,11 @@ pub enum Plant {
     StaleAccess,
     /// Members lend records with another value than was written, and a checksum that fits.
     ForgeRecords,
-    /// Somebody ends leases as soon as they are renewed.
+    /// Leases expire as soon as they are renewed.
     ExpireRenewed,
-    /// Transactions no longer ask for a key's first revision, unless it is to be none.
+    /// Transactions ignore comparisons of the create revision, except those with 0.
     ForgetTokens,
-    /// The store is compacted and written down while an entry is applied in part.
+    /// The store is compacted and checkpointed while an entry is partly applied.
     Overtake,
     /// Members upload what is in their logs, committed or not.
     UploadUncommitted,
@@ -112,7 +112,7 @@ impl Plant {
         }
     }
 
-    /// What has to go on beside the clients for it to show: members that change, an administrator.
+    /// Returns whether the bug needs membership changes, and whether it needs an administrator, to show.
     pub fn needs(self) -> (bool, bool) {
         match self {
             Self::SkipJoint | Self::Strangers => (true, false),

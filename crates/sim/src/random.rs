@@ -1,7 +1,7 @@
-//! The one source of chance in a run: xoshiro256** grown from a seed.
+//! The only source of randomness in a run: a seeded xoshiro256**.
 //!
-//! Written out here, not taken from a crate, so that a seed replays the same run whatever is upgraded. Independent
-//! purposes draw from generators of their own ([`Random::fork`]): a draw more in one does not shift the others.
+//! The algorithm is written out so that no upgrade of a crate changes a seed's run. Each purpose has its own generator
+//! ([`Random::fork`]), so an additional draw for one purpose does not affect the others.
 
 use std::ops::Range;
 

@@ -1,7 +1,7 @@
-//! What a seed means: sizes, speeds, the mix of requests, and which faults strike how often.
+//! Derives a run's parameters from its seed: sizes, speeds, the mix of requests, and the frequency of each fault.
 //!
-//! Each seed switches kinds of faults on and off (a swarm): a bug that needs peace from nine faults to be reached by the
-//! tenth is found by the seeds that have only the tenth.
+//! Each seed enables only some kinds of faults (swarm testing), because one kind can hide a bug that another would
+//! reveal.
 
 use crate::net::NetFaults;
 use crate::random::Random;
@@ -21,7 +21,7 @@ pub enum Fault {
     OneWayPartition,
     /// The leader alone is cut off.
     IsolateLeader,
-    /// Everybody hears everybody again.
+    /// All partitions heal.
     Join,
     /// A member does nothing for a while, and its clock goes on.
     Pause,
@@ -35,7 +35,7 @@ pub enum Fault {
     TransferLeader,
     /// A connection between two members breaks and is made again.
     BreakConnection,
-    /// A member's process is asked to end, and ends in order.
+    /// A member shuts down gracefully.
     Stop,
 }
 
@@ -70,26 +70,26 @@ pub struct Quirks {
     pub sync_us: u64,
     /// The round trip to any member with a faster line, us.
     pub round_trip_us: u64,
-    /// Its ticks to an election.
+    /// The member's election timeout, ticks.
     pub election_ticks: usize,
-    /// Its commands of one entry at the most, bytes.
+    /// The maximum size of the commands in one of its entries, bytes.
     pub entry_bytes_max: usize,
-    /// Its log for followers that lag, bytes.
+    /// How much log it keeps for lagging followers, bytes.
     pub log_bytes_max: usize,
 }
 
-/// One seed's world.
+/// The parameters of one run.
 #[derive(Clone, Debug)]
 pub struct Scenario {
-    /// Where it comes from.
+    /// The seed from which the parameters were drawn.
     pub seed: u64,
-    /// Voters.
+    /// The initial number of voters.
     pub members: usize,
-    /// Clients that ask, each one question at a time.
+    /// The number of clients. Each has one call in flight at a time.
     pub clients: usize,
     /// Connections that watch.
     pub watch_clients: usize,
-    /// Clients that take a lock from each other.
+    /// The number of clients that compete for a lock.
     pub lock_clients: usize,
     /// How long faults strike and clients ask, us.
     pub chaos_us: u64,
@@ -114,17 +114,17 @@ pub struct Scenario {
     pub down_us: u64,
     /// Whether everybody loses power when the faults end.
     pub power_loss_at_end: bool,
-    /// Members' clocks are off by up to this, millionths.
+    /// The maximum drift of a member's clock, parts per million.
     pub drift_ppm: u64,
     /// Length of a tick, ms.
     pub tick_ms: u64,
-    /// Ticks to an election.
+    /// The election timeout, ticks.
     pub election_ticks: usize,
     /// Usual time of a disk's write and sync, us.
     pub disk_us: u64,
     /// Usual time of applying an entry, us.
     pub apply_us: u64,
-    /// Commands of one raft entry at the most, bytes.
+    /// The maximum size of the commands in one Raft entry, bytes.
     pub entry_bytes_max: usize,
     /// Log kept for followers that lag, bytes.
     pub log_bytes_max: usize,
@@ -143,7 +143,7 @@ pub struct Scenario {
 }
 
 impl Scenario {
-    /// The world of a seed.
+    /// Draws the parameters for a seed.
     pub fn draw(seed: u64) -> Self {
         let mut random = Random::new(seed ^ 0x5ce7_a210_0000_0000);
         let random = &mut random;
@@ -269,7 +269,7 @@ impl Scenario {
         5 * self.election_us() + 8 * self.step_us() + self.timeout_us
     }
 
-    /// Ticks to an election, as time, us.
+    /// Returns the election timeout, us.
     pub fn election_us(&self) -> u64 {
         self.election_ticks as u64 * self.tick_ms * 1000
     }

@@ -1,4 +1,4 @@
-//! What happened, in order: as one number that tells two runs apart, and as text when somebody wants to read it.
+//! Records the events of a run as a digest, by which runs are compared, and optionally as text.
 
 /// The record of a run.
 pub struct Trace {
@@ -44,7 +44,7 @@ impl Trace {
         self.mix(bytes.len() as u64);
     }
 
-    /// Adds a line for the reader; `text` is made only when somebody reads.
+    /// Prints a line if the trace is printed. Otherwise `text` is not called.
     pub fn say(&self, now_us: u64, text: impl FnOnce() -> String) {
         if self.printing {
             println!("{:>10.6}   {}", now_us as f64 / 1e6, text());
@@ -55,7 +55,7 @@ impl Trace {
         self.digest = (self.digest.rotate_left(5) ^ word).wrapping_mul(0x517c_c1b7_2722_0a95);
     }
 
-    /// Equal for equal runs.
+    /// Returns the digest of all events, which is equal for equal runs.
     pub fn digest(&self) -> u64 {
         self.digest
     }

@@ -1,4 +1,4 @@
-//! What clients ask: small ranges of keys and leases, so that everybody meets everybody.
+//! Generates the clients' requests. They use few keys and leases, so that they often conflict.
 //!
 //! Every request is one that the server's validation lets through (no key is written twice in a transaction).
 

@@ -1,11 +1,11 @@
-//! The run: one queue of events in the order of virtual time, and everything that it touches.
+//! The event loop of a run: virtual time, the event queue and the members' machines.
 //!
-//! Owns time, the queue, the members' machines, and the phases of a run: faults strike and clients ask, then everything
-//! is well and the cluster has to serve and to agree, then the judges look at all of it. What happens within a member
-//! is in `member`, clients in `clients`, watchers in `watchers`, faults in `faults`.
+//! A run has three phases. First clients make calls while faults strike. Then the faults end, and the cluster must
+//! recover and converge. Last, the checkers examine the history. The modules `member`, `clients`, `watchers` and
+//! `faults` handle the events.
 //!
-//! Invariant: the order of events is decided by (time, number of insertion) alone, and every draw comes from generators
-//! grown from the seed, so that a seed gives one run.
+//! Invariant: events are ordered only by time and order of insertion, and all randomness derives from the seed. So a
+//! seed always gives the same run.
 
 mod addresses;
 mod administrator;
@@ -68,7 +68,7 @@ const THREADS_PAUSE_WEIGHT: u64 = 20;
 const LOCK_CLIENTS: usize = 3;
 const LOCKS_CHAOS_US: u64 = 1_000_000;
 
-/// What a run is asked for.
+/// The options of a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Options {
     /// A bug to plant.
@@ -83,7 +83,7 @@ pub struct Options {
     pub locks: bool,
     /// Whether a pause stops one thread of a member while the others go on.
     pub threads: bool,
-    /// Whether bits of files are turned over: the member must refuse to start or serve nothing wrong.
+    /// Whether bits in files are flipped. The member must then refuse to start, or serve only correct data.
     pub rot: bool,
     /// Whether an operator changes the members meanwhile.
     pub members: bool,
@@ -99,20 +99,20 @@ pub struct Options {
     pub slow: bool,
 }
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// The seed.
     pub seed: u64,
-    /// What the judges found, if anything.
+    /// The violation that a checker found, if any.
     pub violation: Option<Violation>,
-    /// Equal for equal runs.
+    /// The digest of all events, which is equal for equal runs.
     pub trace_digest: u64,
     /// What happened how often.
     pub counts: Counts,
 }
 
-/// What happened in a run: a run in which nothing happens proves nothing.
+/// Counts of a run's events. Tests use them to confirm that a run exercised what it should.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Events of the queue.
@@ -145,7 +145,7 @@ pub struct Counts {
     pub leases_expired: u64,
     /// How often a lock went from one client to another.
     pub handovers: u64,
-    /// Writes that were turned away because somebody else had the lock by then, or nobody.
+    /// Writes that were rejected because their client had lost the lock.
     pub late_writes: u64,
     /// Elections won, as far as seen.
     pub leader_changes: u64,
@@ -159,7 +159,7 @@ pub struct Counts {
     pub replacements: u64,
     /// Folders that members lost.
     pub lost_folders: u64,
-    /// Beginnings of rounds of digests, as the members apply them.
+    /// Rounds of digest comparison, counted each time that a member applies the start of one.
     pub rounds: u64,
     /// Stores that came to differ.
     pub diverged: u64,
@@ -173,7 +173,7 @@ pub struct Counts {
     pub backup_gaps: u64,
     /// How long the slowest member took to serve after the faults, us.
     pub recovery_us: u64,
-    /// The same during a lasting fault.
+    /// How long the slowest member took to serve during a lasting fault, us.
     pub shock_us: u64,
     /// Renewals that were acknowledged without the log.
     pub renewals: u64,

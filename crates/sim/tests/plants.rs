@@ -1,5 +1,4 @@
-//! Each checker can fail: bugs planted in the simulated shell are found, each within a few seeds, and by the checker
-//! whose promise they break.
+//! Tests the checkers: each planted bug must be found within a few seeds, by the checker whose guarantee it breaks.
 
 use quorate_sim::plant::Plant;
 use quorate_sim::world::{Options, run};

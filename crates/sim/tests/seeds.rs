@@ -1,4 +1,4 @@
-//! Thousands of worlds: every seed is green, and every seed is the same twice. `cargo xtask soak` runs many more.
+//! Runs thousands of seeds. Each must pass, and give the same run when repeated. `cargo xtask soak` runs many more.
 
 use quorate_sim::world::{Counts, Options, Report, run};
 

@@ -31,7 +31,8 @@ pub fn is_contested(mark: &BackupMark) -> bool {
     mark.is_superseded || [MOVED, AHEAD].contains(&mark.problem.as_str())
 }
 
-/// Whether the cluster with this mark wrote a manifest. `NotHeld`: it is missing, or older than the mark remembers.
+/// Checks that the cluster with this mark wrote the manifest. Fails with `NotHeld` if the manifest is missing or older
+/// than all tokens in the mark, and with `Superseded` if another cluster wrote it.
 pub(super) fn check_owner(manifest: Option<&BackupManifest>, mark: &BackupMark) -> Result<(), Failure> {
     match manifest {
         Some(manifest) if manifest.token == 0 || mark.tokens.contains(&manifest.token) => Ok(()),
@@ -49,7 +50,8 @@ pub(super) fn confirm(work: &Work<'_>, mark: &BackupMark) -> Result<BackupManife
     if manifest.key_id == own { Ok(manifest) } else { Err(Failure::Passing(other_key(own, Some(manifest.key_id)))) }
 }
 
-/// Checks that the objects behind the entry `index` hold this cluster's entries. Those of a former uploader do.
+/// Checks that the uploaded entries after `index` match this member's log, as those of the cluster's former uploader
+/// do.
 pub(super) fn compare_history(work: &mut Work<'_>, run: &Run, index: u64) -> Result<(), Failure> {
     for &log in run.logs.iter().filter(|log| log.last > index) {
         // The read-back deals with what is not sound.

@@ -1,9 +1,9 @@
-//! What the uploader has seen in the storage, and which objects it has read back.
+//! Tracks which objects the storage lists, and verifies them by reading them back.
 //!
 //! Objects that the newest moment needs are read at once, and so are those that the listing shows as changed. Older ones follow
 //! slowly, newest first. After that all are read again and again, ever more rarely, since not every damage shows in a listing.
 //!
-//! An object is damaged only if its bytes are wrong. An object that the storage does not give may be readable later.
+//! An object is damaged only if its bytes are wrong. An object that the storage fails to return may be readable later.
 
 use super::Work;
 use crate::catalog::{Run, Stretch};
@@ -53,15 +53,15 @@ enum Urgency {
     Again,
 }
 
-/// What the storage holds of the entries that were uploaded when it was listed.
+/// How much of the uploaded history can be restored, according to the last listing.
 pub(super) struct Findings {
-    /// The stretch that has them, if objects are as sound as is known.
+    /// The stretch that reaches the newest upload without damaged or unreadable objects.
     pub(super) stretch: Option<Stretch>,
-    /// The same if the unreadable objects can be read again. Only what this lacks is lost.
+    /// Like `stretch`, but with the unreadable objects. Only history outside this stretch is lost.
     pub(super) kept: Option<Stretch>,
-    /// Its newest copy, with the length; and the bytes and the number of the objects behind that.
+    /// The newest usable copy, its length, and the total length and number of the log objects after it.
     pub(super) newest: Option<(BaseName, u64, (u64, u64))>,
-    /// The copy from which on all its objects were read back.
+    /// The oldest copy from which all objects up to the newest upload were read back.
     pub(super) proven: Option<BaseName>,
     /// Whether objects that the newest moment needs are still to be read.
     pub(super) is_reading: bool,
@@ -94,7 +94,7 @@ impl Inventory {
         self.proofs.iter().filter(|(_, proof)| proof.verdict == Verdict::Damaged).map(|(name, _)| name.as_str())
     }
 
-    /// The objects that the storage does not give, each with its reason.
+    /// Returns the objects that the storage fails to return, each with its error.
     pub(super) fn unreadable(&self) -> impl Iterator<Item = (&str, &StorageError)> {
         self.proofs.iter().filter_map(|(name, proof)| match &proof.verdict {
             Verdict::Unreadable(error) => Some((name.as_str(), error)),
@@ -102,7 +102,7 @@ impl Inventory {
         })
     }
 
-    /// Takes a new listing. `known_damaged`: what a former uploader found.
+    /// Replaces the listing. `known_damaged` names the objects that a former uploader found damaged.
     pub(super) fn replace(&mut self, run: Run, index: u64, known_damaged: &[String], now_ms: u64) {
         for object in known_damaged.iter().filter_map(|name| run.objects.get(name)) {
             let proof = Proof { object: object.clone(), verdict: Verdict::Damaged, read_ms: 0, pause_ms: AGAIN_MS.0 };

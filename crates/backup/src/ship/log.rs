@@ -14,12 +14,12 @@ use quorate_store::meta::backup::Boundary;
 const JOINED_MAX: usize = 256;
 const HOUR_S: i64 = 3600;
 
-/// What an upload came to.
+/// The result of one upload.
 #[derive(Default)]
 pub(super) struct Uploaded {
     /// More entries wait.
     pub(super) is_behind: bool,
-    /// Entries before it are gone for good.
+    /// Whether the upload skipped entries that this member's log lacks.
     pub(super) follows_gap: bool,
     /// Small objects that a joined one has replaced.
     pub(super) removed: Vec<String>,
@@ -32,8 +32,8 @@ pub(super) struct LogUpload {
 }
 
 impl LogUpload {
-    /// Uploads the next entries behind `done`, and moves it on. `mark` has the cluster's tokens. `may_skip`: entries that
-    /// this member lacks are given up.
+    /// Uploads the entries that follow `done`, and advances `done`. `mark` has the cluster's tokens. With `may_skip`,
+    /// entries that this member lacks are left out.
     pub(super) fn next(
         &mut self,
         work: &mut Work<'_>,

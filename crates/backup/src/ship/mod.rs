@@ -1,8 +1,10 @@
 //! A member's part in a backup. One member uploads and reads back; the others stand by, and take over if it fails.
 //!
-//! Owns no thread and no clock: its driver does, and proposes what a turn returns. Invariants: an entry counts as uploaded only
-//! after its object was taken, so that every member keeps its log until then. What two members of one cluster upload has the same
-//! content, so neither can do harm. A cluster writes only while it holds the order (`hold`).
+//! The driver supplies the thread and the clock, and proposes the command that a turn returns. Invariants:
+//!
+//! - An entry counts as uploaded only after the storage has accepted its object. Every member keeps its log until then.
+//! - All members of a cluster upload the same content, so two uploaders at once do no harm.
+//! - A cluster writes only while it holds the order (see `hold`).
 
 mod hold;
 mod inventory;
@@ -47,37 +49,38 @@ pub struct Member {
     pub cluster_token_hash: u64,
     /// A hash of its data folder's path and its URLs. A copy of the folder most likely runs with another.
     pub home: u64,
-    /// Of its key file.
+    /// The key from the member's key file, if it has one.
     pub key: Option<Key>,
 }
 
-/// What the driver knows of the moment.
+/// The clocks and the state of the cluster at the start of a turn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
     /// A steady clock, ms.
     pub ms: u64,
     /// The time of day, s since 1970. It is read after the store's view.
     pub unix_s: i64,
-    /// The last time at which a quorum confirmed that the view has every change, if none has just now; 0: never.
+    /// `None` if a quorum has just confirmed that the view has every change. Otherwise the time of the last
+    /// confirmation, or 0 if there was none.
     pub stale_since_s: Option<i64>,
     /// This member's place in the order in which members take over; the leader, who has most to do, comes last.
     pub rank: u64,
-    /// Whether the member that uploads is out, or cannot be reached.
+    /// Whether the uploader was removed from the cluster, or cannot be reached.
     pub is_uploader_gone: bool,
     /// Whether the cluster has no other member.
     pub is_alone: bool,
 }
 
-/// What came of a turn.
+/// The result of a turn.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Turn {
-    /// To be proposed. It may get lost.
+    /// A command for the driver to propose. Losing it does no harm.
     pub proposal: Option<Operation>,
-    /// There is more to do at once.
+    /// Whether the next turn should follow at once.
     pub is_behind: bool,
 }
 
-/// Why a member's part ends.
+/// Why a member stops working on an order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
     /// The order was stopped or replaced.
@@ -160,7 +163,7 @@ fn other_key(own: u64, needed: Option<u64>) -> String {
     )
 }
 
-/// A problem's text, short enough for the log of commands.
+/// Shortens an error text so that it can go into the replicated log.
 pub fn shortened(text: &str) -> String {
     let (characters, (head, tail)) = (text.chars().collect::<Vec<char>>(), PROBLEM_CHARS);
     if characters.len() <= head + tail {
@@ -175,7 +178,7 @@ enum Role {
     Uploader(Box<Uploader>),
 }
 
-/// A member's part in one order.
+/// The state machine that does one member's work for one order, as uploader or as standby.
 pub struct Shipper {
     member: Member,
     order: BackupOrder,
@@ -191,7 +194,7 @@ pub struct Shipper {
 }
 
 impl Shipper {
-    /// `log` reads the member's own log. `random` draws tokens, and what encryption needs.
+    /// Creates a shipper on standby. `log` reads the member's own log, and `random` supplies tokens and salts.
     pub fn new(member: Member, order: BackupOrder, log: LogReader, random: StdRng) -> Self {
         let member = Member { key: member.key.map(|key| key.for_id(order.key_id)), ..member };
         let (folder, press) = (names::folder(&order), Press { key: member.key.clone(), random });
@@ -209,7 +212,7 @@ impl Shipper {
         view.running().is_some_and(|(order, _)| order.run == self.order.run)
     }
 
-    /// Does what is due. `storage`: that of the order's URL.
+    /// Performs the uploads and checks that are due. `storage` must be opened at the order's URL.
     pub fn turn(&mut self, now: Now, view: &BackupView, storage: &dyn ObjectStorage) -> Turn {
         if !self.is_wanted(view) {
             return Turn::default();
@@ -273,19 +276,20 @@ impl Shipper {
         uploader.begin_pruning(&self.order, now)
     }
 
-    /// Whether the store is to be copied: there is no copy that the log leads on from, or a restore would take too long.
+    /// Returns whether a new copy of the store is needed: no copy connects to the uploaded log, or a restore would take
+    /// too long.
     pub fn wants_copy(&self, now: Now) -> bool {
         matches!(&self.role, Role::Uploader(uploader) if uploader.wants_copy(now))
     }
 
-    /// A copy has ended. It counts when it is found in the storage.
+    /// Records the outcome of a copy. The copy counts only once a listing shows it.
     pub fn copied(&mut self, now: Now, outcome: Result<(), String>) {
         if let Some(uploader) = self.uploader() {
             uploader.copied(now, outcome);
         }
     }
 
-    /// Pruning has ended.
+    /// Records the outcome of a pruning.
     pub fn pruned(&mut self, outcome: Result<Pruned, StorageError>) {
         if let Some(uploader) = self.uploader() {
             uploader.pruned(outcome);

@@ -1,4 +1,5 @@
-//! How many bytes a turn may move. The uploader reports nothing during a turn, so a long one would make another member take over.
+//! Limits the bytes that one turn transfers. The uploader reports nothing during a turn, so a long turn would make
+//! another member take over.
 
 /// The bounds of a step, bytes.
 const BYTES_MIN: u64 = 64 << 10;
@@ -28,7 +29,7 @@ impl Pace {
         self.turn.iter_mut().for_each(|(_, moved)| *moved += bytes);
     }
 
-    /// Learns from the turn before. A turn that moved little says nothing about the line.
+    /// Adapts the size to the speed of the previous turn, unless that turn moved too little to measure the bandwidth.
     pub(super) fn begin_turn(&mut self, now_ms: u64) {
         if let Some((begun_ms, moved)) = self.turn.replace((now_ms, 0)).filter(|(_, moved)| *moved >= BYTES_MIN) {
             let took_ms = now_ms.saturating_sub(begun_ms).max(1);

@@ -1,4 +1,5 @@
-//! Holds what status says against what a restore gives, while objects, keys, places and clusters are tampered with.
+//! Compares the reported status with the result of a restore, while objects, keys, storages and clusters are tampered
+//! with.
 
 use crate::scene::Scene;
 use quorate_backup::base;

@@ -1,8 +1,8 @@
-//! Reads and permissions: who may not read is told nothing, from the moment when that was acknowledged.
+//! Checks that a user gets no data once the loss of the permission was acknowledged.
 //!
-//! Commands are judged at their place in the log, by the model. A read has none: it must agree with users and roles as they
-//! were at some moment that it can have seen, and a linearizable one can have seen nothing older than what was
-//! acknowledged before it began.
+//! The model checks each command at its position in the log. A read has no position, so it must agree with some state
+//! of users and roles that it could have seen. A linearizable read must see every change that was acknowledged before
+//! it began.
 
 use crate::check::log::CommittedLog;
 use crate::history::{Call, Observed, Outcome, Request, Violation};

@@ -1,6 +1,6 @@
-//! Nothing acknowledged is lost: when all members are back and well, each holds everything that anybody was told.
+//! Checks durability: after all members have recovered, each one holds every acknowledged write.
 //!
-//! Looks at what each member serves at the very end, through the same doors that clients use.
+//! The check reads each member at the end of the run, through the same interfaces that clients use.
 
 use crate::check::log::CommittedLog;
 use crate::history::{Call, Outcome, Request, Violation};
@@ -23,7 +23,7 @@ pub struct Audit {
     pub records: Vec<KeyValue>,
     /// All leases: id, granted TTL and keys, ascending.
     pub leases: Vec<(i64, i64, Vec<Bytes>)>,
-    /// Hash of the whole history and the compaction that it was taken behind.
+    /// The hash of the whole history, and the compact revision at which it was taken.
     pub hash: (u32, i64),
     /// All events that are not compacted, in order, without previous values; `None`: the watcher was refused.
     pub events: Option<Vec<Event>>,

@@ -1,7 +1,6 @@
-//! Leases: never gone before their time, gone soon after it.
+//! Checks that no lease ends before its TTL, and that every lease ends soon after it.
 //!
-//! Time is the run's own, not any member's: a member's clock may run faster or slower by the bound that the scenario
-//! sets, and no more than that is allowed for.
+//! The check uses the simulator's time. It allows for the drift of members' clocks up to the scenario's bound.
 
 use crate::check::log::LeaseEvent;
 use crate::history::{Call, Observed, Outcome, Request, Violation};
@@ -10,20 +9,20 @@ use std::collections::BTreeMap;
 
 const NAME: &str = "lease";
 
-/// What the scenario allows.
+/// The tolerances of the check.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaseBounds {
-    /// How much a member's clock may be off per second, millionths.
+    /// The maximum drift of a member's clock, parts per million.
     pub drift_ppm: u64,
-    /// From when on nothing hindered the cluster, us.
+    /// The time at which the last fault ended, us.
     pub healthy_since_us: u64,
-    /// How much later than its time a lease may end in a healthy cluster, us: finding a leader, a round, a tick.
+    /// How late a lease may expire in a healthy cluster, us. This covers an election, a round of Raft and a tick.
     pub late_us_max: u64,
     /// When the run ended, us.
     pub ended_us: u64,
 }
 
-/// How long a lease lives at least from its grant or renewal on, when clocks are off by up to so many millionths, us.
+/// Returns the shortest time that a lease lives after a grant or renewal if clocks drift by up to `drift_ppm`, us.
 pub fn shortest_us(ttl_s: i64, drift_ppm: u64) -> u64 {
     let ttl_us = ttl_s as u64 * 1_000_000;
     ttl_us - ttl_us / 1_000_000 * drift_ppm

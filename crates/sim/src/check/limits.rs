@@ -1,8 +1,7 @@
-//! The quota and the cluster's version: a full store does not grow, and both come to rest where they should.
+//! Checks that a full store does not grow, and that the NOSPACE alarm and the cluster version settle correctly.
 //!
-//! That nothing but what grows is refused, and that everything that does is while the alarm stands, the model says at each
-//! command's place in the log. Here is what nobody promised a single command: that members look at their size before the
-//! alarm does it for them, and that the alarm is taken back once there is room.
+//! The model already checks which commands the alarm refuses. This checker adds two rules: a full member refuses writes
+//! even before the alarm is raised, and the alarm is cleared once there is room.
 
 use crate::check::log::CommittedLog;
 use crate::history::{Call, Request, Violation};
@@ -11,7 +10,7 @@ use std::collections::BTreeMap;
 
 const NAME: &str = "limits";
 
-/// Who was full, and when.
+/// Records when members were over their quota.
 #[derive(Default)]
 pub struct LimitsCheck {
     /// Members that run, and whether nothing fits into what they have applied.
@@ -22,14 +21,14 @@ pub struct LimitsCheck {
 }
 
 impl LimitsCheck {
-    /// A member that runs is full, or is not.
+    /// Records whether a running member is full.
     pub fn observe(&mut self, member: u64, is_full: bool, now_us: u64) {
         if self.running.insert(member, is_full) != Some(is_full) {
             self.look(now_us);
         }
     }
 
-    /// A member does not run any more.
+    /// Records that a member has stopped.
     pub fn ended(&mut self, member: u64, now_us: u64) {
         self.running.remove(&member);
         self.look(now_us);
@@ -52,7 +51,7 @@ impl LimitsCheck {
         self.running.values().any(|is_full| *is_full)
     }
 
-    /// Judges a run: what began while everybody was full got into no log before there was room.
+    /// Checks that a write that began while all members were full entered no log before there was room.
     pub fn check(&mut self, log: &CommittedLog, calls: &[Call], now_us: u64) -> Result<(), Violation> {
         self.spans.extend(self.full_since_us.take().map(|since_us| (since_us, now_us)));
         for (number, call) in calls.iter().enumerate() {
@@ -76,7 +75,8 @@ impl LimitsCheck {
         Ok(())
     }
 
-    /// Judges the end of a run in which all was well for long enough, and every member has this version.
+    /// Checks the alarm and the cluster version after a long healthy period. `own_version` is the version of all
+    /// members.
     pub fn at_rest(&self, log: &CommittedLog, own_version: &str) -> Result<(), Violation> {
         let limits = log.model().limits();
         if limits.is_full() && !self.is_any_full() {

@@ -1,10 +1,10 @@
 //! Linearizability: every call takes effect at one moment between its invocation and its answer.
 //!
-//! Revisions make it cheap. The committed log is the order of all writes, a read's header says behind which revision it
-//! was taken, and each answer is compared with the model at that very place. What is left is real time: of two calls
-//! where one ended before the other began, the places must be in that order.
+//! Revisions make the check cheap. The committed log orders all writes, and a read's header names its revision, so each
+//! reply is compared with the model at that position. Only the real-time order remains: if one call ended before
+//! another began, their positions must be in that order.
 //!
-//! Serializable reads may be old, but must be true: they are held against the model only.
+//! Serializable reads may be stale, so they are only compared with the model.
 
 use crate::check::log::CommittedLog;
 use crate::history::{Call, Observed, Outcome, Request, Violation};

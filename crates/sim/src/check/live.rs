@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 const NAME: &str = "liveness";
 
-/// What still has to happen after the faults are over.
+/// Tracks which members have served a write since the faults ended.
 #[derive(Clone, Debug, Default)]
 pub struct LiveCheck {
     healed_us: u64,
@@ -15,18 +15,18 @@ pub struct LiveCheck {
 }
 
 impl LiveCheck {
-    /// Everything is well from now on; each of these members is to answer a write.
+    /// Records that the faults have ended. Each of `members` must serve a write.
     pub fn healed(&mut self, now_us: u64, members: impl Iterator<Item = u64>) {
         self.healed_us = now_us;
         self.served_us = members.map(|member| (member, None)).collect();
     }
 
-    /// A member came later: it is to answer a write, too.
+    /// Adds a member that joined later, and must also serve a write.
     pub fn expect(&mut self, member: u64) {
         self.served_us.entry(member).or_insert(None);
     }
 
-    /// A member refused to start for good, as it should with files that are broken: nothing is expected of it.
+    /// Exempts a member that rightly refuses to start on damaged files.
     pub fn excuse(&mut self, member: u64) {
         self.served_us.remove(&member);
     }
@@ -48,7 +48,7 @@ impl LiveCheck {
         self.served_us.values().all(Option::is_some)
     }
 
-    /// How long the slowest member took, us; of those that answered.
+    /// Returns the longest time that a member took to serve its write, us.
     pub fn slowest_us(&self) -> u64 {
         self.served_us.values().flatten().map(|served_us| served_us - self.healed_us).max().unwrap_or(0)
     }

@@ -1,8 +1,8 @@
-//! A lock: never two holders at one moment, and no write of an earlier holder behind a later one's.
+//! Checks that a lock never has two holders at once, and that no earlier holder writes after a later one.
 //!
-//! Time is the run's own, not any client's. A client holds the lock from the answer that says so until it gives the lock
-//! back, or its lease could be over by its own clock. Only one thing may make two of them hold it: somebody else deleted the
-//! lock's key. Writes that carry a token need no such exception.
+//! The check uses the simulator's time. A client holds the lock from the reply that grants it until it unlocks, or
+//! until its lease may have expired by its own clock. Two holders are allowed only if another client deleted the lock's
+//! key. Writes with a fencing token have no such exception.
 
 use crate::check::log::{Committed, CommittedLog};
 use crate::history::{Call, Violation};

@@ -1,7 +1,7 @@
 //! One log: every member applies the same entries at the same indexes, and no command twice.
 //!
-//! Owns the judge's copy of the committed log, taken when an entry is first handed to any member's store, and the model
-//! run over it. It stays outside of the members, so that a log that all of them forgot is still known here.
+//! The checker copies each entry when the first member applies it, and runs the model over this copy. So it still knows
+//! entries that all members have lost.
 
 use crate::check::members::MembersModel;
 use crate::history::Violation;
@@ -17,20 +17,20 @@ use std::collections::BTreeMap;
 
 const NAME: &str = "log";
 
-/// What a committed command came to, by the model.
+/// The model's outcome of a committed command.
 #[derive(Clone, Debug)]
 pub struct Committed {
     /// Its place among all commands.
     pub position: u64,
-    /// Its entry.
+    /// Index of its log entry.
     pub index: u64,
     /// When some member first wrote the entry, us.
     pub proposed_us: u64,
     /// The revision before it.
     pub revision_before: i64,
-    /// The revision behind it.
+    /// The revision after it.
     pub revision_after: i64,
-    /// What it answers.
+    /// The expected reply.
     pub result: Result<Body, Error>,
 }
 
@@ -50,7 +50,7 @@ pub struct AccountsAt {
     pub position: u64,
     /// When some member first applied it, us.
     pub applied_us: u64,
-    /// The tables behind it.
+    /// The users and roles after the command.
     pub accounts: Accounts,
 }
 
@@ -73,7 +73,7 @@ struct Entry {
     revision: i64,
 }
 
-/// The log so far.
+/// The reference copy of the committed log, with the model's results.
 #[derive(Default)]
 pub struct CommittedLog {
     /// By index, from 1 on.
@@ -107,7 +107,7 @@ impl CommittedLog {
         Self { model: Model::new(), ..Self::default() }
     }
 
-    /// The same of a cluster that begins with so many voters.
+    /// Creates an empty log for a cluster that begins with this number of voters.
     pub fn with_voters(voters: usize) -> Self {
         Self { members: MembersModel::first(voters), ..Self::new() }
     }
@@ -266,12 +266,12 @@ impl CommittedLog {
         )
     }
 
-    /// Users and roles, from the first change on; empty: there never were any.
+    /// Returns each state of users and roles since the first change. It is empty if they never changed.
     pub fn accounts(&self) -> &[AccountsAt] {
         &self.accounts
     }
 
-    /// The members behind the last index that anybody applied.
+    /// Returns the membership after the last applied entry.
     pub fn members(&self) -> &MembersModel {
         &self.members
     }
@@ -281,7 +281,7 @@ impl CommittedLog {
         self.entries.len() as u64
     }
 
-    /// The revision behind an index that was applied; 0: the empty store.
+    /// Returns the revision after an applied entry. Index 0 stands for the empty store.
     pub fn revision_at(&self, index: u64) -> i64 {
         match index {
             0 => 1,
@@ -289,12 +289,12 @@ impl CommittedLog {
         }
     }
 
-    /// The state behind the whole log.
+    /// Returns the model after the whole log.
     pub fn model(&self) -> &Model {
         &self.model
     }
 
-    /// What a command came to, if it is committed.
+    /// Returns the outcome of a command, if it is committed.
     pub fn command(&self, id: u64) -> Option<&Committed> {
         self.commands.get(&id)
     }

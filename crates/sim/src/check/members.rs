@@ -1,7 +1,7 @@
-//! The members as the log makes them: who has a vote, who learns, who is out for good.
+//! A model of the membership: voters, learners and removed members.
 //!
-//! Written from etcd's rules and not from `store`: the judge's own copy. Every change that a member hands to its store is
-//! judged again here, and its verdict must be the same.
+//! It follows etcd's rules and shares no code with `store`. Every change that a member applies must have the same
+//! outcome here.
 
 use quorate_proto::quoratepb::member_change::Action;
 use quorate_proto::quoratepb::{ConfState, MemberChange};
@@ -15,7 +15,7 @@ struct Known {
     learns: bool,
 }
 
-/// The members behind some index.
+/// The membership at one log index.
 #[derive(Clone, Debug, Default)]
 pub struct MembersModel {
     known: BTreeMap<u64, Known>,
@@ -26,19 +26,19 @@ pub struct MembersModel {
     joint: Option<(u64, u64)>,
 }
 
-/// Where a simulated member is reached.
+/// Returns the peer URL of a simulated member.
 pub fn url_of(id: u64) -> String {
     format!("http://m{id}:2380")
 }
 
 impl MembersModel {
-    /// The voters that a cluster begins with: 1 and so on.
+    /// Creates the initial membership, with voters numbered from 1.
     pub fn first(voters: usize) -> Self {
         let known = (1..=voters as u64).map(|id| (id, Known { urls: vec![url_of(id)], learns: false })).collect();
         Self { known, ..Self::default() }
     }
 
-    /// Whether a member is in.
+    /// Returns whether `id` is a member.
     pub fn has(&self, id: u64) -> bool {
         self.known.contains_key(&id)
     }
@@ -48,12 +48,12 @@ impl MembersModel {
         self.known.get(&id)?.urls.first().map(String::as_str)
     }
 
-    /// Everybody: id, and whether it learns.
+    /// Returns each member's id, and whether it is a learner.
     pub fn list(&self) -> Vec<(u64, bool)> {
         self.known.iter().map(|(id, known)| (*id, known.learns)).collect()
     }
 
-    /// Raft's view of them.
+    /// Returns the membership as Raft's configuration.
     pub fn conf_state(&self) -> ConfState {
         let of = |learns: bool| {
             self.known.iter().filter(move |(_, known)| known.learns == learns).map(|(id, _)| *id).collect()
@@ -73,7 +73,7 @@ impl MembersModel {
         self.joint.is_some()
     }
 
-    /// The second entry of a replacement; `false`: there was no first one.
+    /// Leaves the joint configuration of a replacement. Returns `false` if there was none.
     pub fn leave(&mut self) -> bool {
         let Some((_, old)) = self.joint.take() else { return false };
         self.known.remove(&old);
@@ -85,7 +85,7 @@ impl MembersModel {
         self.known.get(&id).is_some_and(|known| !known.learns)
     }
 
-    /// What a change comes to.
+    /// Applies a change, or returns the error that the store must give.
     pub fn apply(&mut self, change: &MemberChange) -> Result<(), Error> {
         let wanted = change.member.clone().unwrap_or_default();
         let (id, urls) = (wanted.id, wanted.peer_ur_ls);

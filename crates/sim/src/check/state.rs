@@ -14,12 +14,12 @@ pub struct StateCheck {
 }
 
 impl StateCheck {
-    /// The digest behind an index, if a member was seen there.
+    /// Returns the digest after entry `index`, if a member was observed there.
     pub fn digest_at(&self, index: u64) -> Option<u64> {
         self.digests.get(&index).map(|(_, digest)| *digest)
     }
 
-    /// A member's store is behind `index`.
+    /// Records the state of a member's store after entry `index`, and compares it with the others.
     pub fn observe(
         &mut self,
         log: &CommittedLog,

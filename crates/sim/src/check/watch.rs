@@ -1,8 +1,8 @@
-//! The watch guarantees: every event of a watcher's range from its first revision on, once, in order, whole revisions
-//! together, with the right previous value, and never a claim to be further than it is.
+//! Checks that a watcher gets every event of its range once and in order, with whole revisions together and the right
+//! previous values. A progress notification must not run ahead of the events.
 //!
-//! A watcher whose connection broke goes on at another member from the revision behind the last one it was told of:
-//! to this checker it is the same watcher. Only a compaction begins a new span.
+//! After a broken connection, a watcher resumes at another member from the next revision, and counts as the same
+//! watcher. Only a compaction begins a new span.
 
 use crate::check::log::CommittedLog;
 use crate::history::Violation;
@@ -16,23 +16,23 @@ const NAME: &str = "watch";
 pub enum Delivered {
     /// Events, and the revision up to which the watcher has everything.
     Events {
-        /// In the header.
+        /// The revision in the reply's header.
         revision: i64,
-        /// Decoded.
+        /// The decoded events.
         events: Vec<Event>,
     },
-    /// It has everything up to this revision.
+    /// A progress notification: the watcher has all events up to this revision.
     Progress(i64),
-    /// What it wants next is compacted; it goes on from this revision.
+    /// The watcher's next events are compacted, and it resumes from this revision.
     Compacted(i64),
 }
 
 /// What one watcher saw.
 #[derive(Clone, Debug)]
 pub struct WatchTrack {
-    /// What it asked for; its `start_revision` is the first revision that it has a right to.
+    /// The watcher's request. `start_revision` is the first revision that it must get.
     pub spec: WatchSpec,
-    /// What it was told, in order.
+    /// The replies that the watcher got, in order.
     pub told: Vec<Delivered>,
     /// Whether it must have everything by the end of the run.
     pub complete: bool,

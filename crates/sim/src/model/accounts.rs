@@ -1,7 +1,7 @@
-//! Users and roles as plain tables, and who may do what by them.
+//! A model of users, roles and permissions.
 //!
-//! Written from etcd's rules and not from `store`. Of Quorate's own is one: whoever logged in is turned away as old when its
-//! own user or grants changed since, not when anybody's did. Only what the simulated administrator and clients ask is here.
+//! It follows etcd's rules and shares no code with `store`. One rule is Quorate's own: a login becomes stale only when
+//! its own user or that user's grants change. The model covers only the requests that the simulator makes.
 
 use super::Lease;
 use bytes::Bytes;
@@ -68,12 +68,12 @@ fn covered(grants: &[&Grant], key: &[u8], range_end: &[u8]) -> bool {
 }
 
 impl Accounts {
-    /// Another one after every change.
+    /// Returns a value that differs after every change.
     pub fn mark(&self) -> (bool, u64) {
         (self.enabled, self.revision)
     }
 
-    /// Changes users and roles; the caller was judged. `Ok`: also when nothing had to change.
+    /// Changes users and roles for a caller that is already authorized. A change without effect succeeds.
     pub fn change(&mut self, operation: &Operation) -> Result<(), AuthError> {
         let next = self.revision + 1;
         let concerned: Option<String> = match operation {

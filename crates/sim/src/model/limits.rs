@@ -1,4 +1,4 @@
-//! What binds the cluster as a whole: stores that are full, and the version that everybody speaks.
+//! A model of the NOSPACE alarms and the cluster version.
 
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::request_op::Request;
@@ -40,22 +40,22 @@ pub fn lower(version: &str) -> Option<String> {
 }
 
 impl Limits {
-    /// While any store is full nothing grows; everything else goes on.
+    /// Returns the error for a command that would grow the store during a NOSPACE alarm.
     pub fn refuse(&self, operation: &Operation) -> Option<Error> {
         (!self.full.is_empty() && grows(operation)).then_some(Error::NoSpace)
     }
 
-    /// Whether an alarm for want of space stands.
+    /// Returns whether a NOSPACE alarm is active.
     pub fn is_full(&self) -> bool {
         !self.full.is_empty()
     }
 
-    /// The version that everybody speaks (empty: nobody named one), and where a downgrade leads (empty: there is none).
+    /// Returns the cluster version and the target of a downgrade. Each is empty if it is not set.
     pub fn versions(&self) -> (&str, &str) {
         (&self.version, &self.target)
     }
 
-    /// An alarm is raised or taken back. The cluster takes back only what it raised.
+    /// Raises or clears an alarm. The cluster clears only alarms that it raised itself.
     pub fn alarm(&mut self, request: &AlarmRequest, by_cluster: bool) {
         if request.alarm() != AlarmType::Nospace {
             return;
@@ -72,17 +72,17 @@ impl Limits {
         }
     }
 
-    /// Who is gone is alarmed no more, unless a client said so.
+    /// Drops the alarms of removed members, except those that a client raised.
     pub fn keep_members(&mut self, is_member: impl Fn(u64) -> bool) {
         self.full.retain(|member, own| !*own || is_member(*member));
     }
 
-    /// The cluster speaks another version.
+    /// Sets the cluster version.
     pub fn set_version(&mut self, version: &str) {
         version.clone_into(&mut self.version);
     }
 
-    /// A downgrade begins, or ends without a target.
+    /// Begins a downgrade, or ends it if `target` is empty.
     pub fn set_target(&mut self, target: &str) -> Result<(), Error> {
         if target.is_empty() && self.target.is_empty() {
             return Err(Error::NoInflightDowngrade);

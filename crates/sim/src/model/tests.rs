@@ -1,4 +1,4 @@
-//! Rules that a reader may doubt.
+//! Tests of the model's less obvious rules.
 
 use super::*;
 

@@ -1,8 +1,8 @@
-//! Where members listen, and who knows it.
+//! Simulates changes of members' peer addresses.
 //!
-//! In seeds that have it a member is moved: the cluster is told its new address, and some time later its process is started
-//! there. Whoever was away meanwhile knows only the old one, and is found by the others. Plays the part of the server's
-//! connections, with the real [`quorate_node::addresses`].
+//! In some seeds a member moves: the cluster learns its new address, and later its process restarts there. A member
+//! that was down meanwhile knows only the old address, so the others must connect to it. This module stands in for the
+//! peer connections, and uses the real [`quorate_node::addresses`].
 
 use super::member::End;
 use super::{Event, Phase, World};
@@ -19,7 +19,7 @@ impl World {
         ways.is_some_and(|ways| ways.in_order(0).contains(&self.machines[to].address))
     }
 
-    /// A member's table is another one, or the first it has in this life.
+    /// Updates a member's addresses of its peers, after a start or a membership change.
     pub(super) fn refresh_ways(&mut self, member: usize) {
         if !self.moves {
             return;
@@ -32,7 +32,7 @@ impl World {
         }
     }
 
-    /// Each tick: connections are made again and again, and whoever makes one says where it is reached.
+    /// Connects to the peers and announces this member's address. Runs on each tick.
     pub(super) fn greet_others(&mut self, member: usize) {
         if !self.moves || self.options.plant == Some(Plant::Strangers) {
             return;
@@ -63,7 +63,7 @@ impl World {
         }
     }
 
-    /// All of them, some time later; at once when the faults are over.
+    /// Restarts all moved members at their new addresses: after a delay, or at once if the faults are over.
     pub(super) fn follow_addresses(&mut self) {
         for member in 0..self.machines.len() {
             let after_us = match self.phase {

@@ -1,7 +1,7 @@
 //! The administrator: keeps users and roles, compacts, begins and ends downgrades, and makes room when a store is full.
 //!
-//! Draws from a generator of its own, so that a seed without it stays the same run. Also knows as whom each client logs in.
-//! Invariant: once the faults are over, all that it does is what the alarm for want of space asks for: delete and compact.
+//! The administrator has its own random generator, so it does not affect seeds that run without it. The module also
+//! tracks each client's login. Invariant: after the faults, it only deletes and compacts to clear a NOSPACE alarm.
 
 use super::{Event, Phase, World};
 use crate::history::Request;
@@ -18,7 +18,7 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Caller, DowngradeSet};
 use std::collections::{BTreeMap, VecDeque};
 
-/// The administrator among the clients.
+/// The administrator's client number.
 pub(super) const ADMINISTRATOR: usize = usize::MAX - 1;
 const ROOT: &str = "root";
 /// Whom clients log in as, one after the other.
@@ -27,7 +27,7 @@ const ROLES: [&str; 3] = ["r0", "r1", "r2"];
 /// How often the administrator looks whether there is still something to do once the faults are over, us.
 const LOOK_US: u64 = 20_000;
 
-/// What it remembers.
+/// The administrator's state.
 pub(super) struct Administrator {
     random: Random,
     /// What it does first, in order.
@@ -60,7 +60,7 @@ fn grant_permission(random: &mut Random, keys: u64) -> Operation {
 }
 
 impl Administrator {
-    /// The one of a seed, with this many keys in use.
+    /// Creates the administrator for a seed whose clients use `keys` keys.
     pub(super) fn new(seed: u64, keys: u64) -> Self {
         let mut random = Random::new(seed ^ 0x6164_6d69_0000_0000);
         let role = |name: &&str| Operation::AuthRoleAdd(AuthRoleAddRequest { name: (*name).to_owned() });
@@ -128,7 +128,7 @@ impl Administrator {
 }
 
 impl World {
-    /// The administrator's next deed.
+    /// Makes the administrator's next call.
     pub(super) fn administrator_turn(&mut self) {
         let revision = self.log.model().revision();
         let is_tight = self.is_tight();
@@ -148,7 +148,7 @@ impl World {
         self.invoke(ADMINISTRATOR, member, Request::Command(operation));
     }
 
-    /// Its call has ended.
+    /// Continues after the administrator's call has ended.
     pub(super) fn administrator_goes_on(&mut self) {
         let after_us = match self.phase {
             Phase::Chaos => self.administrator.random.duration_us(self.scenario.think_us),
@@ -157,7 +157,7 @@ impl World {
         self.after(after_us, Event::AdministratorTurn);
     }
 
-    /// On whose behalf a client's request is taken: as whom it logged in, which it does when it has to.
+    /// Returns the user for a client's request, and logs the client in if necessary.
     pub(super) fn login(&mut self, client: usize, member: usize) -> Option<Caller> {
         let reader = &self.machines[member].process.as_ref().expect("the caller looked").reader;
         if !reader.auth_enabled() {

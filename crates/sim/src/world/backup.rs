@@ -1,7 +1,7 @@
-//! The continuous backup: the members upload to an object storage that fails, while everything else does, and what is there afterwards is
-//! restored and judged.
+//! Simulates the continuous backup. Members upload to a faulty object storage during the run, and the backup is
+//! restored and checked afterwards.
 //!
-//! Owns the members' turns and the object storage. Invariant: whatever moment the objects promise is one that the cluster went through.
+//! Invariant: every moment that the backup offers is a state that the cluster really had.
 
 use super::{Phase, World};
 use crate::history::Violation;
@@ -37,7 +37,7 @@ const TAMPERING_TICKS: u64 = 300;
 const RESTORED: usize = 3;
 const REVLOG: RevLogConfig = RevLogConfig { segment_bytes: 16 << 10, buffer_bytes: 1 << 10 };
 
-/// The object storage, and who throws its dice.
+/// The object storage, and the random generator for its faults.
 pub(super) struct Backups {
     storage: MemoryStorage,
     random: Random,
@@ -73,7 +73,7 @@ fn command(operation: Operation) -> Input {
 }
 
 impl World {
-    /// Each tick: the member's part.
+    /// Gives a member's shipper its turn. Runs on each tick.
     pub(super) fn tend_backup(&mut self, member: usize) {
         if !self.options.backup || !self.process(member).apply_loop.is_at_rest() {
             return;

@@ -56,7 +56,7 @@ impl World {
         self.invoke(number, member, request);
     }
 
-    /// A client's question leaves it.
+    /// Sends a client's request to a member, and returns the number of the call.
     pub(super) fn invoke(&mut self, client: usize, member: usize, request: Request) -> usize {
         let call = self.calls.len();
         self.trace.note(self.now_us, "call", &[call as u64, client as u64, member as u64 + 1]);
@@ -106,7 +106,7 @@ impl World {
         }
     }
 
-    /// A command is let in.
+    /// Continues with a command that has passed admission.
     pub(super) fn admitted(&mut self, call: usize, member: usize) {
         let Request::Command(operation) = self.calls[call].request.clone() else {
             unreachable!("only commands come here")
@@ -119,7 +119,7 @@ impl World {
         }
     }
 
-    /// A member's answer leaves it.
+    /// Sends a member's reply to the client.
     pub(super) fn answer(&mut self, call: usize, outcome: Outcome) {
         if let Some(delay_us) = self.net.client_delay_us() {
             self.after(delay_us, Event::AnswerArrives { call, outcome });
@@ -187,7 +187,7 @@ impl World {
         self.after(delay_us, Event::ClientTurn { client });
     }
 
-    /// When all is well again: a write through each member.
+    /// Sends a write through a member, to check that it serves after the faults.
     pub(super) fn probe(&mut self, member: usize) {
         let put = quorate_proto::etcdserverpb::PutRequest { key: "probe".into(), ..Default::default() };
         self.invoke(self.clients.len() + member, member, Request::Command(Operation::Put(put)));

@@ -1,4 +1,4 @@
-//! Faults: what strikes, whom, and for how long.
+//! Injects faults: chooses the kind, the victim and the duration of each.
 
 use super::member::End;
 use super::{Event, Pause, Phase, THREADS, World};
@@ -8,7 +8,7 @@ use quorate_node::api::Input;
 use quorate_testing::Loss;
 
 impl World {
-    /// Somebody is struck, and the next fault is planned.
+    /// Injects one fault, and schedules the next.
     pub(super) fn fault(&mut self) {
         if self.phase != Phase::Chaos {
             return;
@@ -99,7 +99,7 @@ impl World {
         }
     }
 
-    /// Who thinks that it leads, in the highest term.
+    /// Returns the member that considers itself leader in the highest term.
     pub(super) fn leader(&self) -> Option<usize> {
         let processes = self.machines.iter().enumerate().filter_map(|(member, machine)| {
             machine
@@ -127,7 +127,7 @@ impl World {
         }
     }
 
-    /// Everything is well from here on.
+    /// Ends all faults.
     pub(super) fn heal(&mut self) {
         if self.scenario.power_loss_at_end {
             self.power_loss_of_all();

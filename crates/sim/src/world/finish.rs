@@ -1,4 +1,4 @@
-//! The end of a run: waiting until the cluster is one again, and handing everything to the judges.
+//! Ends a run: waits until the members have converged, and then runs the checkers.
 
 use super::limits::VERSION;
 use super::locks::LOCK;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 const AUDIT_TURNS_MAX: usize = 100_000;
 
 impl World {
-    /// Whether the run may end; asked again and again once all is well.
+    /// Ends the run if the cluster has converged. It is called repeatedly after the faults.
     pub(super) fn settle(&mut self) {
         let quiet = self.live_check.all_served()
             && self.open_calls.is_empty()
@@ -71,7 +71,7 @@ impl World {
         })
     }
 
-    /// Hands the run to the judges.
+    /// Runs the checkers.
     pub(super) fn judge(&mut self) {
         if self.violation.is_some() {
             return;

@@ -1,6 +1,6 @@
-//! Stores that go wrong: how one comes to differ, and who notices.
+//! Makes a member's store diverge, and simulates how the cluster detects that.
 //!
-//! Invariant: from the moment a member knows that its store is wrong until another one is installed, no client hears anything from it.
+//! Invariant: a member that knows its store to be wrong answers no client until another store is installed.
 
 use super::{Phase, World};
 use bytes::Bytes;
@@ -20,12 +20,12 @@ const SCRUB_PERMILLE: u64 = 20;
 const STRAY: &[u8] = b"/1/stray";
 
 impl World {
-    /// How often leaders open rounds, ms; 0: never.
+    /// Returns the interval between comparisons of digests in ms, or 0 if they are off.
     pub(super) fn digest_interval_ms(&self) -> u64 {
         if self.options.integrity { ROUND_TICKS * self.scenario.tick_ms } else { 0 }
     }
 
-    /// Each tick: what a background finds, and, while faults strike, a member that begins to differ.
+    /// Runs a member's background checks, and may make it diverge while faults strike. Runs on each tick.
     pub(super) fn tend_integrity(&mut self, member: usize) {
         if !self.options.integrity {
             if self.options.rot {
@@ -52,7 +52,7 @@ impl World {
         }
     }
 
-    /// The batch as a member applies it that is to differ: with a command that nobody proposed.
+    /// Returns the batch to apply. A member that is chosen to diverge gets a command that no client proposed.
     pub(super) fn bent(&mut self, member: usize, index: u64, batch: Bytes) -> Bytes {
         if self.machines[member].differs != Some(u64::MAX) {
             return batch;
@@ -76,7 +76,7 @@ impl World {
         self.machines[member].differs.is_some_and(|since| since != u64::MAX)
     }
 
-    /// A member was named whose data differs from the others'.
+    /// Handles the cluster's verdict that a member's data differs from the others'.
     pub(super) fn named(&mut self, member: u64) {
         if member == 0 || !self.machines[member as usize - 1].ever_differed {
             let what = format!("member {member} is named, whose data never differed from the others'");
@@ -103,7 +103,7 @@ impl World {
         self.pass_on(member);
     }
 
-    /// Whether every store is whole again, and nobody is alarmed any more.
+    /// Returns whether every store is intact, and no alarm about damage remains.
     pub(super) fn is_whole(&self) -> bool {
         self.machines.iter().enumerate().all(|(member, machine)| {
             machine.condemned

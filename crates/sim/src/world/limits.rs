@@ -1,7 +1,7 @@
-//! What the server does about the quota and the cluster's version, in the simulator's turns.
+//! Simulates the server's tasks for the quota and the cluster version.
 //!
-//! Plays the part of the server's tasks; what is decided is the real [`quorate_store::meta::quota`] and
-//! [`quorate_store::meta::downgrade`]. Owns the size of the quota, which seeds without an administrator do not have.
+//! The real [`quorate_store::meta::quota`] and [`quorate_store::meta::downgrade`] make the decisions. Only seeds with
+//! an administrator have a quota.
 
 use super::{Event, World};
 use crate::history::{Outcome, Request};
@@ -27,7 +27,7 @@ pub(super) fn draw_quota(seed: u64) -> Quota {
 }
 
 impl World {
-    /// A command is at the door: it goes on at once, a little later, or not at all.
+    /// Admits, delays or refuses a command according to the quota.
     pub(super) fn admit(&mut self, call: usize, member: usize) {
         let Request::Command(operation) = &self.calls[call].request else { unreachable!("only commands come here") };
         let bytes = stored_bytes(operation);
@@ -62,7 +62,7 @@ impl World {
         self.tell(member, Input::Propose(vec![command]));
     }
 
-    /// Each tick: whether there is room again, whether something can be compacted, and which version is to be spoken.
+    /// Checks whether to clear the alarm, to compact, or to change the cluster version. Runs on each tick.
     pub(super) fn tend_limits(&mut self, member: usize) {
         let process = self.machines[member].process.as_mut().expect("it ticks");
         process.ticks += 1;
@@ -113,7 +113,7 @@ impl World {
             || processes.into_iter().any(|process| !self.quota.has_room(process.reader.live_bytes()))
     }
 
-    /// What a member has applied may have another size.
+    /// Tells the checker whether a member is full, after the member has applied entries.
     pub(super) fn observe_size(&mut self, member: usize) {
         if self.options.admin
             && let Some(process) = &self.machines[member].process

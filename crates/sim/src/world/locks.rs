@@ -1,8 +1,8 @@
-//! Clients that take one lock from each other, as etcd's clients do: a lease of their own, and the lock's key on it.
+//! Clients that compete for one lock as etcd's clients do: each puts the lock's key on its own lease.
 //!
-//! Each draws from a generator of its own, so that a seed without them stays the same run. Invariant: nobody relies on the lock
-//! for longer than its lease lives for certain, by a clock that may be as wrong as any member's, nor once it asked to give it
-//! back. Some stand still while they hold it, and write on afterwards: what they write carries their token.
+//! Each client has its own random generator, so it does not affect seeds that run without it. Invariant: a client
+//! relies on the lock only while its lease is certain to live despite clock drift, and until it asks to unlock. Some
+//! clients pause while they hold the lock, and write with their fencing token afterwards.
 
 use super::clients::CALLS_MAX;
 use super::{Event, Phase, World};
@@ -20,7 +20,7 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::quoratepb::{LeaseRenew, command::Operation};
 use quorate_store::error::Error;
 
-/// The first of them among the clients: only the administrator and the operator are above.
+/// The client number of the first lock client. Only the administrator and the operator come after the lock clients.
 pub(super) const LOCK_CLIENTS: usize = 1_000;
 /// The lock's key. Like the next one, it sorts before all that other clients delete.
 pub(super) const LOCK: &[u8] = b"a-lock";
@@ -218,7 +218,7 @@ impl World {
         self.invoke(LOCK_CLIENTS + number, member, Request::Command(operation));
     }
 
-    /// Its call has ended.
+    /// Continues after a lock client's call has ended.
     pub(super) fn lock_client_goes_on(&mut self, number: usize) {
         let (now_us, ttl_s) = (self.now_us, self.scenario.lease_ttl_s_min());
         let Locks { clients, tenures, .. } = &mut self.locks;

@@ -1,7 +1,7 @@
-//! A member's process: the node, the disk and the store as turns of their own, so that they overlap as threads do.
+//! Simulates a member's process. The node, the disk and the store take separate turns, so they overlap as threads do.
 //!
-//! Owns the queues between them, and the beginning and the end of a life. Each turn takes a seeded time, and what it does
-//! is done at its end.
+//! This module has the queues between them, and starts and ends the process. Each turn takes a random time, and has its
+//! effect at the end of that time.
 
 mod apply_turn;
 mod disk_turn;
@@ -57,7 +57,7 @@ pub(super) struct Process {
     compressed: Option<Compressed>,
     /// Who waits for which command: command id to call.
     waiters: BTreeMap<u64, usize>,
-    /// Who waits for leave to read: ticket to call and request.
+    /// The reads that wait for a read index: the call and request for each ticket.
     pub(super) reads: BTreeMap<u64, (usize, RangeRequest)>,
     /// Who renews a lease or asks for its time: ticket to call.
     lease_questions: BTreeMap<u64, usize>,
@@ -105,17 +105,17 @@ impl Process {
 /// Why a process ends.
 #[derive(Debug)]
 pub(super) enum End {
-    /// Somebody killed it.
+    /// The process was killed.
     Killed(Loss),
-    /// Its own files failed it.
+    /// An operation on its files failed.
     Disk(DiskError),
-    /// It was asked to, and wrote what it had.
+    /// The process shut down gracefully.
     Stopped,
     /// A read that a client asked for found the disk failing.
     FailedDisk,
-    /// It is out of the cluster, and knows.
+    /// The member learned that it was removed from the cluster.
     Removed,
-    /// Its data is not to be trusted, and nobody is left who has other; or it lacks what it has acknowledged.
+    /// Its store is corrupt and no other member can replace it, or it lacks entries that it has acknowledged.
     Irreparable,
 }
 

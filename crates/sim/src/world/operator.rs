@@ -1,7 +1,7 @@
 //! The operator: adds, promotes, moves, removes and replaces members while faults strike, and starts what was added.
 //!
-//! Draws from a generator of its own, so that a seed without it stays the same run. Owns the machines beyond the first
-//! ones. A machine that was added starts only when some member that runs knows it, as a real one asks before it joins.
+//! The operator has its own random generator, so it does not affect seeds that run without it. An added machine starts
+//! only when a running member knows it, because a real member asks the cluster before it joins.
 
 use super::{Event, Machine, Phase, World};
 use crate::check::members::url_of;
@@ -12,7 +12,7 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::member_change::Action;
 use quorate_testing::MemoryDisk;
 
-/// The operator among the clients.
+/// The operator's client number.
 pub(super) const OPERATOR: usize = usize::MAX;
 /// Machines beyond the first ones, at the most.
 const MACHINES_MORE_MAX: usize = 5;
@@ -31,7 +31,7 @@ fn change_of(action: Action, member: Member) -> MemberChange {
 }
 
 impl World {
-    /// The operator's next deed.
+    /// Makes the operator's next call.
     pub(super) fn operator_turn(&mut self) {
         if self.phase != Phase::Chaos {
             return;
@@ -93,7 +93,7 @@ impl World {
         self.ask_change(MemberChange { auto_promote, ..change_of(Action::Add, Member { is_learner, ..member }) });
     }
 
-    /// A new machine, if there may be one more: the member that it is to be.
+    /// Adds a machine unless the maximum is reached, and returns the member that will run on it.
     pub(super) fn add_machine(&mut self) -> Option<Member> {
         if self.machines.len() >= self.scenario.members + MACHINES_MORE_MAX {
             return None;
@@ -127,7 +127,7 @@ impl World {
         self.invoke(OPERATOR, asked, Request::Command(Operation::MemberChange(change)));
     }
 
-    /// Whether a member is one, by the committed log.
+    /// Returns whether a machine is a member according to the committed log.
     pub(super) fn belongs(&self, member: usize) -> bool {
         self.log.members().has(member as u64 + 1)
     }
@@ -169,7 +169,7 @@ impl World {
         processes.any(|process| process.reader.members().iter().any(|known| known.id == member as u64 + 1))
     }
 
-    /// The log changed the members: what is expected of whom changes, too. `before`: who they were.
+    /// Updates which members must serve after a membership change. `before` is the previous membership.
     pub(super) fn members_changed(&mut self, before: &[(u64, bool)]) {
         self.counts.changes += 1;
         self.counts.replacements += u64::from(self.log.members().is_joint());
@@ -191,8 +191,8 @@ impl World {
         }
     }
 
-    /// A member that others know as removed is told so when it connects to one of them, as it tries again and again. It
-    /// ends only then, not by its own knowledge: somebody who stays has applied the removal by that time.
+    /// Lets a removed member learn of its removal by connecting to a peer. It stops only then, which ensures that a
+    /// remaining member has applied the removal.
     pub(super) fn reconnect(&mut self, member: usize) {
         let other = self.operator_random.below(self.machines.len() as u64) as usize;
         let knows = self.machines[other].process.as_ref().is_some_and(|process| {
@@ -206,7 +206,7 @@ impl World {
         }
     }
 
-    /// Whether a message goes through: who knows the sender as removed hardly listens.
+    /// Returns whether a message is accepted. A member mostly ignores a sender that it knows to be removed.
     pub(super) fn hears(&mut self, from: usize, to: usize) -> bool {
         let receiver = self.machines[to].process.as_ref().expect("the caller looked");
         !receiver.reader.is_removed(from as u64 + 1) || self.operator_random.permille(300)

@@ -1,7 +1,7 @@
 //! Records that rot while a member runs, and how it gets them back from the others.
 //!
-//! Plays the part of the server's background tasks, which look at what readers found. Invariant: one member's
-//! files rot at the most, so that the others have everything.
+//! This module stands in for the server's background tasks, which act on damage that readers found. Invariant: at most
+//! one member's files rot, so the others have every record.
 
 use super::{Phase, World};
 use crate::plant::Plant;
@@ -17,7 +17,7 @@ const ROTTING: usize = 0;
 const ROT_PERMILLE: u64 = 30;
 
 impl World {
-    /// While faults strike: a bit of a segment turns over under a running member.
+    /// May flip a bit in a segment of a running member, while faults strike.
     pub(super) fn rot_while_running(&mut self, member: usize) {
         let rots = self.options.rot && member == ROTTING && self.machines.len() >= 3 && self.phase == Phase::Chaos;
         if !rots || !self.fault_random.permille(ROT_PERMILLE) {
@@ -38,7 +38,7 @@ impl World {
         }
     }
 
-    /// Each tick: whether something could not be read.
+    /// Checks whether a read has met damage. Runs on each tick.
     pub(super) fn look_for_damage(&mut self, member: usize) {
         let process = self.machines[member].process.as_ref().expect("it ticks");
         if !process.apply_loop.is_quarantined() && process.reader.doubt().is_some() {
@@ -46,7 +46,7 @@ impl World {
         }
     }
 
-    /// Something could not be read: finds out what, and asks for it.
+    /// Finds the broken records, and requests them from other members.
     pub(super) fn look_at_damage(&mut self, member: usize) {
         let reader = self.machines[member].process.as_ref().expect("it runs").reader.clone();
         if reader.members().len() < 2 || self.machines[member].disk.has_failed() {
@@ -59,7 +59,7 @@ impl World {
         }
     }
 
-    /// Another member wants records.
+    /// Answers another member's request for records.
     pub(super) fn lend_records(&mut self, member: usize, to: u64, request: &RecordsRequest) {
         let process = self.machines[member].process.as_ref().expect("it runs");
         if process.apply_loop.is_quarantined() {

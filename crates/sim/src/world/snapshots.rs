@@ -13,7 +13,7 @@ const PIECE_BYTES: usize = 1024;
 /// Pieces in which a bit turns over on a bad network, thousandths.
 const DAMAGE_PERMILLE: u64 = 5;
 
-/// One sending.
+/// One transfer of a snapshot.
 pub(super) struct Transfer {
     from: usize,
     from_life: u64,

@@ -1,5 +1,5 @@
-//! Watch clients: a connection each, a few watchers on it, and the persistence of a good client library: when the
-//! connection breaks, it goes on at another member from behind the last revision that it was told of.
+//! Simulates watch clients, each with a few watchers on one connection. When the connection breaks, the client resumes
+//! at another member after the last revision that it received.
 
 use super::member::End;
 use super::{Event, Phase, World};
@@ -22,13 +22,13 @@ const DELIVERY_BYTES_MAX: usize = 512;
 /// What a client says on its stream.
 #[derive(Debug)]
 pub(super) enum ToServer {
-    /// The connection itself.
+    /// Opens the connection.
     Open,
-    /// Make a watcher of this client's number.
+    /// Creates the watcher that has this number at the client.
     Create(usize, WatchSpec),
-    /// End the watcher with this id, which is this number at the client.
+    /// Cancels a watcher, given by its number at the client and its id.
     Cancel(usize, i64),
-    /// Tell the revision that all have reached.
+    /// Requests a progress notification.
     Progress,
 }
 
@@ -41,7 +41,7 @@ pub(super) enum ToClient {
     Refused(usize, WatchRefused, i64),
     /// A watcher ended as its client asked.
     Cancelled(usize, i64),
-    /// Whatever the hub gave.
+    /// A delivery of the watch hub.
     Delivery(Delivery),
     /// The connection broke.
     Broken,

@@ -1,6 +1,6 @@
 //! The store's turn: drives the apply loop, as the server's thread does.
 //!
-//! What the store comes to behind each entry is handed to the judges here.
+//! The checkers get the store's state after each entry from here.
 
 use super::super::{Event, World, integrity};
 use super::{End, MAINTAIN_BYTES, Process, StoreWork, doors};
@@ -13,7 +13,7 @@ use quorate_store::apply::outcome::{LeaseChange, Reply};
 use quorate_store::error::{DiskError, Error};
 
 impl World {
-    /// Something is to be done with the store.
+    /// Queues a task for the apply loop.
     pub(in crate::world) fn hand_over(&mut self, member: usize, task: Task<StoreWork>) {
         self.process(member).apply_queue.push_back(task);
         self.kick_apply(member);
@@ -100,7 +100,7 @@ impl World {
         }
     }
 
-    /// What came of the last task.
+    /// Delivers the results of the apply loop's last task.
     pub(in crate::world) fn pass_on(&mut self, member: usize) {
         for news in self.process(member).apply_loop.take_news() {
             match news {
@@ -347,7 +347,7 @@ impl World {
         true
     }
 
-    /// Compaction left something to do.
+    /// Schedules the maintenance that follows a compaction.
     pub(in crate::world) fn compacted(&mut self, member: usize) {
         if self.machines[member].process.is_some() {
             if self.counts.checkpoints.is_multiple_of(3) {

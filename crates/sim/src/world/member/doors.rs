@@ -1,4 +1,4 @@
-//! The member's doors: what clients ask of it, and what it answers.
+//! Passes clients' requests to a member, and turns its results into replies.
 
 use super::super::World;
 use super::End;
@@ -48,7 +48,7 @@ impl World {
         id
     }
 
-    /// The client has hung up: a command of its that waits here is given up.
+    /// Abandons the waiting command of a client that has disconnected.
     pub(in crate::world) fn give_up(&mut self, member: usize, call: usize) {
         let Some(process) = &mut self.machines[member].process else { return };
         let waiting = process.waiters.iter().find(|(_, awaited)| **awaited == call);
@@ -58,7 +58,7 @@ impl World {
         }
     }
 
-    /// Asks for leave to read.
+    /// Requests a read index for a linearizable range.
     pub(in crate::world) fn ask_to_read(&mut self, member: usize, call: usize, request: RangeRequest) {
         let process = self.process(member);
         let ticket = process.next_ticket;
