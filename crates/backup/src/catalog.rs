@@ -144,6 +144,7 @@ impl Run {
 
     /// Returns the shortest chain of log objects that continues after entry `index`, up to the first gap.
     pub fn behind(&self, index: u64) -> Vec<LogName> {
+        debug_assert!(self.logs.is_sorted(), "one pass finds the chain only in a sorted log");
         let (mut chain, mut next, mut position) = (Vec::new(), index.saturating_add(1), 0);
         loop {
             let mut best: Option<LogName> = None;

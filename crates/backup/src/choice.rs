@@ -166,6 +166,7 @@ impl Selector {
         };
         let mut inside = run.bases.iter().filter(|base| (stretch.from.index..=stretch.last).contains(&base.index));
         let base = inside.rfind(is_before).copied().unwrap_or(stretch.from);
+        assert!(is_before(&&base), "a restore starts from a copy that is not later than its target");
         Plan { run, base, stretch, target: self.target, horizon, doubt, others: None }
     }
 

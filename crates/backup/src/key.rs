@@ -72,6 +72,7 @@ impl Key {
 
     /// Encrypts `body` in place, and returns the tag that authenticates `head` and `body`.
     pub(crate) fn seal(&self, salt: &[u8], head: &[u8], body: &mut [u8]) -> [u8; TAG_BYTES] {
+        assert_eq!(salt.len(), SALT_BYTES, "the constant nonce is safe only with a salt for each piece");
         let nonce = Nonce::assume_unique_for_key([0; 12]);
         let tag = self.of_piece(salt).seal_in_place_separate_tag(nonce, Aad::from(head), body);
         tag.expect("a piece is not too long").as_ref().try_into().expect("a tag has sixteen bytes")

@@ -73,6 +73,8 @@ impl Press {
         (head.raw_bytes, head.key_id) = (raw.len() as u64, id_of(self.key.as_ref()));
         let salt = self.key.is_some().then(|| Key::draw_salt(&mut self.random));
         head.salt = salt.map_or_else(Bytes::new, |salt| Bytes::copy_from_slice(&salt));
+        assert!(head.encoded_len() <= HEAD_BYTES_MAX, "a reader accepts the head of every piece");
+
         let mut piece = Vec::with_capacity(FRAME_BYTES + HEAD_BYTES_MAX + body.len() + TAG_BYTES);
         piece.extend_from_slice(&MAGIC);
         piece.extend_from_slice(&FORMAT_VERSION.to_le_bytes());

@@ -109,6 +109,13 @@ pub fn superfluous(run: &Run, is_running: bool, retention: &BackupRetention, now
     let (other_bases, other_logs) = needed(&sound, is_running, retention, now_s);
     bases.extend(other_bases);
     logs.extend(other_logs);
+    if is_running && let Some(newest) = sound.bases.last() {
+        assert!(bases.contains(newest), "a running order keeps its newest sound copy");
+        assert!(
+            sound.logs.iter().all(|log| log.last <= newest.index || logs.contains(log)),
+            "a running order keeps the log after its newest sound copy"
+        );
+    }
 
     let old_bases = run.bases.iter().filter(|base| !bases.contains(base)).map(|&base| Name::Base(base));
     let old_logs = run.logs.iter().filter(|log| !logs.contains(log)).map(|&log| Name::Log(log));

@@ -175,6 +175,7 @@ fn make<'a>(
     }
     i64::try_from(plan.beginning.revision_bump).ok().context("--bump-revision is too large")?;
     let voters: Vec<u64> = cluster.members.iter().map(|member| member.id).collect();
+    assert!(voters.contains(&cluster.member_id), "the new member is a voter of its cluster");
     let conf_state = ConfState { voters, ..ConfState::default() };
     let mut latest_revision = 0;
     let mut begun = Ok(());
@@ -208,6 +209,9 @@ fn make<'a>(
         checkpoint.seed = fingerprint(checkpoint);
     })?;
     begun?;
+    assert!(checkpoint.revision >= latest_revision, "a new history never lowers the revision");
+    debug_assert_eq!(checkpoint.seed, fingerprint(&checkpoint), "the seed covers the final state of the store");
+
     begin_log(folders, cluster, &checkpoint, conf_state)?;
     Ok(Built { checkpoint, latest_revision })
 }
@@ -270,6 +274,10 @@ fn begin_log(
     let identity = Identity { cluster_id: cluster.cluster_id, member_id: cluster.member_id };
     let (mut wal, _) = Wal::open(disk, &folder, wal_config(), identity)?;
     let (index, term) = (checkpoint.applied_index, checkpoint.applied_term);
+    assert!(
+        checkpoint.history.is_some_and(|history| history.first_term >= term),
+        "the member starts in a term that is not below that of its last entry"
+    );
     wal.append(&[Persist {
         number: 1,
         hard_state: Some(HardState {

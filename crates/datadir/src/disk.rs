@@ -233,6 +233,8 @@ fn handles() -> MutexGuard<'static, BTreeMap<FileId, usize>> {
 /// Whether this was the last open file of it.
 fn forget_handle(id: FileId) -> bool {
     let mut handles = handles();
+    // The last handle truncates a removed file, so a missing count could take data from a reader.
+    assert!(handles.contains_key(&id), "every open file is counted");
     let left = handles.get(&id).map_or(0, |count| count - 1);
     if left == 0 {
         handles.remove(&id);

@@ -56,6 +56,9 @@ impl LogUpload {
             last = index;
         }
 
+        assert!(first > done.index, "the uploaded index only advances");
+        assert!(last <= applied.index, "only applied entries are uploaded");
+
         let is_all = last == applied.index;
         let (revision, digest) = if is_all { (applied.revision, applied.digest) } else { (0, 0) };
         let (kind, run, cluster_id, unix_s) =
@@ -107,6 +110,10 @@ impl LogUpload {
         small.truncate(small.iter().rposition(|(name, _)| name.revision != 0).map_or(0, |position| position + 1));
         let [(first, _), .., (last, _)] = &small[..] else { return Vec::new() };
 
+        assert!(
+            small.windows(2).all(|pair| pair[0].0.last + 1 == pair[1].0.first),
+            "a joined object has every entry that its name claims"
+        );
         let joined: Vec<u8> = small.iter().flat_map(|(_, piece)| piece.iter().copied()).collect();
         let name = Name::Log(LogName { first: first.first, ..*last }).path(work.folder);
         let object = Listed { name, bytes: joined.len() as u64, version: String::new() };
