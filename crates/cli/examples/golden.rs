@@ -1,8 +1,8 @@
 //! Runs the golden cases of `ctl` against a server: `golden [--record] [TOOL]`.
 //!
-//! The server is the new member at `QUORATE_TEST_ENDPOINT`, or is started from the program `QUORATE_TEST_SERVER`, which
-//! takes etcd's flags (`etcd`, or `quorate server`). TOOL is what is run for `etcdctl`; without it, this workspace's
-//! own `ctl` is. With `--record` the cases are written anew by what TOOL prints: only the real etcdctl's word counts.
+//! The server is the empty member at `QUORATE_TEST_ENDPOINT`, or is started from the program `QUORATE_TEST_SERVER`,
+//! which takes etcd's flags (`etcd`, or `quorate server`). TOOL runs in place of `etcdctl`; the default is this
+//! workspace's `ctl`. `--record` replaces the expected output with TOOL's, so use it only with the real etcdctl.
 
 #[path = "../tests/golden/runner.rs"]
 mod runner;

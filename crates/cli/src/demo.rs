@@ -1,6 +1,6 @@
-//! `quorate demo`: three members on this machine, to be looked at, used and killed.
+//! `quorate demo`: runs a cluster of three members on this machine, for trying things out.
 //!
-//! Owns their processes and their folder. Invariant: both are gone when this process ends, unless it is killed itself.
+//! The members and their folder are removed when this process ends, unless it is killed.
 
 use crate::child::{status_text, terminate};
 use crate::ctl::interrupt::Interrupt;
@@ -33,7 +33,7 @@ const AWAY: Duration = Duration::from_secs(15);
 /// How long a member that was asked to end may take.
 const END_LIMIT: Duration = Duration::from_secs(5);
 
-/// Runs the demonstration; `program` is how the user called this one. Answers the exit code.
+/// Runs the demonstration; `program` is how the user called this one. Returns the exit code.
 pub fn main(program: &str, arguments: &[String]) -> i32 {
     match arguments {
         [] => {}

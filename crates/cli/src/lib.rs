@@ -1,7 +1,7 @@
 //! The tools of the command line: `ctl` talks to a running cluster, `utl` works on files, `bench` measures, `demo` shows.
 //!
-//! Not here: which of them a process is (the binary crate decides), and everything of the server. The invariant:
-//! a tool called by etcd's name prints what etcd's tool prints, byte for byte, and ends with its exit code.
+//! The binary crate chooses which tool runs. Invariant: a tool that is called by etcd's name prints what etcd's tool
+//! prints, byte for byte, and has the same exit codes.
 
 #[macro_use]
 mod output;

@@ -1,6 +1,6 @@
 //! The members of a cluster on this machine, as `demo` and `bench` start them.
 //!
-//! It owns their ports and the flags that join them; the processes are the caller's. The invariant: no two of the ports are equal.
+//! This file chooses distinct ports and builds the members' flags. The caller starts the processes.
 
 use std::ffi::OsString;
 use std::io;
@@ -20,8 +20,8 @@ pub(crate) struct Seat {
     pub(crate) peer_port: u16,
 }
 
-/// Seats with ports that are free at this moment. Each wish is the number in a name, a client port and a peer port; a port
-/// that is taken, or 0, is replaced by any other.
+/// Finds free ports for the members. Each wish has a member's number, its client port and its peer port. A port that is
+/// taken, or 0, is replaced by a free one.
 pub(crate) fn seats(wishes: impl Iterator<Item = (usize, u16, u16)>) -> io::Result<Vec<Seat>> {
     // All listeners are held until all ports are known, or the system might give one twice.
     let mut held = Vec::new();
@@ -61,7 +61,7 @@ impl Seat {
         flags.into_iter().flat_map(|(name, value)| [name.into(), value]).collect()
     }
 
-    /// Asks the member for a page; the answer with its head.
+    /// Sends an HTTP GET to the member, and returns the raw response with its headers.
     pub(crate) async fn get(&self, path: &str) -> io::Result<Vec<u8>> {
         let mut stream = TcpStream::connect(self.address()).await?;
         let request = format!("GET {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", self.address());

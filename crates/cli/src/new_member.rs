@@ -49,7 +49,7 @@ pub(crate) fn folders_text(folders: &Folders) -> String {
     format!("--data-dir {}{wal}", folders.data.display())
 }
 
-/// How the member of a new folder is started, with the flags of the restore that still count.
+/// Returns the instruction for starting a member on the new folder, with the restore's flags that still apply.
 pub(crate) fn next_step(values: &Values, folders: &Folders) -> String {
     let given = ["initial-cluster", "initial-advertise-peer-urls"].iter().filter(|name| values.is_given(name));
     let flags: String = given.map(|name| format!(" --{name} {}", values.text(name))).collect();

@@ -1,18 +1,17 @@
-//! The standard output and the standard error, as a reader may leave them.
+//! Writes to the standard output and the standard error, and handles a closed pipe.
 //!
-//! Not here: what is written. The invariant: a reader that has seen enough (`… | head -1`) ends the program without a
-//! word, as it ends etcd's tools.
+//! If the reader closes the pipe (`… | head -1`), the program ends silently, as etcd's tools do.
 //!
-//! Words of the command line that are no UTF-8 are written as the bytes that they were.
+//! Arguments that are not UTF-8 are written as their original bytes.
 //!
-//! The macros stand in for the standard library's of the same names, which panic then.
+//! The macros replace the standard library's of the same names, which panic on a closed pipe.
 
 use std::fmt::Arguments;
 use std::io::{Error, ErrorKind, Write};
 
 use quorate_go_compat::word;
 
-/// What a shell says of a program that wrote to a pipe without a reader (SIGPIPE).
+/// The exit code that a shell reports for a program that SIGPIPE has killed.
 pub(crate) const READER_GONE: i32 = 141;
 
 macro_rules! print {
@@ -59,7 +58,7 @@ pub(crate) fn eprint(text: Arguments<'_>) {
     }
 }
 
-/// What to tell of an output that cannot be written.
+/// Returns the message for a failed write to the standard output.
 pub(crate) fn fault(error: &Error) -> String {
     format!("write /dev/stdout: {error}")
 }

@@ -11,7 +11,7 @@ pub(crate) enum Point {
 }
 
 impl Point {
-    /// Reads it; the error says what it could be.
+    /// Parses a revision or a time. The error shows the accepted forms.
     pub(crate) fn read(text: &str) -> Result<Self, String> {
         match Target::read(text, since_1970())? {
             Target::Revision(revision) => Ok(Self::Revision(revision)),

@@ -1,7 +1,6 @@
 //! Progress of long work, on a terminal only.
 //!
-//! Invariant: nothing but a terminal ever sees it, and only where there is something to wait for; the line is gone when the work
-//! is done.
+//! The line appears only if the work takes a while, and is erased at the end.
 
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
@@ -47,12 +46,12 @@ impl Progress {
         }
     }
 
-    /// So many by now.
+    /// Reports the count so far.
     pub(crate) fn tell(&mut self, count: u64) {
         self.report_of(count, 0);
     }
 
-    /// The same, of so many in all; 0: nobody knows.
+    /// Reports the count so far and the total, which is 0 if it is unknown.
     pub(crate) fn report_of(&mut self, count: u64, total: u64) {
         if !self.is_terminal || count < self.until_look {
             return;

@@ -1,7 +1,6 @@
-//! A store restored from a continuous backup that nobody keeps: to compare with, to take values from, or to be written in another
-//! format.
+//! A temporary store that is restored from a continuous backup, in order to verify, read or export it.
 //!
-//! Not here: a member's folder (`utl`). The invariant: its folder goes when it does.
+//! Its folder is removed when it is dropped. `utl` restores a member's permanent folder.
 
 use crate::new_member::path;
 use crate::point::{Point, now_s, since_1970};
@@ -31,7 +30,7 @@ pub(crate) const BACKUP: Flag = Flag::new(
     Kind::Text,
     "URL of a continuous backup that has the values, where the cluster has none any more",
 );
-/// `get` has etcdctl's `--order` already.
+/// The flag that selects a backup's order. It has another name here, because `get` already has etcdctl's `--order`.
 pub(crate) const ORDER_OF_BACKUP: Flag = Flag::new(
     "backup-order",
     Kind::Text,
@@ -71,7 +70,7 @@ pub(crate) fn find(url: &str, order: &str, target: Target, key: Option<Key>) -> 
     RestorePoint::find(Box::new(open(url, Purpose::Read)?), selector, key)
 }
 
-/// Tells what the user may not expect.
+/// Prints the warnings of a restore.
 pub(crate) fn print_notes(outcome: &Outcome) {
     outcome.notes().iter().for_each(|note| eprintln!("{note}"));
 }
@@ -79,7 +78,7 @@ pub(crate) fn print_notes(outcome: &Outcome) {
 /// Written at once of a file, bytes.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// The store, and its folder, which goes with it.
+/// A restored store in a temporary folder.
 pub(crate) struct Restored {
     store: Store,
     _folder: Folder,

@@ -16,7 +16,7 @@ pub(crate) const KEEP_DAILY: Flag =
 pub(crate) struct Given([Option<i64>; 3]);
 
 impl Given {
-    /// The error is for users.
+    /// Parses the flags. The error is a message for the user.
     pub(crate) fn read(values: &Values) -> Result<Self, String> {
         let mut given = [None; 3];
         for (seconds, name) in given.iter_mut().zip(["keep", "keep-hourly", "keep-daily"]) {

@@ -1,6 +1,6 @@
 //! A reference model of the store, which gives the result of every command and the keys at every revision.
 //!
-//! It follows etcd's rules and shares no code with `store`. It keeps all history in memory, without files or indexes.
+//! It follows etcd's rules and not the logic of `store`. It keeps all history in memory, without files or indexes.
 //! The checkers feed it the committed log, and compare the members' replies with its own.
 //!
 //! Invariant: revisions only grow, and the state at a revision never changes afterwards.

@@ -1,7 +1,7 @@
 //! Waiting for a server: for the answer to a call, and for the responses of a watch stream.
 //!
-//! It owns the statuses that the generator makes itself. The invariant: a call without an answer in time, a stream that
-//! ended and a watch that was canceled are failures like those that a server reports.
+//! A timeout, a stream that ends and a canceled watch each become a status, so they count like failures that the server
+//! reports.
 
 use super::connect::{Connection, MESSAGE_BYTES_MAX};
 use futures::TryFutureExt;
@@ -22,7 +22,7 @@ pub(crate) fn within<T>(
     tokio::time::timeout(timeout, work).unwrap_or_else(no_answer)
 }
 
-/// The same for the answer to a call.
+/// Waits for the reply to a call, but no longer than the timeout.
 pub(crate) async fn answer_of<T>(
     timeout: Duration,
     call: impl Future<Output = Result<Response<T>, Status>>,
@@ -73,7 +73,7 @@ impl Watches {
         Ok((watches, ids))
     }
 
-    /// The next response, unless it means the end of its watch.
+    /// Returns the next response. A response that ends its watch is an error.
     pub(crate) async fn next(&mut self) -> Result<WatchResponse, Status> {
         let response = next_of(&mut self.responses).await?;
         if response.canceled {

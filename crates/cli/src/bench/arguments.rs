@@ -1,7 +1,7 @@
 //! The options of `quorate bench` and their checks.
 //!
-//! It owns what a user may write and turns it into [`Action`], which cannot be wrong; nothing behind it checks again.
-//! The invariant: whatever the options say, the generator's own memory and connections stay below the bounds here.
+//! Parsing gives a valid [`Action`], so later code checks nothing again. Invariant: no options make the generator's
+//! memory or connections exceed the bounds in this file.
 
 mod kubernetes;
 
@@ -270,7 +270,7 @@ struct AccessArguments {
     password: String,
 }
 
-/// How a server is spoken to.
+/// The TLS settings and credentials for a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Access {
     pub(crate) files: TlsFiles,
@@ -351,7 +351,7 @@ pub(crate) enum Work {
     Lease {
         ttl_s: i64,
     },
-    /// Not both are 0.
+    /// Reads and writes in a ratio. At least one of the two parts is above 0.
     Mixed {
         reads: u64,
         writes: u64,
@@ -466,7 +466,8 @@ fn with_variables(arguments: &[String], variable: impl Fn(&str) -> Option<String
     all
 }
 
-/// Reads the arguments after `quorate bench`. What measures one server takes it from the variables of `quorate ctl`, too.
+/// Parses the arguments after `quorate bench`. A run against one server also reads the environment variables of
+/// `quorate ctl`.
 ///
 /// # Errors
 /// Wrong usage, and the help texts, both ready to be printed.

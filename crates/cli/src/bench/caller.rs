@@ -1,7 +1,7 @@
 //! One client: makes its calls one after the other and counts them.
 //!
-//! It owns the requests of each kind of work but the fan-out of watches. The invariants: a client has one call under
-//! way at a time; what a call asks for follows from its number; and each call is recorded exactly once.
+//! This file builds the requests for every kind of work except the fan-out of watches. Invariants: a client has one
+//! call in flight at a time, a call's number determines its request, and each call is recorded exactly once.
 
 use super::answers::{Watches, answer_of, next_of, requests, within};
 use super::arguments::{Consistency, Extent, Load, RangeContent, V2Call, Work};
@@ -43,7 +43,7 @@ pub(crate) fn kinds(work: Work) -> &'static [&'static str] {
     }
 }
 
-/// Rests if nobody was there.
+/// Pauses after a call that found the server unavailable.
 pub(crate) async fn rest_after(outcome: Result<(), Code>) {
     if outcome == Err(Code::Unavailable) {
         tokio::time::sleep(UNAVAILABLE_PAUSE).await;
@@ -86,7 +86,7 @@ pub(crate) struct Shared {
     pub(crate) timeout: Duration,
     /// Marks the values of this run, so that events of other writers are told apart.
     pub(crate) tag: u64,
-    /// What the times within values are counted from; not after the run's start.
+    /// The origin of the timestamps inside values. It is not later than the run's start.
     pub(crate) epoch: Instant,
     /// For [`Work::Txn`]: the mod revision last seen of each key, 0 for none; else empty.
     revisions: Vec<AtomicI64>,

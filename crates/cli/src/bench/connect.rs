@@ -1,8 +1,7 @@
 //! Connections to the servers.
 //!
-//! It owns what every call of a run shares: the channel, and the token of the user. The invariant: each channel is one
-//! connection of its own, and it is up and logged in before the run starts, so that no measured call pays for a
-//! handshake.
+//! Invariant: each channel has its own connection, which is open and logged in before the run starts. So no measured
+//! call pays for a handshake.
 
 use super::arguments::Access;
 use crate::ctl::client::{AUTH_IS_OFF, Route, TOKEN_KEY, connect as connect_to};
@@ -20,7 +19,7 @@ use tonic::transport::Channel;
 /// The largest answer that is accepted: what etcd's own client accepts. A range over the whole prefix may be large.
 pub(crate) const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 
-/// A connection that says with each call who calls.
+/// A connection that adds the user's token to each call.
 #[derive(Clone, Debug)]
 pub(crate) struct Connection {
     channel: Channel,
@@ -44,7 +43,7 @@ impl Service<Request<Body>> for Connection {
     }
 }
 
-/// Where the endpoints are, and what encrypted connections to them are made with.
+/// Parses the endpoints, and loads the TLS settings for them.
 pub(crate) fn route(endpoints: &[String], access: &Access) -> anyhow::Result<Route> {
     let tls = access.files.are_given().then(|| Tls::read(&access.files)).transpose();
     tls.and_then(|tls| Route::read(endpoints, tls.as_ref())).map_err(|reason| anyhow!("{reason}"))

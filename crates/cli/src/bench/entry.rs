@@ -1,7 +1,6 @@
-//! The way in: arguments to an exit code.
+//! The entry point of `quorate bench`: starts the runtime, prints the results and returns the exit code.
 //!
-//! It owns the runtime and the printing. The invariant: results go to stdout and nothing else does, so that they can be
-//! piped; all else goes to stderr.
+//! Only results go to stdout, so that they can be piped. Everything else goes to stderr.
 
 use super::arguments::{Action, Format, Request, parse};
 use super::prepared::prepare;

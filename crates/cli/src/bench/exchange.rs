@@ -1,7 +1,7 @@
 //! Requests over one HTTP/1.1 connection, one after the other.
 //!
-//! It owns the framing of requests and answers, not what they say. The invariants: an answer is taken off the connection
-//! whole before the next request is sent; and after an error the connection is of no more use.
+//! This minimal client handles only the framing. It reads a whole response before it sends the next request. After an
+//! error the connection must not be used again.
 //!
 //! A general client costs as much for a small request as the server under test, and a generator that shares its
 //! processors with the server then measures itself.

@@ -1,8 +1,7 @@
 //! Watchers of one prefix: every event goes to all of them.
 //!
-//! It owns the watch streams and what arrives on them; the writers are ordinary clients. The invariants: each event of
-//! this run is counted once for each watcher that saw it; and a watcher that sees revisions out of order, or one
-//! twice, is found out.
+//! This file reads the watch streams; the writers are ordinary clients. Each event of the run counts once for each
+//! watcher that received it. Repeated and reordered revisions are detected.
 
 use super::answers::Watches;
 use super::connect::Connection;
@@ -63,7 +62,7 @@ pub(crate) struct WatchStream {
     watches: Watches,
 }
 
-/// All streams of a run, to be asked while they are read elsewhere.
+/// The counters of all streams of a run. Other tasks read the streams.
 #[derive(Debug)]
 pub(crate) struct FanOut {
     streams: Vec<Arc<Mutex<Watched>>>,
@@ -113,7 +112,7 @@ impl FanOut {
         }
     }
 
-    /// The sums, with each watcher held to have to see `puts` events.
+    /// Returns the totals, given that each watcher should have received `puts` events.
     pub(crate) fn delivered(&self, puts: u64) -> Delivered {
         let mut sum = Delivered { events: Series::new("event"), lost: 0, cut_off: 0, misordered: 0, last_event: None };
         for stream in &self.streams {

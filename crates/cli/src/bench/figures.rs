@@ -1,6 +1,6 @@
-//! Numbers as people read them.
+//! Formats numbers for reports.
 //!
-//! It owns the rounding and the units, not where the numbers come from.
+//! All rounding and the choice of units happen here.
 
 use quorate_go_compat::count;
 

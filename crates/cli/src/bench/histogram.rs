@@ -1,8 +1,7 @@
 //! A log-linear histogram of latencies in nanoseconds.
 //!
-//! It owns the mapping from a value to its bucket and the percentiles; how a histogram is printed is the report's
-//! matter. The invariant: a bucket is never wider than 1/128 of its lowest value, so that every percentile is exact to
-//! 0.8 %, and the largest and the smallest value and the sum are exact.
+//! Invariant: a bucket is never wider than 1/128 of its lowest value, so every percentile is exact to 0.8 %. The
+//! minimum, the maximum and the sum are exact.
 
 /// So many digits of a value are kept: a bucket is 1/128 of its lowest value wide at the most.
 const DIGITS: u8 = 2;

@@ -1,9 +1,8 @@
 //! `quorate bench`: a load generator over the v3 API and the v2 API, for Quorate and for etcd alike, and a comparison of two servers.
 //!
-//! It owns how load is made, measured and printed. It owns no server code: whatever it learns of a server it learns
-//! through these, `/health` and `/proc`. The invariants: every call that was made is counted once, as a success
-//! with its latency or as a failure with its status; and the same options make the same requests (the key and the kind
-//! of call number `n` depend on the seed and `n` alone), so two servers are compared on the same work.
+//! It knows a server only through these APIs, `/health` and `/proc`. Every call is counted once, as a success with its
+//! latency or as a failure with its status. The key and kind of call number `n` depend only on the seed and `n`, so two
+//! servers get the same work.
 //!
 //! - `arguments`: the options and their checks, which end in types that cannot be wrong
 //! - `schedule`: when each call begins and when the run ends

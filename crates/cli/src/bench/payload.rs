@@ -1,7 +1,7 @@
 //! The keys and values of the requests.
 //!
-//! It owns what call number `n` carries; it holds no state that a call changes. The invariant: all of it follows from
-//! the options, the seed and `n`, whatever client makes the call and when.
+//! Invariant: the key and value of call number `n` depend only on the options, the seed and `n`, whichever client makes
+//! the call.
 
 use bytes::Bytes;
 use quorate_store::kv::range::prefix_end;
@@ -24,7 +24,7 @@ pub(crate) struct Shape {
     pub(crate) key_space: u64,
     /// Bytes of each value.
     pub(crate) value_size: usize,
-    /// Where the choice of keys starts.
+    /// The seed for the random choice of keys.
     pub(crate) seed: u64,
 }
 

@@ -1,7 +1,7 @@
 //! The two steps of any work: the writes before the clock starts, and the measured run.
 //!
-//! It owns the choice between the Kubernetes load and the works with one kind of client. The steps are apart so that a
-//! comparison can read the servers' CPU time between them.
+//! Each step chooses between the Kubernetes load and the simple workloads. The steps are separate so that a comparison
+//! can read the servers' CPU time between them.
 
 use super::arguments::{Kubernetes, Load, Work};
 use super::kubernetes::{self, Stored};

@@ -1,7 +1,7 @@
 //! The line that tells how far a run is.
 //!
-//! It owns one line on stderr and erases it when dropped. The invariant: nothing is written unless stderr is a terminal
-//! and the user wants it.
+//! The line goes to stderr, and is erased when dropped. Nothing is written unless stderr is a terminal and the user
+//! wants progress.
 
 use super::figures;
 use quorate_go_compat::count;
@@ -29,7 +29,7 @@ impl Progress {
         if std::io::stderr().is_terminal() { Self::Line(title.to_owned()) } else { Self::Silent }
     }
 
-    /// The same under another title.
+    /// Returns a copy with another title.
     pub(crate) fn titled(&self, title: &str) -> Self {
         match self {
             Self::Silent => Self::Silent,

@@ -1,6 +1,6 @@
 //! How one run is printed.
 //!
-//! It owns the words and the layout. The invariant: text and JSON carry the same figures.
+//! Invariant: text and JSON carry the same figures.
 
 use super::arguments::{Consistency, Extent, Format, Load, RangeContent, V2Call, Work};
 use super::figures::{decimal, milliseconds, nanoseconds};

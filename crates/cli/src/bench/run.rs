@@ -1,7 +1,7 @@
 //! One measured run.
 //!
-//! It owns the clients' tasks from the first connection to the sums. The invariant: connections, watches and the
-//! filling of the key space are done before the clock starts.
+//! It starts the clients' tasks and sums their results. Connections and watches are opened, and keys are filled, before
+//! the clock starts.
 
 use super::arguments::{Load, Preparation, V2Call, Work};
 use super::caller::{Caller, Shared, kinds};
@@ -28,7 +28,7 @@ pub(crate) struct Measurement {
     pub(crate) load: Load,
     pub(crate) endpoints: Vec<String>,
     pub(crate) elapsed: Duration,
-    /// What the run is judged by: the events of a fan-out, the writes of the Kubernetes load, else all calls.
+    /// The run's main result: the events of a fan-out, the writes of the Kubernetes load, or else all calls.
     pub(crate) headline: Series,
     /// Each kind of call; at least one.
     pub(crate) parts: Vec<Series>,
@@ -268,7 +268,7 @@ impl Counts {
 }
 
 impl Measurement {
-    /// Judges the run by the events of its watchers.
+    /// Checks the run by the events of its watchers.
     fn take_events(&mut self, fan_out: &FanOut) {
         let puts = self.parts[1].latency.count();
         let delivered = fan_out.delivered(puts);

@@ -1,8 +1,8 @@
 //! When each call begins and when a run ends.
 //!
-//! It owns the numbering of calls and their due times; it makes no call. The invariants: each call number is handed out
-//! once, in order; and with a rate, a call that begins late because all clients were still waiting for answers counts
-//! from the time it was due, so that a server which stalls cannot hide the calls that it held up.
+//! Each call number is handed out once, in order. With a fixed rate, a call that begins late because all clients were
+//! busy counts from when it was due. So a server that stalls cannot hide the calls that it held up (coordinated
+//! omission).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

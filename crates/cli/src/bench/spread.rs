@@ -1,14 +1,14 @@
 //! Figures over several rounds, of one server or of two.
 //!
-//! It owns medians, ratios and their table. The invariant: a ratio is A's figure over B's of the same round, so that what
-//! slows the machine for a minute slows both; the median of these ratios is what the table gives.
+//! A ratio divides A's figure by B's of the same round, so a temporary slowdown of the machine affects both. The table
+//! shows the median of these ratios.
 
 use super::figures::{decimal, median};
 use super::table::Table;
 use quorate_go_compat::counted;
 use serde_json::{Value, json};
 
-/// The middle and the ends of the values of all rounds.
+/// The median, minimum and maximum over all rounds.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Spread {
     median: f64,
@@ -42,13 +42,13 @@ impl Spread {
 pub(crate) struct Line {
     /// The figure's name with its unit.
     pub(crate) name: String,
-    /// Of each server.
+    /// The figure's spread for each server.
     pub(crate) spreads: Vec<Option<Spread>>,
     pub(crate) ratio: Option<Spread>,
 }
 
 impl Line {
-    /// `runs` are those of each server, of each round; `value` reads the figure from one run.
+    /// Builds a line from `runs`, which is indexed by server and then by round. `value` reads the figure from one run.
     pub(crate) fn of<Run>(name: &str, unit: &str, runs: &[&[Run]], value: impl Fn(&Run) -> Option<f64>) -> Self {
         let ratio = |(a, b)| Some(value(a)? / value(b).filter(|b| *b != 0.0)?);
         let ratio = match runs {

@@ -1,6 +1,6 @@
 //! A table of texts, for a terminal or as Markdown.
 //!
-//! It owns alignment and escaping, not the figures. The invariant: every row has as many cells as the head.
+//! Invariant: every row has as many cells as the head.
 
 /// The first column is aligned to the left, the others, which hold figures, to the right.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ impl Table {
         self.rows.push(row);
     }
 
-    /// Columns two spaces apart, each line ended.
+    /// Formats the table as lines of text, with two spaces between columns.
     pub(crate) fn text(&self) -> String {
         let widths = self.widths(|cell| cell.chars().count());
         let mut text = String::new();
@@ -32,7 +32,7 @@ impl Table {
         text
     }
 
-    /// The same as a Markdown table.
+    /// Formats the table as Markdown.
     pub(crate) fn markdown(&self) -> String {
         let escaped: Vec<Vec<String>> =
             self.rows.iter().map(|row| row.iter().map(|cell| cell.replace('|', "\\|")).collect()).collect();

@@ -1,7 +1,7 @@
 //! What a run counts: latencies of successes, and failures by the text of their status.
 //!
-//! It owns the counting, not the timing. The invariant: one recorded call is one more success or one more failure,
-//! and no number of different texts makes a tally grow without bound.
+//! Each recorded call adds one success or one failure. The number of distinct error texts is bounded, and so is a
+//! tally's memory.
 
 use super::histogram::Histogram;
 use std::collections::BTreeMap;
@@ -75,7 +75,7 @@ pub(crate) struct Series {
     pub(crate) name: &'static str,
     /// The latencies of the calls that succeeded.
     pub(crate) latency: Histogram,
-    /// The calls that did not.
+    /// The calls that failed.
     pub(crate) failures: Failures,
 }
 

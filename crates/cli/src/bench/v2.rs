@@ -1,7 +1,7 @@
 //! One client of the v2 API: makes its calls one after the other, on a connection of its own.
 //!
-//! It owns these requests. The invariants: a client has one call under way at a time; what a call asks for follows from its number;
-//! and each call is recorded exactly once.
+//! Invariants: a client has one call in flight at a time, a call's number determines its request, and each call is
+//! recorded exactly once.
 
 use super::answers::within;
 use super::arguments::{Access, Load, V2Call, Work};

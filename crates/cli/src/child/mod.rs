@@ -1,7 +1,7 @@
 //! Commands that run under a lock or for an event.
 //!
-//! Not here: when they run. The invariants: a child writes to this process's outputs, and has nothing on its input; one that is to
-//! end takes with it what it started.
+//! A child writes to this process's outputs, and gets no input. Stopping a child also stops the processes that it
+//! started.
 
 pub mod guard;
 mod last_line;
@@ -31,7 +31,7 @@ use quorate_go_compat::{duration_text, io_text};
 pub(crate) struct ChildFault {
     /// The exit code for this process.
     pub(crate) code: i32,
-    /// In the words of Go's `os/exec`.
+    /// The error, worded as Go's `os/exec` words it.
     pub(crate) message: String,
 }
 
@@ -101,8 +101,8 @@ pub(crate) async fn run(words: &[String], variables: &[(&str, String)]) -> Resul
     run_until(words, variables, std::future::pending()).await.map(drop)
 }
 
-/// Runs a command until its end or until `over`: then it is asked to end with all that it started, and what does not is killed.
-/// Answers whether it ended by itself.
+/// Runs a command until it exits or `over` completes. In the second case, the command and its descendants are asked to
+/// end, and are killed if they do not. Returns whether the command exited by itself.
 ///
 /// # Errors
 /// It could not be started, or ended by itself without success.
@@ -216,7 +216,8 @@ pub(crate) async fn run_line(
     }
 }
 
-/// Makes this process the command, which so keeps its input and gets its signals. Returns only if it cannot be started.
+/// Replaces this process with the command (`exec`), which thus inherits the input and gets the signals. Returns only on
+/// failure.
 pub(crate) fn replace_process(words: &[String], variables: &[(&str, String)]) -> ChildFault {
     not_run(&words[0], &command_of(words, variables).as_std_mut().exec())
 }

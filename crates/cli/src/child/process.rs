@@ -8,7 +8,7 @@ pub(super) fn all_pids() -> impl Iterator<Item = i32> {
     fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
-/// A process that a child started. Its number may belong to another one later, which begins at another time.
+/// A process, identified by its pid and its start time, because pids are reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Process {
     pub(super) pid: Pid,
@@ -17,7 +17,7 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// What `/proc` says of it (Linux); `None`: it is gone, or only its exit code is left.
+    /// Reads a process from `/proc`. Returns `None` if it is gone or is a zombie.
     pub(super) fn read(pid: i32) -> Option<Self> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         // The name before it may hold anything.
@@ -27,7 +27,7 @@ impl Process {
         Pid::from_raw(pid).filter(|_| !ends).map(|pid| Self { pid, parent, begun })
     }
 
-    /// All that a process started, and what those started.
+    /// Returns all descendants of a process.
     pub(super) fn below(root: Pid) -> Vec<Self> {
         let all: Vec<Self> = all_pids().filter_map(Self::read).collect();
         let mut found: Vec<Self> = Vec::new();

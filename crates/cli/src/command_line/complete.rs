@@ -1,8 +1,7 @@
-//! Answers a shell that asks which words may stand where its user is typing.
+//! Computes shell completions for the word at the cursor.
 //!
-//! Not here: the scripts by which shells ask (`shell`). The invariant: every word comes from the tree, so the answer is
-//! what the program takes. Questions and answers have the form that etcd's own tools use, so a script of theirs that a
-//! distribution installed works with this program as well.
+//! All candidates come from the tree of commands, so the program accepts them. The protocol is that of etcd's tools, so
+//! their installed scripts work with this program too. Our own scripts are in `shell`.
 
 use super::select::{find, first_word, flags_of};
 use super::tree::Command;
@@ -10,10 +9,10 @@ use quorate_go_compat::flags::{Flag, Hint, Kind};
 
 /// The hidden command by which a shell asks; the words behind it are those of the command line up to the cursor.
 pub const QUESTION: &str = "__complete";
-/// The same for a shell that shows no explanations.
+/// The hidden command for a shell that shows no explanations.
 pub const BRIEF_QUESTION: &str = "__completeNoDesc";
 
-/// What may stand where the user is typing.
+/// The completions for the word at the cursor.
 #[derive(Debug, Default)]
 pub struct Offer {
     /// Words, each with its explanation.

@@ -1,7 +1,6 @@
 //! Writes manual pages of a tool's commands.
 //!
-//! The invariant: a page holds what `--help` says, no more and no less, in the form that
-//! `man` reads.
+//! A page has exactly the content of `--help`, in the format that `man` reads.
 
 use super::tree::Command;
 use super::usage::{shown_from_above, words};
@@ -18,12 +17,12 @@ const SECTION: &str = "1";
 pub struct Page {
     /// Such as `quorate-server.1`.
     pub file_name: String,
-    /// In the form that `man` reads.
+    /// The page's roff source.
     pub text: String,
 }
 
 impl Page {
-    /// The page of a program with commands, which is what its help says.
+    /// Makes the page of a program with commands from its help text.
     pub fn of_text(name: &str, use_: &str, help: &str) -> Self {
         let text = format!("{}.SH DESCRIPTION\n{}", head(name, use_), verbatim(help));
         Self { file_name: format!("{name}.{SECTION}"), text }

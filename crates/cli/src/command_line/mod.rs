@@ -1,7 +1,7 @@
 //! The command line as etcd's tools take it: commands, words and help texts. Flags and values are read by `quorate_go_compat`.
 //!
-//! Not here: what a command does. The invariant: [`Tree`](tree::Command) is the only description of a tool's commands;
-//! parsing, help and error texts are all read off it, so they cannot disagree.
+//! The [tree](tree::Command) is the only description of a tool's commands. Parsing, help and errors all derive from it,
+//! so they cannot disagree.
 //!
 //! This is no general parser: which word is the command, where a flag's value ends, and what an error looks like are
 //! fixed by what etcd's tools accept and print, down to the suggestions for a misspelt command.

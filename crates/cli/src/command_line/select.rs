@@ -1,7 +1,7 @@
 //! Finds the command that a line of words means, and reads its flags.
 //!
-//! Not here: running it. The invariant: which word names the command does not depend on the order of flags and words,
-//! as long as every flag is known at the level where it stands.
+//! Invariant: the order of flags and words does not affect which command is chosen, as long as each flag is known at
+//! the level where it stands.
 
 use super::tree::Command;
 use super::usage;
@@ -20,7 +20,7 @@ const ELSEWHERE: [((&str, &str), &str); 3] = [
     (("snapshot", "save"), "quorate ctl snapshot save"),
 ];
 
-/// What a line of words asks for.
+/// The result of parsing a command line.
 pub(crate) enum Selection<Action: 'static> {
     /// Run the command with these values.
     Run(&'static Action, Values),
@@ -105,7 +105,7 @@ fn inherited<Action>(path: &[&'static Command<Action>]) -> impl Iterator<Item = 
 
 type Matched<Action> = (Vec<&'static Command<Action>>, Vec<String>);
 
-/// Walks down the tree; answers the path and the arguments without the words that named it.
+/// Walks down the tree; returns the path and the arguments without the words that named it.
 pub(super) fn find<Action>(
     root: &'static Command<Action>,
     program: &str,

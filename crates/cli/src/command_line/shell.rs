@@ -1,7 +1,7 @@
 //! Writes the scripts by which shells complete a tool's commands and flags.
 //!
-//! Not here: which words are offered (`complete`). The invariant: a script knows no command; it asks the program at each
-//! turn, so it never offers what the program does not take.
+//! A script contains no commands. It asks the program for each completion (see `complete`), so it cannot become
+//! outdated.
 
 use super::complete::{BRIEF_QUESTION, QUESTION};
 use super::tree::Command;
@@ -12,7 +12,7 @@ use quorate_go_compat::word;
 /// The scripts, by the names of shells that `completion` takes.
 const SCRIPTS: [(&str, &str); 4] = [("bash", BASH), ("zsh", ZSH), ("fish", FISH), ("powershell", POWER_SHELL)];
 
-/// The command `completion` of a tool, but for its place among the others.
+/// Returns a tool's `completion` command, without a group.
 pub(crate) const fn completion<Action: Copy>(action: Action) -> Command<Action> {
     // Field by field because a destructor for `Action` cannot run in a constant.
     let mut command = Command::leaf("completion [bash|zsh|fish|powershell]", "Generate completion script", action);

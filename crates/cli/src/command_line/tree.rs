@@ -1,7 +1,7 @@
 //! The tree of a tool's commands.
 //!
-//! Not here: reading words against it (`select`) and writing it out (`usage`). The invariant: names are unique among
-//! the children of one command, and only commands without children do something.
+//! `select` parses a command line against the tree, and `usage` prints help from it. Invariant: names are unique among
+//! the children of one command, and only commands without children have an action.
 
 use futures::future::LocalBoxFuture;
 use quorate_go_compat::flags::{Flag, Hint};
@@ -13,7 +13,7 @@ pub(crate) struct Command<Action: 'static> {
     pub(crate) aliases: &'static [&'static str],
     /// The line of the parent's list of commands.
     pub(crate) short: &'static str,
-    /// What help says at its start where the short line is not enough.
+    /// The opening text of the help, if `short` is not enough.
     pub(crate) long: &'static str,
     pub(crate) examples: &'static str,
     /// An example for help under this program's own name; lines, in which `PROGRAM` stands for the command path.
@@ -29,11 +29,11 @@ pub(crate) struct Command<Action: 'static> {
     pub(crate) inherited: &'static [Flag],
     pub(crate) shows_inherited: bool,
     pub(crate) children: &'static [Self],
-    /// Whether etcd's tool has no such command: under its name, nothing tells of it.
+    /// Whether etcd's tool lacks this command. It is then hidden when the program runs under etcd's name.
     pub(crate) is_own: bool,
     /// Whether an abbreviation that also fits an older sibling means that sibling.
     pub(crate) is_newer: bool,
-    /// Of the first command: whether etcd's tool answers `--help` with the usage alone.
+    /// For the root command: whether etcd's tool answers `--help` with the usage alone.
     pub(crate) helps_briefly: bool,
     /// None for a command that only groups others.
     pub(crate) action: Option<Action>,
@@ -109,7 +109,7 @@ impl<Action> Command<Action> {
         self
     }
 
-    /// Returns the same command, which leaves the abbreviations of its older siblings to them.
+    /// Marks the command as newer, so that an ambiguous abbreviation still means its older sibling.
     pub(crate) const fn newer(mut self) -> Self {
         self.is_newer = true;
         self

@@ -1,7 +1,6 @@
 //! Writes a command's help and usage texts.
 //!
-//! Not here: the texts' parts, which stand in the tree. The invariant: usage is a part of help, and both end in a line
-//! feed.
+//! The texts are assembled from the tree of commands. The help includes the usage, and both end in a line feed.
 
 use super::tree::Command;
 use quorate_go_compat::flags::Flag;

@@ -1,7 +1,6 @@
-//! What to do about a refusal of the cluster, for people: `quorate ctl` shows it below the error.
+//! The hints that `quorate ctl` prints below an error of the cluster.
 //!
-//! Not here: the errors themselves, whose texts are etcd's, since clients compare them. The invariant: etcdctl's output never has
-//! any of it.
+//! The errors themselves keep etcd's texts, since clients compare them. No hint is printed under the name etcdctl.
 
 use super::failure::NO_ANSWER;
 
@@ -126,7 +125,7 @@ const ADVICE: &[(&str, &str)] = &[
     ),
 ];
 
-/// What helps against an error with this text; `names_revision`: the command was given `--rev`.
+/// Returns the hint for an error message. `names_revision` says whether the command was given `--rev`.
 pub(super) fn advice(message: &str, names_revision: bool) -> Option<&'static str> {
     if let Some(rest) = message.strip_prefix(NO_ANSWER) {
         // The reason stands behind the endpoints, whose names may hold any word.

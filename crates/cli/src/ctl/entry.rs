@@ -1,6 +1,6 @@
-//! From the words of the command line to the exit code.
+//! The entry point of `ctl`: parses the command line, runs the command and returns the exit code.
 //!
-//! Not here: what commands do. The invariant: this is the only place that prints `Error:` and chooses the exit code.
+//! Only this file prints `Error:` and chooses the exit code.
 
 use super::advice::advice;
 use super::failure::{self, Failure};
@@ -10,7 +10,7 @@ use super::tree;
 use crate::command_line::select::{Selection, select};
 use crate::command_line::{Called, complete, manual};
 
-/// Runs etcdctl's commands; `arguments` are the words behind the program's name. Answers the exit code.
+/// Runs etcdctl's commands; `arguments` are the words behind the program's name. Returns the exit code.
 pub fn main(arguments: Vec<String>, called: Called) -> i32 {
     let program = match called {
         Called::AsEtcd => "etcdctl",
@@ -27,7 +27,7 @@ pub(crate) fn manual_pages() -> Vec<manual::Page> {
     manual::pages(tree::root(OWN_PROGRAM), OWN_PROGRAM)
 }
 
-/// Does what was selected; answers the exit code.
+/// Does what was selected; returns the exit code.
 fn finish(selection: Selection<Action>, program: &'static str) -> i32 {
     let names_revision =
         matches!(&selection, Selection::Run(_, values) if ["rev", "at"].iter().any(|name| values.is_given(name)));

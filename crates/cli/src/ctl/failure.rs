@@ -1,7 +1,6 @@
 //! Failures of a command: what is shown and with which code the process ends.
 //!
-//! Not here: deciding that something failed. The invariant: the codes are those of etcd's tools; scripts tell by them whether to
-//! try again.
+//! The exit codes are those of etcd's tools, because scripts use them to decide whether to retry.
 
 use std::fmt;
 
@@ -11,16 +10,16 @@ pub(crate) const SERVER: i32 = 1;
 pub(crate) const CONNECTION: i32 = 2;
 /// The input (of a transaction, of an interactive watch) cannot be read.
 pub(crate) const INPUT: i32 = 3;
-/// The wish is understood but not possible, such as an unknown output form.
+/// The requested feature is not supported, such as an unknown output format.
 pub(crate) const FEATURE: i32 = 4;
-/// What ran was ended from outside, such as a watch by the server.
+/// The operation was ended from outside, for example a watch by the server.
 pub(crate) const INTERRUPTED: i32 = 5;
 /// Another client holds a lock for longer than the command may wait. It is `EX_TEMPFAIL` of sysexits.h.
 pub(crate) const HELD: i32 = 75;
 /// The words of the command line are wrong.
 pub(crate) const ARGUMENTS: i32 = 128;
 
-/// How the text begins that says that nobody can be reached.
+/// The beginning of the error for a cluster that cannot be reached.
 pub(crate) const NO_ANSWER: &str = "no member answers at";
 
 /// Why a command ended without success.
@@ -67,7 +66,7 @@ pub(crate) struct CallError {
 }
 
 impl CallError {
-    /// The whole of it, as Go's gRPC writes it where etcd's client does not look into it.
+    /// Formats the error with its code, as Go's gRPC does.
     pub(crate) fn as_grpc(&self) -> String {
         format!("rpc error: code = {:?} desc = {}", self.code, self.message)
     }
@@ -85,7 +84,7 @@ impl CallError {
         self.message.contains("required revision has been compacted")
     }
 
-    /// The time that the command has is over.
+    /// Returns the error for an expired deadline.
     pub(crate) fn deadline() -> Self {
         Self { code: tonic::Code::DeadlineExceeded, message: "context deadline exceeded".to_owned() }
     }

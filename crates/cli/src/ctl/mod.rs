@@ -1,8 +1,8 @@
-//! `ctl`: the command line of a running cluster, the same as etcdctl 3.7.5 to everyone who calls or reads it.
+//! `ctl`: the commands for a running cluster, with the arguments and output of etcdctl 3.7.5.
 //!
-//! Not here: anything that works on files of a stopped member (`utl`). The invariant: standard output carries results
-//! and nothing else, every failure is one line `Error: …` on standard error (and what to do about it, unless called as etcdctl),
-//! and the exit code says whose fault it was (`failure`).
+//! Standard output carries only results. A failure is one line `Error: …` on standard error, followed by a hint unless
+//! the program runs as etcdctl. The exit code gives the kind of failure (see `failure`). The commands for a stopped
+//! member's files are in `utl`.
 
 mod action;
 mod advice;

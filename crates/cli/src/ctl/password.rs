@@ -1,6 +1,6 @@
 //! Passwords asked for at the terminal, or read from whatever the standard input is.
 //!
-//! Not here: flags that carry passwords. The invariant: nothing that is typed as a password appears on the terminal.
+//! Invariant: a typed password is never echoed.
 
 use std::io::{BufRead, IsTerminal, Read};
 use std::process::{Child, Command, Stdio};

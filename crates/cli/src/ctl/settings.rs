@@ -1,7 +1,7 @@
-//! The global flags: how to reach the cluster, as whom, and in which form to answer.
+//! The global flags: endpoints, credentials and output format.
 //!
-//! Not here: making the connection. The invariant: a value comes from the command line, else from the variable
-//! `ETCDCTL_NAME`, else from the default; both at once is refused, as a user could not tell which one counts.
+//! A value comes from the command line, else from the variable `ETCDCTL_NAME`, else from the default. Giving both the
+//! flag and the variable is an error, since the user could not tell which one counts.
 
 use std::time::Duration;
 
@@ -68,10 +68,10 @@ pub(crate) static FLAGS: &[Flag] = &[
     Flag::new("discovery-srv-name", Kind::Text, "service name to query when using DNS discovery"),
 ];
 
-/// As whom to speak to the cluster.
+/// The credentials with which the client authenticates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Identity {
-    /// Without a name.
+    /// No credentials.
     Nobody,
     /// With a token that was made elsewhere.
     Token(String),
@@ -94,15 +94,15 @@ pub(crate) struct Settings {
     /// How to speak TLS where the endpoint leaves the choice; None for plain.
     pub(crate) tls: Option<Tls>,
     pub(crate) identity: Identity,
-    /// Whether to leave out why nothing can be reached.
+    /// Whether to suppress the messages about failed connections.
     pub(crate) is_quiet: bool,
-    /// Whether people are told in a sentence why nothing can be reached, and not as etcdctl does.
+    /// Whether a failed connection is explained in a plain sentence, instead of etcdctl's message.
     pub(crate) speaks_plainly: bool,
-    /// Whether a command ends soon where nobody listens: it was not told how long to wait.
+    /// Whether a command fails early if connections are refused. This holds if the user gave no timeout.
     pub(crate) gives_up_early: bool,
 }
 
-/// What the flags are read with.
+/// The environment, terminal and DNS that reading the flags needs. Tests replace them.
 pub(crate) struct World<'world> {
     /// A variable's value.
     pub(crate) variable: &'world dyn Fn(&str) -> Option<String>,
@@ -156,7 +156,8 @@ impl Settings {
         Self { endpoints, tls, identity, ..self.clone() }
     }
 
-    /// The same settings for who asks again and again, and says by itself what is new.
+    /// Returns the settings without messages about failed connections, for a command that polls and reports changes
+    /// itself.
     pub(crate) fn quiet(&self) -> Self {
         Self { is_quiet: true, ..self.clone() }
     }
@@ -169,7 +170,7 @@ fn variable(flag: &Flag) -> String {
 /// Variables of single commands, and the one that older releases chose the API by.
 const OTHER_VARIABLES: [&str; 3] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END", "ETCDCTL_API"];
 
-/// Whether a variable has the prefix of those for flags, and no flag has it.
+/// Returns whether a variable has the prefix for flags, but matches no flag.
 pub(crate) fn is_unknown_variable(name: &str, flags: &[&Flag]) -> bool {
     name.starts_with(VARIABLE_PREFIX)
         && !OTHER_VARIABLES.contains(&name)
@@ -251,7 +252,7 @@ fn tls_files(values: &Values) -> Result<TlsFiles, Failure> {
     })
 }
 
-/// How to speak TLS if anything is said about it; `is_plain` is what `--insecure-transport` says.
+/// Returns the TLS settings, or `None` if no flag asks for TLS. `is_plain` is the value of `--insecure-transport`.
 ///
 /// # Errors
 /// As [`Tls::read`].
@@ -260,11 +261,11 @@ pub(crate) fn tls(files: &TlsFiles, is_plain: bool) -> Result<Option<Tls>, Failu
     is_wanted.then(|| Tls::read(files).map_err(Failure::arguments)).transpose()
 }
 
-/// As whom a user's name, with or without its password, speaks. Who has no name or no password is nobody: etcd's client
-/// does not log in then either.
+/// Builds the credentials from a user's name and password, and prompts for a password that is not given. If either is
+/// empty, the client does not log in, like etcd's.
 ///
 /// # Errors
-/// That of asking for a password, which is done where none is given.
+/// The password cannot be read.
 pub(crate) fn identity(
     user: &str,
     password: &str,

@@ -1,7 +1,7 @@
 //! Every command of etcdctl: its name, its flags, its one-line help, and what runs for it.
 //!
-//! Not here: what a command does (`action`). The invariant: names, flags and usage lines are etcdctl's, since both
-//! scripts and error texts are made of them.
+//! Names, flags and usage lines must stay etcdctl's, since scripts and error texts depend on them. The implementations
+//! are in `action`.
 
 mod accounts;
 mod activity;
@@ -58,7 +58,7 @@ const QUIET_PERIOD: Flag = Flag::new(
 )
 .or("500ms:5s");
 
-/// The root of the tree for a program of this name: under its own, this one has commands that etcdctl has not.
+/// Returns the tree of commands for this program name. `quorate ctl` has more commands than etcdctl.
 pub(crate) fn root(program: &str) -> &'static Command<Action> {
     if program == OWN_PROGRAM { &OWN_ROOT } else { &ROOT }
 }

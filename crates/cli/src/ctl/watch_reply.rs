@@ -9,7 +9,7 @@ pub(crate) struct WatchReply {
     /// None for a watch that was refused at its creation.
     pub(crate) header: Option<pb::ResponseHeader>,
     pub(crate) events: Vec<Event>,
-    /// From which revision on events are left, for a watch that begins below it; else zero.
+    /// The oldest available revision if the watch asked for a compacted one, and otherwise 0.
     pub(crate) compact_revision: i64,
     /// Why the server ended the watch; None while it goes on.
     pub(crate) ended: Option<String>,

@@ -1,6 +1,6 @@
-//! From the words of the command line to the exit code.
+//! The entry points of `utl`, `backup`, `init` and `cert`.
 //!
-//! Not here: how words are read (`command_line`), the tree of commands (`tree`), what they do.
+//! Each parses the command line against its tree of commands, runs the command and returns the exit code.
 
 use super::action::{Action, OWN_PROGRAM};
 use super::tree::ROOT;
@@ -39,7 +39,7 @@ pub fn backup_main(arguments: Vec<String>) -> i32 {
     choose(&backup::ROOT, backup::PROGRAM, &arguments)
 }
 
-/// Runs etcdutl's commands; `arguments` are the words behind the program's name. Answers the exit code.
+/// Runs etcdutl's commands; `arguments` are the words behind the program's name. Returns the exit code.
 pub fn main(arguments: Vec<String>, called: Called) -> i32 {
     let program = match called {
         Called::AsEtcd => "etcdutl",

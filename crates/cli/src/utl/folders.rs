@@ -1,4 +1,4 @@
-//! Flags that name folders and clusters, as values; refusals in the words of these tools.
+//! Parses the flags that name folders and clusters, with etcdutl's errors.
 
 use crate::ctl::failure::Failure;
 use crate::new_member;
@@ -29,7 +29,7 @@ pub(super) fn client_warning(revision_bump: u64) -> String {
     )
 }
 
-/// The operating system's word on a path, as Go says it.
+/// Formats an I/O error on a path as Go does.
 pub(super) fn io_text(what: &str, path: &str, error: &std::io::Error) -> String {
     format!("{what} {path}: {}", quorate_go_compat::io_text::reason(error))
 }

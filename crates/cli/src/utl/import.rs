@@ -1,4 +1,4 @@
-//! `import`: the data folder of a stopped etcd into a new one of ours.
+//! `import`: converts the data folder of a stopped etcd into a new folder of Quorate.
 
 use super::folders::{cluster, folders, next_step, path, revision_bump};
 use crate::ctl::failure::Failure;

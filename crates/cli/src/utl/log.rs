@@ -1,6 +1,6 @@
 //! Log lines as etcdutl writes them: time, level, place in its code, text, fields.
 //!
-//! Not here: what is said. The invariant: they go to the standard error, so that the standard output is the answer alone.
+//! They go to the standard error, so that the standard output has only the result.
 
 use quorate_go_compat::Moment;
 use serde_json::Value;
@@ -22,7 +22,7 @@ fn spaced(value: &Value) -> String {
     }
 }
 
-/// Says something.
+/// Logs a line at the level `info`.
 pub(super) fn info(place: &str, text: &str, fields: &[(&str, Value)]) {
     eprintln!("{}\t{}", Moment::of(SystemTime::now()).to_seconds(), line(place, text, fields));
 }

@@ -1,8 +1,8 @@
-//! `utl`: the command line for the files of a stopped member, the same as etcdutl 3.7.5 to everyone who calls or reads
-//! it, and what etcdutl has no command for.
+//! `utl`: the commands for the files of a stopped member. It has the arguments and output of etcdutl 3.7.5, and further
+//! commands.
 //!
-//! Not here: anything that speaks to a running member (`ctl`), and the work on files (`quorate_datadir`,
-//! `quorate_etcd_files`). The invariant: a command that is listed works, and one that changes something says what.
+//! `quorate_datadir` and `quorate_etcd_files` do the work on files. Every command that changes something reports what
+//! it changed.
 
 mod action;
 mod backup;

@@ -1,6 +1,6 @@
 //! The forms of answers: simple, fields, json, protobuf, table.
 //!
-//! Not here: what is answered. The invariant: every form is etcdutl's, byte for byte.
+//! Every format matches etcdutl's byte for byte.
 
 use crate::ctl::failure::Failure;
 use crate::ctl::print::Format;
@@ -45,7 +45,7 @@ fn render(figures: &[Figure], form: Format) -> Result<String, Failure> {
     })
 }
 
-/// A file's figures.
+/// Formats the result of `snapshot status`.
 pub(super) fn status(status: &Status, form: Format) -> Result<String, Failure> {
     let figures = [
         Figure { cell: format!("{:x}", status.hash), ..figure("HASH", "Hash", "hash", status.hash) },
@@ -57,7 +57,7 @@ pub(super) fn status(status: &Status, form: Format) -> Result<String, Failure> {
     render(&figures, form)
 }
 
-/// A file's HashKV.
+/// Formats the result of `hashkv`.
 pub(super) fn hash(hash: FileHash, form: Format) -> Result<String, Failure> {
     let figures = [
         figure("HASH", "Hash", "hash", hash.hash),

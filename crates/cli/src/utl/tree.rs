@@ -1,6 +1,6 @@
 //! The tree of commands, with their flags and texts.
 //!
-//! Not here: what they do. The invariant: names and texts of commands that etcdutl has are etcdutl's.
+//! The commands that etcdutl also has keep its names and texts.
 
 use super::action::{Action, run};
 use super::{bbolt, check, hash, import, in_place, recover, snapshot};

@@ -1,7 +1,6 @@
 //! `backup`: a copy of a member's data folder, as the start of a cluster of its own. The member may run.
 //!
-//! Not here: how a folder is read and made (`quorate_datadir`). The invariant: the copy has another cluster's identity, so that it
-//! can be started beside the member that it was taken from.
+//! The copy gets a new cluster ID, so it can run beside the original. `quorate_datadir` reads and builds the folders.
 
 use super::Exit;
 use super::context::Context;

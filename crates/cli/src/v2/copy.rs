@@ -1,7 +1,7 @@
-//! `copy`: the keys of one cluster, an etcd 3.4's for example, into another over the v2 API, while both run.
+//! `copy`: copies the v2 keys of one running cluster, such as an etcd 3.4, into another.
 //!
-//! Not here: users and roles, whose passwords no API tells. The invariant: with `--follow`, no change of the source
-//! between the listing and the first event is missed; without, the target has what the source had at one index.
+//! Users and roles are not copied, since no API returns passwords. The target gets the source's keys as of one index.
+//! With `--follow` it also gets every later change, without a gap.
 
 use super::context::{Context, name_and_password};
 use super::http::{Client, HttpRequest, HttpResponse};

@@ -1,6 +1,6 @@
-//! Flags as Go's `flag` package reads them, in the order that etcdctl's library gives the words.
+//! Parses flags as Go's `flag` package does, after reordering the arguments as etcdctl's library does.
 //!
-//! Not here: which flags there are (`tree`). The invariant: a word behind `--` is never a flag.
+//! An argument after `--` is never a flag. The flags are declared in `tree`.
 
 use quorate_go_compat::go_flags::{Reader, brief};
 use quorate_go_compat::{duration_text, parse_bool, parse_duration, parse_int};
@@ -10,7 +10,7 @@ use std::time::Duration;
 /// What every command and the program itself have.
 const HELP: &[&str] = &["help", "h"];
 
-/// How a refusal of two names of one flag begins.
+/// The beginning of the error for a flag that is given under two of its names.
 pub(super) const TWO_FORMS: &str = "Cannot use two forms of the same flag";
 
 /// What a flag's value is.
@@ -27,7 +27,7 @@ pub(super) enum Kind {
 /// A flag.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Flag {
-    /// The first one counts.
+    /// The flag's names. The first one is canonical.
     pub(super) names: &'static [&'static str],
     pub(super) kind: Kind,
     /// As help shows it; the first word between backquotes stands for the value.
@@ -35,7 +35,7 @@ pub(super) struct Flag {
     pub(super) default: &'static str,
 }
 
-/// What a command line said, or does not say.
+/// The parsed flags and arguments of a command line.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Given {
     values: BTreeMap<&'static str, Vec<String>>,
@@ -79,7 +79,8 @@ fn flag_name(word: &str) -> Option<&str> {
     Some(name.split_once('=').map_or(name, |(name, _)| name))
 }
 
-/// The words with the command's flags in front, help among them, each with the word behind it unless that is a flag, too.
+/// Moves the command's flags, including help, to the front. Each takes the following word along, unless that is a flag
+/// too.
 pub(super) fn reordered(flags: &[Flag], words: &[String]) -> Vec<String> {
     let (mut front, mut rest) = (Vec::new(), Vec::new());
     let mut may_be_value = false;
@@ -114,10 +115,10 @@ fn check_forms(flags: &[Flag], said: &BTreeSet<&str>) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads the flags in front of the first word that is none.
+/// Parses the flags up to the first word that is not a flag.
 ///
 /// # Errors
-/// In Go's words.
+/// A flag is unknown or invalid. The message is Go's.
 pub(super) fn read(flags: &[Flag], has_version: bool, words: &[String]) -> Result<Given, String> {
     let mut given = Given::default();
     for flag in flags.iter().filter(|flag| !flag.default.is_empty()) {

@@ -1,6 +1,6 @@
-//! Requests over HTTP/1.1: one endpoint after the other until one answers, in the words of etcd's Go client for v2.
+//! The HTTP/1.1 client of the v2 API. It tries the endpoints in turn, and words errors as etcd's Go client does.
 //!
-//! Not here: what is asked for. The invariant: credentials are sent only to endpoints that flags or the cluster named.
+//! Invariant: credentials are sent only to endpoints that the flags or the cluster named.
 
 use crate::ctl::client::Route;
 use crate::ctl::transport::{Tls, dial_for_http1};
@@ -69,7 +69,7 @@ impl Display for Fault {
 }
 
 impl Fault {
-    /// What etcdctl says in addition.
+    /// Returns the details that etcdctl prints after the error.
     pub(crate) fn detail(&self) -> Option<String> {
         let Self::Cluster(misses) = self else { return None };
         Some(misses.iter().enumerate().map(|(at, miss)| format!("error #{at}: {}\n", miss.text)).collect())
@@ -85,17 +85,18 @@ impl Fault {
     }
 }
 
-/// What is asked for.
+/// A request of the v2 API.
 #[derive(Clone, Debug)]
 pub(crate) struct HttpRequest {
     pub(crate) method: &'static str,
-    /// With its query.
+    /// The path, including the query.
     pub(crate) path: String,
-    /// Kind and text.
+    /// The content type and the body.
     pub(crate) body: Option<(&'static str, String)>,
-    /// Whether the answer may take as long as it likes.
+    /// Whether the request is a long poll, which has no timeout.
     pub(crate) is_wait: bool,
-    /// Whether only one endpoint may be asked: done twice, it would fail because it was done.
+    /// Whether the request must not be retried at another endpoint, because a repetition would fail if the first
+    /// attempt took effect.
     pub(crate) is_one_shot: bool,
 }
 
@@ -104,7 +105,7 @@ impl HttpRequest {
         Self { method, path: path.into(), body: None, is_wait: false, is_one_shot: false }
     }
 
-    /// With a document.
+    /// Sets a JSON body.
     pub(crate) fn json(self, value: &Value) -> Self {
         Self { body: Some(("application/json", value.to_string())), ..self }
     }
@@ -120,10 +121,10 @@ pub(crate) struct HttpResponse {
 }
 
 impl HttpResponse {
-    /// The body's document.
+    /// Parses the body as JSON.
     ///
     /// # Errors
-    /// In Go's words for what another program at the port answers.
+    /// The body is not JSON, for example because another program listens on the port. The message is Go's.
     pub(crate) fn document(&self) -> Result<Value, String> {
         serde_json::from_slice(&self.body).map_err(|error| match self.body.trim_ascii_start().first() {
             None => "unexpected end of JSON input".to_owned(),
@@ -142,7 +143,7 @@ pub(crate) struct Client {
     pub(super) tls: Option<Tls>,
     /// A name and a password.
     pub(super) credentials: Option<(String, String)>,
-    /// For the head of each answer.
+    /// The timeout for the headers of each response.
     pub(super) timeout: Duration,
     pub(super) debug: bool,
 }

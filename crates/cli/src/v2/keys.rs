@@ -65,12 +65,12 @@ async fn ask(context: &Context, asked: impl FnOnce() -> Result<HttpRequest, Exit
     show::read(&answer)?.ok_or_else(|| Exit::plain(SERVER, "client: response body is empty"))
 }
 
-/// What a change says beside the key.
+/// The parameters of a write, apart from its key.
 #[derive(Default)]
 pub(super) struct Change {
     /// `None` makes a directory.
     pub(super) value: Option<String>,
-    /// Seconds of the key's life; it has no end unless they are above zero.
+    /// The key's TTL in seconds. The key expires only if this is above 0.
     pub(super) ttl_s: i64,
     pub(super) prev_exist: Option<&'static str>,
     pub(super) prev_value: String,

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 /// The members as the cluster lists them.
 ///
 /// # Errors
-/// No answer, or another than a list.
+/// No endpoint answers, or the answer is not a list.
 pub(super) async fn listed(client: &Client, deadline: Option<Instant>) -> Result<Vec<Value>, Fault> {
     let answer = client.ask(&HttpRequest::new("GET", "/v2/members"), deadline).await?;
     Ok(expect_json(&answer, &[200])?["members"].as_array().cloned().unwrap_or_default())
@@ -19,7 +19,7 @@ pub(super) fn urls(member: &Value, name: &str) -> Vec<String> {
     urls.filter_map(|url| Some(url.as_str()?.to_owned())).collect()
 }
 
-/// An answer's document, if its status is one of those.
+/// Parses a response as JSON if its status is among `statuses`.
 ///
 /// # Errors
 /// Another status.

@@ -1,4 +1,4 @@
-//! `member`: who the members are, and changes of them.
+//! `member`: lists and changes the members.
 
 use super::Exit;
 use super::context::Context;

@@ -1,9 +1,8 @@
-//! The command line of the v2 API: `etcdctl` with `ETCDCTL_API=2`, the same as etcd 3.4's to everyone who calls or reads
-//! it, and `quorate ctl --v2`.
+//! The commands of the v2 API: `etcdctl` with `ETCDCTL_API=2`, and `quorate ctl --v2`. Arguments and output are those
+//! of etcd 3.4.
 //!
-//! Not here: the commands of v3 (`ctl`). The invariant: standard output carries results, standard error why there is
-//! none, and the exit code is etcdctl's: 1 for wrong use, 2 for no connection, 4 for a refusal, 5 for a cluster that is
-//! not healthy.
+//! Results go to standard output, and errors to standard error. The exit codes are etcdctl's: 1 for wrong usage, 2 for
+//! no connection, 4 for a refusal, 5 for an unhealthy cluster.
 
 mod accounts;
 mod backup;
@@ -24,11 +23,11 @@ mod watch;
 
 pub use run::main;
 
-/// How a command ends that does not succeed.
+/// The exit code and message of a failed command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Exit {
     pub(crate) code: i32,
-    /// What standard error is told, with its line's end; may be empty.
+    /// The text for standard error, including its line feed. It may be empty.
     pub(crate) text: String,
 }
 
@@ -42,18 +41,18 @@ pub(crate) const SERVER: i32 = 4;
 pub(crate) const UNHEALTHY: i32 = 5;
 
 impl Exit {
-    /// A line for standard error, and 1.
+    /// Returns a failure with this message and exit code 1.
     pub(crate) fn usage(text: impl std::fmt::Display) -> Self {
         Self { code: USAGE, text: format!("{text}\n") }
     }
 
-    /// A failure as etcdctl tells those about keys.
+    /// Formats a failed request as etcdctl's key commands do.
     pub(crate) fn error(code: i32, fault: &http::Fault) -> Self {
         let detail = fault.detail().map(|detail| detail + "\n").unwrap_or_default();
         Self { code, text: format!("Error:  {fault}\n{detail}") }
     }
 
-    /// A failure as etcdctl tells those about keys.
+    /// Formats an error text as etcdctl's key commands do.
     pub(crate) fn plain(code: i32, text: &str) -> Self {
         Self { code, text: format!("Error:  {text}\n") }
     }

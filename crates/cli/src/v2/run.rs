@@ -1,6 +1,6 @@
-//! From the words of the command line to the exit code.
+//! The entry point of the v2 commands: parses the command line, runs the command and returns the exit code.
 //!
-//! Not here: what commands do. The invariant: this is the only place that ends the process.
+//! Commands return their failures to this file, and never end the process themselves.
 
 use super::context::Context;
 use super::flags::{self, Given};
@@ -9,7 +9,7 @@ use super::tree::{COMMANDS, Command, Doing, FLAGS, OWN_COMMANDS};
 use super::{Exit, help};
 use crate::command_line::Called;
 
-/// Runs etcdctl's commands of v2; `arguments` are the words behind the program's name. Answers the exit code.
+/// Runs etcdctl's commands of v2; `arguments` are the words behind the program's name. Returns the exit code.
 pub fn main(arguments: &[String], called: Called) -> i32 {
     let program = match called {
         Called::AsEtcd => ETCDCTL,

@@ -8,7 +8,7 @@ use quorate_go_compat::json::go_string;
 use serde_json::{Map, Value, json};
 use std::fmt::Write as _;
 
-/// A key's answer: the document, and the index of its head.
+/// A response about a key: its JSON body, and the index from its header.
 pub(super) struct KeyResponse {
     pub(super) document: Value,
     pub(super) index: u64,
@@ -69,7 +69,7 @@ fn node_json(node: &Value) -> String {
 /// Writes to standard output.
 ///
 /// # Errors
-/// Nobody reads it any more.
+/// The output is closed.
 pub(super) fn print(text: &str) -> Result<(), Exit> {
     write_out(text.as_bytes()).map_err(|failure| Exit::usage(failure.message))
 }

@@ -1,6 +1,6 @@
 //! Which commands there are, with their flags and texts: those of etcdctl 3.4.
 //!
-//! Not here: what they do.
+//! The other files of this module implement them.
 
 use super::context::Context;
 use super::flags::{Flag, Kind};
@@ -20,7 +20,7 @@ pub(super) struct Command {
     pub(super) action: Doing,
 }
 
-/// What a command is.
+/// Whether a command runs an action, or groups other commands.
 pub(super) enum Doing {
     Run(Action),
     Group(&'static [Command]),
@@ -246,7 +246,7 @@ const BACKUP: &[Flag] = &[
     flag(&["with-v3"], Kind::Bool, "Backup v3 backend data"),
 ];
 
-/// What etcdctl has not; only of the program by its own name.
+/// The commands that only `quorate ctl --v2` has.
 pub(super) const OWN_COMMANDS: &[Command] = &[command(
     "copy",
     "copy the keys of another cluster, with their times to live, while both run",

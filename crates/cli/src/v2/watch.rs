@@ -11,7 +11,7 @@ use std::pin::pin;
 use std::process::Stdio;
 use tokio::process::Command;
 
-/// One event after the other.
+/// The events of a watch, fetched one at a time.
 pub(super) struct Events {
     client: super::http::Client,
     key: String,
@@ -27,7 +27,7 @@ impl Events {
         Self { client, key: key.to_owned(), recursive: context.given.is_set("recursive"), next }
     }
 
-    /// Everything below a key that comes behind an index.
+    /// Watches all changes below `key` after `index`.
     pub(super) fn behind(client: super::http::Client, key: &str, index: u64) -> Self {
         Self { client, key: key.to_owned(), recursive: true, next: index + 1 }
     }

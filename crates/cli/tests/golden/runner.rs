@@ -1,8 +1,7 @@
-//! Runs a script of command lines against a server and holds what they print against what etcdctl printed.
+//! Runs the script `ctl.txt` against a server, and compares the output with the recorded output of etcdctl.
 //!
-//! Not here: the script (`ctl.txt`), and what the commands do. The invariant: what differs from run to run (IDs, terms,
-//! durations, hashes, sizes) is replaced by its name in both the recorded and the printed text; everything else counts,
-//! byte for byte.
+//! Values that differ between runs (IDs, terms, durations, hashes, sizes) are replaced by placeholders in both texts.
+//! Everything else must match byte for byte.
 //!
 //! A script consists of cases:
 //!

@@ -10,7 +10,7 @@ use quorate_store::error::Error;
 
 const NAME: &str = "access";
 
-/// Judges all reads of a run.
+/// Checks all reads of a run.
 pub fn check(log: &CommittedLog, calls: &[Call]) -> Result<(), Violation> {
     let history = log.accounts();
     if history.is_empty() {

@@ -29,7 +29,7 @@ pub struct Audit {
     pub events: Option<Vec<Event>>,
 }
 
-/// Judges the end of a run.
+/// Checks the end of a run.
 pub fn check(log: &CommittedLog, calls: &[Call], audits: &[Audit]) -> Result<(), Violation> {
     for (number, call) in calls.iter().enumerate() {
         let acknowledged = matches!(call.request, Request::Command(_))

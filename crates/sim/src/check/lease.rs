@@ -28,7 +28,7 @@ pub fn shortest_us(ttl_s: i64, drift_ppm: u64) -> u64 {
     ttl_us - ttl_us / 1_000_000 * drift_ppm
 }
 
-/// Judges all steps of all leases, in the order of the log.
+/// Checks all steps of all leases, in the order of the log.
 pub fn check(events: &[LeaseEvent], calls: &[Call], bounds: LeaseBounds) -> Result<(), Violation> {
     // Since when each living lease counts, and its TTL.
     let mut running: BTreeMap<i64, (u64, i64)> = BTreeMap::new();

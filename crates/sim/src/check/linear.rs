@@ -38,7 +38,7 @@ fn describe(call: &Call, number: usize) -> String {
     )
 }
 
-/// Judges all calls of a run. Calls still under way count as unknown.
+/// Checks all calls of a run. Calls still under way count as unknown.
 pub fn check(log: &CommittedLog, calls: &[Call]) -> Result<(), Violation> {
     let mut places = Vec::with_capacity(calls.len());
     for (number, call) in calls.iter().enumerate() {

@@ -53,7 +53,7 @@ impl LiveCheck {
         self.served_us.values().flatten().map(|served_us| served_us - self.healed_us).max().unwrap_or(0)
     }
 
-    /// Judges the end of a run: `converged` says whether all members applied the same.
+    /// Checks the end of a run: `converged` says whether all members applied the same.
     pub fn check(&self, converged: bool, bound_us: u64) -> Result<(), Violation> {
         for (member, served_us) in &self.served_us {
             if served_us.is_none_or(|served_us| served_us > self.healed_us + bound_us) {

@@ -33,7 +33,7 @@ pub struct GuardedWrite {
     pub call: usize,
 }
 
-/// Judges all holders of the lock with this key, in the order in which they got it, and their writes.
+/// Checks all holders of the lock with this key, in the order in which they got it, and their writes.
 pub fn check(
     log: &CommittedLog,
     calls: &[Call],

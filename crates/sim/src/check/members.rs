@@ -1,6 +1,6 @@
 //! A model of the membership: voters, learners and removed members.
 //!
-//! It follows etcd's rules and shares no code with `store`. Every change that a member applies must have the same
+//! It follows etcd's rules and not the logic of `store`. Every change that a member applies must have the same
 //! outcome here.
 
 use quorate_proto::quoratepb::member_change::Action;

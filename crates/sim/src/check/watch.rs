@@ -43,7 +43,7 @@ fn wanted(spec: &WatchSpec, event: &Event) -> bool {
     !filtered && event.kv.as_ref().is_some_and(|kv| spec.range.contains(&kv.key))
 }
 
-/// Judges one watcher.
+/// Checks one watcher.
 pub fn check(log: &CommittedLog, track: &WatchTrack) -> Result<(), Violation> {
     let wrong = |what: String| Violation::new(NAME, format!("{what}; watcher {:?}", track.spec));
     let compacted_at_last = log.compactions().last().map_or(0, |compaction| compaction.revision);

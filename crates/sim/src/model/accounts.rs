@@ -1,6 +1,6 @@
 //! A model of users, roles and permissions.
 //!
-//! It follows etcd's rules and shares no code with `store`. One rule is Quorate's own: a login becomes stale only when
+//! It follows etcd's rules and not the logic of `store`. One rule is Quorate's own: a login becomes stale only when
 //! its own user or that user's grants change. The model covers only the requests that the simulator makes.
 
 use super::Lease;

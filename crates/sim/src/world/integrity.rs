@@ -76,7 +76,7 @@ impl World {
         self.machines[member].differs.is_some_and(|since| since != u64::MAX)
     }
 
-    /// Handles the cluster's verdict that a member's data differs from the others'.
+    /// Checks that a member that the cluster reports as diverged has really diverged.
     pub(super) fn named(&mut self, member: u64) {
         if member == 0 || !self.machines[member as usize - 1].ever_differed {
             let what = format!("member {member} is named, whose data never differed from the others'");
@@ -103,7 +103,7 @@ impl World {
         self.pass_on(member);
     }
 
-    /// Returns whether every store is intact, and no alarm about damage remains.
+    /// Returns whether every store is intact, and the cluster has cleared its own alarms.
     pub(super) fn is_whole(&self) -> bool {
         self.machines.iter().enumerate().all(|(member, machine)| {
             machine.condemned

@@ -1,6 +1,6 @@
-//! What is done to a cluster with much data, and the figures of it.
+//! Runs and measures the operations of `bench bulk`: snapshot, catch-up, compaction and restart.
 //!
-//! It owns the chores. The invariant: a figure has the same name and meaning for every server program.
+//! Invariant: a figure has the same name and meaning for every server program.
 
 use super::arguments::{Chore, Plan};
 use super::stage::{Stage, beside, connection, seconds, status};

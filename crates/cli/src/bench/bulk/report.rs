@@ -1,6 +1,6 @@
 //! The rounds of a chore, A B A B …, and how their figures are printed.
 //!
-//! It owns the order of the runs. The invariant: every run of a chore gives the same figures in the same order.
+//! Invariant: every run of a chore gives the same figures in the same order.
 
 use super::arguments::Plan;
 use super::chores::{self, Figure};
@@ -50,17 +50,17 @@ impl Results {
     }
 }
 
-/// For a terminal.
+/// Formats the results for a terminal.
 pub(crate) fn text(found: &Results) -> String {
     format!("{}\n\n{}", found.caption, found.table().text())
 }
 
-/// For a page.
+/// Formats the results as Markdown.
 pub(crate) fn markdown(found: &Results) -> String {
     format!("{}\n\n{}", found.caption, found.table().markdown())
 }
 
-/// For programs.
+/// Formats the results as JSON.
 pub(crate) fn json(found: &Results) -> Value {
     let figures = found.lines().into_iter().map(|line| {
         let spreads: Vec<Value> = line.spreads.into_iter().map(Spread::json).collect();

@@ -1,7 +1,6 @@
-//! A fresh cluster with keys in it, and puts that go on beside what is measured.
+//! Sets up a filled cluster, and runs puts in the background of the measured chore.
 //!
-//! It owns these puts. The invariant: puts before a chore and during it are made in the same way, so that their
-//! ratio is the chore's doing.
+//! The puts before and during a chore are made in the same way, so their ratio shows the chore's effect.
 
 use super::arguments::Plan;
 use crate::bench::answers::answer_of;
@@ -28,7 +27,7 @@ const FILLERS: usize = 8;
 const FILLED_TOGETHER: u64 = 100;
 const FILLED_BYTES_MAX: u64 = 1 << 20;
 
-/// The cluster and what is known of it.
+/// A running cluster that is filled with keys.
 pub(super) struct Stage<'a> {
     pub(super) plan: &'a Plan,
     pub(super) cluster: Cluster,
@@ -51,7 +50,7 @@ impl<'a> Stage<'a> {
         connection(&self.endpoints[place], self.plan).await
     }
 
-    /// Puts for a time.
+    /// Runs puts for `time`, and measures them.
     pub(super) async fn puts(&self, endpoints: &[String], time: Duration) -> anyhow::Result<Measurement> {
         let waiting = tokio::time::sleep(time).map(Ok);
         beside(self.plan, endpoints, waiting).await.map(|((), puts)| puts)
@@ -111,7 +110,7 @@ async fn fill(plan: &Plan, endpoints: &[String]) -> anyhow::Result<()> {
     futures::future::try_join_all(fillers).await.map(drop)
 }
 
-/// What a member says of itself.
+/// Requests a member's status.
 pub(super) async fn status(connection: &Connection) -> anyhow::Result<StatusResponse> {
     let answer = MaintenanceClient::new(connection.clone()).status(StatusRequest::default()).await;
     answer.map(|answer| answer.into_inner()).map_err(|status| anyhow::anyhow!("status: {}", status.message()))

@@ -1,7 +1,6 @@
 //! A fresh cluster of one server program on loopback.
 //!
-//! It owns the processes and their folder. The invariant: when a [`Cluster`] is dropped its processes are
-//! killed and its folder is removed, on every way out.
+//! Invariant: dropping a [`Cluster`] kills its processes, and removes its folder unless the user keeps it.
 
 use super::process::{cpu_seconds, disk_bytes, forget_peak_memory, peak_memory_bytes, resident_bytes};
 use crate::bench::arguments::StartArguments;
@@ -29,11 +28,11 @@ const HEALTH_PERIOD: Duration = Duration::from_millis(20);
 /// How much of a log is shown when a member does not start.
 const LOG_LINES_SHOWN: usize = 10;
 
-/// What to start.
+/// The program and settings with which a cluster is started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Recipe {
     pub(crate) binary: PathBuf,
-    /// 1 or 3.
+    /// The number of members: 1 or 3.
     pub(crate) members: usize,
     pub(crate) start: StartArguments,
 }
@@ -79,7 +78,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Kills a member without a word, as a crash would.
+    /// Kills a member without warning, as a crash would.
     pub(crate) async fn kill(&mut self, place: usize) -> anyhow::Result<()> {
         self.members[place].process.kill().await.context("killing a member")
     }
@@ -129,22 +128,22 @@ impl Cluster {
         self.members.iter().map(|member| cpu_seconds(member.pid)).sum()
     }
 
-    /// The peak memory of the member with the largest.
+    /// Returns the highest peak memory of any member.
     pub(crate) fn peak_memory_bytes(&self) -> anyhow::Result<u64> {
         largest(self.members.iter().map(|member| peak_memory_bytes(member.pid)))
     }
 
-    /// From here on [`Self::peak_memory_bytes`] counts what is held from here on.
+    /// Resets [`Self::peak_memory_bytes`] to the current use.
     pub(crate) fn forget_peak_memory(&self) -> anyhow::Result<()> {
         self.members.iter().try_for_each(|member| forget_peak_memory(member.pid))
     }
 
-    /// What the member with the most memory holds at this moment.
+    /// Returns the highest resident memory of any member.
     pub(crate) fn resident_bytes(&self) -> anyhow::Result<u64> {
         largest(self.members.iter().map(|member| resident_bytes(member.pid)))
     }
 
-    /// The disk space of the member with the largest.
+    /// Returns the size of the largest data folder.
     pub(crate) fn disk_bytes(&self) -> anyhow::Result<u64> {
         largest(self.members.iter().map(|member| disk_bytes(&self.folder.join(&member.seat.name))))
     }

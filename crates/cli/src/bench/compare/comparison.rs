@@ -1,6 +1,6 @@
 //! What a comparison found, and how it is printed.
 //!
-//! It owns which figures are compared, and the words around their table.
+//! This file chooses the figures to compare, and writes the text around their table.
 
 use super::plan::{Pair, Plan};
 use crate::bench::arguments::Work;
@@ -16,11 +16,11 @@ use serde_json::{Value, json};
 /// What the servers used during one run.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Usage {
-    /// Of all members, during the measured part.
+    /// The CPU time of all members during the measured part.
     pub(crate) cpu_seconds: f64,
-    /// Of the largest member.
+    /// The highest peak memory of any member.
     pub(crate) peak_memory_bytes: u64,
-    /// Of the largest member.
+    /// The size of the largest data folder.
     pub(crate) disk_bytes: u64,
 }
 
@@ -124,19 +124,19 @@ impl Comparison {
     }
 }
 
-/// For a terminal.
+/// Formats the comparison for a terminal.
 pub(crate) fn text(comparison: &Comparison) -> String {
     format!("{}\n\n{}{}", comparison.caption(), comparison.table().text(), comparison.troubles())
 }
 
-/// For a page.
+/// Formats the comparison as Markdown.
 pub(crate) fn markdown(comparison: &Comparison) -> String {
     let troubles: String = comparison.troubles().lines().map(|line| format!("\n- {line}")).collect();
     let list = if troubles.is_empty() { String::new() } else { format!("{troubles}\n") };
     format!("{}\n\n{}{list}", comparison.caption(), comparison.table().markdown())
 }
 
-/// For programs: the figures of the table, and every run in full.
+/// Formats the figures of the table, and every run in full, as JSON.
 pub(crate) fn json(comparison: &Comparison) -> Value {
     let Comparison { plan, samples } = comparison;
     let line_json = |(figure, line): (&Figure, Line)| {

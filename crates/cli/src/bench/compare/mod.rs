@@ -5,7 +5,7 @@
 //! - [`rounds`]: the runs, A B A B …
 //! - [`comparison`]: the figures and how they are printed
 //!
-//! The invariant: both sides get the same requests under the same conditions, and no server process or temporary
+//! Invariant: both sides get the same requests under the same conditions, and no server process or temporary
 //! folder of ours outlives the command (unless the user keeps the folders).
 
 mod arguments;

@@ -1,11 +1,11 @@
-//! What is compared.
+//! The description of a comparison: the two servers, the work and the number of rounds.
 //!
-//! It owns the description only; the checks are those of the arguments.
+//! The argument parser has already validated it.
 
 use super::cluster::Recipe;
 use crate::bench::arguments::{Load, Work};
 
-/// One of each side.
+/// A value for each of the two sides.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pair<T> {
     pub(crate) a: T,

@@ -1,6 +1,6 @@
-//! What a process and its folder use, from `/proc` and the file system.
+//! Reads the CPU time and memory of a process, and the size of a folder.
 //!
-//! It owns the reading; sums over members are made elsewhere. Linux only.
+//! It uses `/proc`, so it works only on Linux.
 
 use anyhow::Context;
 use std::io::ErrorKind;
@@ -42,7 +42,7 @@ pub(crate) fn resident_bytes(pid: u32) -> anyhow::Result<u64> {
     memory_of(&status, "VmRSS:").with_context(|| format!("{path} has no VmRSS"))
 }
 
-/// Begins the peak of memory anew, at what is held now.
+/// Resets the process's peak memory to its current use.
 pub(crate) fn forget_peak_memory(pid: u32) -> anyhow::Result<()> {
     let path = format!("/proc/{pid}/clear_refs");
     std::fs::write(&path, "5").with_context(|| format!("writing {path}"))

@@ -1,7 +1,7 @@
 //! The runs of a comparison: A B A B …
 //!
-//! It owns the order and what is read of the servers before and after a run. The invariant: CPU time is that of the
-//! measured part alone, without start-up and filling.
+//! The servers' resource use is read before and after each run. Invariant: CPU time covers only the measured part,
+//! without start-up and filling.
 
 use super::cluster::{Cluster, Recipe};
 use super::comparison::{Comparison, Sample, Usage};

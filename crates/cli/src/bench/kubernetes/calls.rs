@@ -1,7 +1,7 @@
 //! The calls of the API servers: writes, consistent reads, pages and compactions.
 //!
-//! It owns the requests and their rates. The invariant: a call counts from when it was due, so a slow server cannot
-//! hide a delay by holding up the calls behind it.
+//! A call's latency counts from when it was due. So a slow server cannot hide a delay by holding up later calls
+//! (coordinated omission).
 
 use super::fill::Stored;
 use super::objects::{API_SERVERS, Kind, PAGE_PODS};

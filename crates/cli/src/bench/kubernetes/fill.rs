@@ -1,7 +1,6 @@
 //! Stores the objects of a cluster before the clock starts.
 //!
-//! It owns the first version of each object. The invariant: the run learns all mod revisions from the replies to these
-//! puts, so the measured part reads nothing to prepare itself.
+//! The run learns all mod revisions from the replies to these puts, so the measured part needs no preparing reads.
 
 use super::objects::{API_SERVERS, Kind, Object, Objects};
 use crate::bench::answers::answer_of;

@@ -5,7 +5,7 @@
 //! - [`calls`]: writes, reads, pages and compactions, each at a fixed rate
 //! - [`mod@play`]: one measured run, and its verdict
 //!
-//! The invariants: every key begins with the user's prefix and `kubernetes/`, so no prefix reaches the objects of a real
+//! Invariants: every key begins with the user's prefix and `kubernetes/`, so no prefix reaches the objects of a real
 //! cluster; and the store is compacted only if the work names a period for that.
 
 mod calls;

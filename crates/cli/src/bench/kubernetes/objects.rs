@@ -1,7 +1,6 @@
 //! The objects of a Kubernetes cluster: their keys, their values, and the order in which they are written.
 //!
-//! It owns the sizes and the rates, and makes no call. The invariant: the kind and the object of write number `n` depend
-//! on `n` and the number of nodes alone.
+//! Invariant: the object that write number `n` changes depends only on `n` and the number of nodes.
 
 use crate::bench::payload::{below, mix};
 use bytes::Bytes;

@@ -1,7 +1,7 @@
 //! One measured run of the Kubernetes load.
 //!
-//! It owns the watches, the end of the run and its verdict. The invariant: each API server must see every write of a
-//! lease, a node or a pod that succeeded, once and in order.
+//! The run passes only if each API server's watch sees every successful write of a lease, a node or a pod, once and in
+//! order.
 
 use super::calls::{Calls, Part};
 use super::fill::Stored;

@@ -1,6 +1,6 @@
-//! `version`, `options` and `help`: what the tool says of itself.
+//! `version`, `options` and `help`, which describe the tool itself.
 //!
-//! Not here: the texts of single commands. The invariant: none of them needs a server.
+//! None of them needs a server.
 
 use crate::command_line::select::{UnknownTopic, help_topic};
 use crate::ctl::client::API_VERSION;

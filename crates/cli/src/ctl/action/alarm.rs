@@ -1,6 +1,6 @@
 //! `alarm`: list and disarm.
 //!
-//! Not here: what raises alarms. The invariant: disarming names exactly the alarms that it cleared.
+//! `disarm` prints exactly the alarms that it cleared.
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -32,7 +32,7 @@ pub(crate) async fn disarm(mut run: Invocation) -> Result<(), Failure> {
     printer.print(Printable::AlarmList(&cleared))
 }
 
-/// What asks for, or changes, an alarm; the default stands for all.
+/// Builds a request that lists or changes an alarm. The default `alarm` stands for all alarms.
 pub(crate) fn request(action: AlarmAction, alarm: pb::AlarmMember) -> pb::AlarmRequest {
     pb::AlarmRequest { action: action.into(), member_id: alarm.member_id, alarm: alarm.alarm }
 }

@@ -1,6 +1,6 @@
 //! `auth`: enable, disable, status.
 //!
-//! Not here: users and roles. The invariant: enabling leaves a cluster that root can still enter.
+//! Invariant: root can still log in after authentication is enabled.
 
 use quorate_proto::etcdserverpb as pb;
 

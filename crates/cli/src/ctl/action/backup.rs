@@ -1,6 +1,6 @@
 //! `backup start|status|stop`: the cluster's continuous backup.
 //!
-//! Not here: restoring (`quorate backup`). The invariant: what is shown is what the members agree on.
+//! The status comes from the replicated state, so all members give the same one. Restores are in `quorate backup`.
 
 use quorate_backup::choice::time;
 use quorate_backup::{key, names, retention};

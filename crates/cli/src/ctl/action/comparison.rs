@@ -1,7 +1,6 @@
 //! The conditions of a transaction, as they are typed: `mod("key") > "7"`.
 //!
-//! Not here: reading lines. The invariant: a condition that is read means exactly one comparison; anything else is an
-//! error that shows the whole line.
+//! Each line gives exactly one comparison, or an error that shows the whole line.
 
 use quorate_proto::etcdserverpb::Compare;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};

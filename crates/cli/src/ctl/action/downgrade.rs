@@ -1,6 +1,6 @@
 //! `downgrade`: enable, validate, cancel.
 //!
-//! Not here: what a downgrade is. The invariant: each command is one call.
+//! Each command is a single call.
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;

@@ -1,6 +1,6 @@
 //! `elect`: stands for an election, or watches who leads.
 //!
-//! Not here: how turns are kept (`queue`). The invariant: a leader that ends by itself has resigned.
+//! Candidates wait in a `queue`. A leader resigns before its process exits normally.
 
 use quorate_go_compat::word;
 use quorate_proto::etcdserverpb::RangeResponse;

@@ -1,7 +1,6 @@
-//! Commands that speak to each endpoint by itself: `endpoint`, `defrag`, `move-leader`.
+//! The commands that contact each endpoint separately: `endpoint`, `defrag` and `move-leader`.
 //!
-//! Not here: commands for which any member will do. The invariant: one endpoint that fails keeps no other from being
-//! asked.
+//! If one endpoint fails, the others are still asked.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -85,7 +84,7 @@ pub(crate) async fn health(mut run: Invocation) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `health`: all endpoints in one word, again and again with `--watch`.
+/// `health`: prints one verdict for all endpoints, and repeats it with `--watch`.
 pub(crate) async fn cluster_health(mut run: Invocation) -> Result<(), Failure> {
     let settings = settings(&mut run)?;
     let mut endpoints = endpoints(&run, &settings).await?;

@@ -1,7 +1,8 @@
-//! `import`: a running etcd into a new member's data folder, which then follows every change until the user says `cut over`.
+//! `import`: copies a running etcd into a new member's data folder, and follows its changes until the user types
+//! `cut over`.
 //!
-//! Not here: the way into the folder (`quorate_datadir::follow`). The invariants: revisions stay those of etcd; the folder is whole, up to
-//! the last change that etcd acknowledged before it was asked for the last time, or it is not there.
+//! `quorate_datadir::follow` writes the folder. Invariants: revisions stay those of etcd. The folder either has every
+//! change that etcd acknowledged before the import's last request, or does not exist.
 
 mod builder;
 mod changes;

@@ -1,7 +1,7 @@
 //! `get`, `put` and `del`, as commands and as operations of a transaction.
 //!
-//! Not here: transactions themselves. The invariant: a command and the operation of the same name read their words and
-//! flags by one function.
+//! A command and the operation of the same name parse their arguments with one function, so they accept the same
+//! syntax.
 
 use std::io::Read;
 use std::time::Duration;
@@ -109,7 +109,7 @@ async fn range_stream(
 /// Reads the words and flags of `get`.
 ///
 /// # Errors
-/// Words or flags that contradict each other or say nothing.
+/// The arguments are missing or contradict each other.
 pub(crate) fn range_request(values: &Values) -> Result<pb::RangeRequest, Failure> {
     let Some(key) = values.words.first() else {
         let message = "get command needs one argument as key and an optional argument as range_end";
@@ -220,7 +220,7 @@ pub(crate) async fn put(mut run: Invocation) -> Result<(), Failure> {
 /// Reads the words and flags of `put`, and its value.
 ///
 /// # Errors
-/// Words or flags that contradict each other or say nothing; no value.
+/// The arguments are missing or contradict each other, or there is no value.
 pub(crate) fn put_request(values: &Values, source: ValueSource) -> Result<pb::PutRequest, Failure> {
     let ignore_value = values.is_set("ignore-value");
     let needs_value = "put command needs 1 argument and input from stdin or 2 arguments";
@@ -264,7 +264,7 @@ pub(crate) async fn delete(mut run: Invocation) -> Result<(), Failure> {
     printer.print(Printable::Delete(&reply))
 }
 
-/// Warns whoever deletes between two keys without `--range`, and gives time to interrupt the program.
+/// Warns before a range is deleted without `--range`, and gives the user time to interrupt.
 pub(crate) fn allow_second_thoughts(values: &Values) {
     if let [key, range_end] = values.words.as_slice()
         && !values.is_set("range")
@@ -282,7 +282,7 @@ pub(crate) fn allow_second_thoughts(values: &Values) {
 /// Reads the words and flags of `del`.
 ///
 /// # Errors
-/// Words or flags that contradict each other or say nothing.
+/// The arguments are missing or contradict each other.
 pub(crate) fn delete_request(values: &Values) -> Result<pb::DeleteRangeRequest, Failure> {
     let (key, range_end) = match values.words.as_slice() {
         [key] => (key, None),

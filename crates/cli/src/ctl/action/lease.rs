@@ -1,6 +1,6 @@
 //! `lease`: grant, revoke, timetolive, list, keep-alive.
 //!
-//! Not here: leases of locks and elections. The invariant: IDs are typed and shown in hexadecimal.
+//! Lease IDs are typed and shown in hexadecimal.
 
 use std::time::Duration;
 

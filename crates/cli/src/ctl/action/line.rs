@@ -1,7 +1,6 @@
 //! Lines of commands typed or piped in: reading them, and splitting one into words.
 //!
-//! Not here: what the words mean. The invariant: a line counts only with its line feed, so that a truncated input never
-//! passes for a whole one.
+//! A line counts only with its line feed, so that truncated input is never taken for complete.
 
 use std::io::BufRead;
 

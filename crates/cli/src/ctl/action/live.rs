@@ -1,7 +1,7 @@
-//! A prefix of keys as it is, and then each change of it, without a gap.
+//! Reads the keys with a prefix, and then follows their changes without a gap.
 //!
-//! Not here: showing them. The invariant: the keys known here are those of the store at the last revision reported; after a
-//! compaction of events that were not read, the difference to that is reported, deletions included.
+//! Invariant: the local copy equals the store at the last reported revision. If a compaction removes unread events, the
+//! keys are read again, and the difference is reported, including deletions.
 
 use std::collections::BTreeMap;
 
@@ -185,7 +185,7 @@ fn difference(before: &BTreeMap<Bytes, KeyValue>, after: &BTreeMap<Bytes, KeyVal
         .collect()
 }
 
-/// The keys as events, as if all were written after each other.
+/// Converts the keys of a range into put events.
 pub(crate) fn as_events(read: &pb::RangeResponse) -> WatchReply {
     let events = difference(&BTreeMap::new(), &by_key(read), 0);
     WatchReply { header: read.header, events, ..WatchReply::default() }

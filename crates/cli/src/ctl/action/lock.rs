@@ -1,8 +1,11 @@
 //! `lock`: holds a named lock, until interrupted or while a command runs.
 //!
-//! Not here: how turns are kept (`queue`). The invariants: a process that ends by itself has given the lock back; one that loses it
-//! while it waits starts nothing; one that loses it later says so before another can have it, and stops its command (etcdctl lets the
-//! command run on).
+//! Contenders wait in a `queue`. Invariants:
+//!
+//! - The process releases the lock before it exits normally.
+//! - If it loses its session while it waits, it starts no command.
+//! - If it loses the lock later, it reports that before another client can have the lock, and stops its command.
+//!   etcdctl lets the command run on.
 
 use super::interrupt::Interrupt;
 use super::queue::{await_deletion, await_turn, leave};
@@ -16,7 +19,7 @@ use quorate_go_compat::word;
 use quorate_store::kv::lock_queue::Place;
 use tokio::time::Instant;
 
-/// The TTL of a session whose flag says nothing sensible, in seconds.
+/// The TTL of a session if the flag gives no usable one, in seconds.
 pub(crate) const SESSION_TTL_SECONDS: i64 = 60;
 
 /// `lock`
@@ -57,7 +60,7 @@ pub(crate) async fn lock(mut run: Invocation) -> Result<(), Failure> {
     result
 }
 
-/// The process was asked to end while it waited.
+/// Returns the error for an interrupt during the wait.
 pub(crate) fn canceled() -> Failure {
     Failure::failed("context canceled")
 }

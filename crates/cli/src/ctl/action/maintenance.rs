@@ -1,6 +1,6 @@
 //! `compaction`.
 //!
-//! Not here: compactions that the server makes by itself. The invariant: only a revision that was typed is compacted.
+//! The command compacts only at the revision that the user names.
 
 use quorate_proto::etcdserverpb as pb;
 

@@ -1,7 +1,7 @@
 //! `make-mirror`: copies a cluster's keys to another, and goes on with every change.
 //!
-//! Not here: watching (`client::watch`). The invariants: changes of one revision reach the destination together, unless
-//! they are more than one transaction may hold, and in the order of their revisions; no copy is written into what is copied.
+//! Invariants: revisions reach the destination in order. The changes of one revision arrive together, unless they
+//! exceed the limits of a transaction. The mirror never writes into the range that it copies.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -28,7 +28,7 @@ use quorate_go_compat::word;
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// How servers and clients refuse a transaction of which a part would be taken.
 const TOO_MUCH: [&str; 3] = ["request is too large", "too many operations in txn request", "message larger than max"];
-/// Whether a transaction was refused of which a part would be taken.
+/// Returns whether a transaction was refused for its size, so that a smaller one may succeed.
 pub(super) fn is_too_much(error: &CallError) -> bool {
     TOO_MUCH.iter().any(|text| error.message.contains(text))
 }

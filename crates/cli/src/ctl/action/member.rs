@@ -1,7 +1,6 @@
 //! `member`: add, list, promote, remove, update.
 //!
-//! Not here: starting members. The invariant: peer URLs that no member could listen on are refused before they are
-//! sent.
+//! Invalid peer URLs are refused before a request is sent.
 
 use quorate_go_compat::urls::parse;
 use quorate_proto::etcdserverpb as pb;

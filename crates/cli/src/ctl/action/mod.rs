@@ -1,7 +1,7 @@
-//! What the commands do: one file per kind of thing they act on.
+//! The implementations of the commands, with one file for each subject.
 //!
-//! Not here: flags, help and the forms of output. The invariant: an action first checks its words, then makes a client,
-//! then acts; so a wrong word is found even when no server can be reached.
+//! Flags and help are in `tree`, and output formats in `print`. An action validates its arguments before it connects,
+//! so a mistake is reported even if no server is reachable.
 
 pub(crate) mod about;
 pub(crate) mod accounts;

@@ -1,6 +1,6 @@
 //! The keys with a prefix as of one revision, read by pages.
 //!
-//! The invariant: all pages are of the same revision, whatever is written meanwhile.
+//! Invariant: all pages are of the same revision, whatever is written meanwhile.
 
 use std::collections::VecDeque;
 
@@ -37,14 +37,14 @@ pub(crate) struct Pages {
 }
 
 impl Pages {
-    /// `revision`: 0 for that of the first page.
+    /// Prepares to read at `revision`. With 0, the first page fixes the revision.
     pub(crate) fn new(prefix: &[u8], revision: i64) -> Self {
         let (key, range_end) = range_of(prefix);
         let range = pb::RangeRequest { key, range_end, revision, limit: PAGE_KEYS, ..Default::default() };
         Self { range, page: VecDeque::new(), is_at_end: false }
     }
 
-    /// The next key; `None` behind the last one.
+    /// Returns the next key, or `None` after the last one.
     ///
     /// # Errors
     /// The server's refusal, or no answer.
@@ -52,7 +52,7 @@ impl Pages {
         self.next_of(async |range| client.call(range, None).await).await
     }
 
-    /// The same where somebody else answers.
+    /// Works like [`Self::next`], but gets the pages from a function instead of a client.
     pub(crate) async fn next_of(
         &mut self,
         ask: impl AsyncFnOnce(pb::RangeRequest) -> Result<pb::RangeResponse, CallError>,

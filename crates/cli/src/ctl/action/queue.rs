@@ -1,6 +1,7 @@
-//! How `lock`, `elect` and `register` reach the store: over whichever member answers.
+//! The waiting queue of `lock`, `elect` and `register`, which works through any member that answers.
 //!
-//! [`quorate_store::kv::lock_queue`] decides whose turn it is. Here a turn also needs a session that lives for certain.
+//! [`quorate_store::kv::lock_queue`] decides whose turn it is. In addition, a turn counts only while the session is
+//! certain to be alive.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{
@@ -47,8 +48,8 @@ impl Changes for Watch {
     }
 }
 
-/// Takes a place at the end of the queue `name`, or the one that the session already has there, and waits for its turn; also
-/// gives the place's key and value as they are then. None: the session is over, and another one may have the turn.
+/// Joins the queue `name`, unless the session is already in it, and waits for its turn. Returns the place with its key
+/// and value, or `None` if the session has ended.
 ///
 /// # Errors
 /// The server's refusal, or no answer. Or another client still has the turn at the deadline. A turn that is free is
@@ -116,7 +117,7 @@ pub(crate) fn await_deletion(session: &Session, place: Place) -> impl Future<Out
     })
 }
 
-/// Makes a key on a lease. If it is there already it stays as it is, whosesoever it is.
+/// Creates a key on a lease. An existing key stays unchanged, even if another client owns it.
 ///
 /// # Errors
 /// The server's refusal, or no answer.

@@ -33,7 +33,7 @@ impl Quiet {
         }
     }
 
-    /// Follows the keys until they have rested. The future may be dropped at any time.
+    /// Follows the keys until they stop changing. The future may be dropped at any time.
     pub(super) async fn wait(self, live: &mut Live) -> Result<(), Failure> {
         let began = Instant::now();
         while let Some(left) = self.wait_max.checked_sub(began.elapsed())

@@ -1,9 +1,10 @@
-//! `member replace`: one member for another, without the quorum ever hanging on a member that does not run.
+//! `member replace`: replaces a member so that the quorum never depends on a member that is not running.
 //!
-//! Not here: starting members, and the replacement itself, which is the leader's: as soon as the new member holds the data it
-//! gets the old one's vote, by one change. The invariants: the new one begins as a learner, so that a mistyped address costs
-//! nothing; only who takes over the old one's address comes after it. And no member goes unless a new one comes for it: a
-//! member that has the address already is only waited for if the caller says that it was added for this.
+//! The new member begins as a learner, so a mistyped address does no harm. Once it has the data, the leader gives it
+//! the old member's vote in one change. If the new member reuses the old URL, the old member is removed first.
+//!
+//! No member is removed without a successor. The command accepts an existing member at the new address only if the user
+//! says that it was added for this purpose.
 
 use std::time::Duration;
 
@@ -249,7 +250,7 @@ impl Replacement {
     }
 }
 
-/// Asks for a change until the members have been connected for long enough to be sure of the quorum.
+/// Retries a membership change until the members have been connected long enough for the cluster to accept it.
 pub(super) async fn change<Request: Call>(client: &mut Client, request: Request) -> Result<Request::Reply, CallError> {
     let until = Instant::now() + HEALTHY_TIMEOUT;
     loop {

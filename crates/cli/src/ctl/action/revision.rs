@@ -1,6 +1,7 @@
-//! `revision`: the newest revision now, or at a time; and times where a command takes a revision.
+//! `revision`: prints the newest revision, now or at a given time. Other commands use this file to turn a time into a
+//! revision.
 //!
-//! Not here: reading at a revision. The invariant: what was written after a time is never counted to it.
+//! Invariant: the revision of a time never includes a later write.
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::quoratepb::{MomentAnswer, MomentQuestion};
@@ -31,7 +32,7 @@ pub(crate) async fn revision(mut run: Invocation) -> Result<(), Failure> {
 /// Reads the value of a flag that takes a revision or a time.
 ///
 /// # Errors
-/// It is neither.
+/// The text is neither a revision nor a time.
 pub(crate) fn point(text: &str) -> Result<Point, Failure> {
     Point::read(text).map_err(Failure::arguments)
 }
@@ -39,7 +40,7 @@ pub(crate) fn point(text: &str) -> Result<Point, Failure> {
 /// The revision that a point stands for.
 ///
 /// # Errors
-/// The server does not know the time, or what it said.
+/// The server has no revision for that time, or the call fails.
 pub(crate) async fn revision_of(point: Point, client: &mut Client) -> Result<i64, Failure> {
     match point {
         Point::Revision(revision) => Ok(revision),

@@ -1,7 +1,6 @@
 //! `role`: add, delete, get, list, grant-permission, revoke-permission.
 //!
-//! Not here: who has a role (`user`). The invariant: granting and revoking read a range by the same function, so that
-//! what was granted by some words is revoked by the same words.
+//! Granting and revoking parse a range with the same function, so the same arguments revoke what they granted.
 
 use quorate_proto::authpb::{Permission, permission::Type};
 use quorate_proto::etcdserverpb as pb;

@@ -1,7 +1,7 @@
 //! `rollback`: gives the keys with a prefix the values that they had at an earlier revision.
 //!
-//! Not here: showing one key's past (`history`). The invariants: a key that another client changed after it was compared is not
-//! written. A key that is or was on a lease stays as it is: what it stands for has come or gone by itself.
+//! A key that another client changes after the comparison is not written. A key that is or was on a lease is left
+//! alone, because it reflects the life of a running program.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;

@@ -1,6 +1,6 @@
 //! Whether two clients speak to one cluster, however many members, proxies and names lie between.
 //!
-//! Not here: what follows from it. The invariant: no key is written for the question.
+//! The test writes no key.
 
 use quorate_proto::etcdserverpb as pb;
 
@@ -12,11 +12,11 @@ const PROBE_TTL_SECONDS: i64 = 60;
 /// What a store says to whoever asks for a lease a second time.
 const LEASE_EXISTS: &str = "etcdserver: lease already exists";
 
-/// A lease decides: what one granted, the other knows only if it is the same. The clusters' IDs say too little: all that were set up by
-/// the same flags have the same one, as lone members with etcd's defaults do.
+/// Grants a lease through one client, and looks for it through the other. Cluster IDs cannot decide this, since all
+/// clusters that were set up with the same flags have the same ID.
 ///
 /// # Errors
-/// What a server said.
+/// A call fails.
 pub(crate) async fn is_same_cluster(one: &mut Client, other: &mut Client) -> Result<bool, CallError> {
     let id = rand::random_range(1..=i64::MAX);
     match one.call(pb::LeaseGrantRequest { ttl: PROBE_TTL_SECONDS, id }, None).await {

@@ -1,7 +1,6 @@
 //! `completion` and `man`: texts for the shell and for the manual, made from the tree of commands.
 //!
-//! Not here: how they are written (`command_line::shell`, `command_line::manual`). The invariant: neither needs a
-//! server.
+//! `command_line::shell` and `command_line::manual` generate the texts. Neither command needs a server.
 
 use std::path::Path;
 

@@ -1,7 +1,6 @@
 //! `snapshot save`: a member's whole state in a file.
 //!
-//! Not here: reading such a file (`utl`). The invariant: the file appears under its name only when it is complete and
-//! on the disk.
+//! Invariant: the file appears under its name only when it is complete and synced.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::Write;
@@ -126,7 +125,7 @@ impl ReceiveError {
     }
 }
 
-/// Writes the stream into the file; answers the storage version that it begins with.
+/// Writes the stream into the file; returns the storage version that it begins with.
 pub(super) async fn receive(client: &mut Client, file: &mut File, deadline: Deadline) -> Result<String, ReceiveError> {
     let channel = client.connection(deadline).await.map_err(ReceiveError::Connect)?;
     let request = client.request(pb::SnapshotRequest {}, deadline);

@@ -1,7 +1,7 @@
 //! `txn`: a transaction read line by line.
 //!
-//! Not here: conditions (`comparison`) and the operations' words (`kv`). The invariant: nothing is sent unless all
-//! three parts were read to their end.
+//! `comparison` parses the conditions, and `kv` the operations. Nothing is sent until all three parts are read
+//! completely.
 
 use std::io::BufRead;
 

@@ -1,7 +1,6 @@
 //! `user`: add, delete, get, list, passwd, grant-role, revoke-role.
 //!
-//! Not here: what a user may do (`role`). The invariant: a password given on the command line is the whole of what
-//! stands behind the first colon.
+//! In `name:password`, the password is everything after the first colon.
 
 use quorate_proto::authpb::UserAddOptions;
 use quorate_proto::etcdserverpb as pb;

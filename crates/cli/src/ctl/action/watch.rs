@@ -1,7 +1,7 @@
 //! `watch`: shows events as they come, and runs a command for each.
 //!
-//! Not here: keeping a watch alive (`client::watch`). The invariant: events are shown in the order in which they came,
-//! and a command for an event is done before the next reply is read.
+//! Events are shown in order of arrival. The command for an event finishes before the next reply is read.
+//! `client::watch` handles reconnection.
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use quorate_proto::etcdserverpb as pb;

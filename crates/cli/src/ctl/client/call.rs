@@ -1,7 +1,7 @@
 //! Which request goes to which method of which service, and whether it may be sent again.
 //!
-//! Not here: sending. The invariant: a request that does more the second time than the first is [`Repeat::Never`]; a lease more ends
-//! by itself.
+//! Invariant: a request that is not idempotent is [`Repeat::Never`]. A lease grant is the exception, since a surplus
+//! lease expires by itself.
 
 use std::error::Error;
 
@@ -20,9 +20,9 @@ use crate::ctl::failure::CallError;
 /// Whether a request may be sent again when the connection broke under it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Repeat {
-    /// It only reads, or a second time does no harm. The list is that of etcd's client.
+    /// The request only reads, or repeating it does no harm. The list is that of etcd's client.
     UntilDeadline,
-    /// It may have been carried out.
+    /// The request is not repeated, because it may have taken effect.
     Never,
 }
 
@@ -30,9 +30,9 @@ pub(crate) enum Repeat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Leader {
     Needed,
-    /// It answers late, or only some of these requests. So it is asked last.
+    /// A member without a leader may answer late or not at all, so it is asked last.
     Preferred,
-    /// It answers, or the request is meant for this very member.
+    /// Any member can answer, or the request is meant for one particular member.
     Needless,
 }
 
@@ -144,7 +144,7 @@ fn for_txn(txn: &pb::TxnRequest) -> Leader {
     if txn.success.iter().chain(&txn.failure).all(is_local) { Leader::Needless } else { Leader::Needed }
 }
 
-/// Reads a status, and whether it says that the connection is no good any more.
+/// Converts a status into an error, and returns whether the connection is broken.
 pub(crate) fn read_status(status: &tonic::Status) -> (CallError, bool) {
     // The request's own time ran out here; the transport tells it among its failures, but the connection is as good as before.
     let mut causes = std::iter::successors(status.source(), |&cause| cause.source());

@@ -1,8 +1,7 @@
-//! Reaching a cluster: from endpoints to a channel that is up.
+//! Opens a gRPC channel to one of a cluster's endpoints.
 //!
-//! Not here: what is said over it. The invariant: every connection has windows of 16 MiB and no delay on small
-//! packets; with smaller windows a server that answers many small calls ends the connection, and with the delay every
-//! second call takes 40 ms.
+//! Every connection has HTTP/2 windows of 16 MiB, because with smaller ones a server that answers many small calls
+//! closes the connection. Nagle's algorithm is off, because it delays every second call by 40 ms.
 
 use std::error::Error;
 use std::time::Duration;
@@ -29,7 +28,7 @@ const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 /// What requests call a server whose own name is no host's, such as a socket's path.
 const NAMELESS: &str = "localhost";
 
-/// The endpoints of one client, and how they are protected: as the first of them asks, all are.
+/// The endpoints of one client. The first one decides for all whether TLS is used.
 #[derive(Clone, Debug)]
 pub(crate) struct Route {
     pub(crate) targets: Vec<Target>,
@@ -55,10 +54,10 @@ impl Route {
     }
 }
 
-/// Connects to the first target that answers, beginning at `preferred`, for as long as it takes. `fail` is told each time why
-/// none did, and says whether to go on; `None`: it did not.
+/// Connects to the first target that answers, beginning at `preferred`. After each failed round, `fail` gets the reason
+/// and decides whether to retry. Returns `None` if it gives up.
 ///
-/// A target that refuses gives way at once, one that stays silent after [`HEAD_START`].
+/// The next target is tried at once after a refusal, and after [`HEAD_START`] if a target stays silent.
 pub(crate) async fn connect_any(
     settings: &Settings,
     route: &Route,
@@ -105,8 +104,8 @@ async fn connect_round(settings: &Settings, route: &Route, preferred: usize) -> 
     }
 }
 
-/// Connects to one target and waits until its server has greeted. `pings` are how often an idle call is made sure of,
-/// and how long an answer may take.
+/// Connects to one target, and waits for the server's HTTP/2 greeting. `pings` has the interval and the timeout of
+/// keep-alive pings.
 ///
 /// # Errors
 /// Why there is no connection.

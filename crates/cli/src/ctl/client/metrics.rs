@@ -1,6 +1,6 @@
-//! The page of metrics of a server.
+//! Fetches a server's `/metrics` page.
 //!
-//! Not here: what a metric means. The invariant: the page is asked for over the same kind of connection as calls.
+//! The request uses the same transport and TLS settings as gRPC calls.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! The client: one connection to whichever endpoint can be reached, and the calls over it.
 //!
-//! Not here: what is called and what is shown of it. The invariant: a call that may have changed something is never
-//! sent twice; a call that only reads is repeated, at the next endpoint, until its deadline.
+//! Invariant: a call that may have changed something is not sent twice, unless that is harmless. A read is retried at
+//! the next endpoint until its deadline.
 
 mod call;
 mod connect;
@@ -44,7 +44,7 @@ const API_VERSION_KEY: &str = "client-api-version";
 pub(crate) const API_VERSION: &str = "3.7";
 /// The metadata by which a request asks to be refused, and a stream to be ended, if its member has no leader.
 const LEADER_KEY: &str = "hasleader";
-/// What a server says of a login while it asks nobody for a name.
+/// The server's error for a login while authentication is off.
 pub(crate) const AUTH_IS_OFF: &str = "etcdserver: authentication is not enabled";
 /// The start of the errors that etcd does not have, such as the one for a client that is blocked.
 pub(crate) const OWN_ERROR: &str = "quorate: ";
@@ -120,7 +120,7 @@ impl Client {
         deadline_after(self.settings.command_timeout)
     }
 
-    /// [`Self::call`] with the time of one command.
+    /// Works like [`Self::call`], with the command timeout as its deadline.
     pub(crate) async fn ask<Request: Call>(&mut self, request: Request) -> Result<Request::Reply, CallError> {
         self.call(request, self.command_deadline()).await
     }
@@ -138,7 +138,7 @@ impl Client {
     /// Refuses a request that is larger than the settings allow.
     ///
     /// # Errors
-    /// What Go's gRPC says of such a request.
+    /// The request is refused, with the message of gRPC for Go.
     pub(crate) fn measure(&self, request: &impl Message) -> Result<(), CallError> {
         let (length, limit) = (request.encoded_len(), self.settings.request_bytes_max);
         if length <= limit {
@@ -151,7 +151,7 @@ impl Client {
     /// Sends a request and waits for its reply.
     ///
     /// # Errors
-    /// What the server said, or that the deadline passed.
+    /// The server returns an error, or the deadline passes.
     pub(crate) async fn call<Request: Call>(
         &mut self,
         request: Request,
@@ -246,11 +246,11 @@ impl Client {
         }
     }
 
-    /// As [`Client::call`] for what etcdctl sets no deadline to: the answer may take its time (a password's hash does), but
-    /// a server that can't be reached is not waited for.
+    /// Works like [`Client::call`], for the requests on which etcdctl sets no deadline. The reply may take any time, as
+    /// hashing a password does, but an unreachable server is an error.
     ///
     /// # Errors
-    /// What the server said, or that there is none.
+    /// The server returns an error, or cannot be reached.
     pub(crate) async fn call_without_deadline<Request: Call>(
         &mut self,
         request: Request,
@@ -339,7 +339,7 @@ impl Client {
         is_plain && self.route.tls.is_some() && self.settings.identity != Identity::Nobody
     }
 
-    /// Makes more endpoints known, to be tried when the others do not answer, and protected as those are.
+    /// Adds fallback endpoints, which use the same TLS settings as the others.
     pub(crate) fn reach_also<'url>(&mut self, endpoints: impl Iterator<Item = &'url String>) {
         // What members advertise need not be anything that can be reached.
         for target in endpoints.filter_map(|endpoint| Target::read(endpoint).ok()) {
@@ -358,7 +358,7 @@ impl Client {
     /// Gets a new token if there is a name to log in with.
     ///
     /// # Errors
-    /// That of the login.
+    /// The login fails.
     pub(crate) async fn log_in(&mut self, deadline: Deadline) -> Result<(), CallError> {
         let settings = Arc::clone(&self.settings);
         let Identity::Login { name, password } = &settings.identity else { return Ok(()) };
@@ -380,10 +380,10 @@ impl Client {
     }
 }
 
-/// Refuses what the protocol sends as text and is none: a byte of a word would be taken for a character.
+/// Refuses names that are not valid UTF-8, since the protocol sends them as strings.
 ///
 /// # Errors
-/// What Go's gRPC says of such a request.
+/// The request is refused, with the message of gRPC for Go.
 pub(crate) fn check_names(names: &[impl AsRef<str>]) -> Result<(), CallError> {
     if names.iter().all(|name| word::is_text(name.as_ref())) {
         return Ok(());

@@ -40,7 +40,7 @@ pub(super) enum Remedy {
     NextMember,
 }
 
-/// The errors that one piece of work has met since its last success.
+/// The errors of one operation since its last success.
 #[derive(Default)]
 pub(super) struct Setbacks {
     count: u32,
@@ -55,7 +55,7 @@ impl Setbacks {
         self.count as usize
     }
 
-    /// Notes that the work has succeeded. A user who was told to wait hears of it.
+    /// Records a success, and reports it if the user was told to wait.
     pub(super) fn end(&mut self) {
         if std::mem::take(self).is_told {
             notice::warn("the cluster serves again".to_owned());

@@ -1,7 +1,7 @@
 //! Leases that are kept alive: one renewal at a time, or for as long as a session lives.
 //!
-//! Not here: what hangs on the lease. The invariant: a session counts as over as soon as its lease may have ended, not
-//! when the server says so; whoever holds a lock on it must stop by then.
+//! Invariant: a session counts as lost as soon as its lease may have expired, without waiting for the server to say so.
+//! The holder of a lock must stop by then.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use super::recovery::Setbacks;
 use super::{Client, Deadline, before};
 use crate::ctl::failure::CallError;
 
-/// What a store says to whoever names a lease that has ended.
+/// The server's error for a lease that does not exist.
 pub(crate) const NO_LEASE: &str = "etcdserver: requested lease not found";
 /// How many renewals may be on their way to the server at once.
 const RENEWALS_IN_FLIGHT_MAX: usize = 1;
@@ -36,7 +36,7 @@ pub(crate) struct KeepAlive {
 }
 
 impl KeepAlive {
-    /// Will renew this lease.
+    /// Prepares to renew `lease`. The stream is opened at the first renewal.
     pub(crate) fn new(client: Client, lease: i64) -> Self {
         Self { client, lease, stream: None }
     }
@@ -44,7 +44,7 @@ impl KeepAlive {
     /// Renews the lease once; a reply with a TTL of zero says that there is no such lease.
     ///
     /// # Errors
-    /// What the server said, or that the deadline passed.
+    /// The server returns an error, or the deadline passes.
     pub(crate) async fn renew(&mut self, deadline: Deadline) -> Result<pb::LeaseKeepAliveResponse, CallError> {
         let mut setbacks = Setbacks::default();
         loop {
@@ -185,7 +185,8 @@ impl Session {
         }
     }
 
-    /// Whether the lease lives for certain at this moment. Asks the clock: a process that stood still knows it before its tasks do.
+    /// Returns whether the lease is certainly alive. It reads the clock, because after a pause of the process the
+    /// renewing task may not have noticed yet.
     pub(crate) fn is_certain(&self) -> bool {
         !self.is_over && !self.renewing.is_finished() && Instant::now() < *self.ends.borrow()
     }
@@ -199,11 +200,11 @@ impl Session {
         }
     }
 
-    /// Ends the lease, and with it everything that hangs on it. One that was lost ends by itself: the server cannot be
-    /// asked, and nobody must wait for that.
+    /// Revokes the lease, which deletes its keys. A lost lease is left to expire, so that the caller does not wait for
+    /// an unreachable server.
     ///
     /// # Errors
-    /// What the server said; the lease then ends by itself.
+    /// The call fails; the lease then ends by itself.
     pub(crate) async fn close(self) -> Result<(), CallError> {
         if self.is_over {
             return Ok(());

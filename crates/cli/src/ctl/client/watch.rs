@@ -1,7 +1,6 @@
-//! One watch, which goes on where it was when the connection breaks.
+//! A watch that resumes after a broken connection.
 //!
-//! Not here: showing events. The invariant: no event is delivered twice and none is left out, whichever endpoint the
-//! watch is at.
+//! Invariant: every event is delivered exactly once, also across a change of endpoint.
 
 use std::time::Duration;
 
@@ -50,7 +49,7 @@ pub(crate) struct Watch {
 }
 
 impl Watch {
-    /// Will watch what `create` says; the stream is made when the first reply is waited for.
+    /// Prepares a watch. The stream is opened when the first reply is awaited.
     pub(crate) fn new(client: Client, create: pb::WatchCreateRequest) -> Self {
         Self {
             client,
@@ -67,8 +66,8 @@ impl Watch {
         }
     }
 
-    /// The same watch, which also asks the server how far it is, once for each message; the answer comes as a reply without
-    /// events. What is asked while there is no stream waits for one.
+    /// Makes the watch request a progress notification for each message on `questions`. A request waits while there is
+    /// no stream.
     pub(crate) fn asked_by(self, questions: broadcast::Receiver<()>) -> Self {
         Self { questions: Some(questions), ..self }
     }

@@ -1,7 +1,6 @@
 //! The `fields` form: lines of `"Name" : value`, for scripts that pick lines.
 //!
-//! Not here: which replies there are. The invariant: keys and values are quoted as Go quotes them, so that one line
-//! stays one line.
+//! Keys and values are quoted as Go quotes them, so each field stays on one line.
 
 use quorate_proto::authpb::permission;
 use quorate_proto::etcdserverpb as pb;

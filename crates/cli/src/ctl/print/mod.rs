@@ -1,7 +1,6 @@
-//! What a command shows of a reply, in each of the five output forms.
+//! Prints replies in the five output formats.
 //!
-//! Not here: asking the server, and error messages. The invariant: this file alone decides which form a reply can take;
-//! the files below it only know how a form looks.
+//! This file decides which formats a reply supports. The submodules only render them.
 
 mod fields;
 pub(crate) mod json;
@@ -55,7 +54,7 @@ impl Format {
     }
 }
 
-/// How one endpoint answered a question after its health.
+/// The result of one endpoint's health check.
 #[derive(Clone, Debug)]
 pub(crate) struct EndpointHealth {
     pub(crate) endpoint: String,
@@ -64,7 +63,7 @@ pub(crate) struct EndpointHealth {
     pub(crate) error: Option<String>,
 }
 
-/// A reply, with what of the request is needed to show it.
+/// A reply, with the parts of the request that are needed to print it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Printable<'reply> {
     Get(&'reply pb::RangeResponse),
@@ -107,7 +106,7 @@ pub(crate) enum Printable<'reply> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Printer {
     pub(crate) format: Format,
-    /// Bytes and numbers of members, leases and clusters in hexadecimal, where the form has a way for it.
+    /// Whether to print bytes and the IDs of members, leases and clusters in hexadecimal, if the format supports that.
     pub(crate) hex: bool,
     /// In the simple form, values without their keys.
     pub(crate) values_only: bool,
@@ -148,7 +147,7 @@ impl Printer {
 /// Writes to the standard output.
 ///
 /// # Errors
-/// Nothing more can be written. A reader that is gone needs no explanation.
+/// The write fails. A closed pipe gives a failure without a message.
 pub(crate) fn write_out(bytes: &[u8]) -> Result<(), Failure> {
     output::write(bytes).map_err(|error| match error.kind() {
         ErrorKind::BrokenPipe => Failure::new(output::READER_GONE, ""),

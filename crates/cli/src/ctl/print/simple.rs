@@ -1,7 +1,6 @@
 //! The simple form: what a person at a terminal wants to see, and many scripts read.
 //!
-//! Not here: which replies there are. The invariant: keys and values are written as the bytes they are, unless
-//! hexadecimal was asked for.
+//! Keys and values are written as raw bytes, unless the user asks for hexadecimal.
 
 use quorate_proto::authpb::{Permission, permission};
 use quorate_proto::etcdserverpb as pb;

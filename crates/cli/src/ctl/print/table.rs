@@ -1,6 +1,6 @@
 //! The table form of members and endpoints.
 //!
-//! Not here: other replies, of which etcdctl draws no table. The invariant: every row has as many cells as the heading.
+//! etcdctl draws no table for other replies. Every row has as many cells as the heading.
 
 use quorate_proto::etcdserverpb as pb;
 
@@ -73,7 +73,7 @@ pub(super) fn cells(reply: Printable<'_>) -> Option<(Vec<&'static str>, Vec<Vec<
     }
 }
 
-/// Draws a table whose cells stand at the right.
+/// Draws a table with right-aligned cells.
 pub(crate) fn draw(heading: &[&str], rows: &[Vec<String>]) -> String {
     let width = |text: &str| text.trim_end().chars().count();
     let widths: Vec<usize> = heading

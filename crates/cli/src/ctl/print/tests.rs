@@ -1,4 +1,4 @@
-//! What each form looks like, held against lines that etcdctl 3.7 printed of the same replies.
+//! Compares each output format with what etcdctl 3.7 printed for the same replies.
 
 use quorate_proto::Message;
 use quorate_proto::authpb::{Permission, permission::Type};

@@ -1,7 +1,6 @@
-//! A connection's bytes: a socket, protected or not, to one target.
+//! Opens a socket to one target, with or without TLS.
 //!
-//! Not here: what is spoken over it. The invariant: a failure is told in one line that says what was tried, in the words
-//! that etcd's client has for it.
+//! An error is one line that says what was tried, worded as etcd's client words it.
 
 use std::io;
 use std::pin::Pin;
@@ -26,7 +25,7 @@ use quorate_net::tls::handshake_text;
 pub(crate) struct DialError(pub(crate) String);
 
 impl DialError {
-    /// Whether there is a machine, and nobody listens.
+    /// Returns whether the host refused the connection.
     pub(crate) fn is_refusal(&self) -> bool {
         self.0.ends_with("connect: connection refused")
     }
@@ -40,10 +39,10 @@ pub(crate) async fn dial(target: &Target, tls: Option<&Tls>) -> Result<Stream, D
     dial_by(target, tls, true).await
 }
 
-/// The same for requests of HTTP/1, which go over that proxy only if they are encrypted.
+/// Works like [`dial`] for HTTP/1 requests, which use the proxy only with TLS.
 ///
 /// # Errors
-/// The same.
+/// As [`dial`].
 pub(crate) async fn dial_for_http1(target: &Target, tls: Option<&Tls>) -> Result<Stream, DialError> {
     dial_by(target, tls, tls.is_some()).await
 }
@@ -102,8 +101,8 @@ fn dial_text(error: &io::Error) -> String {
 /// Tells whether a server has said something.
 type Greeting = oneshot::Sender<Result<(), DialError>>;
 
-/// Connects for a gRPC channel, as often as the channel needs a connection. `greeting` tells when the first connection's server
-/// has said something: only then is there a server of the right kind, and one that has accepted this client's certificate.
+/// Returns a connector for a gRPC channel. `greeting` fires when the first connection's server has sent data. Only that
+/// proves that the server speaks HTTP/2, and has accepted this client's certificate.
 pub(crate) fn connector(
     target: Target,
     tls: Option<Tls>,
@@ -125,8 +124,8 @@ const HEAD_BYTES: usize = 4;
 /// The kind of frame that an HTTP/2 server begins with.
 const SETTINGS: u8 = 4;
 
-/// A stream that tells when an HTTP/2 server has greeted, or that something else came before that: its end, an alert of TLS, an
-/// HTTP/1 answer.
+/// A stream that reports whether the server's HTTP/2 greeting came first, or else the end of the stream, a TLS alert or
+/// an HTTP/1 response.
 pub(crate) struct Greeted {
     stream: Stream,
     greeting: Option<Greeting>,

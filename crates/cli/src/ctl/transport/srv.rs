@@ -1,6 +1,6 @@
-//! The endpoints that a domain's name servers list.
+//! Discovers endpoints from a domain's SRV records.
 //!
-//! Not here: how name servers are asked ([`quorate_dns`]), and when. The invariant: protected endpoints come first.
+//! [`quorate_dns`] makes the queries. Endpoints with TLS come first.
 
 use quorate_dns::Srv;
 use quorate_go_compat::quote;
@@ -9,7 +9,7 @@ use quorate_go_compat::quote;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Discovery {
     pub(crate) domain: String,
-    /// What follows the service's usual name; empty for nothing.
+    /// The suffix of the SRV service's name; it may be empty.
     pub(crate) service_name: String,
 }
 

@@ -1,6 +1,6 @@
-//! An endpoint's text, read: where to connect to, and whether TLS is spoken there.
+//! Parses an endpoint into its address and its use of TLS.
 //!
-//! Not here: connecting. The invariant: the scheme alone decides between plain and TLS; without one, the settings do.
+//! The scheme decides between plain and TLS. Without a scheme, the settings decide.
 
 use std::path::PathBuf;
 

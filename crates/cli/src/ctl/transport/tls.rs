@@ -1,7 +1,7 @@
-//! TLS towards servers: from the files that flags name to a protected stream.
+//! Loads the TLS files that the flags name, and performs the client's handshake.
 //!
-//! Not here: which endpoints are protected (`target`). The invariant: unless verification was switched off by its flag,
-//! no byte of a request leaves before the server has proved its name to an authority that is trusted.
+//! Invariant: no byte of a request is sent before the server's certificate is verified, unless a flag turns
+//! verification off.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ pub(crate) struct TlsFiles {
     pub(crate) cert: String,
     pub(crate) key: String,
     pub(crate) cacert: String,
-    /// The name that a server must prove, in place of its endpoint's; empty for the endpoint's.
+    /// The name that the server's certificate must have. If it is empty, the endpoint's name is used.
     pub(crate) server_name: String,
     pub(crate) verification: Verification,
 }
@@ -32,13 +32,13 @@ pub(crate) enum Verification {
 }
 
 impl TlsFiles {
-    /// Whether they say anything at all.
+    /// Returns whether any TLS flag is set.
     pub(crate) fn are_given(&self) -> bool {
         *self != Self::default()
     }
 }
 
-/// How to speak TLS.
+/// The client's TLS configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct Tls {
     config: Arc<ToolConfig>,
@@ -64,12 +64,12 @@ impl Tls {
         Ok(Self { config: Arc::new(config), speaks_http1: false, server_name: files.server_name.clone() })
     }
 
-    /// The same for a connection over which HTTP/1.1 is spoken.
+    /// Returns the configuration for an HTTP/1.1 connection.
     pub(crate) fn for_http1(&self) -> Self {
         Self { speaks_http1: true, ..self.clone() }
     }
 
-    /// Protects a stream to the server of this name.
+    /// Performs the TLS handshake with the server `host_name`.
     ///
     /// # Errors
     /// Why the handshake failed.

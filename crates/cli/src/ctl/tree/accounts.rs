@@ -18,7 +18,7 @@ pub(super) const AUTH: Command<Action> = topic!("auth", "Enable or disable authe
     .group(AUTHENTICATION)
     .children(&[AUTH_DISABLE, AUTH_ENABLE, AUTH_STATUS]);
 
-/// What `quorate ctl` has of it.
+/// `auth` with the additional subcommands of `quorate ctl`.
 pub(super) const OWN_AUTH: Command<Action> = AUTH.children(&[
     leaf("apply <file>", "Makes the users of a file, and enables authentication", &accounts::apply)
         .long(

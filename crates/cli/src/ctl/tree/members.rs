@@ -42,7 +42,7 @@ pub(super) const MEMBER: Command<Action> = topic!("member", "Membership related 
     MEMBER_UPDATE,
 ]);
 
-/// What `quorate ctl` has of it.
+/// `member` with the additional subcommands of `quorate ctl`.
 pub(super) const OWN_MEMBER: Command<Action> = MEMBER.children(&[
     MEMBER_ADD
         .flags(&[

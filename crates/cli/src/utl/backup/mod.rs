@@ -1,7 +1,7 @@
-//! `quorate backup`: what a continuous backup holds, and the way back to any moment of it.
+//! `quorate backup`: lists, verifies, restores and prunes a continuous backup. `quorate ctl backup` starts one.
 //!
-//! Not here: starting one (`quorate ctl backup`). The invariants: only `prune` changes anything in the backup, and what it would remove
-//! can be seen first; a folder that is made holds the wanted moment, or is not there.
+//! Invariants: only `prune` changes the backup, and it can show first what it would remove. A restore leaves either a
+//! folder with the wanted moment, or none.
 
 mod prune;
 mod tree;
@@ -23,7 +23,7 @@ use quorate_go_compat::{counted, size_text};
 use quorate_object_storage::{Objects, Purpose, open};
 use quorate_store::meta::history::Beginning;
 
-/// How the program is called that these commands belong to.
+/// The command path that help and errors show.
 pub(super) const PROGRAM: &str = "quorate backup";
 
 const WANTED: &str = "say where the backup is: s3://BUCKET/FOLDER, gs://, az:// or a folder";

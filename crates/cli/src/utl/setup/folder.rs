@@ -37,7 +37,7 @@ impl Port {
         }
     }
 
-    /// The operator's word for those whom the port's authority lets in.
+    /// Returns the word by which the command line names the users of this port.
     pub(super) fn word(self) -> &'static str {
         match self {
             Self::Client => "clients",

@@ -17,7 +17,7 @@ use quorate_store::meta::lease::Leases;
 use quorate_store::storage::persist::Received;
 
 impl World {
-    /// Hands a client's command to the node; answers the command's id.
+    /// Hands a client's command to the node; returns the command's id.
     pub(in crate::world) fn propose(&mut self, member: usize, call: usize, mut operation: Operation) -> u64 {
         if self.options.plant == Some(Plant::ForgetTokens)
             && let Operation::Txn(request) = &mut operation

@@ -1,7 +1,6 @@
 //! The line that shows how far a check is.
 //!
-//! Not here: what progress is. The invariant: it goes to the standard error; where that is no terminal, only its end
-//! does.
+//! The bar goes to the standard error. If that is not a terminal, only the final state is written.
 
 use std::io::{IsTerminal, Write};
 
@@ -29,7 +28,7 @@ impl Bar {
         bar
     }
 
-    /// One step more.
+    /// Advances the bar by one step.
     pub(super) fn advance(&mut self) {
         self.done = (self.done + 1).min(self.total);
         self.draw("\r");

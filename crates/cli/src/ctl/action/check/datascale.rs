@@ -1,7 +1,6 @@
 //! `check datascale`: how much memory a server takes for a number of keys.
 //!
-//! Not here: asking the server for its memory (`memory`). The invariant: the difference is that of one server, the
-//! first endpoint.
+//! Memory is measured before and after the writes, both times at the first endpoint.
 
 use bytes::Bytes;
 

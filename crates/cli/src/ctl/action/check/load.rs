@@ -1,7 +1,6 @@
-//! Many clients that put keys, and what is known of their calls.
+//! Runs the concurrent puts of a check, and collects their statistics.
 //!
-//! Not here: when a check passes. The invariant: every request that was handed out is counted once, as answered or as
-//! failed.
+//! Invariant: every request is counted once, as answered or as failed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

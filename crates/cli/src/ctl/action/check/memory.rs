@@ -1,6 +1,6 @@
-//! How much memory a server has, by its metrics.
+//! Reads a server's resident memory from its metrics.
 //!
-//! Not here: any other metric.
+//! `check datascale` reports how this figure grows.
 
 use std::sync::Arc;
 use std::time::Duration;

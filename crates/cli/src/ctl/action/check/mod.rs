@@ -1,7 +1,6 @@
 //! `check`: does a cluster carry a load, and how much memory do its keys take.
 //!
-//! Not here: measuring one's own workload (`bench`). The invariant: whatever a check wrote is deleted when it ends, also
-//! when it is interrupted.
+//! A check deletes its keys when it ends, also if it is interrupted. `bench` measures custom workloads.
 
 mod bar;
 mod datascale;
@@ -77,7 +76,7 @@ fn range(prefix: &str) -> pb::RangeRequest {
     pb::RangeRequest { key: key.into(), range_end: range_end.into(), ..Default::default() }
 }
 
-/// Deletes everything under the prefix; answers the revision at which that was done.
+/// Deletes everything under the prefix; returns the revision at which that was done.
 async fn delete(client: &mut Client, prefix: &str, within: Option<Duration>) -> Result<i64, CallError> {
     let pb::RangeRequest { key, range_end, .. } = range(prefix);
     let deadline = within.map(|within| Instant::now() + within);

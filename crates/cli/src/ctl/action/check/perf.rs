@@ -1,7 +1,6 @@
 //! `check perf`: a minute of puts at a fixed rate, and whether the cluster kept up.
 //!
-//! Not here: sending the puts (`load`). The invariant: the rate is that of the requests, whatever the answers take, up
-//! to the number of clients.
+//! Requests are sent at that rate however long the replies take, until all clients are busy.
 
 use std::time::Duration;
 

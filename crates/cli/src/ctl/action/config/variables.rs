@@ -1,4 +1,4 @@
-//! The variables that keys make for a command.
+//! Turns keys into environment variables for a command.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,6 +1,6 @@
-//! The thread that writes the new folder, as the tasks that talk to etcd see it.
+//! The handle by which the async tasks of an import feed the thread that writes the new folder.
 //!
-//! Not here: what it writes (`quorate_datadir::follow`). The invariant: when [`Builder::finish`] returns, the folder is whole or removed.
+//! The thread runs `quorate_datadir::follow`. When [`Builder::finish`] returns, the folder is complete or removed.
 
 use std::path::{Path, PathBuf};
 
@@ -73,13 +73,13 @@ impl Builder {
         self.order(Order::Apply(Next::Changes(changes))).await
     }
 
-    /// Returns if the thread has failed.
+    /// Waits until the thread fails.
     pub(super) async fn failed(&self) -> Failure {
         self.orders.closed().await;
         ended()
     }
 
-    /// Finishes the folder, or removes it if there is no end.
+    /// Finishes the folder, or removes it if `end` is an error.
     pub(super) async fn finish(self, end: Result<End, Failure>) -> Result<Built, Failure> {
         let failure = match end {
             Ok(end) => self.order(Order::Apply(Next::End(end))).await.err(),

@@ -1,6 +1,6 @@
 //! The watch that passes etcd's changes on to the new folder, and how far it is.
 //!
-//! Not here: when it ends. The invariant: the folder gets whole revisions, each once and none left out.
+//! Invariant: the folder gets every revision whole, and exactly once.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -57,7 +57,7 @@ impl Position {
         *self.copied.borrow()
     }
 
-    /// Changes as long as clients write. Keys that end with their leases do not change it.
+    /// Returns the revision of the last put. It advances while clients write, but not when leases expire.
     pub(super) fn last_put(&self) -> i64 {
         self.last_put.get()
     }

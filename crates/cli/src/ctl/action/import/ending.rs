@@ -1,6 +1,6 @@
-//! The state of etcd at the cut-over, as far as no watch tells it: leases, compaction and alarms.
+//! Reads the state of etcd at the cut-over that no watch delivers: leases, compaction and alarms.
 //!
-//! The invariant: all of it is read while etcd stays at one revision, but for the TTLs of leases. Those are read after the last put,
+//! Invariant: all of it is read while etcd stays at one revision, but for the TTLs of leases. Those are read after the last put,
 //! since a lease that is granted again under its old id leaves no other trace. Keys may expire meanwhile, or a cut-over with many
 //! leases would never end.
 

@@ -1,6 +1,6 @@
-//! The etcd that is imported: asks it again and again until it answers.
+//! The client of the etcd that is imported. It retries each request until etcd answers.
 //!
-//! Not here: what is asked. The invariant: only a refusal that no retry can change ends an import, and a wait is never silent for long.
+//! Only an error that no retry can fix ends an import. Long waits are reported to the user.
 
 use std::cell::Cell;
 use std::fs::OpenOptions;

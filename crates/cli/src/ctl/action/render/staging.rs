@@ -114,7 +114,7 @@ impl Staging {
     }
 }
 
-/// Returns a hash by which a note knows some bytes.
+/// Returns the hash that identifies some content in a note.
 pub(super) fn mark_of(bytes: &[u8]) -> String {
     hex(&Sha256::digest(bytes)[..MARK_BYTES])
 }

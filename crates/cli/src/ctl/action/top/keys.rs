@@ -4,14 +4,14 @@ use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr
 use std::io::Read;
 use tokio::sync::mpsc;
 
-/// The keyboard, which gives each key at once and shows none; as before when dropped.
+/// Reads key presses without line buffering or echo. Dropping it restores the terminal.
 pub(super) struct Keys {
     before: Termios,
     pressed: mpsc::Receiver<u8>,
 }
 
 impl Keys {
-    /// `None`: the input is no terminal.
+    /// Starts to read keys. Returns `None` if the input is not a terminal.
     pub(super) fn listen() -> Option<Self> {
         let before = tcgetattr(std::io::stdin()).ok()?;
         let mut modes = before.clone();
@@ -26,7 +26,7 @@ impl Keys {
         Some(Self { before, pressed })
     }
 
-    /// Returns when somebody wants to leave.
+    /// Waits until the user presses a key that quits.
     pub(super) async fn quit(keys: &mut Option<Self>) {
         if let Some(keys) = keys {
             while let Some(key) = keys.pressed.recv().await {

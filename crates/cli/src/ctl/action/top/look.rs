@@ -1,4 +1,4 @@
-//! One look at the cluster: what each member says of itself.
+//! Collects the status and metrics of all members for one refresh of `top`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,9 +25,9 @@ const METRICS_BYTES_MAX: usize = 4 << 20;
 pub(super) struct Look {
     pub(super) at: Instant,
     pub(super) cluster_id: u64,
-    /// By name.
+    /// The members, sorted by name.
     pub(super) members: Vec<MemberLook>,
-    /// What is wrong, by member; `None`: the caller may not see it.
+    /// The active alarms, or `None` if the user may not see them.
     pub(super) alarms: Option<Vec<pb::AlarmMember>>,
     /// How many leases there are; `None`: the caller may not see it.
     pub(super) leases: Option<usize>,
@@ -42,7 +42,7 @@ pub(super) struct MemberLook {
 }
 
 impl Look {
-    /// Asks everybody; whoever has not answered within `limit` is shown without figures.
+    /// Queries all members. A member that does not answer within `limit` is shown without figures.
     ///
     /// # Errors
     /// No endpoint says who the members are.

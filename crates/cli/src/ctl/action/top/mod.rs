@@ -1,7 +1,7 @@
-//! `top`: the cluster as it is, again and again.
+//! `top`: a live view of the cluster.
 //!
-//! Owns the rhythm and the screen. What is asked is in `look`, how it is laid out in `page`. Invariant: nothing is changed,
-//! and a member that does not answer delays no other's line by more than one interval.
+//! This file has the refresh loop. `look` collects the data, and `page` lays it out. A member that does not answer
+//! delays the screen by at most one interval.
 
 mod keys;
 mod look;

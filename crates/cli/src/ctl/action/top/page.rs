@@ -1,4 +1,4 @@
-//! How a look is shown: lines for people, an object for programs.
+//! Formats one refresh of `top` as text or JSON.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -122,7 +122,7 @@ const GOOD: &str = "1;32";
 const BAD: &str = "1;31";
 const HEADING: &str = "2";
 
-/// Lines for people, columns under each other; in `width` characters if that is known, without some of the columns then.
+/// Formats aligned columns. If `width` is given, columns are dropped until the lines fit.
 pub(super) fn text(look: &Look, before: Option<&Look>, width: Option<usize>, in_colour: bool) -> String {
     let mut text = String::new();
     let rate = revisions_per_second(look, before).map_or(String::new(), |rate| format!(" (+{rate:.1}/s)"));

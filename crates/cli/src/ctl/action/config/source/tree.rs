@@ -37,7 +37,7 @@ pub(super) enum Content {
     Map(Rc<Fields>),
 }
 
-/// Values by names that are given once.
+/// The entries of a map, whose names must be unique.
 #[derive(Default)]
 pub(super) struct Fields(pub(super) BTreeMap<Bytes, Node>);
 
@@ -96,7 +96,8 @@ pub(super) fn from_base64(text: &[u8], line: usize) -> Result<Bytes, Flaw> {
 
 /// Returns a setting for each scalar of a map. The items of a list are named by their positions, from 0.
 ///
-/// `follows_slash` says that the names go below a prefix, whose slash is then the one with which confd's names begin.
+/// `follows_slash` says that the names go below a prefix that ends in a slash. That slash then stands for the one with
+/// which confd's names begin.
 pub(super) fn flatten(root: &Fields, follows_slash: bool) -> Result<Settings, Flaw> {
     // An export has such a name only beside the empty one, and means it literally.
     let shares_slash = follows_slash && !root.0.contains_key(&b""[..]);

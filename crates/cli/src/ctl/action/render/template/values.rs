@@ -1,4 +1,5 @@
-//! The rules for values in a template. Every key is a text, which counts as a number or a truth where it meets one.
+//! The rules for values in a template. Every value is a string, and is converted when it is used with a number or a
+//! boolean.
 //!
 //! No error quotes a value, since it may be a secret.
 
@@ -93,7 +94,7 @@ pub(super) fn number(value: &Value) -> Option<Value> {
     text.parse::<i128>().map(Value::from).or_else(|_| text.parse::<f64>().map(Value::from)).ok().filter(|_| is_decimal)
 }
 
-/// Returns the truth that a text spells.
+/// Parses a string as a boolean.
 pub(super) fn truth(text: &str) -> Option<bool> {
     match text.trim().to_ascii_lowercase().as_str() {
         "true" | "t" | "yes" | "y" | "on" | "1" => Some(true),
