@@ -51,8 +51,8 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Whether the wanted revision is only guessed to be in the open end of the stretch, and a later recovery has begun below it.
-    /// A recovery begins beyond every revision before it, so the guess is then wrong.
+    /// Whether the wanted revision is only guessed to be in the open end of the stretch, and a later recovery has begun
+    /// below it. A recovery begins beyond every revision before it, so the guess is then wrong.
     fn is_overtaken(&self, runs: &[&Run]) -> bool {
         let Target::Revision(wanted) = self.target else { return false };
         let has_begun_below = |run: &&Run| {
@@ -195,7 +195,8 @@ impl Selector {
     }
 }
 
-/// Whether a stretch holds the horizon, and reaches the time. Behind a clock that was set back, no stamp can show the latter.
+/// Whether a stretch holds the horizon, and reaches the time. Behind a clock that was set back, no stamp can show the
+/// latter.
 fn covers(run: &Run, stretch: &Stretch, horizon: &Horizon, wanted_s: i64) -> bool {
     let reaches = |&(index, stamp_s, is_complete): &(u64, i64, bool)| {
         is_complete && (horizon.index..=stretch.last).contains(&index) && after(stamp_s) >= wanted_s

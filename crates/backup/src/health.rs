@@ -67,7 +67,8 @@ impl Health {
     }
 }
 
-/// The latest stamp that is not in the future, or now. A clock that was ahead once must not stop a timer until its date.
+/// The latest stamp that is not in the future, or now. A clock that was ahead once must not stop a timer until its
+/// date.
 fn latest_past(stamps: impl IntoIterator<Item = i64>, now_s: i64) -> i64 {
     stamps.into_iter().filter(|stamp_s| (1..=now_s + SKEW_S_MAX).contains(stamp_s)).max().unwrap_or(now_s)
 }

@@ -21,7 +21,8 @@ pub struct Horizon {
     pub(crate) index: u64,
     /// Index after which the clocks pass the time a second time; `u64::MAX` if they do not.
     pub(crate) last_index: u64,
-    /// The latest time that the clocks had shown by then. A lower stamp on a later entry comes from a clock that was behind.
+    /// The latest time that the clocks had shown by then. A lower stamp on a later entry comes from a clock that was
+    /// behind.
     pub(crate) floor_s: i64,
     /// Whether later objects claim to be earlier than the time, too.
     pub(crate) is_set_back: bool,
@@ -38,7 +39,8 @@ pub(crate) fn stamps(run: &Run) -> Vec<(u64, i64, bool)> {
     stamps
 }
 
-/// The horizon of the second `wanted_s` in the orders of one lineage, oldest first. `None`: nothing is known to be earlier.
+/// The horizon of the second `wanted_s` in the orders of one lineage, oldest first. `None`: nothing is known to be
+/// earlier.
 pub(crate) fn find<'a>(runs: impl Iterator<Item = &'a Run>, wanted_s: i64) -> Option<Horizon> {
     let mut found: Option<Horizon> = None;
     let (mut floor_s, mut has_passed, mut has_jumped) = (i64::MIN, false, false);

@@ -20,8 +20,8 @@ pub(crate) const TAG_BYTES: usize = 16;
 /// The key of a backup.
 #[derive(Clone)]
 pub struct Key {
-    /// The keys that a file can stand for. The first one encrypts. Releases up to 0.3.0 took a byte order mark for a part of the
-    /// secret, and their backups need one of the others.
+    /// The keys that a file can stand for. The first one encrypts. Releases up to 0.3.0 took a byte order mark for a
+    /// part of the secret, and their backups need one of the others.
     readings: [[u8; 32]; 3],
 }
 

@@ -7,8 +7,8 @@
 //!     log/FIRST-LAST-REVISION-TIME                       entries; revision 0: not known
 //! ```
 //!
-//! Numbers have twenty digits, so that names sort as numbers do. Times are seconds since 1970, rounded down, and taken after
-//! the newest change inside.
+//! Numbers have twenty digits, so that names sort as numbers do. Times are seconds since 1970, rounded down, and taken
+//! after the newest change inside.
 
 use quorate_go_compat::Moment;
 use quorate_proto::quoratepb::BackupOrder;

@@ -74,7 +74,8 @@ impl Pruning {
         Ok(pruned)
     }
 
-    /// The operator's times, lengthened by the unwatched spans within them. An ancestor is kept for at least its own times.
+    /// The operator's times, lengthened by the unwatched spans within them. An ancestor is kept for at least its own
+    /// times.
     fn retention_for(&self, run: &Run) -> BackupRetention {
         let own = self.order.retention.unwrap_or(DEFAULT);
         let of_ancestor = run.manifest.as_ref().filter(|manifest| self.order.ancestors.contains(&manifest.lineage));
@@ -162,7 +163,8 @@ fn needed(
     (bases, logs)
 }
 
-/// Whether a file is the half of an object that nobody will finish. In a folder, an object is written under its name with `#N`.
+/// Whether a file is the half of an object that nobody will finish. In a folder, an object is written under its name
+/// with `#N`.
 fn is_abandoned(run: &Run, path: &str, is_running: bool) -> bool {
     let Some((_, name)) = path.rsplit_once('#').and_then(|(whole, _)| Name::read(whole)) else { return false };
     let is_overtaken = match name {

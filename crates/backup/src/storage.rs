@@ -45,13 +45,15 @@ pub trait ObjectStorage: Send + Sync {
     /// Writes a whole object.
     fn put(&self, name: &str, bytes: Bytes) -> Result<(), StorageError>;
 
-    /// Begins an object that is too large for memory. It appears with [`Upload::finish`], and never if it is dropped before.
+    /// Begins an object that is too large for memory. It appears with [`Upload::finish`], and never if it is dropped
+    /// before.
     fn begin(&self, name: &str) -> Result<Box<dyn Upload + '_>, StorageError>;
 
     /// Reads a whole object of at most [`SMALL_BYTES_MAX`]; `None`: it is not there.
     fn get(&self, name: &str) -> Result<Option<Bytes>, StorageError>;
 
-    /// The objects below a folder (empty: all), in the order of their names. Files that a killed writer left are among them.
+    /// The objects below a folder (empty: all), in the order of their names. Files that a killed writer left are among
+    /// them.
     fn list(&self, folder: &str) -> Result<Vec<Listed>, StorageError>;
 
     /// Reads parts, in order. The following ones may be fetched while one is used.

@@ -1,4 +1,5 @@
-//! The tools of the command line: `ctl` talks to a running cluster, `utl` works on files, `bench` measures, `demo` shows.
+//! The tools of the command line: `ctl` talks to a running cluster, `utl` works on files, `bench` measures, `demo`
+//! shows.
 //!
 //! The binary crate chooses which tool runs. Invariant: a tool that is called by etcd's name prints what etcd's tool
 //! prints, byte for byte, and has the same exit codes.
@@ -27,7 +28,8 @@ pub use command_line::complete::{BRIEF_QUESTION, Offer, QUESTION};
 pub use command_line::manual::{Page, write as write_manual};
 pub use quorate_go_compat::word::argument;
 
-/// The manual's pages of `quorate ctl` and `quorate utl`, one for each command; and those of `backup`, `init` and `cert`.
+/// The manual's pages of `quorate ctl` and `quorate utl`, one for each command; and those of `backup`, `init` and
+/// `cert`.
 pub fn manual_pages() -> Vec<Page> {
     [ctl::manual_pages(), utl::manual_pages(), utl::backup_manual_pages(), utl::setup_manual_pages()].concat()
 }

@@ -1,7 +1,7 @@
 //! Lines that report the progress of a command that runs for a long time.
 //!
-//! Such a command keeps a service listed or its files current, which must go on if the reader of its output has gone or stalls. So a
-//! thread writes the lines, ignores errors, and lines are dropped when too many wait.
+//! Such a command keeps a service listed or its files current, which must go on if the reader of its output has gone or
+//! stalls. So a thread writes the lines, ignores errors, and lines are dropped when too many wait.
 
 use std::io::Write;
 use std::sync::OnceLock;

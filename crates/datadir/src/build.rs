@@ -105,7 +105,8 @@ struct Claimed<'folders> {
 }
 
 impl<'folders> Claimed<'folders> {
-    /// Takes a place that was vacant a moment ago. If several processes want it, the first one gets it, and the others change nothing.
+    /// Takes a place that was vacant a moment ago. If several processes want it, the first one gets it, and the others
+    /// change nothing.
     fn take(folders: &'folders Folders) -> anyhow::Result<Self> {
         let (had_data, was_unfinished) = (folders.data.is_dir(), folders.is_unfinished());
         let lock = lock_folder(&folders.member(), Durability::Synced)?;
@@ -130,8 +131,8 @@ impl<'folders> Claimed<'folders> {
         Ok(claimed)
     }
 
-    /// Leaves both places as vacant as they were. The mark that the folder is not whole goes behind the data, and the lock goes last:
-    /// this process may be killed, and another one may want the place.
+    /// Leaves both places as vacant as they were. The mark that the folder is not whole goes behind the data, and the
+    /// lock goes last: this process may be killed, and another one may want the place.
     fn remove(&self) {
         let _ = fs::remove_dir_all(self.folders.wal_folder());
         let _ = self.clear_member();
@@ -224,15 +225,16 @@ fn keep_remaining_times(checkpoint: &mut Checkpoint, before: &[LeaseRecord]) {
     }
 }
 
-/// A NOSPACE alarm was about the quota of the old cluster. The new one counts it as its own, and so clears it once there is room.
+/// A NOSPACE alarm was about the quota of the old cluster. The new one counts it as its own, and so clears it once
+/// there is room.
 fn adopt_space_alarms(checkpoint: &mut Checkpoint) {
     let is_own =
         |alarm: &&AlarmMember| checkpoint.own_alarms.contains(alarm) || alarm.alarm == AlarmType::Nospace as i32;
     checkpoint.own_alarms = checkpoint.alarms.iter().filter(is_own).copied().collect();
 }
 
-/// Says in the folder that it is not whole, durably, until `work` has succeeded: whoever makes it may be killed at any moment,
-/// and a store without a log would pass for a new member's.
+/// Says in the folder that it is not whole, durably, until `work` has succeeded: whoever makes it may be killed at any
+/// moment, and a store without a log would pass for a new member's.
 fn while_unfinished<T>(folders: &Folders, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let path = folders.unfinished();
     let folder = create_mark(&path).with_context(|| format!("cannot write {}", path.display()))?;
@@ -312,8 +314,8 @@ mod tests {
         Ok((Checkpoint { applied_index: 1, applied_term: 1, ..Checkpoint::default() }, Plan::default()))
     }
 
-    /// A store without a log looks like that of a new member. A file marks a folder that is still being made, so that a member
-    /// does not start empty after a restore was killed.
+    /// A store without a log looks like that of a new member. A file marks a folder that is still being made, so that a
+    /// member does not start empty after a restore was killed.
     #[test]
     fn what_a_kill_leaves_of_a_folder_is_no_members() {
         let (folder, cluster) = scene("kill");
@@ -329,8 +331,8 @@ mod tests {
         fs::remove_dir_all(&folder).expect("removed");
     }
 
-    /// Two restores that began at the same time both saw a vacant place. The later one looks again once it has the lock, and
-    /// must not remove what the first one made.
+    /// Two restores that began at the same time both saw a vacant place. The later one looks again once it has the
+    /// lock, and must not remove what the first one made.
     #[test]
     fn of_two_that_want_a_place_the_first_gets_it() {
         let (folder, cluster) = scene("two");

@@ -33,8 +33,8 @@ const FILE_MODE: u32 = 0o600;
 const SENT_ON_BYTES_MIN: usize = 64 << 10;
 /// Removed files that wait to be closed at the most.
 const CLOSING_MAX: usize = 1_024;
-/// Bytes of a removed file that are freed at a time. Where the file system tells the disk what is free (`discard`), a sync that comes
-/// meanwhile waits for all of it: 130 ms at the most for a segment of 64 MiB at once, 16 ms so.
+/// Bytes of a removed file that are freed at a time. Where the file system tells the disk what is free (`discard`), a
+/// sync that comes meanwhile waits for all of it: 130 ms at the most for a segment of 64 MiB at once, 16 ms so.
 const FREED_BYTES: u64 = 4 << 20;
 /// Linux reads as much ahead for one call at the most (`max_sectors_kb` of most disks is larger).
 #[cfg(target_os = "linux")]
@@ -141,8 +141,8 @@ fn sync_folder(folder: &Path, durability: Durability) -> io::Result<()> {
     }
 }
 
-/// Removes a folder with everything in it, and goes on behind what cannot be removed. Of several errors it answers the one that says
-/// most: `ResourceBusy` means that nothing is in the way but files that are open.
+/// Removes a folder with everything in it, and goes on behind what cannot be removed. Of several errors it answers the
+/// one that says most: `ResourceBusy` means that nothing is in the way but files that are open.
 fn remove_tree(folder: &Path, remove_file: &dyn Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     // The whole list first: in some file systems names are passed over when others go meanwhile.
     let entries = match fs::read_dir(folder).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
@@ -264,8 +264,8 @@ impl Drop for RealFile {
     }
 }
 
-/// Closes a file that has no name and no reader any more. That frees its space, which takes tens of milliseconds and makes syncs
-/// wait: so it is done by a thread of its own, piece by piece, with a rest after each as long as that took.
+/// Closes a file that has no name and no reader any more. That frees its space, which takes tens of milliseconds and
+/// makes syncs wait: so it is done by a thread of its own, piece by piece, with a rest after each as long as that took.
 fn close_removed(file: File) {
     static CLOSING: OnceLock<Option<SyncSender<File>>> = OnceLock::new();
     let closing = CLOSING.get_or_init(|| {

@@ -1,7 +1,7 @@
 //! The fingerprint of a new folder's data: the seed by which members know that they began equal.
 //!
-//! Invariant: folders with different fingerprints must not form one cluster, and folders that were made of the same data have the
-//! same fingerprint on every machine and at any time. Releases that run together compute it alike.
+//! Invariant: folders with different fingerprints must not form one cluster, and folders that were made of the same
+//! data have the same fingerprint on every machine and at any time. Releases that run together compute it alike.
 
 use prost::Message;
 use quorate_proto::quoratepb::Checkpoint;

@@ -1,8 +1,8 @@
 //! A digest of the history that a compaction leaves, kept while the records arrive.
 //!
-//! Imports that began at different times hold different records below the compact revision, and that revision is known only at the
-//! end. So the digest is a sum of the records' hashes, from which those of unreachable records are subtracted. Invariant: the result
-//! depends only on the records that clients can reach.
+//! Imports that began at different times hold different records below the compact revision, and that revision is known
+//! only at the end. So the digest is a sum of the records' hashes, from which those of unreachable records are
+//! subtracted. Invariant: the result depends only on the records that clients can reach.
 
 use crate::fingerprint::hash_of;
 use prost::Message;

@@ -98,7 +98,8 @@ impl Folders {
         self.member().join("snap").join("db")
     }
 
-    /// Puts a note in the place of etcd's data file. Start scripts take a folder without that file for empty, and remove its member.
+    /// Puts a note in the place of etcd's data file. Start scripts take a folder without that file for empty, and
+    /// remove its member.
     pub fn mark_for_scripts(&self) -> anyhow::Result<()> {
         let path = self.etcd_place();
         if path.exists() {
@@ -163,7 +164,8 @@ impl Folders {
         self.member().join("unfinished")
     }
 
-    /// Whether the data folder holds only what a restore or an import has begun. Its lock tells whether that process still runs.
+    /// Whether the data folder holds only what a restore or an import has begun. Its lock tells whether that process
+    /// still runs.
     pub(crate) fn is_unfinished(&self) -> bool {
         let member = self.member();
         let is_own = |path: PathBuf| path == member || self.wal.as_ref().is_some_and(|wal| is_same_folder(wal, &path));
@@ -173,7 +175,8 @@ impl Folders {
             && (self.unfinished().exists() || is_vacant(&member) || holds_only(&member, LOCK))
     }
 
-    /// The snapshot that an import downloads. It lies in the folder, since the user may have no right to write beside it.
+    /// The snapshot that an import downloads. It lies in the folder, since the user may have no right to write beside
+    /// it.
     pub(crate) fn download(&self) -> PathBuf {
         self.member().join("download")
     }
@@ -200,7 +203,8 @@ impl Folders {
     }
 }
 
-/// Refuses the note that a member writes in the place of etcd's data file, which scripts for etcd may have copied as a backup.
+/// Refuses the note that a member writes in the place of etcd's data file, which scripts for etcd may have copied as a
+/// backup.
 pub fn ensure_no_note(path: &Path) -> anyhow::Result<()> {
     if is_note_for_scripts(path) {
         bail!(

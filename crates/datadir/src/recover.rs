@@ -140,8 +140,9 @@ impl Survivor {
         })
     }
 
-    /// Makes the new cluster's only member in `folders`. The losses are known only after the log is applied there. If `agree` then
-    /// fails, the folders are removed again. `progress` gets the count of copied records, and is dropped before that.
+    /// Makes the new cluster's only member in `folders`. The losses are known only after the log is applied there. If
+    /// `agree` then fails, the folders are removed again. `progress` gets the count of copied records, and is dropped
+    /// before that.
     pub fn recover(
         &self,
         folders: &Folders,

@@ -1,7 +1,8 @@
 //! Switches a member to another history: moves its data aside, and moves the prepared folder in if there is one.
 //!
-//! Everything lies inside the data folder and the log's folder, since each may be a volume of its own. A running member only
-//! prepares and orders the switch. The next start carries it out, and goes on with it after a crash. Invariant: no data is removed.
+//! Everything lies inside the data folder and the log's folder, since each may be a volume of its own. A running member
+//! only prepares and orders the switch. The next start carries it out, and goes on with it after a crash. Invariant: no
+//! data is removed.
 
 use crate::disk::{Durability, create_folder_durably, create_mark};
 use crate::layout::Folders;

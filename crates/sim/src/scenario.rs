@@ -101,8 +101,8 @@ pub struct Scenario {
     pub keys: u64,
     /// The largest value, bytes.
     pub value_bytes_max: u64,
-    /// Weights of put, delete, range, range at a revision, serializable range, transaction, grant, renewal or revocation,
-    /// time to live, compaction.
+    /// Weights of put, delete, range, range at a revision, serializable range, transaction, grant, renewal or
+    /// revocation, time to live, compaction.
     pub request_weights: [u64; REQUEST_KINDS],
     /// The network while faults strike.
     pub net: NetFaults,
@@ -218,7 +218,8 @@ impl Scenario {
         }
     }
 
-    /// Gives each member a disk, a line and flags of its own. Times range from microseconds to just under the election timeout.
+    /// Gives each member a disk, a line and flags of its own. Times range from microseconds to just under the election
+    /// timeout.
     pub fn slow_down(&mut self) {
         let mut random = Random::new(self.seed ^ 0x736c_6f77_0000_0000);
         self.members = *random.pick(&[3, 3, 5]);
@@ -263,8 +264,8 @@ impl Scenario {
         slowest(|quirks| quirks.sync_us) + slowest(|quirks| quirks.round_trip_us)
     }
 
-    /// How long a write may take after a single fault, us: noticing it, an election that may fail once, a first commit, and a
-    /// client that has to try again.
+    /// How long a write may take after a single fault, us: noticing it, an election that may fail once, a first commit,
+    /// and a client that has to try again.
     pub fn progress_us_max(&self) -> u64 {
         5 * self.election_us() + 8 * self.step_us() + self.timeout_us
     }
@@ -274,8 +275,8 @@ impl Scenario {
         self.election_ticks as u64 * self.tick_ms * 1000
     }
 
-    /// How long a healthy cluster may take to serve again, us: everybody's log is read, a vote may be split a few times,
-    /// a snapshot may have to travel, and a client may wait once for its first try's end.
+    /// How long a healthy cluster may take to serve again, us: everybody's log is read, a vote may be split a few
+    /// times, a snapshot may have to travel, and a client may wait once for its first try's end.
     pub fn recovery_us_max(&self) -> u64 {
         20 * (self.election_us() + self.step_us()) + 2 * self.timeout_us + 3 * DISK_DELAY_US_MAX + 1_000_000
     }

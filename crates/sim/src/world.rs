@@ -89,13 +89,15 @@ pub struct Options {
     pub members: bool,
     /// Whether members lose their folders, and join again by themselves.
     pub auto: bool,
-    /// Whether an administrator keeps users and roles, a quota and the cluster's version, and clients are bound by them.
+    /// Whether an administrator keeps users and roles, a quota and the cluster's version, and clients are bound by
+    /// them.
     pub admin: bool,
     /// Whether members compare and scrub their stores, and stores come to differ or rot and are repaired.
     pub integrity: bool,
     /// Whether the members upload a continuous backup.
     pub backup: bool,
-    /// Whether each member has a slow disk, a slow line and flags of its own, and must show progress under single lasting faults.
+    /// Whether each member has a slow disk, a slow line and flags of its own, and must show progress under single
+    /// lasting faults.
     pub slow: bool,
 }
 

@@ -132,11 +132,11 @@ fn single_threads_may_stand_still() {
     assert!(answered > 50_000 && leader_changes > 1_000, "{answered} {leader_changes}");
 }
 
-/// Syncs and round trips take up to nearly an election timeout. Leaders are elected, writes commit and leases end all the same, while
-/// a member stays dead or hung.
+/// Syncs and round trips take up to nearly an election timeout. Leaders are elected, writes commit and leases end all
+/// the same, while a member stays dead or hung.
 ///
-/// Seed 0 is red if campaigns are repeated during an election, or if a round ignores late answers. Seed 1 is red if a stalled leader
-/// hands over to a member whose store is not known to move.
+/// Seed 0 is red if campaigns are repeated during an election, or if a round ignores late answers. Seed 1 is red if a
+/// stalled leader hands over to a member whose store is not known to move.
 #[test]
 fn slow_clusters_make_progress() {
     let (mut leases_expired, mut renewals, mut leader_changes) = (0, 0, 0);
@@ -240,8 +240,8 @@ fn stores_that_differ_are_found_and_repaired() {
     assert!(diverged > 100 && repairs > 100 && rounds > 5_000, "{diverged} {repairs} {rounds}");
 }
 
-/// Bits of a store turn over, under a running member and before a start: what is broken is found by a reader or in the background,
-/// never served, and comes back from the others, record by record or as a store.
+/// Bits of a store turn over, under a running member and before a start: what is broken is found by a reader or in the
+/// background, never served, and comes back from the others, record by record or as a store.
 #[test]
 fn stores_that_rot_are_repaired() {
     let (mut repairs, mut records) = (0, 0);

@@ -1,10 +1,10 @@
 //! Keeps two clusters from writing to one order, when one of them runs on a copy of the other's data.
 //!
-//! The uploader draws a token, commits it to the cluster's log, and only then writes it into the manifest. It does so whenever
-//! it writes the manifest, and at once if a member that may be a copy knocks. So a cluster knows every token of its own, and a copy
-//! soon meets one that it does not know. Uploaders read the manifest
-//! before and after each upload, and the objects after their first write of it. So if two clusters begin together, at least one
-//! notices the other. This needs no conditional writes, which folders and some storages lack.
+//! The uploader draws a token, commits it to the cluster's log, and only then writes it into the manifest. It does so
+//! whenever it writes the manifest, and at once if a member that may be a copy knocks. So a cluster knows every token
+//! of its own, and a copy soon meets one that it does not know. Uploaders read the manifest before and after each
+//! upload, and the objects after their first write of it. So if two clusters begin together, at least one notices the
+//! other. This needs no conditional writes, which folders and some storages lack.
 
 use super::{Failure, Work, other_key};
 use crate::catalog::{self, Run};
@@ -84,8 +84,8 @@ pub(super) fn knock(work: &mut Work<'_>, folder: &str) -> Result<(), StorageErro
     work.storage.put(&names::knock(folder), vec![0; length].into())
 }
 
-/// Knocks at the orders that this cluster was restored from, and at other restores of those. A restore follows this cluster unless
-/// one of them answers.
+/// Knocks at the orders that this cluster was restored from, and at other restores of those. A restore follows this
+/// cluster unless one of them answers.
 pub(super) fn knock_at_kin(work: &mut Work<'_>) -> Result<(), StorageError> {
     if work.order.ancestors.is_empty() {
         return Ok(());

@@ -1,7 +1,8 @@
 //! Tracks which objects the storage lists, and verifies them by reading them back.
 //!
-//! Objects that the newest moment needs are read at once, and so are those that the listing shows as changed. Older ones follow
-//! slowly, newest first. After that all are read again and again, ever more rarely, since not every damage shows in a listing.
+//! Objects that the newest moment needs are read at once, and so are those that the listing shows as changed. Older
+//! ones follow slowly, newest first. After that all are read again and again, ever more rarely, since not every damage
+//! shows in a listing.
 //!
 //! An object is damaged only if its bytes are wrong. An object that the storage fails to return may be readable later.
 

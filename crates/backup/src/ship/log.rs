@@ -92,8 +92,8 @@ impl LogUpload {
         Ok(Uploaded { is_behind: !is_all, follows_gap, removed: self.join(work) })
     }
 
-    /// Makes one object of many, so that a restore has less to fetch. An hour's last moment stays the end of an object. Returns the
-    /// names of those that it removed.
+    /// Makes one object of many, so that a restore has less to fetch. An hour's last moment stays the end of an object.
+    /// Returns the names of those that it removed.
     fn join(&mut self, work: &mut Work<'_>) -> Vec<String> {
         let bytes: usize = self.recent.iter().map(|(_, piece)| piece.len()).sum();
         let hour = |unix_s: i64| unix_s.div_euclid(HOUR_S);

@@ -5,8 +5,8 @@ use crate::key::id_of;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupMark, BackupReport};
 
-/// So long nothing may get on before another member takes over, ms: normally, when the uploader cannot be reached, and when it
-/// reports a problem.
+/// So long nothing may get on before another member takes over, ms: normally, when the uploader cannot be reached, and
+/// when it reports a problem.
 const TIMEOUT_MS: u64 = 50_000;
 const TIMEOUT_GONE_MS: u64 = 2_000;
 const TIMEOUT_PROBLEM_MS: u64 = 10_000;

@@ -1,4 +1,5 @@
-//! The member that uploads: it holds the order, uploads the log, checks the storage, and tells the cluster what it found.
+//! The member that uploads: it holds the order, uploads the log, checks the storage, and tells the cluster what it
+//! found.
 //!
 //! Invariant: the copy in a mark was found in the storage, and what a mark calls proven was read back from there.
 
@@ -292,8 +293,8 @@ impl Uploader {
         Ok(uploaded.is_behind)
     }
 
-    /// Lists the storage, writes the manifest once its token is committed, and reads objects back. Returns whether a whole round
-    /// has succeeded.
+    /// Lists the storage, writes the manifest once its token is committed, and reads objects back. Returns whether a
+    /// whole round has succeeded.
     fn check(&mut self, work: &mut Work<'_>, mark: &BackupMark) -> Result<bool, Failure> {
         let is_due = work.now.ms >= self.survey_ms || self.holds && self.has_unwritten_settings(work);
         if is_due && (self.token.is_none() || work.now.ms >= self.survey_ms) {
@@ -365,7 +366,8 @@ impl Uploader {
         Ok(())
     }
 
-    /// A new uploader keeps the end in the manifest close to its uploads, since a copy of its folder may begin at the same time.
+    /// A new uploader keeps the end in the manifest close to its uploads, since a copy of its folder may begin at the
+    /// same time.
     fn is_manifest_due(&self, work: &Work<'_>) -> bool {
         let longest_ms = PAUSE_S_MAX.unsigned_abs() * 1_000;
         let is_idle = self.written.index == self.done.index;
@@ -381,7 +383,8 @@ impl Uploader {
             || work.now.ms >= self.written_ms + pause_ms
     }
 
-    /// A recovery needs the history to compare the backup with the members' data. It changes when an upgraded cluster names it.
+    /// A recovery needs the history to compare the backup with the members' data. It changes when an upgraded cluster
+    /// names it.
     fn has_unwritten_settings(&self, work: &Work<'_>) -> bool {
         self.written.retention != Some(retention_of(work)) || self.written.history != Some(work.view.history)
     }
@@ -422,7 +425,8 @@ impl Uploader {
         }
     }
 
-    /// No copy in the storage leads to the newest upload. `is_lasting`: objects are missing or damaged, and not only unreadable.
+    /// No copy in the storage leads to the newest upload. `is_lasting`: objects are missing or damaged, and not only
+    /// unreadable.
     fn lose(&mut self, work: &Work<'_>, is_lasting: bool) {
         if is_lasting && self.done.base_index != 0 {
             self.done.lost_unix_s = work.now.unix_s;

@@ -1,5 +1,5 @@
-//! Two members upload one log to an object storage that fails, take over from each other, and lose parts of the log. Every moment that the
-//! objects promise is restored, and compared with what the members' store was then.
+//! Two members upload one log to an object storage that fails, take over from each other, and lose parts of the log.
+//! Every moment that the objects promise is restored, and compared with what the members' store was then.
 
 mod claims;
 mod harmless;

@@ -97,7 +97,8 @@ fn framing(headers: &[httparse::Header<'_>]) -> io::Result<Framing> {
     length.map(Framing::Length).ok_or_else(|| unreadable("it says neither its length nor that it comes in chunks"))
 }
 
-/// A body in chunks (RFC 9112, 7.1) without their sizes, and how many bytes it took with them; `None` if more must come.
+/// A body in chunks (RFC 9112, 7.1) without their sizes, and how many bytes it took with them; `None` if more must
+/// come.
 fn read_chunks(input: &[u8]) -> io::Result<Option<(Vec<u8>, usize)>> {
     let (mut body, mut place) = (Vec::new(), 0);
     loop {

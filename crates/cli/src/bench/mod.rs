@@ -1,4 +1,5 @@
-//! `quorate bench`: a load generator over the v3 API and the v2 API, for Quorate and for etcd alike, and a comparison of two servers.
+//! `quorate bench`: a load generator over the v3 API and the v2 API, for Quorate and for etcd alike, and a comparison
+//! of two servers.
 //!
 //! It knows a server only through these APIs, `/health` and `/proc`. Every call is counted once, as a success with its
 //! latency or as a failure with its status. The key and kind of call number `n` depend only on the seed and `n`, so two

@@ -36,8 +36,8 @@ pub(crate) struct Measurement {
     pub(crate) notes: Vec<(&'static str, u64)>,
     /// Whether the user ended the run before its limit.
     pub(crate) interrupted: bool,
-    /// Whether the server answered wrongly: watch events lost, repeated or out of order. A failed write of the Kubernetes
-    /// load counts too.
+    /// Whether the server answered wrongly: watch events lost, repeated or out of order. A failed write of the
+    /// Kubernetes load counts too.
     pub(crate) wrong: bool,
 }
 
@@ -195,7 +195,8 @@ pub(crate) fn run_tag() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64)
 }
 
-/// Waits for the work, and shows how many calls have succeeded and failed so far. Returns `None` if the user interrupts.
+/// Waits for the work, and shows how many calls have succeeded and failed so far. Returns `None` if the user
+/// interrupts.
 pub(crate) async fn attend<T>(
     work: impl Future<Output = T>,
     progress: &Progress,

@@ -1,8 +1,9 @@
-//! A second process that ends a command if this process is killed, since the command's lock or lease is then given to another.
+//! A second process that ends a command if this process is killed, since the command's lock or lease is then given to
+//! another.
 //!
-//! The guard reads a pipe, which the kernel closes however this process ends. A signal at the parent's death would reach only a
-//! shell, and not the program that it runs. The guard starts before the command, which carries its mark in the environment. So a
-//! command is found even if this process is killed before it could name it.
+//! The guard reads a pipe, which the kernel closes however this process ends. A signal at the parent's death would
+//! reach only a shell, and not the program that it runs. The guard starts before the command, which carries its mark in
+//! the environment. So a command is found even if this process is killed before it could name it.
 
 use std::io::{Read, Write};
 use std::os::unix::process::CommandExt;
@@ -80,7 +81,8 @@ pub fn main() -> i32 {
     0
 }
 
-/// Pauses processes and all that they have started, so that none of them can start another one unseen. Returns them all.
+/// Pauses processes and all that they have started, so that none of them can start another one unseen. Returns them
+/// all.
 fn freeze(roots: impl Iterator<Item = Process>) -> Vec<Process> {
     let mut family: Vec<Process> = roots.filter(Process::is_alive).collect();
     loop {

@@ -11,7 +11,8 @@ use crate::notice;
 
 /// A longer line counts as several.
 const LINE_BYTES_MAX: u64 = 4 << 10;
-/// How long the end of the output is awaited after the command's. A process that it has left behind may keep the pipes open.
+/// How long the end of the output is awaited after the command's. A process that it has left behind may keep the pipes
+/// open.
 const END_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The last line of a command's outputs that is not empty.

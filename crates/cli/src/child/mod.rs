@@ -114,9 +114,9 @@ pub(crate) async fn run_until(
     attend(words, variables, None, Orphans::Left, async || std::future::pending().await, over).await
 }
 
-/// Works like [`run_until`], for the one command that a process is there to run. After a signal from `stops` the command may take its
-/// time, and has ended only when all that it started has. This includes processes whose parent has ended. If this process is killed,
-/// a [`guard`] ends the command.
+/// Works like [`run_until`], for the one command that a process is there to run. After a signal from `stops` the
+/// command may take its time, and has ended only when all that it started has. This includes processes whose parent has
+/// ended. If this process is killed, a [`guard`] ends the command.
 ///
 /// # Errors
 /// It could not be started, or ended by itself without success.
@@ -309,7 +309,8 @@ async fn end_all(child: &mut Child, orphans: Orphans, family: &mut Vec<Process>)
     }
 }
 
-/// Asks the processes that a child has started to end, and waits for them. Then it does the same with those that they started meanwhile.
+/// Asks the processes that a child has started to end, and waits for them. Then it does the same with those that they
+/// started meanwhile.
 async fn end_family(child: &Child, orphans: Orphans, family: &mut Vec<Process>) {
     loop {
         *family = family_of(child, orphans);
@@ -321,7 +322,8 @@ async fn end_family(child: &Child, orphans: Orphans, family: &mut Vec<Process>) 
     }
 }
 
-/// Kills a child and its family. A process can start another one just before its end, so this repeats until it finds no new one.
+/// Kills a child and its family. A process can start another one just before its end, so this repeats until it finds no
+/// new one.
 fn kill_all(child: &mut Child, orphans: Orphans, family: &mut Vec<Process>) {
     loop {
         let alive = family.iter().filter(|process| process.is_alive()).map(|process| process.pid);
@@ -337,7 +339,8 @@ fn kill_all(child: &mut Child, orphans: Orphans, family: &mut Vec<Process>) {
     }
 }
 
-/// Returns the processes that a child has started, as far as they can be found. Other children, such as checks, are not among them.
+/// Returns the processes that a child has started, as far as they can be found. Other children, such as checks, are not
+/// among them.
 fn family_of(child: &Child, orphans: Orphans) -> Vec<Process> {
     let mut family: Vec<Process> = pid_of(child).into_iter().flat_map(Process::below).collect();
     if orphans == Orphans::Adopted {
@@ -407,8 +410,8 @@ mod tests {
             .count()
     }
 
-    /// When a lock is lost, the signal goes to everything that the command started. With `sh -c`, the shell's children would
-    /// otherwise work on under the next holder of the lock.
+    /// When a lock is lost, the signal goes to everything that the command started. With `sh -c`, the shell's children
+    /// would otherwise work on under the next holder of the lock.
     #[tokio::test]
     async fn what_a_shell_started_ends_with_it() {
         let seconds = format!("300.{}", std::process::id());

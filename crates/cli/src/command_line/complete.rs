@@ -22,7 +22,8 @@ pub struct Offer {
 }
 
 impl Offer {
-    /// The answer to a question: a line for each word that begins as `typed`, and one that says whether files may follow.
+    /// The answer to a question: a line for each word that begins as `typed`, and one that says whether files may
+    /// follow.
     pub fn answer(&self, question: &str, typed: &str) -> String {
         let (_, typed) = flag_and_value(typed).unwrap_or(("", typed));
         let mut lines = String::new();

@@ -1,4 +1,5 @@
-//! The command line as etcd's tools take it: commands, words and help texts. Flags and values are read by `quorate_go_compat`.
+//! The command line as etcd's tools take it: commands, words and help texts. Flags and values are read by
+//! `quorate_go_compat`.
 //!
 //! The [tree](tree::Command) is the only description of a tool's commands. Parsing, help and errors all derive from it,
 //! so they cannot disagree.

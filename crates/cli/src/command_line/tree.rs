@@ -115,7 +115,8 @@ impl<Action> Command<Action> {
         self
     }
 
-    /// Returns the subcommand that has this word as its name or alias, or whose name is the only one that begins with it.
+    /// Returns the subcommand that has this word as its name or alias, or whose name is the only one that begins with
+    /// it.
     pub(crate) fn find_child(&self, word: &str) -> Option<&'static Self> {
         let names = |child: &Self| std::iter::once(child.name()).chain(child.aliases.iter().copied());
         if let Some(child) = self.children.iter().find(|child| names(child).any(|name| name == word)) {

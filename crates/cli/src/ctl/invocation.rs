@@ -69,8 +69,8 @@ impl Invocation {
         Ok((client, printer(&settings)))
     }
 
-    /// Works like [`Invocation::client`], for a command that may start before its cluster: its login waits, too, for at most
-    /// `limit`. Under etcd's name it does not, since etcdctl's does not.
+    /// Works like [`Invocation::client`], for a command that may start before its cluster: its login waits, too, for at
+    /// most `limit`. Under etcd's name it does not, since etcdctl's does not.
     ///
     /// # Errors
     /// As [`Invocation::client`].
@@ -85,7 +85,8 @@ impl Invocation {
         Ok((Client::waiting(&settings, deadline).await?, printer(&settings)))
     }
 
-    /// Sends the one request of a command about users or roles, if its `names` are text; gives the reply and a printer for it.
+    /// Sends the one request of a command about users or roles, if its `names` are text; gives the reply and a printer
+    /// for it.
     pub(crate) async fn ask_about<R: Call>(
         &mut self,
         names: &[&str],

@@ -1,6 +1,7 @@
 //! etcdutl's commands that change a data folder in place: `defrag` and `migrate`.
 //!
-//! Our folders need no migration, so that command says why and succeeds. On a folder of etcd both refuse and say what to do.
+//! Our folders need no migration, so that command says why and succeeds. On a folder of etcd both refuse and say what
+//! to do.
 
 use super::folders::{io_text, path};
 use super::log;

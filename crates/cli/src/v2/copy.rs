@@ -110,8 +110,8 @@ impl Copying<'_> {
         Ok(reply.map(|reply| reply.document).unwrap_or_default())
     }
 
-    /// Whether the target is the source: what is written there is found here. Their IDs tell nothing, as clusters that were set up by
-    /// the same flags have the same one. Who may not write a key at the top is believed.
+    /// Whether the target is the source: what is written there is found here. Their IDs tell nothing, as clusters that
+    /// were set up by the same flags have the same one. Who may not write a key at the top is believed.
     async fn is_of_one_cluster(&self) -> Result<bool, Exit> {
         let key = format!("/_copy-{:016x}", rand::random::<u64>());
         let node = json!({ "key": key, "value": "", "ttl": PROBE_TTL_SECONDS });

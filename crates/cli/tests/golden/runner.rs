@@ -15,8 +15,8 @@
 //! ```
 //!
 //! Words may be quoted by `'…'`; `\n` inside is a line feed, `\xNN` a byte. `@LEASE` and `@ADDED` stand for the lease
-//! and the member that an earlier case made, `@MEMBER` for the server's own member. `until=LINES` interrupts a command that does not end by itself
-//! as soon as it has printed that many lines; its code is then that of the interrupt.
+//! and the member that an earlier case made, `@MEMBER` for the server's own member. `until=LINES` interrupts a command
+//! that does not end by itself as soon as it has printed that many lines; its code is then that of the interrupt.
 
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -97,8 +97,8 @@ impl Drop for Server {
     }
 }
 
-/// An address that nobody else uses: a loopback host of this process alone, so that no outgoing connection takes the port
-/// before the server does, and a port that the kernel chose.
+/// An address that nobody else uses: a loopback host of this process alone, so that no outgoing connection takes the
+/// port before the server does, and a port that the kernel chose.
 fn free_address(number: u8) -> std::io::Result<SocketAddr> {
     let process = std::process::id();
     let host = format!("127.{}.{}.{number}", 1 + (process >> 8) % 200, process % 256);

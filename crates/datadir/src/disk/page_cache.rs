@@ -1,8 +1,8 @@
 //! Drops a file from Linux's page cache without making it unreadable.
 //!
-//! After a failed write-back, ext4 may be left with blocks that never got a place on the disk. Once their pages are dropped,
-//! reading them fails until they are written again or the file system is mounted again. So the cache is dropped piece by piece,
-//! and such blocks are written again with the bytes that the cache held.
+//! After a failed write-back, ext4 may be left with blocks that never got a place on the disk. Once their pages are
+//! dropped, reading them fails until they are written again or the file system is mounted again. So the cache is
+//! dropped piece by piece, and such blocks are written again with the bytes that the cache held.
 
 use rustix::fs::{Advice, fadvise};
 use std::fs::File;

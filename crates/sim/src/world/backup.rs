@@ -178,7 +178,8 @@ impl World {
         Ok(())
     }
 
-    /// Restores a moment, and compares it with what the members had behind the same entry. Returns that entry, or 0 after a refusal.
+    /// Restores a moment, and compares it with what the members had behind the same entry. Returns that entry, or 0
+    /// after a refusal.
     fn restore(&mut self, runs: &[Run], target: Target, is_promised: bool) -> Result<u64, Violation> {
         let failed = |what: String| Violation::new(NAME, format!("{target:?}: {what}"));
         let refused = |reason: String| if is_promised { Err(failed(reason)) } else { Ok(0) };

@@ -37,8 +37,8 @@ impl World {
         }
     }
 
-    /// Whether the quota and the version are where they come to rest, as far as anybody can say: a member that stays down
-    /// tells no version.
+    /// Whether the quota and the version are where they come to rest, as far as anybody can say: a member that stays
+    /// down tells no version.
     fn limits_at_rest(&self) -> bool {
         !self.options.admin || !self.all_run() || self.limits_check.at_rest(&self.log, VERSION).is_ok()
     }

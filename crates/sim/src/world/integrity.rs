@@ -15,8 +15,8 @@ use quorate_store::mvcc::scrub::Scrubbed;
 const ROUND_TICKS: u64 = 10;
 /// Ticks in which a member begins to read its records in the background, thousandths.
 const SCRUB_PERMILLE: u64 = 20;
-/// A node of the v2 tree that one member only has: its state differs, and no simulated client can see it. (A lease would not do:
-/// it is counted, and by that count other leases end or live on.)
+/// A node of the v2 tree that one member only has: its state differs, and no simulated client can see it. (A lease
+/// would not do: it is counted, and by that count other leases end or live on.)
 const STRAY: &[u8] = b"/1/stray";
 
 impl World {

@@ -1,7 +1,7 @@
 //! Members lose their folders while faults strike, and come back with `--initial-cluster-state=auto`.
 //!
-//! A machine without its folder is a new machine here, with the name and the URL of the old one. Its questions reach a member that
-//! takes itself for the leader, which plans by its own table, however old that is.
+//! A machine without its folder is a new machine here, with the name and the URL of the old one. Its questions reach a
+//! member that takes itself for the leader, which plans by its own table, however old that is.
 
 use super::member::End;
 use super::operator::OPERATOR;

@@ -162,8 +162,8 @@ impl World {
         self.after(JOIN_RETRY_US, Event::Restart { member });
     }
 
-    /// Whether somebody who runs has not applied a member's removal: it may need its vote to learn of it, and the operator sees
-    /// it ask.
+    /// Whether somebody who runs has not applied a member's removal: it may need its vote to learn of it, and the
+    /// operator sees it ask.
     fn is_still_asked(&self, member: usize) -> bool {
         let mut processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         processes.any(|process| process.reader.members().iter().any(|known| known.id == member as u64 + 1))

@@ -1,8 +1,9 @@
-//! Progress on slow disks and lines: single faults, one after the other, that last until the rest of the cluster has shown progress.
+//! Progress on slow disks and lines: single faults, one after the other, that last until the rest of the cluster has
+//! shown progress.
 //!
-//! The other faults all end before liveness is judged, so they cannot show a cluster that recovers only because the fault went away.
-//! Here a lease is granted before each shock. While the shock lasts, every healthy member must serve a write and the lease must end,
-//! within a bound that grows with the seed's sync times and round trips.
+//! The other faults all end before liveness is judged, so they cannot show a cluster that recovers only because the
+//! fault went away. Here a lease is granted before each shock. While the shock lasts, every healthy member must serve a
+//! write and the lease must end, within a bound that grows with the seed's sync times and round trips.
 
 use super::member::End;
 use super::operator::OPERATOR;
@@ -93,7 +94,8 @@ impl Shocks {
 }
 
 impl World {
-    /// Goes on with the shocks, if there are any; returns whether the run must go on for them. `is_quiet`: the cluster is at rest.
+    /// Goes on with the shocks, if there are any; returns whether the run must go on for them. `is_quiet`: the cluster
+    /// is at rest.
     pub(super) fn tend_shocks(&mut self, is_quiet: bool) -> bool {
         let Some(&shock) = self.shocks.planned.last() else { return false };
         match self.shocks.stage {

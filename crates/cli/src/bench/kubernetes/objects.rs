@@ -12,7 +12,8 @@ pub(crate) const API_SERVERS: usize = 3;
 /// The order of the kinds repeats after a time in which each node writes each kind a whole number of times.
 const CYCLE_S: u64 = 300;
 
-/// Successive writes of a kind are this many objects apart. A prime above any number of objects visits them all in turn.
+/// Successive writes of a kind are this many objects apart. A prime above any number of objects visits them all in
+/// turn.
 const STRIDE: u64 = 1_000_000_007;
 
 const OBJECTS_PER_NAMESPACE: u64 = 100;

@@ -109,7 +109,8 @@ async fn watch(calls: &Calls) -> anyhow::Result<(Vec<(Kind, FanOut)>, JoinSet<()
     Ok((watched, readers))
 }
 
-/// Adds what the watchers saw. A failed write, a broken watch, or an event that is lost or out of order, makes the run wrong.
+/// Adds what the watchers saw. A failed write, a broken watch, or an event that is lost or out of order, makes the run
+/// wrong.
 fn judge(measurement: &mut Measurement, delivered: &[Delivered]) {
     for of_kind in delivered {
         measurement.parts[Part::WatchDelay as usize].merge(&of_kind.events);

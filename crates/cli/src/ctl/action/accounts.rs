@@ -1,4 +1,5 @@
-//! `auth apply`: makes the users of a file, and turns authentication on. It can be repeated, and changes only what differs.
+//! `auth apply`: makes the users of a file, and turns authentication on. It can be repeated, and changes only what
+//! differs.
 
 use std::sync::Arc;
 

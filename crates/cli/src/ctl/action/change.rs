@@ -1,4 +1,5 @@
-//! A planned write of one key, which is made only if the key is still as it was read. `rollback` and `config apply` make these.
+//! A planned write of one key, which is made only if the key is still as it was read. `rollback` and `config apply`
+//! make these.
 
 use bytes::Bytes;
 use quorate_go_compat::quote;

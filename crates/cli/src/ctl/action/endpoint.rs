@@ -190,7 +190,8 @@ fn one_cluster(probed: Vec<(EndpointHealth, Option<u64>)>) -> Vec<EndpointHealth
     probed.into_iter().map(judge).collect()
 }
 
-/// Finds out whether an endpoint can read at its cluster's newest state and takes writes; then also which cluster that is.
+/// Finds out whether an endpoint can read at its cluster's newest state and takes writes; then also which cluster that
+/// is.
 async fn probe(settings: &Arc<Settings>, endpoint: &str) -> (EndpointHealth, Option<u64>) {
     let started = Instant::now();
     let (cluster, error) = match ask_health(settings, endpoint).await {
@@ -218,8 +219,8 @@ async fn ask_health(settings: &Arc<Settings>, endpoint: &str) -> Result<u64, Str
     hindrance(&listed.alarms, obstacles.as_deref()).map_or(Ok(listed.header.map_or(0, |header| header.cluster_id)), Err)
 }
 
-/// Returns why a member takes no writes, given the cluster's alarms and the errors of its status. A member that names none is not
-/// hindered by the alarm of another one that repairs itself.
+/// Returns why a member takes no writes, given the cluster's alarms and the errors of its status. A member that names
+/// none is not hindered by the alarm of another one that repairs itself.
 fn hindrance(alarms: &[pb::AlarmMember], obstacles: Option<&[String]>) -> Option<String> {
     if alarms.is_empty() || obstacles.is_some_and(<[String]>::is_empty) {
         return obstacles?.iter().find(|error| error.starts_with(OWN_ERROR)).cloned();

@@ -28,7 +28,8 @@ pub(crate) struct Live {
     is_stale: bool,
     /// Whether the watch has resumed on a new stream, and `known` was not compared with the cluster yet.
     is_resumed: bool,
-    /// The read that is under way. It is kept here, so that a caller that drops [`Self::next`] does not begin a long read again.
+    /// The read that is under way. It is kept here, so that a caller that drops [`Self::next`] does not begin a long
+    /// read again.
     reading: Option<BoxFuture<'static, (Client, Result<pb::RangeResponse, CallError>)>>,
 }
 
@@ -130,7 +131,8 @@ impl Live {
         }
     }
 
-    /// Reads the keys at a revision, or at the newest one for 0. The read is linearizable, so a member that lags has that revision.
+    /// Reads the keys at a revision, or at the newest one for 0. The read is linearizable, so a member that lags has
+    /// that revision.
     async fn read_at(&mut self, revision: i64) -> Result<pb::RangeResponse, CallError> {
         let reading = self.reading.get_or_insert_with(|| {
             let (mut client, range) = (self.client.clone(), pb::RangeRequest { revision, ..self.range.clone() });

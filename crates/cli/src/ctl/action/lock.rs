@@ -92,8 +92,8 @@ pub(super) async fn hold(
     }
 }
 
-/// Keeps the turn until the command is done. With `stops`, its signals end the command, and so does the loss of the session or
-/// the key. Without it the command runs on, as under etcdctl.
+/// Keeps the turn until the command is done. With `stops`, its signals end the command, and so does the loss of the
+/// session or the key. Without it the command runs on, as under etcdctl.
 pub(super) async fn run_command(
     session: &mut Session,
     place: &Place,

@@ -135,7 +135,8 @@ impl Mirror<'_> {
         }
     }
 
-    /// Refuses to write into what is copied: the copy would be copied again without end, or take the place of another key.
+    /// Refuses to write into what is copied: the copy would be copied again without end, or take the place of another
+    /// key.
     fn ensure_outside(&self, copy: &[u8]) -> Result<(), Failure> {
         if !self.is_one_cluster || !self.renaming.is_in_source(copy) {
             return Ok(());

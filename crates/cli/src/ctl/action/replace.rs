@@ -24,7 +24,8 @@ const HEALTHY_TIMEOUT: Duration = Duration::from_secs(15);
 const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 /// How often the members are asked whether the new one has its vote.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
-/// How long nobody may answer: an election takes seconds, and a member that was removed can leave a call without an answer.
+/// How long nobody may answer: an election takes seconds, and a member that was removed can leave a call without an
+/// answer.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// `member replace`
@@ -110,7 +111,8 @@ impl Replacement {
         member.peer_ur_ls.iter().any(|url| self.peer_urls.iter().any(|own| own.trim() == url))
     }
 
-    /// Why a member that has the new one's URL is not to be waited for. No list says in whose place a learner was added.
+    /// Why a member that has the new one's URL is not to be waited for. No list says in whose place a learner was
+    /// added.
     fn refusal(&self, holder: &pb::Member, is_old_there: bool) -> Option<String> {
         let Self { id: old, name, .. } = self;
         let (id, urls) = (holder.id, self.peer_urls.join(","));
@@ -199,9 +201,9 @@ impl Replacement {
         self.printer.print(Printable::MemberChanged(self.id, "removed from", &list))
     }
 
-    /// The new member has its vote. The old one goes by the same change, of which the second half may still be under way. If it
-    /// does not and the new one was added here, nobody else went for it (somebody promoted it, or the server knows no
-    /// replacements): then the old one is removed here.
+    /// The new member has its vote. The old one goes by the same change, of which the second half may still be under
+    /// way. If it does not and the new one was added here, nobody else went for it (somebody promoted it, or the server
+    /// knows no replacements): then the old one is removed here.
     async fn see_off(&mut self, was_added_here: bool) -> Result<(), Failure> {
         let until = Instant::now() + SECOND_HALF_TIMEOUT;
         loop {

@@ -206,7 +206,8 @@ struct Writing {
 }
 
 impl Writing {
-    /// Writes in as few transactions as the server takes. One in which a key was changed is divided until that key is alone.
+    /// Writes in as few transactions as the server takes. One in which a key was changed is divided until that key is
+    /// alone.
     async fn write(
         mut self,
         changes: &[Change],

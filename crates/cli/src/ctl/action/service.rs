@@ -1,4 +1,5 @@
-//! `discover`, `members` and `observe`: they show the keys below a path, and follow them. `live` reads them without a gap.
+//! `discover`, `members` and `observe`: they show the keys below a path, and follow them. `live` reads them without a
+//! gap.
 
 use std::collections::BTreeSet;
 
@@ -130,7 +131,8 @@ impl Listing {
     }
 }
 
-/// Returns the words for an instance's tags and metadata. One without the field `Tags` has none, since scripts read two columns of it.
+/// Returns the words for an instance's tags and metadata. One without the field `Tags` has none, since scripts read two
+/// columns of it.
 fn details(instance: &Value) -> Vec<String> {
     let Some(tags) = instance.get("Tags") else { return Vec::new() };
     let tags: Vec<&str> = tags_of(tags).collect();
@@ -177,7 +179,8 @@ pub(crate) async fn observe(mut run: Invocation) -> Result<(), Failure> {
     }
 }
 
-/// Runs a command once for each change, also after it has failed. Returns false if the process was asked to end meanwhile.
+/// Runs a command once for each change, also after it has failed. Returns false if the process was asked to end
+/// meanwhile.
 async fn run_for_changes(command: &[String], changes: &WatchReply, interrupt: &mut Interrupt) -> bool {
     for event in changes.events.iter().filter(|_| !command.is_empty()) {
         let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);

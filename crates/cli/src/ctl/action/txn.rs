@@ -114,8 +114,8 @@ mod tests {
         ));
     }
 
-    /// `p KEY VALUE` means `put`. The command that is found by its short name must also run under its full name: an unknown
-    /// name that is taken for `del` would delete all keys from KEY to VALUE.
+    /// `p KEY VALUE` means `put`. The command that is found by its short name must also run under its full name: an
+    /// unknown name that is taken for `del` would delete all keys from KEY to VALUE.
     #[test]
     fn the_start_of_a_name_is_enough() {
         let kind = |line: &str| match parse_operation(line).expect(line).request {

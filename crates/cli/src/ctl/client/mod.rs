@@ -35,7 +35,8 @@ use crate::notice;
 use quorate_go_compat::quote;
 use quorate_go_compat::word;
 
-/// How long a command that may give up early tries to reach endpoints where nobody listens: a server may just be starting.
+/// How long a command that may give up early tries to reach endpoints where nobody listens: a server may just be
+/// starting.
 const REFUSED_TIMEOUT: Duration = Duration::from_secs(1);
 /// The metadata key under which etcd looks for a token.
 pub(crate) const TOKEN_KEY: &str = "token";
@@ -320,8 +321,8 @@ impl Client {
         request
     }
 
-    /// Reads the status of a call that had until `deadline`; a connection that broke is given up, so that the next call makes
-    /// another.
+    /// Reads the status of a call that had until `deadline`; a connection that broke is given up, so that the next call
+    /// makes another.
     pub(crate) fn classify(&mut self, status: &tonic::Status, deadline: Deadline) -> CallError {
         let (error, connection_broke) = call::read_status(status);
         if !connection_broke {
@@ -333,7 +334,8 @@ impl Client {
         if is_late { CallError::deadline() } else { error }
     }
 
-    /// Returns whether a client of these endpoints would send a password or a token without TLS, although this one uses TLS.
+    /// Returns whether a client of these endpoints would send a password or a token without TLS, although this one uses
+    /// TLS.
     pub(crate) fn would_expose_login(&self, endpoints: &[String]) -> bool {
         let is_plain = Route::read(endpoints, self.settings.tls.as_ref()).is_ok_and(|route| route.tls.is_none());
         is_plain && self.route.tls.is_some() && self.settings.identity != Identity::Nobody
@@ -392,8 +394,8 @@ pub(crate) fn check_names(names: &[impl AsRef<str>]) -> Result<(), CallError> {
     Err(CallError { code: tonic::Code::Internal, message })
 }
 
-/// Says why nothing could be reached, in the form of the log lines of etcd's client: the error that may follow says only that the
-/// time is over.
+/// Says why nothing could be reached, in the form of the log lines of etcd's client: the error that may follow says
+/// only that the time is over.
 fn log_unreachable(route: &Route, DialError(reason): &DialError) {
     log_as_etcd(route, "no endpoint can be reached", &format!("connection error: desc = {}", quote(reason.as_bytes())));
 }

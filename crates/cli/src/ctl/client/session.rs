@@ -60,8 +60,8 @@ impl KeepAlive {
         }
     }
 
-    /// Works like [`KeepAlive::renew`] for a lease of about this `ttl`. If the member is silent, others are asked beside it, and the
-    /// renewals stay with the one that answers.
+    /// Works like [`KeepAlive::renew`] for a lease of about this `ttl`. If the member is silent, others are asked
+    /// beside it, and the renewals stay with the one that answers.
     ///
     /// # Errors
     /// As [`KeepAlive::renew`].
@@ -166,8 +166,8 @@ impl Session {
         self.client.borrow().clone()
     }
 
-    /// Repeats `work` with a client of the member that renews the lease, whenever that is another one. So a member that hangs holds
-    /// up no work of the session.
+    /// Repeats `work` with a client of the member that renews the lease, whenever that is another one. So a member that
+    /// hangs holds up no work of the session.
     pub(crate) fn following<T, F: Future<Output = T>, W: FnMut(Client) -> F>(
         &self,
         mut work: W,
@@ -223,8 +223,9 @@ impl Session {
     }
 }
 
-/// Returns the outcome of `first`. While that is pending, the same request goes to one more endpoint after each `delay`, and a
-/// success there counts as well. A member that hangs or is cut off then costs one delay, and a cluster that is slow keeps its time.
+/// Returns the outcome of `first`. While that is pending, the same request goes to one more endpoint after each
+/// `delay`, and a success there counts as well. A member that hangs or is cut off then costs one delay, and a cluster
+/// that is slow keeps its time.
 async fn hedged<T, F: Future<Output = Result<T, CallError>>>(
     client: &Client,
     delay: Duration,
@@ -260,8 +261,8 @@ fn kept(ttl: Duration) -> Duration {
     ttl - ttl / 10
 }
 
-/// Renews three times per TTL, and notes until when the lease is certain; ends when it is gone, or when that time is over without a
-/// renewal.
+/// Renews three times per TTL, and notes until when the lease is certain; ends when it is gone, or when that time is
+/// over without a renewal.
 async fn renew_until_lost(
     mut keep_alive: KeepAlive,
     ttl: Duration,

@@ -43,7 +43,8 @@ pub(crate) struct Watch {
     repeats_last: bool,
     reports_resumption: bool,
     was_created: bool,
-    /// The error that the next stream must recover from. It is kept here, since [`Self::next`] may be dropped meanwhile.
+    /// The error that the next stream must recover from. It is kept here, since [`Self::next`] may be dropped
+    /// meanwhile.
     error: Option<CallError>,
     setbacks: Setbacks,
 }
@@ -72,13 +73,14 @@ impl Watch {
         Self { questions: Some(questions), ..self }
     }
 
-    /// The same watch, which follows the store's revision while its keys do not change. Otherwise it would resume at its last event,
-    /// which a compaction may have passed. Under etcd's name it does not, since etcdctl's does not.
+    /// The same watch, which follows the store's revision while its keys do not change. Otherwise it would resume at
+    /// its last event, which a compaction may have passed. Under etcd's name it does not, since etcdctl's does not.
     pub(crate) fn keeping_up(self) -> Self {
         Self { keeps_up: self.client.settings().speaks_plainly, ..self }
     }
 
-    /// The same watch, which delivers its last revision again after each broken connection, so that its reader can compare them.
+    /// The same watch, which delivers its last revision again after each broken connection, so that its reader can
+    /// compare them.
     pub(crate) fn repeating_last(self) -> Self {
         Self { repeats_last: true, ..self }
     }
@@ -117,7 +119,8 @@ impl Watch {
         }
     }
 
-    /// Waits for a reply of the stream, which it opens if there is none. A cancellation that a remedy can end is an error.
+    /// Waits for a reply of the stream, which it opens if there is none. A cancellation that a remedy can end is an
+    /// error.
     async fn receive(&mut self) -> Result<pb::WatchResponse, CallError> {
         if self.stream.is_none() {
             self.stream = Some(self.open().await?);

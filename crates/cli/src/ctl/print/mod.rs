@@ -85,9 +85,11 @@ pub(crate) enum Printable<'reply> {
     },
     /// A reply with nothing but its header, and the line that the simple form shows for it.
     Done(Option<pb::ResponseHeader>, &'reply str),
-    /// A reply that has neither fields nor a table: its type, its bytes, and the text that the simple form shows for it.
+    /// A reply that has neither fields nor a table: its type, its bytes, and the text that the simple form shows for
+    /// it.
     Told(&'static MessageDescriptor, &'reply [u8], &'reply str),
-    /// A member that was "removed from", "updated in" or "promoted in" the cluster. The three replies have the fields of a list.
+    /// A member that was "removed from", "updated in" or "promoted in" the cluster. The three replies have the fields
+    /// of a list.
     MemberChanged(u64, &'reply str, &'reply pb::MemberListResponse),
     MemberList(&'reply pb::MemberListResponse),
     EndpointHealth(&'reply [EndpointHealth]),
@@ -155,7 +157,8 @@ pub(crate) fn write_out(bytes: &[u8]) -> Result<(), Failure> {
     })
 }
 
-/// The message as it came over the wire, with its type. Of a lease's replies etcdctl takes the header only, and so does this.
+/// The message as it came over the wire, with its type. Of a lease's replies etcdctl takes the header only, and so does
+/// this.
 fn message(reply: Printable<'_>) -> Option<(&'static MessageDescriptor, Vec<u8>)> {
     fn of<M: Described>(message: &M) -> (&'static MessageDescriptor, Vec<u8>) {
         (M::DESCRIPTOR, message.encode_to_vec())

@@ -58,7 +58,8 @@ fn size(bytes: i64) -> String {
     size_text(u64::try_from(bytes).unwrap_or(0))
 }
 
-/// The heading and the rows of a reply; None where etcdctl has no table of it. The simple form joins the cells by commas.
+/// The heading and the rows of a reply; None where etcdctl has no table of it. The simple form joins the cells by
+/// commas.
 pub(super) fn cells(reply: Printable<'_>) -> Option<(Vec<&'static str>, Vec<Vec<String>>)> {
     fn fill<Item>(columns: &[Column<Item>], items: &[Item]) -> (Vec<&'static str>, Vec<Vec<String>>) {
         let row = |item| columns.iter().map(|(_, cell)| cell(item)).collect();

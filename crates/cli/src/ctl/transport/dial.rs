@@ -213,8 +213,8 @@ mod tests {
         assert_eq!(failed("127.0.0.1").await, Some(format!("{start} tcp: address 127.0.0.1: missing port in address")));
     }
 
-    /// A TLS port answers a client without TLS with an alert. If any first bytes counted as a greeting, the client would
-    /// reconnect without a pause and name the wrong error.
+    /// A TLS port answers a client without TLS with an alert. If any first bytes counted as a greeting, the client
+    /// would reconnect without a pause and name the wrong error.
     #[tokio::test]
     async fn only_an_http2_server_has_greeted() {
         let preface = |reason: &str| Err(DialError(format!("error reading server preface: {reason}")));

@@ -1,4 +1,5 @@
-//! `backup verify`: restores a moment. Without `--to` it also reads all other objects of the cluster, and looks for gaps.
+//! `backup verify`: restores a moment. Without `--to` it also reads all other objects of the cluster, and looks for
+//! gaps.
 
 use super::chosen;
 use crate::ctl::failure::Failure;

@@ -1,8 +1,8 @@
 //! `quorate cert authority`: replaces the authority of a port while its cluster runs.
 //!
-//! `add` puts a new authority in front of the old one, so that both are trusted and the new one signs. `renew` signs the port's
-//! certificates anew, and `retire` removes the old one. Each step can be repeated after an interruption, because the key file
-//! always holds the key of the first authority.
+//! `add` puts a new authority in front of the old one, so that both are trusted and the new one signs. `renew` signs
+//! the port's certificates anew, and `retire` removes the old one. Each step can be repeated after an interruption,
+//! because the key file always holds the key of the first authority.
 
 use super::certificate::{Certificate, new_authority};
 use super::folder::{Authorities, Files, Folder, LEAVES, Port};
@@ -74,7 +74,8 @@ fn outdated(folder: &Folder, port: Port, authorities: &Authorities) -> anyhow::R
     Ok(found)
 }
 
-/// `cert authority renew`. The certificates keep their dates, and those of the other port stay as their holders have them.
+/// `cert authority renew`. The certificates keep their dates, and those of the other port stay as their holders have
+/// them.
 pub(super) fn renew(values: &Values) -> Result<(), Failure> {
     let (folder, port) = chosen(values)?;
     let authorities = under_way(&folder, port)?;

@@ -89,7 +89,8 @@ impl Certificate {
     }
 }
 
-/// Makes an authority. Its name ends in a random number, because clients choose a certificate by the name of its authority.
+/// Makes an authority. Its name ends in a random number, because clients choose a certificate by the name of its
+/// authority.
 pub(super) fn new_authority(purpose: &str) -> anyhow::Result<Pair> {
     let name = format!("Quorate {purpose} {:08x}", rand::random::<u32>());
     let mut parameters = parameters(&name, Vec::new(), SystemTime::now() + DAY * AUTHORITY_DAYS)?;
@@ -118,7 +119,8 @@ impl Signer {
         self.issuer.key().serialize_pem()
     }
 
-    /// Signs a certificate with a new key. It ends with the authority at the latest, since nobody would accept it afterwards.
+    /// Signs a certificate with a new key. It ends with the authority at the latest, since nobody would accept it
+    /// afterwards.
     pub(super) fn issue(&self, holder: &Holder, not_after: SystemTime) -> anyhow::Result<Pair> {
         let now = SystemTime::now();
         ensure!(now < self.not_after, "the authority has expired: replace it with `quorate cert authority add`");

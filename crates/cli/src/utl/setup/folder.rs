@@ -115,7 +115,8 @@ impl Folder {
         Certificate::read_all(&self.read(file)?).with_context(|| self.show(file))
     }
 
-    /// Reads a certificate that is to be signed anew. A stray one of another cluster must not become one of this cluster.
+    /// Reads a certificate that is to be signed anew. A stray one of another cluster must not become one of this
+    /// cluster.
     pub(super) fn leaf(&self, file: &str, authorities: &Authorities) -> anyhow::Result<Certificate> {
         let leaf = self.certificates(file)?.remove(0);
         let is_own = authorities.all.iter().any(|authority| leaf.is_signed_by(authority));
@@ -140,7 +141,8 @@ impl Folder {
         Ok(names)
     }
 
-    /// Whether the peer port has an authority of its own. A member's copy counts, so that a lost file is reported as missing.
+    /// Whether the peer port has an authority of its own. A member's copy counts, so that a lost file is reported as
+    /// missing.
     pub(super) fn has_peer_authority(&self) -> bool {
         let file = Port::Peer.authorities_file();
         self.has(file) || self.holders().unwrap_or_default().iter().any(|holder| self.has(&format!("{holder}/{file}")))

@@ -153,8 +153,8 @@ pub(super) fn endpoints_line(cluster: &[Listed]) -> String {
     format!("{ENDPOINTS_EXPORT}'{}'", urls.join(",").replace('\'', r"'\''"))
 }
 
-/// The files of the folder that name the members, for a cluster that has grown. A machine that loses its disk gets its file again,
-/// and with an outdated list it could found a second cluster.
+/// The files of the folder that name the members, for a cluster that has grown. A machine that loses its disk gets its
+/// file again, and with an outdated list it could found a second cluster.
 pub(super) fn relisted(folder: &Folder, cluster: &[Listed]) -> anyhow::Result<Files> {
     let mut files = Files::default();
     for file in cluster.iter().map(|member| format!("{}/{CONFIG_FILE}", member.name)).filter(|file| folder.has(file)) {

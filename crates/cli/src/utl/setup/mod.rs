@@ -7,8 +7,8 @@
 //! USER/                     ca.crt, client.crt, client.key
 //! ```
 //!
-//! `deploy/certificates/make.sh` writes a part of this layout, so `cert` works on its folders, too. Invariants: no key of an
-//! authority enters a subfolder, and only `renew` and `authority` replace a certificate or a key.
+//! `deploy/certificates/make.sh` writes a part of this layout, so `cert` works on its folders, too. Invariants: no key
+//! of an authority enters a subfolder, and only `renew` and `authority` replace a certificate or a key.
 
 mod authority;
 mod certificate;

@@ -1,6 +1,7 @@
 //! Lays rows out in aligned columns without borders.
 
-/// Returns the lines of a table. A column whose title begins with `>` is aligned to the right, and an empty cell shows a dash.
+/// Returns the lines of a table. A column whose title begins with `>` is aligned to the right, and an empty cell shows
+/// a dash.
 pub(super) fn draw(titles: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let heading = titles.iter().map(|title| title.trim_start_matches('>').to_owned()).collect();
     let rows: Vec<Vec<String>> = [heading].into_iter().chain(rows).collect();

@@ -41,8 +41,8 @@ pub(crate) async fn set(mut run: Invocation) -> Result<(), Failure> {
     print_change(form, &reply, "Replaced")
 }
 
-/// Warns if a limit names a user that cannot log in, which is probably a typing error. While authentication is off, any name can be
-/// that of a certificate.
+/// Warns if a limit names a user that cannot log in, which is probably a typing error. While authentication is off, any
+/// name can be that of a certificate.
 pub(super) async fn warn_of_unknown_user(client: &mut Client, limit: &Limit) {
     let name = String::from_utf8_lossy(&limit.name).into_owned();
     if limit.scope() != Scope::User || name.starts_with("v2/") {
@@ -119,7 +119,8 @@ pub(super) fn seconds(run: &Invocation) -> Result<u64, Failure> {
     Ok(time.as_secs() + u64::from(time.subsec_nanos() > 0))
 }
 
-/// Reads a size such as `1000`, `1.5MB` or `2Gi`. Units with an `i` are powers of 1024, and the others are powers of 1000.
+/// Reads a size such as `1000`, `1.5MB` or `2Gi`. Units with an `i` are powers of 1024, and the others are powers of
+/// 1000.
 fn parse_size(text: &str) -> Option<u64> {
     let (number, unit) =
         text.split_at(text.find(|letter: char| !letter.is_ascii_digit() && letter != '.').unwrap_or(text.len()));

@@ -13,7 +13,8 @@ use super::explained;
 use crate::ctl::client::{Call, Client};
 use crate::ctl::failure::Failure;
 
-/// The time that the other members have for a login and an answer. An operator in a hurry must not wait long for a dead member.
+/// The time that the other members have for a login and an answer. An operator in a hurry must not wait long for a dead
+/// member.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A reply that names its member.

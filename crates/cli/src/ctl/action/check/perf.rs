@@ -18,8 +18,8 @@ use crate::ctl::print::write_out;
 use quorate_go_compat::word;
 
 const DURATION_S: u64 = 60;
-/// How far the puts may lag behind their rate and catch up: the timer is not finer than a millisecond, and a stall of the
-/// cluster is not to be made up for.
+/// How far the puts may lag behind their rate and catch up: the timer is not finer than a millisecond, and a stall of
+/// the cluster is not to be made up for.
 const CATCH_UP_MAX: Duration = Duration::from_millis(5);
 const KEY_BYTES: usize = 256;
 const VALUE_BYTES: usize = 1024;

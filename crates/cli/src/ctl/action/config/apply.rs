@@ -1,6 +1,7 @@
 //! `config diff` and `config apply`: compare a source with the keys below a prefix, and write the difference.
 //!
-//! A key on a lease belongs to a running program, and `rollback` could not bring it back. So it is neither pruned nor replaced.
+//! A key on a lease belongs to a running program, and `rollback` could not bring it back. So it is neither pruned nor
+//! replaced.
 
 use std::cmp::Reverse;
 

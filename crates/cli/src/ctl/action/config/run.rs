@@ -1,4 +1,5 @@
-//! `config run`: runs a command with the keys below a prefix as its variables, and on request restarts it after a change.
+//! `config run`: runs a command with the keys below a prefix as its variables, and on request restarts it after a
+//! change.
 
 use std::cell::Cell;
 use std::time::Duration;

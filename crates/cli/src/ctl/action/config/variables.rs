@@ -7,8 +7,8 @@ use quorate_go_compat::{quote, word};
 
 use crate::child::VARIABLE_BYTES_MAX;
 
-/// The variables that make the loader, a shell or an interpreter run other code, or that steer our own tools. The right to write a
-/// setting must not be the right to run code. A `*` stands for any end.
+/// The variables that make the loader, a shell or an interpreter run other code, or that steer our own tools. The right
+/// to write a setting must not be the right to run code. A `*` stands for any end.
 const STEERING: &str = "LD_* DYLD_* GLIBC_TUNABLES GCONV_PATH LOCPATH NLSPATH MALLOC_TRACE HOSTALIASES \
     OPENSSL_CONF OPENSSL_ENGINES OPENSSL_MODULES PATH HOME SHELL IFS CDPATH PS4 SHELLOPTS BASHOPTS BASH_* ZDOTDIR \
     PYTHONPATH PYTHONHOME PYTHONSTARTUP PYTHONUSERBASE PYTHONWARNINGS PERL5* PERLLIB RUBYOPT RUBYLIB GEM_HOME GEM_PATH \

@@ -23,7 +23,8 @@ use crate::ctl::action::pages::range_of;
 use crate::ctl::client::{Client, Watch};
 use crate::ctl::failure::Failure;
 
-/// How long a watch that is behind may be silent before another member is asked. It doubles, since a reply may be large.
+/// How long a watch that is behind may be silent before another member is asked. It doubles, since a reply may be
+/// large.
 const SILENCE: Duration = Duration::from_secs(3);
 /// What the watch waits for, in messages.
 const CHANGES: &str = "its changes";
@@ -67,7 +68,8 @@ impl Position {
         self.copied.subscribe().wait_for(|copied| *copied >= revision).await.expect("the sender is held here");
     }
 
-    /// Refuses other events of the folder's newest revision than it has: etcd was restored, and has used that number again.
+    /// Refuses other events of the folder's newest revision than it has: etcd was restored, and has used that number
+    /// again.
     fn compare(&self, events: &[Event]) -> Result<(), Failure> {
         let of = |revision: i64| -> BTreeSet<u64> {
             let events = events.iter().filter(|event| revision_of(event) == revision);
@@ -159,7 +161,8 @@ async fn watch_once(
     }
 }
 
-/// The events after a revision, as the records that etcd stores. Each revision has at least one event, so a gap is a loss.
+/// The events after a revision, as the records that etcd stores. Each revision has at least one event, so a gap is a
+/// loss.
 fn changes_after(copied: i64, events: Vec<Event>) -> Result<Vec<Change>, Failure> {
     let mut last = Revision { main: copied, sub: 0 };
     let mut changes = Vec::with_capacity(events.len());

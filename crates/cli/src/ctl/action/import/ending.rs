@@ -1,8 +1,8 @@
 //! Reads the state of etcd at the cut-over that no watch delivers: leases, compaction and alarms.
 //!
-//! Invariant: all of it is read while etcd stays at one revision, but for the TTLs of leases. Those are read after the last put,
-//! since a lease that is granted again under its old id leaves no other trace. Keys may expire meanwhile, or a cut-over with many
-//! leases would never end.
+//! Invariant: all of it is read while etcd stays at one revision, but for the TTLs of leases. Those are read after the
+//! last put, since a lease that is granted again under its old id leaves no other trace. Keys may expire meanwhile, or
+//! a cut-over with many leases would never end.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -131,8 +131,8 @@ async fn times(mut client: Client, ids: &[i64]) -> Result<Vec<(i64, pb::LeaseTim
 
 /// The time with which a lease begins in the new cluster; 0: its whole TTL.
 ///
-/// A lease keeps its remaining time if the snapshot's checkpoint (`noted_s`) still holds, or if etcd could have made one. Any other
-/// lease may belong to a session, whose client needs time to find the new cluster.
+/// A lease keeps its remaining time if the snapshot's checkpoint (`noted_s`) still holds, or if etcd could have made
+/// one. Any other lease may belong to a session, whose client needs time to find the new cluster.
 fn kept_time_s(ttl_s: i64, remaining_s: i64, noted_s: i64) -> i64 {
     let is_noted = noted_s > 0 && remaining_s <= noted_s;
     let is_idle = is_noted || ttl_s.saturating_sub(remaining_s) >= CHECKPOINT_INTERVAL_S;

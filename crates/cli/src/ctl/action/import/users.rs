@@ -1,7 +1,7 @@
 //! Notices that etcd's users or roles are no longer those of the snapshot.
 //!
-//! No call returns the hashes of passwords, so changes cannot be followed. Invariant: every change counts, also that of a password
-//! in etcd 3.4, which has no call for the revision of its users.
+//! No call returns the hashes of passwords, so changes cannot be followed. Invariant: every change counts, also that of
+//! a password in etcd 3.4, which has no call for the revision of its users.
 
 use std::cell::Cell;
 use std::path::PathBuf;

@@ -1,7 +1,7 @@
 //! The report of an instance that fails its checks, which `discover --failing` and the dashboard show.
 //!
-//! It is a key on a lease of its own. It lies outside the service's prefix, since clients take every key there for an instance that
-//! works. A report that cannot be written does not disturb the registration.
+//! It is a key on a lease of its own. It lies outside the service's prefix, since clients take every key there for an
+//! instance that works. A report that cannot be written does not disturb the registration.
 
 use std::convert::Infallible;
 use std::time::{Duration, SystemTime};

@@ -1,7 +1,8 @@
 //! `register`: lists an instance of a service while this process runs and the instance's checks pass.
 //!
-//! The instance is a key on a lease, with JSON as Go's `naming/endpoints` writes it. A process that ends by itself has removed the key.
-//! The checks run here, beside the service, so no member ever connects to an address that a client names.
+//! The instance is a key on a lease, with JSON as Go's `naming/endpoints` writes it. A process that ends by itself has
+//! removed the key. The checks run here, beside the service, so no member ever connects to an address that a client
+//! names.
 
 mod check;
 mod failing;
@@ -138,7 +139,8 @@ impl Registration {
         Ok(())
     }
 
-    /// Runs a command, and keeps the instance listed until that has ended. If the instance cannot be listed, the command is ended.
+    /// Runs a command, and keeps the instance listed until that has ended. If the instance cannot be listed, the
+    /// command is ended.
     async fn keep_beside(
         &mut self,
         command: &[String],
@@ -223,8 +225,8 @@ impl Registration {
         }
     }
 
-    /// Writes the key on a new lease. A refusal at the first time is probably a mistake of the user, so it ends the command.
-    /// With checks the service may already run, and a refusal that can pass is retried.
+    /// Writes the key on a new lease. A refusal at the first time is probably a mistake of the user, so it ends the
+    /// command. With checks the service may already run, and a refusal that can pass is retried.
     async fn list(&mut self) -> Result<(), Failure> {
         while let Err(error) =
             put_on_lease(&mut self.session, &self.client, self.ttl_seconds, &self.key, &self.value).await
@@ -245,8 +247,8 @@ impl Registration {
         Ok(())
     }
 
-    /// Revokes the lease, which removes the key unless another process has taken it over. If the future is dropped, the next call
-    /// completes its work.
+    /// Revokes the lease, which removes the key unless another process has taken it over. If the future is dropped, the
+    /// next call completes its work.
     async fn withdraw(&mut self) -> Result<(), CallError> {
         if let Some(session) = self.session.take() {
             self.closing = Some(Box::pin(session.close()));
@@ -289,7 +291,8 @@ async fn put_on_lease<'a>(
     client.insist(put, client.command_deadline()).await.map(|_| session)
 }
 
-/// Writes the key again whenever it is missing: a client may delete it, or another process of the same name may replace it and leave.
+/// Writes the key again whenever it is missing: a client may delete it, or another process of the same name may replace
+/// it and leave.
 async fn restore(mut client: Client, key: &str, value: &str, lease: i64) -> Infallible {
     loop {
         // The session reports a lease that has ended.

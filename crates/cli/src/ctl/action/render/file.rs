@@ -17,8 +17,9 @@ pub(super) struct File {
     template: PathBuf,
     /// The absolute path of the file, without symbolic links.
     path: PathBuf,
-    /// The path of the new file while it is checked. It is in the same folder, from which programs resolve relative includes. Its
-    /// name is hidden from patterns such as `*.conf`, and ends in the file's, since some checks go by the extension.
+    /// The path of the new file while it is checked. It is in the same folder, from which programs resolve relative
+    /// includes. Its name is hidden from patterns such as `*.conf`, and ends in the file's, since some checks go by the
+    /// extension.
     candidate: PathBuf,
     prefix: String,
     staging: Staging,

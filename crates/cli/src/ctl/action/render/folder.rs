@@ -1,7 +1,8 @@
 //! `render --to-folder`: one file for each key.
 //!
-//! Clients choose the keys, so a key is a path only if it stays inside the folder, and no symbolic link is followed. A list in the hidden
-//! folder names the files and folders that this command made or took over. It replaces and removes no others.
+//! Clients choose the keys, so a key is a path only if it stays inside the folder, and no symbolic link is followed. A
+//! list in the hidden folder names the files and folders that this command made or took over. It replaces and removes
+//! no others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -19,8 +20,8 @@ use super::permissions::Permissions;
 use super::staging::{HIDDEN, Staging, failed, has_content, mark_of, mark_of_file};
 use super::{Commands, Keys, report, resolve};
 
-/// The list of the paths that were made here. Each entry is a mark, a space, the path and a zero byte. A folder's mark is `FOLDER`, and a
-/// file's is the hash of the content that its key gave it.
+/// The list of the paths that were made here. Each entry is a mark, a space, the path and a zero byte. A folder's mark
+/// is `FOLDER`, and a file's is the hash of the content that its key gave it.
 const LIST: &str = "written";
 const FOLDER: &str = "folder";
 /// The longest name of a file on Linux, and the longest path that a key may make.
@@ -70,7 +71,8 @@ impl Folder {
         &self.staging
     }
 
-    /// Makes the folder mirror the keys. A key that cannot be a file is skipped; the result then has a text that names it.
+    /// Makes the folder mirror the keys. A key that cannot be a file is skipped; the result then has a text that names
+    /// it.
     pub(super) async fn update(
         &self,
         keys: &Keys<'_>,
@@ -198,7 +200,8 @@ impl Folder {
         Ok(())
     }
 
-    /// Compares a wanted file with what is there. The keys come in order, so a key that is a parent of this one is in `earlier`.
+    /// Compares a wanted file with what is there. The keys come in order, so a key that is a parent of this one is in
+    /// `earlier`.
     fn inspect<'a>(
         &self,
         path: &Path,
@@ -234,7 +237,8 @@ impl Folder {
         }
     }
 
-    /// Fails if a file could not be moved to this path. A failure halfway through [`Self::install`] would leave old and new files mixed.
+    /// Fails if a file could not be moved to this path. A failure halfway through [`Self::install`] would leave old and
+    /// new files mixed.
     fn ensure_changeable(&self, path: &Path) -> Result<(), String> {
         let folder =
             self.root.join(parents(path).take_while(|parent| self.is_folder(parent)).last().unwrap_or(Path::new("")));

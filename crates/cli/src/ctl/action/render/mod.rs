@@ -1,8 +1,8 @@
 //! `render`: keeps a file, or a folder of files, up to date with the keys below a prefix.
 //!
-//! Each round starts from the keys of one revision. It writes the new files under other names, lets the user's command check them,
-//! renames them, and then runs the user's command that reloads the service. A round that changes no byte runs neither command. A round
-//! that fails leaves the old files, and is repeated.
+//! Each round starts from the keys of one revision. It writes the new files under other names, lets the user's command
+//! check them, renames them, and then runs the user's command that reloads the service. A round that changes no byte
+//! runs neither command. A round that fails leaves the old files, and is repeated.
 
 mod file;
 mod folder;
@@ -34,7 +34,8 @@ use folder::Folder;
 use permissions::Permissions;
 use staging::Staging;
 
-/// The longest pause between rounds. A round without a change of keys repeats what has failed, and repairs files that others changed.
+/// The longest pause between rounds. A round without a change of keys repeats what has failed, and repairs files that
+/// others changed.
 const ROUND_PAUSE: Duration = Duration::from_secs(5);
 /// Linux follows no more symbolic links in one path.
 const LINKS_MAX: usize = 40;

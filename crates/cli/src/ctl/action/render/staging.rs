@@ -1,7 +1,8 @@
 //! The hidden folder in which `render` prepares files and keeps its notes.
 //!
-//! It lies beside the files, so that a rename moves them into place in one step. Only one process at a time can use it. A marker in it
-//! says that files have changed and the service was not reloaded, so a reload is not lost when the process is killed.
+//! It lies beside the files, so that a rename moves them into place in one step. Only one process at a time can use it.
+//! A marker in it says that files have changed and the service was not reloaded, so a reload is not lost when the
+//! process is killed.
 
 use std::fs::{self, DirBuilder, File, Metadata, TryLockError};
 use std::io::{self, BufRead, BufReader, ErrorKind, Write};

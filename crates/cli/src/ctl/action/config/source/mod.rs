@@ -1,6 +1,7 @@
 //! Reads the settings of a folder, or of a file in YAML, JSON or the form of `consul kv export`.
 //!
-//! `--prune` deletes what a source lacks. So a source is read whole or not at all, and one without settings is an error.
+//! `--prune` deletes what a source lacks. So a source is read whole or not at all, and one without settings is an
+//! error.
 
 mod consul;
 mod folder;
@@ -74,7 +75,8 @@ impl Source {
     }
 }
 
-/// Reads a file. Its content decides the form, but one that `is_json` by its name is never read as YAML, which takes more for valid.
+/// Reads a file. Its content decides the form, but one that `is_json` by its name is never read as YAML, which takes
+/// more for valid.
 fn parse(bytes: &[u8], is_json: bool, prefix: &[u8]) -> Result<Settings, Flaw> {
     let text = saved::text(bytes).map_err(|error| Flaw::new(error.line, format!("{error}; save it as UTF-8")))?;
     let text = text.replace("\r\n", "\n").replace('\r', "\n");

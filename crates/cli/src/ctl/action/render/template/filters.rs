@@ -72,7 +72,8 @@ fn test(state: &mut State<'_, '_>, kind: Use, name: &str, mut operands: Vec<Valu
     BUILT_IN.empty_state().perform_test(name, &kind.prepare(state, operands)?)
 }
 
-/// Runs a filter that compares the items of a list: as numbers, if all of them are or spell one, or are empty or missing.
+/// Runs a filter that compares the items of a list: as numbers, if all of them are or spell one, or are empty or
+/// missing.
 fn order(state: &mut State<'_, '_>, name: &str, arguments: &[Value]) -> Result<Value, Error> {
     let [list, options @ ..] = arguments else { return Err(invalid(format!("{name} needs a list"))) };
     ensure_present(state, list)?;

@@ -1,7 +1,7 @@
 //! Renders a Jinja template with the keys of one revision.
 //!
-//! Jinja was made for pages, and makes the best of a missing or unfit value. A configuration needs the right value or an error, so
-//! `filters` and `operators` put the rules of `values` in front of the engine's own.
+//! Jinja was made for pages, and makes the best of a missing or unfit value. A configuration needs the right value or
+//! an error, so `filters` and `operators` put the rules of `values` in front of the engine's own.
 
 mod filters;
 mod operators;
@@ -126,8 +126,8 @@ fn wanted_tags(options: &Kwargs) -> Result<Vec<String>, Error> {
     tags.iter().map(text).collect()
 }
 
-/// Returns the instances of a service in the order of their keys. Their names and addresses hold only letters that are safe in any
-/// configuration, since other programs chose them.
+/// Returns the instances of a service in the order of their keys. Their names and addresses hold only letters that are
+/// safe in any configuration, since other programs chose them.
 fn instances(
     keys: &BTreeMap<String, Value>,
     prefix: &str,

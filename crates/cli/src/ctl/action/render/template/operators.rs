@@ -1,7 +1,8 @@
 //! Runs a template whose operators follow our rules for values.
 //!
-//! The engine has no hook for operators: it orders every text after every number, and slices a missing value. So each operator's
-//! instruction is replaced by a jump to a trampoline, which passes the operands through a filter, runs the instruction, and jumps back.
+//! The engine has no hook for operators: it orders every text after every number, and slices a missing value. So each
+//! operator's instruction is replaced by a jump to a trampoline, which passes the operands through a filter, runs the
+//! instruction, and jumps back.
 
 use minijinja::machinery::{
     CodeGenerator, Instruction, Instructions, Token, eval, make_string_output, parse, tokenize,
