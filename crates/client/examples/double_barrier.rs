@@ -1,4 +1,4 @@
-//! Enters with so many others, and leaves with them at Ctrl-C.
+//! Enters a double barrier with the given number of participants, and leaves it at Ctrl-C.
 
 mod arguments;
 

@@ -1,4 +1,4 @@
-//! Campaigns in an election until Ctrl-C, and says what it is.
+//! Campaigns in an election until Ctrl-C, and prints whether it leads.
 
 mod arguments;
 

@@ -1,4 +1,4 @@
-//! Asks a cluster how it is: once, or every so many seconds until Ctrl-C.
+//! Checks a cluster's health once, or at an interval until Ctrl-C.
 
 mod arguments;
 

@@ -1,4 +1,5 @@
-//! Takes a lock and counts in `NAME-data` as long as it holds it, each write fenced; ends with exit code 1 when it is lost.
+//! Takes a lock and counts in `NAME-data` as long as it holds it, each write fenced; ends with exit code 1 when it is
+//! lost.
 
 mod arguments;
 

@@ -1,4 +1,4 @@
-//! Pushes a job, or does all that come until Ctrl-C.
+//! Pushes a job, or takes jobs until Ctrl-C.
 
 mod arguments;
 

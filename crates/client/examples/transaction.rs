@@ -1,4 +1,4 @@
-//! Moves an amount from one key to another, as if nobody else were there.
+//! Moves an amount from one key to another in a serializable transaction.
 
 mod arguments;
 

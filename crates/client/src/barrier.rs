@@ -30,36 +30,36 @@ impl Namespace {
     /// The barrier at a path.
     ///
     /// # Errors
-    /// A path that is none.
+    /// The path is invalid.
     pub fn barrier(&self, path: &str) -> Result<Barrier> {
         Ok(Barrier { namespace: self.clone(), key: self.key(path)? })
     }
 }
 
 impl Barrier {
-    /// Closes it, until somebody opens it: it outlives the process. For one that ends with its owner, write its path with
-    /// [`Namespace::ephemeral`].
+    /// Closes the barrier. It stays closed until it is opened, even if this process ends. For a barrier that opens when
+    /// its owner ends, create its path with [`Namespace::ephemeral`].
     ///
     /// # Errors
-    /// No member answers; the store refuses.
+    /// No member answers, or the store refuses the request.
     pub async fn close(&self) -> Result<()> {
         let txn = Txn::new().when([absent(self.key.as_bytes())]).and_then([TxnOp::put(self.key.as_bytes(), "", None)]);
         self.namespace.store().commit(txn).await.map(|_| ())
     }
 
-    /// Opens it; all who wait go on.
+    /// Opens the barrier, which releases all waiters.
     ///
     /// # Errors
-    /// No member answers; the store refuses.
+    /// No member answers, or the store refuses the request.
     pub async fn open(&self) -> Result<()> {
         let txn = Txn::new().and_then([TxnOp::delete(self.key.as_bytes(), None)]);
         self.namespace.store().commit(txn).await.map(|_| ())
     }
 
-    /// Waits until it is open. It may be closed again when this returns.
+    /// Waits until the barrier is open. It may be closed again by the time this returns.
     ///
     /// # Errors
-    /// The store refuses.
+    /// The store refuses the request.
     pub async fn wait(&self) -> Result<()> {
         let store = self.namespace.store().patient();
         loop {

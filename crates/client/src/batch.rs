@@ -1,6 +1,6 @@
-//! Many changes of keys in few transactions.
+//! Writes many changes in few transactions.
 //!
-//! It owns how much a transaction holds: what etcd takes by default, and less where the store says so.
+//! A transaction stays within etcd's default limits, and is made smaller if the store refuses its size.
 
 use etcd_client::Txn;
 
@@ -17,7 +17,7 @@ const BYTES_AT_ONCE: usize = 1 << 20;
 /// The bytes that a request has for each change beside its key and its value, at the most.
 const BYTES_BESIDE: usize = 32;
 
-/// A key, and its value from now on; none to delete it.
+/// A key and its new value. `None` deletes the key.
 pub(crate) type Change = (Vec<u8>, Option<Vec<u8>>);
 
 /// Makes all changes, in their order. They may be made more than once.

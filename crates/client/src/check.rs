@@ -18,7 +18,8 @@ const TIME_DEFAULT: Duration = Duration::from_secs(2);
 /// One run of a check. Its error says why the instance is unhealthy.
 type Run = Pin<Box<dyn Future<Output = std::result::Result<(), String>> + Send>>;
 
-/// A way to find out whether an instance works, for [`Namespace::register_checked`](crate::Namespace::register_checked).
+/// A way to find out whether an instance works, for
+/// [`Namespace::register_checked`](crate::Namespace::register_checked).
 pub struct Check {
     start: Box<dyn FnMut() -> Run + Send>,
     pub(crate) interval: Duration,
@@ -27,7 +28,8 @@ pub struct Check {
 }
 
 impl Check {
-    /// Passes when the function's future returns `Ok`. The future is dropped at the timeout, and must not block its thread.
+    /// Passes when the function's future returns `Ok`. The future is dropped at the timeout, and must not block its
+    /// thread.
     pub fn new<F, E>(mut check: impl FnMut() -> F + Send + 'static) -> Self
     where
         F: Future<Output = std::result::Result<(), E>> + Send + 'static,
@@ -49,7 +51,8 @@ impl Check {
         })
     }
 
-    /// Passes when a GET of the URL has a status from 200 to 399. For `https`, pass your own HTTP client to [`Self::new`].
+    /// Passes when a GET of the URL has a status from 200 to 399. For `https`, pass your own HTTP client to
+    /// [`Self::new`].
     ///
     /// # Errors
     /// The URL does not have the form `http://HOST[:PORT][/PATH]`.

@@ -1,7 +1,7 @@
 //! An instance that is registered only while its check passes.
 //!
-//! The check runs in a loop of its own, so that a store that does not answer delays no check. A second loop starts a presence when the
-//! instance becomes healthy, and stops it when the instance becomes unhealthy.
+//! The check runs in a loop of its own, so that a store that does not answer delays no check. A second loop starts a
+//! presence when the instance becomes healthy, and stops it when the instance becomes unhealthy.
 
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -18,8 +18,8 @@ use crate::task::Task;
 /// The state of an instance with a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Listing {
-    /// The check has not failed, but the key is not there: the first check runs, the store does not answer, or another process has
-    /// the name.
+    /// The check has not failed, but the key is not there: the first check runs, the store does not answer, or another
+    /// process has the name.
     Pending,
     /// Clients can discover the instance.
     Listed,

@@ -1,10 +1,10 @@
 //! A claim: a key of a session under a prefix, and its place in the order of creation.
 //!
-//! It owns the key from before it is written until it is deleted; who is next among the claims is decided here too. Keys
-//! are `PREFIX/LEASE` with the lease in hexadecimal, as Go's `concurrency` package, `etcdctl lock` and `etcdctl elect`
-//! write them, so that programs in both languages wait for each other.
+//! A claim tracks its key from before the write until the deletion, and waits for older claims. Keys are `PREFIX/LEASE`
+//! with the lease in hexadecimal, as Go's `concurrency` package, `etcdctl lock` and `etcdctl elect` write them. So
+//! programs in both languages wait for each other.
 //!
-//! Invariant: a claim is over here before its deletion is sent.
+//! Invariant: a claim counts as released in this process before its deletion is sent.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -34,7 +34,8 @@ impl Claim {
         Self::enter_beside(session, folder, value, None).await
     }
 
-    /// The same, and fails if the session has or awaits a key under `other`, for whose end this one would wait.
+    /// Works like [`Self::enter`], but fails if the session also has a claim under `other`, since it would then wait
+    /// for itself.
     pub(crate) async fn enter_beside(
         session: &Session,
         folder: &str,
@@ -56,7 +57,7 @@ impl Claim {
         }
     }
 
-    /// Creates a key of the session if it does not exist and the conditions hold; otherwise tells whose it is.
+    /// Creates a key of the session if the key is absent and the conditions hold. Otherwise returns who owns it.
     pub(crate) async fn create(
         session: &Session,
         key: Vec<u8>,
@@ -88,7 +89,7 @@ impl Claim {
         created_at(self.key.clone(), self.token)
     }
 
-    /// Whether it was given up here.
+    /// Returns whether this process has given the claim up.
     pub(crate) fn is_over(&self) -> bool {
         self.over.load(Ordering::Acquire)
     }
@@ -104,7 +105,8 @@ impl Claim {
         }
     }
 
-    /// Runs an operation in the store if the claim holds there. It may be repeated. Gives the revision and the keys that it read.
+    /// Runs an operation in the store if the claim holds there. It may be repeated. Returns the revision and the keys
+    /// that it read.
     pub(crate) async fn fenced(&self, operation: TxnOp) -> Result<(i64, Vec<KeyValue>)> {
         let txn = Txn::new().when([self.compare()]).and_then([operation]);
         let response = self.session.unless_lost(self.session.store().commit(txn)).await?;
@@ -125,7 +127,7 @@ impl Claim {
         }
     }
 
-    /// Notes that the key was deleted with something else.
+    /// Records that another transaction has deleted the key.
     pub(crate) fn deleted(&self) {
         if !self.over.swap(true, Ordering::AcqRel) {
             self.session.claims().end(&self.key, self.ticket);
@@ -138,7 +140,7 @@ impl Claim {
         deleting.await.unwrap_or(Err(Error::Stopped))
     }
 
-    /// Starts the deletion of the key; none if the claim is over already.
+    /// Starts the deletion of the key; `None` if the claim is over already.
     fn begin_release(&self) -> Option<JoinHandle<Result<()>>> {
         if self.over.swap(true, Ordering::AcqRel) {
             return None;

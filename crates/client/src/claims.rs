@@ -1,6 +1,7 @@
 //! Which keys a session claims.
 //!
-//! Invariant: no two claims of one session wait for each other, and two parts of a program do not take one claim for theirs.
+//! This prevents two claims of one session from waiting for each other, and two tasks from sharing one claim by
+//! accident.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -57,8 +58,8 @@ enum Phase {
 }
 
 impl Claims {
-    /// Notes the claim, after a deletion of the same key that is under way. `rival` is another key that this session cannot have
-    /// at the same time.
+    /// Records a claim, after waiting for any pending deletion of the same key. `rival` is a key that the session must
+    /// not claim at the same time.
     pub(crate) async fn begin(&self, key: &[u8], rival: Option<&[u8]>) -> Result<Ticket> {
         loop {
             let freed = self.freed.notified();

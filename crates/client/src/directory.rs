@@ -1,6 +1,6 @@
-//! A live map of the keys under a path: what discovery and membership are made of.
+//! A live map of the keys under a path. Discovery and membership are built on it.
 //!
-//! It owns the folding of an observer's changes into a map, whole revisions at a time, and the news that the map changed.
+//! A task applies an observer's changes to the map, whole revisions at a time, and notifies the readers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,15 +16,15 @@ use crate::task::Task;
 /// The keys under a path as of a moment.
 #[derive(Clone, Debug, Default)]
 pub struct View {
-    /// The entries, by what follows `path/`. A key that is no text is left out.
+    /// The entries, by the part of the key after `path/`. Keys that are not UTF-8 are left out.
     pub entries: Arc<BTreeMap<String, Entry>>,
-    /// Whether the store answered last time it was asked. If not, the entries are those of before.
+    /// Whether the store answered the last request. If not, the entries may be stale.
     pub is_connected: bool,
-    /// Why nothing new comes any more; none while it does.
+    /// The error that has stopped the updates, or `None` while they continue.
     pub failure: Option<Error>,
 }
 
-/// A live map. Dropping it ends it.
+/// A live map. Dropping it stops its background task.
 ///
 /// ```no_run
 /// # use quorate_client::*;
@@ -44,7 +44,7 @@ impl Namespace {
     /// Keeps a map of all keys under `path/`, complete when this returns.
     ///
     /// # Errors
-    /// A path that is none; no member answers; the store refuses.
+    /// The path is invalid, no member answers, or the store refuses the request.
     pub async fn directory(&self, path: &str) -> Result<Directory> {
         let folder = self.folder(path)?;
         let prefix = self.path_of(folder.as_bytes()).to_vec();
@@ -104,17 +104,17 @@ impl Directory {
         self.view.borrow().clone()
     }
 
-    /// Waits until the map or its connection is not what this call saw last, and gives it.
+    /// Waits until the map or the state of the connection has changed since the last call, and returns the new view.
     pub async fn changed(&mut self) -> View {
         // The task keeps its end open for as long as this one is.
         let _ = self.view.changed().await;
         self.view.borrow_and_update().clone()
     }
 
-    /// Waits until the map is as wanted.
+    /// Waits until the map satisfies `wanted`.
     ///
     /// # Errors
-    /// Nothing new comes any more.
+    /// An error has stopped the updates.
     pub async fn wait_for(&mut self, mut wanted: impl FnMut(&View) -> bool) -> Result<View> {
         let view = self.view.wait_for(|view| view.failure.is_some() || wanted(view)).await;
         let view = view.map_err(|_| Error::Stopped)?.clone();
@@ -124,7 +124,7 @@ impl Directory {
         }
     }
 
-    /// The views as a stream: the newest, not each one in between.
+    /// Returns a stream of views. A slow reader skips to the newest one.
     #[must_use]
     pub fn views(&self) -> tokio_stream::wrappers::WatchStream<View> {
         tokio_stream::wrappers::WatchStream::new(self.view.clone())

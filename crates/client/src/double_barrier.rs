@@ -1,8 +1,7 @@
-//! A double barrier: so many enter together, and leave together.
+//! A double barrier: a fixed number of participants enter together, and leave together.
 //!
-//! It owns the rounds. Who waits is a claim `PATH/waiters/LEASE`; the first so many of them become a round when `PATH/round`
-//! is written, which names them. Whoever is not named waits until the round is over: until none of its claims is left, by
-//! leaving or by the end of a session.
+//! Each waiter has a claim `PATH/waiters/LEASE`. When enough of them wait, the key `PATH/round` is written, which names
+//! the oldest ones. The others wait until all participants of that round have left or lost their sessions.
 
 use std::collections::BTreeMap;
 
@@ -38,10 +37,10 @@ pub struct DoubleBarrier {
 }
 
 impl Namespace {
-    /// The double barrier at a path, for so many (1 to 100). All must name the same number.
+    /// Returns the double barrier at a path, for `count` participants (1 to 100). All of them must pass the same count.
     ///
     /// # Errors
-    /// A path that is none; a number out of its bounds.
+    /// The path is invalid, or `count` is out of range.
     pub fn double_barrier(&self, path: &str, count: u32) -> Result<DoubleBarrier> {
         if count == 0 || count > COUNT_MAX {
             return Err(Error::InvalidSetting("a double barrier is for 1 to 100"));
@@ -87,10 +86,10 @@ impl Round {
 }
 
 impl DoubleBarrier {
-    /// Waits until so many wait, and enters with them.
+    /// Waits until enough participants wait, and enters with them.
     ///
     /// # Errors
-    /// The session ends, or is here already; the store refuses.
+    /// The session ends or is already at this barrier, or the store refuses the request.
     pub async fn enter(&self, session: &Session) -> Result<Entered> {
         let claim = Claim::enter(session, &self.waiters(), Vec::new()).await?;
         let round = session.unless_lost(self.enter_round(&claim, session.store())).await?;
@@ -170,7 +169,7 @@ impl Entered {
     /// Leaves, and waits until all who entered left or their sessions ended.
     ///
     /// # Errors
-    /// The session ended before, which left too; the store refuses.
+    /// The session has ended, which also leaves the barrier, or the store refuses the request.
     pub async fn leave(self) -> Result<()> {
         self.claim.release().await?;
         let store = self.barrier.namespace.store().patient();

@@ -1,8 +1,7 @@
 //! Leader election: one leader at a time among those who campaign, in the order in which they came.
 //!
-//! Keys and order are those of Go's `concurrency.Election` and of `etcdctl elect`. It owns the campaign and the status of a
-//! candidate; what a leader may do is its own affair, and [`Leadership`]'s fence keeps a deposed one from doing it in the
-//! store.
+//! Keys and order are those of Go's `concurrency.Election` and of `etcdctl elect`. The fence of a [`Leadership`] keeps
+//! a deposed leader from writing to the store. The application must guard its other actions itself.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -46,7 +45,7 @@ impl Namespace {
     /// The election at a path; `etcdctl elect NAMESPACE/PATH` takes part in the same.
     ///
     /// # Errors
-    /// A path that is none.
+    /// The path is invalid.
     pub fn election(&self, path: &str) -> Result<Election> {
         Ok(Election { namespace: self.clone(), folder: self.folder(path)? })
     }
@@ -55,7 +54,7 @@ impl Namespace {
 /// A leader as everybody sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
-    /// What the leader says of itself.
+    /// The value that the leader has proclaimed.
     pub value: Vec<u8>,
     /// The proof of its leadership.
     pub fence: Fence,
@@ -75,7 +74,7 @@ impl Election {
     /// Waits until this session leads. Dropping the future withdraws the candidacy.
     ///
     /// # Errors
-    /// The session ends, or campaigns or leads here already; the store refuses.
+    /// The session ends, or campaigns or leads here already, or the store refuses the request.
     pub async fn campaign(&self, session: &Session, value: impl Into<Vec<u8>>) -> Result<Leadership> {
         let claim = Claim::enter(session, &self.folder, value.into()).await?;
         let seen = claim.first(&self.folder).await?;
@@ -85,7 +84,7 @@ impl Election {
     /// Campaigns for ever, with a session of its own and a new one after each loss.
     ///
     /// # Errors
-    /// A time to live of zero.
+    /// The TTL is zero.
     pub fn run(&self, value: impl Into<Vec<u8>>, options: SessionOptions) -> Result<Candidate> {
         if options.ttl.is_zero() {
             return Err(Error::InvalidSetting("a session's time to live is zero"));
@@ -102,15 +101,15 @@ impl Election {
         Ok(Candidate { status, value, orders, failure, task })
     }
 
-    /// The leader at this moment; none if there is none.
+    /// The leader at this moment, if there is one.
     ///
     /// # Errors
-    /// No member answers; the store refuses.
+    /// No member answers, or the store refuses the request.
     pub async fn leader(&self) -> Result<Option<Leader>> {
         Ok(self.leader_and_revision().await?.1)
     }
 
-    /// The leader, and then each change of it: the stream has the newest, not each one in between.
+    /// Returns a stream of the current leader and its changes. A slow reader skips to the newest leader.
     #[must_use]
     pub fn observe(&self) -> LeaderStream {
         let (sender, newest) = watch::channel(None);
@@ -155,14 +154,15 @@ impl Election {
     }
 }
 
-/// The leaders of an election, the newest only. Dropping it ends it.
+/// The leaders of an election, the newest only. Dropping it stops its background task.
 pub struct LeaderStream {
     _task: Task,
     newest: watch::Receiver<Option<Result<Option<Leader>>>>,
 }
 
 impl LeaderStream {
-    /// The leader, at first and after each change; none while there is none.
+    /// Returns the current leader on the first call, and waits for a change on later calls. `None` means that there is
+    /// no leader.
     ///
     /// # Errors
     /// The store refuses; nothing new comes after that.
@@ -171,20 +171,21 @@ impl LeaderStream {
     }
 }
 
-/// A leadership that is held: a [`Guard`] that can be proclaimed and resigned. Cheap to clone; the last clone's drop resigns.
+/// A leadership that is held: a [`Guard`] that can be proclaimed and resigned. Cheap to clone; the last clone's drop
+/// resigns.
 #[derive(Clone)]
 pub struct Leadership {
     guard: Arc<Guard>,
 }
 
 impl Leadership {
-    /// Whether it leads for certain at this moment. Asks the clock, waits for nothing.
+    /// Returns whether the leadership is certain at this moment. It reads only local state and the clock.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.guard.is_held()
     }
 
-    /// Says something else of itself, without losing the leadership. Gives the revision.
+    /// Changes the leader's value without a new election, and returns the revision.
     ///
     /// # Errors
     /// It does not lead any more; no member answers.
@@ -192,7 +193,7 @@ impl Leadership {
         self.guard.set_value(value.into()).await
     }
 
-    /// Ends the leadership, here before in the store, and waits for the store.
+    /// Ends the leadership locally at once, and waits until the store has deleted its key.
     ///
     /// # Errors
     /// The session ended first; the key ends with it.
@@ -215,7 +216,7 @@ impl fmt::Debug for Leadership {
     }
 }
 
-/// What a candidate is.
+/// The role of a candidate.
 #[derive(Clone, Debug)]
 pub enum Status {
     /// Somebody else leads, or nobody.
@@ -243,7 +244,7 @@ pub struct Candidate {
 }
 
 impl Candidate {
-    /// What it is at this moment.
+    /// Returns the candidate's current status.
     #[must_use]
     pub fn status(&self) -> Status {
         match &*self.status.borrow() {
@@ -252,7 +253,7 @@ impl Candidate {
         }
     }
 
-    /// Waits until it is something else than when last asked, and says what. The newest status, not each one in between.
+    /// Waits until the status has changed since the last call, and returns the newest one.
     ///
     /// # Errors
     /// The candidate ended, because the store refused something.
@@ -267,10 +268,10 @@ impl Candidate {
         WatchStream::new(self.status.clone())
     }
 
-    /// What it says of itself as a leader, in this leadership and the next ones.
+    /// Sets the value that the candidate proclaims, in its current leadership and in later ones.
     ///
     /// # Errors
-    /// It leads, and the store did not take it.
+    /// The candidate leads, and the write fails.
     pub async fn proclaim(&self, value: impl Into<Vec<u8>>) -> Result<()> {
         let value = value.into();
         self.value.send_replace(value.clone());
@@ -280,7 +281,7 @@ impl Candidate {
         Ok(())
     }
 
-    /// Gives the leadership up and stands at the end of the queue again; nothing happens to a follower.
+    /// Gives up the leadership, and joins the end of the queue again. Does nothing for a follower.
     ///
     /// # Errors
     /// The session ended first, which ends the leadership too.
@@ -294,7 +295,7 @@ impl Candidate {
         self.failure.get().cloned().unwrap_or(Error::Stopped)
     }
 
-    /// Ends the candidacy; when it returns, the store has let another in.
+    /// Ends the candidacy, and waits until another candidate can take over.
     pub async fn stop(self) {
         drop(self.orders);
         let _ = self.task.await;
@@ -378,7 +379,7 @@ impl Running {
         }
     }
 
-    /// One campaign to its end; none if it is stopped.
+    /// One campaign to its end; `None` if it is stopped.
     async fn campaign(&mut self, session: &Session, value: Vec<u8>) -> Option<Result<Leadership>> {
         let election = self.election.clone();
         let campaign = election.campaign(session, value);

@@ -1,7 +1,7 @@
 //! Keys that live as long as their owner.
 //!
-//! It owns two of them: [`Ephemeral`] hangs on a session and ends with it; [`Presence`] has sessions of its own, one after
-//! the other, and comes back after each loss. What the values mean is the caller's.
+//! An [`Ephemeral`] belongs to one session, and ends with it. A [`Presence`] opens its own sessions, and creates its
+//! key again after each loss.
 
 use std::convert::Infallible;
 use std::sync::{Arc, OnceLock};
@@ -38,7 +38,7 @@ impl Namespace {
     /// Creates a key that lives until the session ends or it is deleted.
     ///
     /// # Errors
-    /// [`Error::Conflict`] if the key exists; the session ends; the store refuses.
+    /// [`Error::Conflict`] if the key exists; the session ends, or the store refuses the request.
     pub async fn ephemeral(&self, session: &Session, path: &str, value: impl Into<Vec<u8>>) -> Result<Ephemeral> {
         let key = self.key(path)?;
         session.check()?;
@@ -56,11 +56,12 @@ impl Namespace {
         }
     }
 
-    /// Keeps a key present until it is stopped: in sessions of its own, again after each loss. A key that exists at
-    /// first is taken over, as one's own of an earlier run; afterwards another's is waited for.
+    /// Keeps a key present until it is stopped, with a new session after each loss. A key that exists at the start is
+    /// taken over, as the leftover of an earlier run. If another client takes the key later, the presence waits for it
+    /// to go.
     ///
     /// # Errors
-    /// A path that is none, a time to live of zero.
+    /// The path is invalid, or the TTL is zero.
     pub fn presence(&self, path: &str, value: impl Into<Vec<u8>>, options: SessionOptions) -> Result<Presence> {
         if options.ttl.is_zero() {
             return Err(Error::InvalidSetting("a session's time to live is zero"));
@@ -89,10 +90,10 @@ impl Ephemeral {
         &self.session
     }
 
-    /// Writes another value. Gives the revision.
+    /// Writes another value. Returns the revision.
     ///
     /// # Errors
-    /// The session ended, or the key is gone or another's.
+    /// The session has ended, or the key was deleted or taken by another client.
     pub async fn update(&self, value: impl Into<Vec<u8>>) -> Result<i64> {
         self.session.check()?;
         let placing = place(&self.session, &self.key, value.into(), Placing::IfOurs);
@@ -105,7 +106,7 @@ impl Ephemeral {
     /// Deletes the key and waits until that is done.
     ///
     /// # Errors
-    /// The session ended first, which ends the key too; the store refuses.
+    /// The session ended first, which ends the key too, or the store refuses the request.
     pub async fn delete(mut self) -> Result<()> {
         let deleted = self.session.unless_lost(remove(&self.session, &self.key)).await;
         self.over = true;
@@ -180,7 +181,7 @@ async fn remove(session: &Session, key: &str) -> Result<()> {
     session.store().commit(txn).await.map(|_| ())
 }
 
-/// Whether a [`Presence`] is seen.
+/// Whether the key of a [`Presence`] is in the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Standing {
     /// The key is not there: not yet, or not again after a loss.
@@ -192,7 +193,7 @@ pub enum Standing {
         /// The revision of the value.
         revision: i64,
     },
-    /// The key is another's, who came after the loss; it is waited for.
+    /// Another client has taken the key. The presence waits until the key is free.
     Taken {
         /// The other's lease; 0 if it has none.
         by_lease: i64,
@@ -246,16 +247,17 @@ impl Presence {
         &self.key
     }
 
-    /// Whether it is seen at this moment, as far as is known here.
+    /// Returns the last known state of the key.
     #[must_use]
     pub fn standing(&self) -> Standing {
         self.standing.borrow().standing.clone()
     }
 
-    /// Waits for another standing than this call gave last; at first, than [`Standing::Absent`].
+    /// Waits until the standing differs from the one that the last call returned. The first call compares with
+    /// [`Standing::Absent`].
     ///
     /// # Errors
-    /// It ended, because the store refused something.
+    /// The presence has ended, because the store refused a request.
     pub async fn changed(&mut self) -> Result<Standing> {
         let seen = &self.seen;
         let changed = self.standing.wait_for(|reported| reported.standing != *seen).await;
@@ -263,7 +265,7 @@ impl Presence {
         Ok(self.seen.clone())
     }
 
-    /// Counts the standing of this moment as given.
+    /// Makes the next call of `changed` compare with the current standing.
     pub(crate) fn mark_seen(&mut self) {
         self.seen = self.standing();
     }
@@ -271,7 +273,7 @@ impl Presence {
     /// Waits until the newest value is stored.
     ///
     /// # Errors
-    /// It ended, because the store refused something.
+    /// The presence has ended, because the store refused a request.
     pub async fn present(&self) -> Result<i64> {
         let wanted = self.value.borrow().0;
         let mut standing = self.standing.clone();
@@ -284,8 +286,8 @@ impl Presence {
         }
     }
 
-    /// Wants another value and waits until it is stored, which is after the next rejoining if the key is lost. It stays
-    /// wanted if the future is dropped. Gives the revision.
+    /// Sets a new value, waits until it is stored, and returns the revision. If the key is lost, this waits until it is
+    /// created again. Dropping the future does not cancel the update.
     ///
     /// # Errors
     /// As [`Presence::present`].

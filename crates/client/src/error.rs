@@ -1,4 +1,4 @@
-//! The one error of all recipes. It owns the words: each says what happened and what to do about it.
+//! The error type of all recipes. Each message says what happened, and what to do about it.
 //!
 //! Invariant: an error is cheap to clone, so that a task can leave it for every caller that waits.
 
@@ -13,7 +13,7 @@ pub enum Loss {
     NotRenewed,
     /// The store says that the lease is gone: revoked by somebody, or expired.
     Expired,
-    /// It was closed here.
+    /// This process closed the session.
     Closed,
 }
 
@@ -46,7 +46,7 @@ pub enum Error {
         /// The key that was compared.
         key: String,
     },
-    /// This session holds the key already, or waits for it. Use another session, or what is held.
+    /// This session already holds the key, or waits for it. Use the existing guard, or another session.
     InUse {
         /// The key.
         key: String,
@@ -58,7 +58,7 @@ pub enum Error {
         /// What is stored, and what to do.
         reason: String,
     },
-    /// A name that no key can be made of. Choose another.
+    /// A name or path is not valid. Choose another.
     InvalidName {
         /// The name.
         name: String,
@@ -80,14 +80,14 @@ pub enum Error {
     Unavailable {
         /// How long it was tried.
         tried: Duration,
-        /// The last failure; none if no answer came at all.
+        /// The last failure; `None` if no answer came at all.
         cause: Option<Arc<etcd_client::Error>>,
     },
     /// The store refused. Repeating is useless until its reason is gone.
     Refused(Arc<etcd_client::Error>),
     /// The watch was ended by the store for good.
     WatchCancelled(String),
-    /// A transaction met others in all its attempts. Repeat it later, or touch fewer keys.
+    /// Every attempt of a transaction conflicted with other writes. Retry later, or touch fewer keys.
     Contended {
         /// How many attempts were made.
         attempts: u32,
@@ -174,7 +174,7 @@ pub(crate) fn is_transient(error: &etcd_client::Error) -> bool {
     }
 }
 
-/// What the published client says when the first answer to a keep-alive has no time to live.
+/// The error of `etcd_client` when the first reply to a keep-alive has no TTL.
 pub(crate) const LEASE_NOT_FOUND: &str = "lease not found";
 
 /// Whether the store's answer is larger than the client takes.
@@ -182,7 +182,7 @@ pub(crate) fn is_too_large(error: &etcd_client::Error) -> bool {
     matches!(error, etcd_client::Error::GRpcStatus(status) if status.message().contains("message length too large"))
 }
 
-/// Whether the store refuses a transaction of which it would take a part.
+/// Returns whether the store refused a transaction for its size, so that a smaller one may succeed.
 pub(crate) fn is_too_much(error: &etcd_client::Error) -> bool {
     const REFUSALS: [&str; 3] =
         ["request is too large", "too many operations in txn request", "message larger than max"];

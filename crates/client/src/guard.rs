@@ -1,7 +1,7 @@
-//! What is held: a claim that has its turn, and the news of its end.
+//! The guard of a held lock, permit or leadership. It reports the loss of the claim, and fences writes.
 //!
-//! It owns the fence: every write through a guard is one transaction that compares the claim in the store, so that a holder
-//! who missed its own end writes nothing. What a guard protects is the recipe's.
+//! Every write through a guard is a transaction that first checks the claim in the store. So a holder that has not
+//! noticed its loss writes nothing.
 
 use std::fmt;
 use std::future::Future;
@@ -18,8 +18,8 @@ use crate::store::{Range, Store, revision_of};
 use crate::task::Task;
 use crate::txn::created_at;
 
-/// A lock, a permit or a leadership that is held. Dropping it releases it in the background; [`Guard::release`] waits for
-/// it and reports.
+/// A lock, a permit or a leadership that is held. Dropping it releases it in the background; [`Guard::release`] waits
+/// for it and reports.
 pub struct Guard {
     watcher: Task,
     claim: Claim,
@@ -27,8 +27,8 @@ pub struct Guard {
     gone: watch::Receiver<bool>,
 }
 
-/// The proof of a claim, to give to another process or to keep beside data: a key and the revision that created it. Tokens
-/// of one lock only grow.
+/// The proof of a claim, to give to another process or to keep beside data: a key and the revision that created it.
+/// Tokens of one lock only grow.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fence {
     /// The whole key.
@@ -46,8 +46,8 @@ impl Fence {
 }
 
 impl Guard {
-    /// Makes the guard of a claim that has its turn. `seen` is the revision at which the claim was read and had it. A process that
-    /// was stopped until its session ended gets the error here, before it begins its work.
+    /// Creates the guard of a claim that had its turn at revision `seen`. Fails if the session has ended meanwhile, so
+    /// that a process that was paused does not begin its work.
     pub(crate) fn acquired(claim: Claim, namespace: &Namespace, seen: i64) -> Result<Self> {
         claim.session.check()?;
         let (sender, gone) = watch::channel(false);
@@ -76,13 +76,13 @@ impl Guard {
         &self.claim.session
     }
 
-    /// Whether it is held for certain at this moment. Asks the clock, waits for nothing.
+    /// Returns whether the claim is certainly held at this moment. It reads only local state and the clock.
     #[must_use]
     pub fn is_held(&self) -> bool {
         self.check().is_ok()
     }
 
-    /// Fails if it is not held any more.
+    /// Fails if the claim is lost.
     ///
     /// # Errors
     /// [`Error::SessionLost`], or [`Error::NotHeld`] if somebody deleted the key.
@@ -93,7 +93,7 @@ impl Guard {
         self.claim.session.check()
     }
 
-    /// Waits until it is not held any more, and says why.
+    /// Waits until the claim is lost, and returns the reason.
     pub async fn lost(&self) -> Error {
         let mut gone = self.gone.clone();
         tokio::select! {
@@ -102,10 +102,10 @@ impl Guard {
         }
     }
 
-    /// Does something until it is done or this is not held any more; what is not done then is dropped at its next wait.
+    /// Runs `work` until it completes or the claim is lost. After a loss, `work` is dropped at its next await point.
     ///
     /// # Errors
-    /// What [`Guard::lost`] says.
+    /// The error that [`Guard::lost`] returns.
     pub async fn run<T>(&self, work: impl Future<Output = T>) -> Result<T> {
         self.check()?;
         tokio::select! {
@@ -115,17 +115,18 @@ impl Guard {
         }
     }
 
-    /// Writes a key of the namespace, if this is still held in the store when it executes the write. Gives the revision.
+    /// Writes a key of the namespace, if this is still held in the store when it executes the write. Returns the
+    /// revision.
     ///
     /// # Errors
-    /// Not held any more: nothing was written. Otherwise no member answered.
+    /// The claim is lost, and nothing was written. Or no member answers.
     pub async fn put(&self, path: &str, value: impl Into<Vec<u8>>) -> Result<i64> {
         self.check()?;
         let put = TxnOp::put(self.namespace.key(path)?, value, None);
         Ok(self.claim.fenced(put).await?.0)
     }
 
-    /// Deletes a key of the namespace, if this is still held in the store. Gives the revision.
+    /// Deletes a key of the namespace, if this is still held in the store. Returns the revision.
     ///
     /// # Errors
     /// As [`Guard::put`].
@@ -139,7 +140,7 @@ impl Guard {
     /// It is tried once.
     ///
     /// # Errors
-    /// Not held any more: nothing was done. [`Error::OutcomeUnknown`] if the answer was lost.
+    /// The claim is lost, and the transaction did not run. [`Error::OutcomeUnknown`] if the reply was lost.
     pub async fn txn(&self, txn: Txn) -> Result<TxnResponse> {
         self.check()?;
         let fenced = Txn::new().when([self.claim.compare()]).and_then([TxnOp::txn(txn)]);
@@ -150,7 +151,7 @@ impl Guard {
         }
     }
 
-    /// Releases it and waits until the store did.
+    /// Releases the claim, and waits until the store has deleted its key.
     ///
     /// # Errors
     /// The session ended first, or the store refused; the key then ends with the session.
@@ -158,13 +159,13 @@ impl Guard {
         self.give_up().await
     }
 
-    /// The same without consuming it: it is not held from the call on.
+    /// Releases the claim without consuming the guard. It counts as not held from this call on.
     pub(crate) async fn give_up(&self) -> Result<()> {
         self.watcher.abort();
         self.claim.release().await
     }
 
-    /// The claim, for recipes that release it with something else.
+    /// Returns the claim, for recipes that delete its key in a transaction of their own.
     pub(crate) fn claim(&self) -> &Claim {
         &self.claim
     }

@@ -1,7 +1,7 @@
 //! The health of a cluster, asked once or at an interval.
 //!
-//! It owns the question: can each member serve a linearizable read, and what does it say of itself? It asks every member by a
-//! connection of its own, so that one that is down is not hidden by the others.
+//! The check asks each member for a linearizable read and for its status. Each member gets its own connection, so that
+//! the others cannot hide one that is down.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use crate::task::{Task, newest};
 /// How long a member may take to answer, if nothing else is said.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 
-/// How well a cluster is.
+/// The overall health of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HealthState {
     /// Every member serves, without alarms.
@@ -47,20 +47,20 @@ pub struct EndpointHealth {
     pub version: String,
     /// The bytes of its database.
     pub database_bytes: u64,
-    /// What it complains of: alarms, no leader, or why it did not serve.
+    /// The member's problems: alarms, a missing leader, or the reason why the read failed.
     pub complaints: Vec<String>,
 }
 
 /// What a whole cluster answered.
 #[derive(Clone, Debug)]
 pub struct ClusterHealth {
-    /// All in all.
+    /// The overall verdict.
     pub state: HealthState,
     /// Each member, by its address.
     pub endpoints: BTreeMap<String, EndpointHealth>,
 }
 
-/// Asks members how they are.
+/// Checks the health of a cluster's members.
 ///
 /// ```no_run
 /// # use quorate_client::*;
@@ -78,10 +78,10 @@ pub struct HealthMonitor {
 }
 
 impl HealthMonitor {
-    /// Asks the members at these addresses.
+    /// Creates a monitor for the members at these addresses.
     ///
     /// # Errors
-    /// No address.
+    /// `endpoints` is empty.
     pub fn new(endpoints: &[String], options: ConnectOptions) -> Result<Self> {
         if endpoints.is_empty() {
             return Err(Error::InvalidSetting("no address of a member"));
@@ -89,23 +89,23 @@ impl HealthMonitor {
         Ok(Self { endpoints: endpoints.to_vec(), options, timeout: TIMEOUT_DEFAULT })
     }
 
-    /// Asks all members that a cluster lists, by the first address that each has for clients.
+    /// Creates a monitor for all members of a cluster, using the first client URL of each.
     ///
     /// # Errors
-    /// No member answers; the store refuses.
+    /// No member answers, or the store refuses the request.
     pub async fn of_cluster(client: &Client, options: ConnectOptions) -> Result<Self> {
         let listed = client.clone().member_list().await.map_err(|error| Error::Refused(std::sync::Arc::new(error)))?;
         let urls = listed.members().iter().filter_map(|member| member.client_urls().first().cloned());
         Self::new(&urls.collect::<Vec<_>>(), options)
     }
 
-    /// The same with another limit of time for an answer.
+    /// Sets the timeout for a member's answer.
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }
 
-    /// Asks once.
+    /// Checks all members once.
     pub async fn check(&self) -> ClusterHealth {
         let mut asked = JoinSet::new();
         for endpoint in &self.endpoints {
@@ -128,7 +128,7 @@ impl HealthMonitor {
         ClusterHealth { state, endpoints }
     }
 
-    /// Asks at once and then at an interval, until what is returned is dropped.
+    /// Checks at once and then at each interval, until the returned stream is dropped.
     #[must_use]
     pub fn every(&self, interval: Duration) -> HealthStream {
         let (sender, newest) = watch::channel(None);
@@ -145,7 +145,7 @@ impl HealthMonitor {
     }
 }
 
-/// The answers of a cluster that is asked at an interval. Dropping it ends the asking.
+/// The results of periodic checks. Dropping it stops the checks.
 pub struct HealthStream {
     _task: Task,
     newest: watch::Receiver<Option<ClusterHealth>>,
@@ -155,12 +155,12 @@ impl HealthStream {
     /// The next answer; the newest, if the caller was slow.
     ///
     /// # Errors
-    /// The asking ended with its runtime.
+    /// The runtime of the checks has shut down.
     pub async fn next(&mut self) -> Result<ClusterHealth> {
         newest(&mut self.newest).await
     }
 
-    /// The next answer with another state than this one.
+    /// Waits for a result whose state differs from `state`.
     ///
     /// # Errors
     /// As [`HealthStream::next`].

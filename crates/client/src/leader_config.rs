@@ -1,7 +1,7 @@
 //! A configuration that only the leader of an election changes, and everybody reads.
 //!
-//! It owns the rule: a change is one transaction that compares the leader's key, so a deposed leader changes nothing, even if
-//! its last request arrives late.
+//! Each change is a transaction that checks the leader's key. So a deposed leader changes nothing, even if its last
+//! request arrives late.
 
 use etcd_client::GetOptions;
 
@@ -32,7 +32,7 @@ impl Namespace {
     /// The configuration at a path, which the leader of an election changes.
     ///
     /// # Errors
-    /// Paths that are none.
+    /// A path is invalid.
     pub fn leader_config(&self, election: &str, path: &str) -> Result<LeaderConfig> {
         self.key(path)?;
         Ok(LeaderConfig { namespace: self.clone(), election: self.election(election)?, path: path.to_owned() })
@@ -40,7 +40,7 @@ impl Namespace {
 }
 
 impl LeaderConfig {
-    /// Changes it. Gives the revision.
+    /// Writes the configuration, and returns the revision.
     ///
     /// # Errors
     /// The leadership is over, or of another election: nothing was written. No member answers.
@@ -53,10 +53,10 @@ impl LeaderConfig {
         leadership.put(&self.path, value).await
     }
 
-    /// The configuration at this moment; none if there is none.
+    /// The configuration at this moment, if there is one.
     ///
     /// # Errors
-    /// No member answers; the store refuses.
+    /// No member answers, or the store refuses the request.
     pub async fn current(&self) -> Result<Option<Entry>> {
         let key = self.namespace.key(&self.path)?;
         let got = self.namespace.store().get(key.as_bytes(), GetOptions::new()).await?;
@@ -66,7 +66,7 @@ impl LeaderConfig {
     /// The configuration, and each change of it.
     ///
     /// # Errors
-    /// No member answers; the store refuses.
+    /// No member answers, or the store refuses the request.
     pub async fn observe(&self) -> Result<Observer> {
         self.namespace.observe(&self.path, Start::State).await
     }

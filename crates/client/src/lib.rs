@@ -1,6 +1,7 @@
 //! Coordination recipes over etcd's v3 API, for applications: each works against etcd and against Quorate.
 //!
-//! **To compile this crate you need `protoc`** (Debian: `protobuf-compiler`), which the published client [`etcd_client`] asks for.
+//! **To compile this crate you need `protoc`** (Debian: `protobuf-compiler`), which the published client
+//! [`etcd_client`] asks for.
 //!
 //! ```no_run
 //! # use quorate_client::*;
@@ -12,9 +13,9 @@
 //! # }
 //! ```
 //!
-//! Begin with a [`Namespace`]: a client of the published crate [`etcd_client`] and a prefix. Whatever holds something does
-//! so by a [`Session`], which is lost here before the store can give what it held to another. See `docs/rust-library.md`
-//! for what each recipe guarantees, what it cannot, and when to use which.
+//! Begin with a [`Namespace`], which combines a client of [`etcd_client`] with a key prefix. Locks and other claims
+//! belong to a [`Session`], which reports its loss before the store can give them to another client.
+//! `docs/rust-library.md` says what each recipe guarantees, and when to use which.
 
 #![warn(clippy::unwrap_used)]
 

@@ -1,7 +1,7 @@
-//! Membership of a group: who is alive, as a map in memory, and oneself in it.
+//! Group membership: joins a group, and keeps a live map of its members.
 //!
-//! It owns nothing of its own: a [`Presence`] says that one is there, a [`Directory`] who else is. Both go on over partitions,
-//! expiry and restarts of the store; in the meantime the map says that it is old.
+//! A [`Presence`] announces this member, and a [`Directory`] lists all of them. Both recover from partitions, expired
+//! leases and restarts of the store. Meanwhile the map is marked as disconnected.
 
 use std::collections::BTreeMap;
 
@@ -32,11 +32,11 @@ pub struct Membership {
 /// The members as of a moment.
 #[derive(Clone, Debug)]
 pub struct Members {
-    /// What each says of itself, by name.
+    /// Each member's value, by name.
     pub by_name: BTreeMap<String, Vec<u8>>,
     /// Whether the store answered last time it was asked. If not, others may have come and gone.
     pub is_connected: bool,
-    /// Why nothing new comes any more; none while it does.
+    /// The error that has stopped the updates, or `None` while they continue.
     pub failure: Option<Error>,
 }
 
@@ -55,7 +55,7 @@ impl Namespace {
     /// known.
     ///
     /// # Errors
-    /// Names that are none; no member of the store answers; the store refuses.
+    /// A name is invalid, no member of the store answers, or the store refuses the request.
     pub async fn join(
         &self,
         group: &str,
@@ -84,15 +84,15 @@ impl Membership {
         Members::of(&self.directory.view())
     }
 
-    /// Waits until they are not what this call saw last, and gives them.
+    /// Waits until the members have changed since the last call, and returns them.
     pub async fn changed(&mut self) -> Members {
         Members::of(&self.directory.changed().await)
     }
 
-    /// Waits until they are as wanted.
+    /// Waits until the members satisfy `wanted`.
     ///
     /// # Errors
-    /// Nothing new comes any more.
+    /// An error has stopped the updates.
     pub async fn wait_for(&mut self, mut wanted: impl FnMut(&Members) -> bool) -> Result<Members> {
         self.directory.wait_for(|view| wanted(&Members::of(view))).await.map(|view| Members::of(&view))
     }
@@ -103,10 +103,10 @@ impl Membership {
         self.presence.standing()
     }
 
-    /// Says something else of itself, and waits until others can see it.
+    /// Changes this member's value, and waits until it is stored.
     ///
     /// # Errors
-    /// The store refuses.
+    /// The store refuses the request.
     pub async fn update(&self, value: impl Into<Vec<u8>>) -> Result<()> {
         self.presence.update(value).await.map(|_| ())
     }

@@ -1,8 +1,8 @@
 //! A mirror: the keys under a path, copied to another path or another cluster and kept equal.
 //!
-//! It owns the comparison at its start and the copying of changes in order. A copy has no lease. Changes that come
-//! together are written in one transaction, so the destination goes from one state of the source to a later one; only more
-//! than a hundred keys or a mebibyte at once are several transactions.
+//! The mirror compares both sides at its start, and then copies changes in order. The copies have no leases. Changes
+//! that arrive together are written in one transaction, so the destination moves from one state of the source to a
+//! later one. More than 100 keys or 1 MiB at once take several transactions.
 //!
 //! Invariant: nothing is written into the source.
 
@@ -34,11 +34,11 @@ pub struct MirrorProgress {
     pub revision: i64,
     /// The writes and deletions made so far.
     pub changes: u64,
-    /// Why it ended; none while it runs.
+    /// Why it ended; `None` while it runs.
     pub failure: Option<Error>,
 }
 
-/// A running mirror. Dropping it ends it.
+/// A running mirror. Dropping it stops its background task.
 ///
 /// ```no_run
 /// # use quorate_client::*;
@@ -54,11 +54,11 @@ pub struct Mirror {
 }
 
 impl Namespace {
-    /// Keeps the keys under `to/` of the destination equal to those under `path/` here. Within one cluster, one path must not
-    /// lie inside the other: the mirror then ends with [`Error::Conflict`] instead of writing into its source.
+    /// Keeps the keys under `to/` of the destination equal to those under `path/` here. Within one cluster, one path
+    /// must not lie inside the other: the mirror then ends with [`Error::Conflict`] instead of writing into its source.
     ///
     /// # Errors
-    /// Paths that are none.
+    /// A path is invalid.
     pub fn mirror(&self, path: &str, destination: &Self, to: &str, options: MirrorOptions) -> Result<Mirror> {
         let (sender, progress) = watch::channel(MirrorProgress::default());
         let mut copying = Copying {
@@ -80,7 +80,7 @@ impl Namespace {
 }
 
 impl Mirror {
-    /// How far it is.
+    /// Returns the mirror's progress.
     #[must_use]
     pub fn progress(&self) -> MirrorProgress {
         self.progress.borrow().clone()
@@ -89,7 +89,7 @@ impl Mirror {
     /// Waits until the destination has what the source had at a revision.
     ///
     /// # Errors
-    /// It ended.
+    /// The mirror has ended.
     pub async fn reached(&self, revision: i64) -> Result<()> {
         let mut progress = self.progress.clone();
         let reached = progress.wait_for(|progress| progress.revision >= revision || progress.failure.is_some()).await;
@@ -176,7 +176,8 @@ impl Copying {
         Ok(())
     }
 
-    /// Refuses a key of the source: a copy there would be copied again, without end, or take the place of what is copied.
+    /// Refuses a key of the source: a copy there would be copied again, without end, or take the place of what is
+    /// copied.
     fn ensure_outside(&self, key: &[u8]) -> Result<()> {
         if !self.is_one_cluster || !key.starts_with(self.source.as_bytes()) {
             return Ok(());

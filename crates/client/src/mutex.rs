@@ -1,8 +1,8 @@
 //! A lock that one session holds at a time, in the order in which they asked.
 //!
-//! Keys, order and waiting are those of Go's `concurrency.Mutex` and of `etcdctl lock`. A lock in a store is a lease, not
-//! mutual exclusion by itself: a holder that stops for longer than its session lives is followed by the next, and only the
-//! fence keeps it from writing. [`Guard`] carries both.
+//! Keys, order and waiting are those of Go's `concurrency.Mutex` and of `etcdctl lock`. The lock rests on a lease, so
+//! it does not guarantee mutual exclusion by itself: a holder that pauses for longer than its session's TTL loses the
+//! lock to the next waiter. Only the fence of its [`Guard`] then keeps it from writing.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ impl Namespace {
     /// The lock at a path; `etcdctl lock NAMESPACE/PATH` waits for the same.
     ///
     /// # Errors
-    /// A path that is none.
+    /// The path is invalid.
     pub fn mutex(&self, path: &str) -> Result<Mutex> {
         Ok(Mutex { namespace: self.clone(), folder: self.folder(path)? })
     }
@@ -47,14 +47,14 @@ impl Mutex {
     /// Waits for the lock. Dropping the future gives the place in the queue up.
     ///
     /// # Errors
-    /// The session ends, or holds or awaits this lock already; the store refuses.
+    /// The session ends, or holds or awaits this lock already, or the store refuses the request.
     pub async fn lock(&self, session: &Session) -> Result<Guard> {
         let claim = Claim::enter(session, &self.folder, Vec::new()).await?;
         let seen = claim.first(&self.folder).await?;
         Guard::acquired(claim, &self.namespace, seen)
     }
 
-    /// The same for so long at the most; none if others hold it all the time.
+    /// Waits for the lock for at most `limit`. Returns `None` on a timeout.
     ///
     /// # Errors
     /// As [`Mutex::lock`].
@@ -65,7 +65,7 @@ impl Mutex {
         }
     }
 
-    /// The lock if it is free; none if somebody holds it or waits for it.
+    /// Takes the lock if it is free. Returns `None` if another session holds it or waits for it.
     ///
     /// # Errors
     /// As [`Mutex::lock`].

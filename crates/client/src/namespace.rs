@@ -1,6 +1,6 @@
 //! A part of the store that an application has to itself: all its keys begin with one prefix.
 //!
-//! It owns names: how a path becomes a key, and which paths are none. Recipes are made from a namespace.
+//! A namespace validates paths, turns them into keys, and creates the recipes.
 
 use std::sync::Arc;
 
@@ -9,7 +9,8 @@ use etcd_client::{Client, ConnectOptions};
 use crate::error::{Error, Result};
 use crate::store::{Options, Store};
 
-/// After how long without traffic a connection with open streams is pinged; etcd bears no more than a ping in 5 seconds.
+/// After how long without traffic a connection with open streams is pinged; etcd bears no more than a ping in 5
+/// seconds.
 const PING_INTERVAL: std::time::Duration = std::time::Duration::from_secs(6);
 
 /// How long a pinged connection may stay silent before it is closed.
@@ -17,8 +18,8 @@ const PING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(4);
 
 /// Settings for [`etcd_client::Client::connect`] that recipes work well with; add user and TLS to them.
 ///
-/// A connection that does not answer is closed, a member without a leader refuses instead of answering from the past,
-/// and an expired token is replaced. An idle connection is not pinged: etcd closes one that is.
+/// With them, an unresponsive connection is closed, a member without a leader refuses requests instead of serving stale
+/// data, and an expired token is replaced. Idle connections are not pinged, because etcd would close them for that.
 #[must_use]
 pub fn connect_options() -> ConnectOptions {
     ConnectOptions::new()
@@ -29,7 +30,7 @@ pub fn connect_options() -> ConnectOptions {
         .with_auto_token_refresh(true)
 }
 
-/// A prefix of keys and the way to the store. Cheap to clone.
+/// A key prefix with a client of the store. Cheap to clone.
 #[derive(Clone)]
 pub struct Namespace {
     store: Store,
@@ -40,7 +41,7 @@ impl Namespace {
     /// Connects with [`connect_options`] to the members at these addresses (`host:port` or URLs).
     ///
     /// # Errors
-    /// A name that is none, an address that is none.
+    /// The name or an address is invalid.
     pub async fn connect(endpoints: &[String], name: &str) -> Result<Self> {
         let client = Client::connect(endpoints, Some(connect_options())).await;
         Self::new(client.map_err(|error| Error::Refused(Arc::new(error)))?, name)
@@ -49,15 +50,15 @@ impl Namespace {
     /// The namespace `name` of a client's store: its keys are `name/path`.
     ///
     /// # Errors
-    /// A name that is none.
+    /// The name is invalid.
     pub fn new(client: Client, name: &str) -> Result<Self> {
         Self::with_options(client, name, Options::default())
     }
 
-    /// The same with other limits of time.
+    /// Works like [`Self::new`], with other timeouts.
     ///
     /// # Errors
-    /// A name that is none.
+    /// The name is invalid.
     pub fn with_options(client: Client, name: &str, options: Options) -> Result<Self> {
         check_name(name.strip_prefix('/').unwrap_or(name))?;
         Ok(Self { store: Store::new(client, options), prefix: format!("{name}/").into() })
@@ -66,7 +67,7 @@ impl Namespace {
     /// The namespace `name` within this one.
     ///
     /// # Errors
-    /// A name that is none.
+    /// The name is invalid.
     pub fn within(&self, name: &str) -> Result<Self> {
         check_name(name)?;
         Ok(Self { store: self.store.clone(), prefix: format!("{}{name}/", self.prefix).into() })
@@ -75,7 +76,7 @@ impl Namespace {
     /// The whole key of a path: for transactions of one's own.
     ///
     /// # Errors
-    /// A path that is none.
+    /// The path is invalid.
     pub fn key(&self, path: &str) -> Result<String> {
         check_name(path)?;
         Ok(format!("{}{path}", self.prefix))
@@ -102,7 +103,7 @@ impl Namespace {
     }
 }
 
-/// A name is a path without empty parts: `jobs/nightly`.
+/// Checks that a name is a path without empty parts, such as `jobs/nightly`.
 pub(crate) fn check_name(name: &str) -> Result<()> {
     let rule = if name.is_empty() {
         "it is empty"
@@ -116,7 +117,7 @@ pub(crate) fn check_name(name: &str) -> Result<()> {
     Err(Error::InvalidName { name: name.to_owned(), rule })
 }
 
-/// A name that is one part of a path, as of an instance.
+/// Checks that a name is a single part of a path, as the name of an instance must be.
 pub(crate) fn check_part(name: &str) -> Result<()> {
     check_name(name)?;
     if name.contains('/') {

@@ -1,9 +1,9 @@
 //! Changes of a key or of all keys under a path, from any revision on, without a gap.
 //!
-//! It owns the bridge over compactions and restores: it knows which keys live, so that after a gap it can say what changed and what is
-//! gone. What it cannot know are the versions in between: they are compacted away.
+//! The observer remembers which keys exist. So after a compaction or a restore it can report which keys changed and
+//! which are gone. The versions in between are lost.
 //!
-//! Invariant: what is reported, put together in order, is what the store holds at each revision reported.
+//! Invariant: applying the reported changes in order gives the store's state at each reported revision.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ pub enum Start {
     Now,
     /// With all keys as they are, reported as changes, and then their changes.
     State,
-    /// With this revision's changes. If they are compacted: as after a compaction on the way.
+    /// With this revision's changes. If they are compacted, the observer begins with [`Change::Compacted`].
     Revision(i64),
 }
 
@@ -48,7 +48,7 @@ pub struct Entry {
     pub mod_revision: i64,
     /// How many times the key was written since its creation.
     pub version: i64,
-    /// The lease that the key hangs on; 0 for none.
+    /// The lease that the key is attached to; 0 for none.
     pub lease: i64,
 }
 
@@ -64,13 +64,13 @@ impl Entry {
         }
     }
 
-    /// The path as text, with marks for what is none.
+    /// Returns the path as text. Invalid UTF-8 becomes U+FFFD.
     #[must_use]
     pub fn path_text(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(&self.path)
     }
 
-    /// The value as text, with marks for what is none.
+    /// Returns the value as text. Invalid UTF-8 becomes U+FFFD.
     #[must_use]
     pub fn value_text(&self) -> Cow<'_, str> {
         String::from_utf8_lossy(&self.value)
@@ -100,7 +100,7 @@ pub enum Change {
     },
 }
 
-/// A running observation; a stream of changes. Dropping it ends it.
+/// A running observation; a stream of changes. Dropping it stops its background task.
 ///
 /// ```no_run
 /// # use quorate_client::*;
@@ -128,7 +128,7 @@ impl Namespace {
     /// Observes one key.
     ///
     /// # Errors
-    /// A path that is none; no member answers; the store refuses.
+    /// The path is invalid, no member answers, or the store refuses the request.
     pub async fn observe(&self, path: &str, from: Start) -> Result<Observer> {
         Observer::start(self, Range::key(self.key(path)?), from).await
     }
@@ -171,7 +171,8 @@ impl Observer {
         Ok(Self::start_after(namespace, range, revision, state.as_deref(), first.unwrap_or_default()))
     }
 
-    /// Reports `first`, and then what comes after a state that was read at a revision. `None`: the store did not have that state.
+    /// Reports `first`, and then what comes after a state that was read at a revision. `None`: the store did not have
+    /// that state.
     pub(crate) fn start_after(
         namespace: &Namespace,
         range: Range,
@@ -190,7 +191,7 @@ impl Observer {
         Self { batches, rest: Vec::new().into_iter(), connected, revision, _task: task }
     }
 
-    /// The next change; none after an error. Dropping the future loses nothing.
+    /// The next change; `None` after an error. Dropping the future loses nothing.
     ///
     /// # Errors
     /// The store ends the watch for good. Nothing follows.
@@ -198,7 +199,7 @@ impl Observer {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
 
-    /// The next changes, with all of each revision.
+    /// Returns the next changes, in whole revisions.
     pub(crate) async fn next_batch(&mut self) -> Result<Vec<Change>> {
         self.batches.recv().await.unwrap_or(Err(Error::Stopped))
     }
@@ -215,7 +216,7 @@ impl Observer {
         *self.connected.borrow()
     }
 
-    /// The same to wait for.
+    /// Returns a receiver that reports changes of the connection's state.
     #[must_use]
     pub fn connection(&self) -> watch::Receiver<bool> {
         self.connected.clone()

@@ -1,12 +1,12 @@
 //! A queue of jobs: each is done by one taker at a time, and again by another if the taker goes before it is done.
 //!
-//! It owns the order: by priority, then by creation. An item is `PATH/items/PRIORITY/ID`, and a claim of it is
-//! `PATH/taken/PRIORITY/ID` with the taker's lease, so that an item is free again when its taker's session ends. A taker
-//! that was paused learns from the fence that its item is another's.
+//! Items are ordered by priority, then by creation. An item is the key `PATH/items/PRIORITY/ID`. Its claim is
+//! `PATH/taken/PRIORITY/ID` on the taker's lease, so the item is free again when the taker's session ends. A taker that
+//! was paused learns from the fence that it has lost the item.
 //!
-//! An ID begins with the store's revision before the item was pushed. So the order of the keys is that of creation, and the
-//! store finds the first item without looking at all others. IDs of version 0.1.0 are random: while there are any, the store
-//! has to sort.
+//! An ID begins with the store's revision before the item was pushed. So the order of the keys is that of creation, and
+//! the store finds the first item without looking at all others. IDs of version 0.1.0 are random: while there are any,
+//! the store has to sort.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +30,8 @@ const NUMBERED: char = '-';
 /// Names of items within their priority.
 type Names = BTreeSet<Vec<u8>>;
 
-/// A queue, known by its path. Cheap to clone. Every idle taker watches the whole queue, so it is meant for tens of takers.
+/// A queue, known by its path. Cheap to clone. Every idle taker watches the whole queue, so it is meant for tens of
+/// takers.
 ///
 /// ```no_run
 /// # use quorate_client::*;
@@ -54,7 +55,7 @@ impl Namespace {
     /// The queue at a path.
     ///
     /// # Errors
-    /// A path that is none.
+    /// The path is invalid.
     pub fn queue(&self, path: &str) -> Result<Queue> {
         let folder = self.folder(path)?;
         Ok(Queue {
@@ -75,10 +76,10 @@ pub struct Job {
 }
 
 impl Queue {
-    /// Appends an item, with priority 0: it is taken before all with a greater number. Gives the revision.
+    /// Appends an item, with priority 0: it is taken before all with a greater number. Returns the revision.
     ///
     /// # Errors
-    /// No member answers; the store refuses.
+    /// No member answers, or the store refuses the request.
     pub async fn push(&self, value: impl Into<Vec<u8>>) -> Result<i64> {
         self.push_with_priority(0, value).await
     }
@@ -108,7 +109,7 @@ impl Queue {
     /// Waits for an item and takes it. Dropping the future gives it back.
     ///
     /// # Errors
-    /// The session ends; the store refuses.
+    /// The session ends, or the store refuses the request.
     pub async fn take(&self, session: &Session) -> Result<Job> {
         loop {
             let from = match self.look(session).await? {
@@ -120,7 +121,7 @@ impl Queue {
         }
     }
 
-    /// An item if one is free.
+    /// Takes an item if one is free, without waiting.
     ///
     /// # Errors
     /// As [`Queue::take`].
@@ -131,13 +132,13 @@ impl Queue {
     /// How many items there are, the taken ones included.
     ///
     /// # Errors
-    /// No member answers; the store refuses.
+    /// No member answers, or the store refuses the request.
     pub async fn len(&self) -> Result<u64> {
         let count = GetOptions::new().with_prefix().with_count_only();
         Ok(self.namespace.store().get(self.items.as_bytes(), count).await?.count().unsigned_abs())
     }
 
-    /// Whether there is none.
+    /// Returns whether the queue has no items, counting the taken ones.
     ///
     /// # Errors
     /// As [`Queue::len`].
@@ -192,7 +193,7 @@ struct Taking<'a> {
 }
 
 impl Taking<'_> {
-    /// Takes the oldest free item; none if there is none.
+    /// Takes the oldest free item, if there is one.
     async fn oldest(&self) -> Result<Option<Job>> {
         let first = format!("{}{NUMBERED}", self.items);
         let behind = end_of(&first);
@@ -234,8 +235,8 @@ impl Taking<'_> {
         }
     }
 
-    /// Runs `reads` in one transaction, and reads with them which items of the priority are taken. Gives the keys that each read
-    /// found, and the names of the taken items.
+    /// Runs `reads` in one transaction, and reads with them which items of the priority are taken. Gives the keys that
+    /// each read found, and the names of the taken items.
     async fn read(&self, mut reads: Vec<TxnOp>) -> Result<(Vec<Vec<KeyValue>>, Names)> {
         reads.push(TxnOp::get(self.taken.as_str(), Some(GetOptions::new().with_prefix().with_keys_only())));
         let answers = self.session.store().commit(Txn::new().and_then(reads)).await?.op_responses().into_iter();
@@ -245,7 +246,7 @@ impl Taking<'_> {
         Ok((found, names.collect()))
     }
 
-    /// Takes the first of these items that is free; none if there is none.
+    /// Takes the first of these items that is free, if there is one.
     async fn take_free(&self, items: &[KeyValue], taken: &Names) -> Result<Option<Job>> {
         for item in items {
             if let Some(name) = item.key().strip_prefix(self.items.as_bytes())
@@ -287,22 +288,22 @@ impl Job {
         self.priority
     }
 
-    /// What holds it: for fenced writes, and to learn that it is another's.
+    /// Returns the job's guard, which fences writes and reports the loss of the job.
     #[must_use]
     pub fn guard(&self) -> &Guard {
         &self.guard
     }
 
-    /// Removes the item. If this fails, another does it again.
+    /// Removes the item from the queue. If this fails, another taker may do the job again.
     ///
     /// # Errors
-    /// The item is another's; the session ended, and the item may be removed or not.
+    /// Another taker has the item. Or the session has ended, and it is unknown whether the item was removed.
     pub async fn done(self) -> Result<()> {
         self.done_with(Vec::new()).await
     }
 
-    /// Removes the item and does these operations in the same transaction: what comes of a job is written once, however
-    /// often the job was begun. Their keys are whole keys: [`Namespace::key`] makes them.
+    /// Removes the item, and runs `operations` in the same transaction. So a job's result is written once, however
+    /// often the job was started. The operations need whole keys, which [`Namespace::key`] makes.
     ///
     /// # Errors
     /// As [`Job::done`].

@@ -1,7 +1,7 @@
 //! Services: instances register, clients discover.
 //!
-//! It owns the form of an instance: JSON as Go's `naming/endpoints` writes it, under `SERVICE/INSTANCE`, so that Go's gRPC
-//! resolver finds instances registered here, and the other way round. Choosing among them is here too; connecting is not.
+//! An instance is stored under `SERVICE/INSTANCE`, as the JSON of Go's `naming/endpoints`. So Go's gRPC resolver and
+//! this crate find each other's instances. A discovery can also choose an instance; the application connects to it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ impl Instance {
         Self { address: address.into(), metadata: serde_json::Value::Null }
     }
 
-    /// The same with something that clients should know.
+    /// Sets the instance's metadata.
     #[must_use]
     pub fn with_metadata(self, metadata: serde_json::Value) -> Self {
         Self { metadata, ..self }
@@ -51,7 +51,7 @@ impl Namespace {
     /// name is replaced, as that of an earlier run. Returns when it can be discovered.
     ///
     /// # Errors
-    /// Names that are none; the store refuses.
+    /// A name is invalid, or the store refuses the request.
     pub async fn register(
         &self,
         service: &str,
@@ -69,7 +69,7 @@ impl Namespace {
     /// Discovers the instances of a service, all of them known when this returns.
     ///
     /// # Errors
-    /// A name that is none; no member answers; the store refuses.
+    /// The name is invalid, no member answers, or the store refuses the request.
     pub async fn discover(&self, service: &str) -> Result<Discovery> {
         Ok(Discovery { directory: self.directory(service).await?, turn: Arc::new(AtomicUsize::new(0)) })
     }
@@ -94,23 +94,23 @@ impl Registration {
     /// Changes what is registered, and waits until it can be discovered.
     ///
     /// # Errors
-    /// The store refuses.
+    /// The store refuses the request.
     pub async fn update(&self, instance: &Instance) -> Result<()> {
         self.presence.update(instance.stored()).await.map(|_| ())
     }
 
-    /// Its key, and whether it is seen at the moment.
+    /// Returns the presence, which has the instance's key and its state.
     #[must_use]
     pub fn presence(&self) -> &Presence {
         &self.presence
     }
 
-    /// The same to wait for changes.
+    /// Returns the presence mutably, so that the caller can wait for its changes.
     pub fn presence_mut(&mut self) -> &mut Presence {
         &mut self.presence
     }
 
-    /// Takes it out and waits until that is done.
+    /// Removes the instance, and waits until that is done.
     pub async fn deregister(self) {
         self.presence.stop().await;
     }
@@ -140,9 +140,9 @@ pub struct Instances {
     pub by_name: BTreeMap<String, Instance>,
     /// Names whose value is not of the registry's form.
     pub unreadable: Vec<String>,
-    /// Whether the store answered last time it was asked. If not, the instances are those of before: still the best guess.
+    /// Whether the store answered the last request. If not, the instances are the last known ones.
     pub is_connected: bool,
-    /// Why nothing new comes any more; none while it does.
+    /// The error that has stopped the updates, or `None` while they continue.
     pub failure: Option<Error>,
 }
 
@@ -168,40 +168,40 @@ impl Discovery {
         Instances::of(self.directory.view())
     }
 
-    /// Waits until they are not what this call saw last, and gives them.
+    /// Waits until the instances have changed since the last call, and returns them.
     pub async fn changed(&mut self) -> Instances {
         Instances::of(self.directory.changed().await)
     }
 
-    /// Waits until they are as wanted.
+    /// Waits until the instances satisfy `wanted`.
     ///
     /// # Errors
-    /// Nothing new comes any more.
+    /// An error has stopped the updates.
     pub async fn wait_for(&mut self, mut wanted: impl FnMut(&Instances) -> bool) -> Result<Instances> {
         self.directory.wait_for(|view| wanted(&Instances::of(view.clone()))).await.map(Instances::of)
     }
 
-    /// The next instance in turn; none if there is none.
+    /// Returns the next instance in round-robin order, if there is any.
     #[must_use]
     pub fn next_in_turn(&self) -> Option<Instance> {
         self.at(self.turn.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Any instance, each as likely; none if there is none.
+    /// Returns a random instance, if there is any.
     #[must_use]
     pub fn any(&self) -> Option<Instance> {
         self.at(random_u64() as usize)
     }
 
-    /// The instance at a place, counted round and round; none if there is none.
+    /// The instance at a place, counted round and round, if there is one.
     fn at(&self, place: usize) -> Option<Instance> {
         let instances = self.instances().by_name;
         let place = place.checked_rem(instances.len())?;
         instances.into_values().nth(place)
     }
 
-    /// The instance that a key belongs to: the same for all who see the same instances, and when one goes, only its keys
-    /// move. None if there is none.
+    /// Maps a key to an instance, if there is any. All clients that see the same instances get the same one. When an
+    /// instance goes, only its own keys move.
     #[must_use]
     pub fn for_key(&self, key: &[u8]) -> Option<Instance> {
         let instances = self.instances().by_name;

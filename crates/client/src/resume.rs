@@ -1,7 +1,7 @@
-//! A watch that goes on: over broken connections, silent members and restarts, from the revision after the last one seen.
+//! A watch that resumes after broken connections, silent members and restarts, from the revision after the last one
+//! seen.
 //!
-//! It owns the position in the history and the connection's state; what the events mean is the recipe's. It invents
-//! nothing: when the history it needs is compacted it says so, and the recipe reads the keys anew.
+//! If the history that it needs is compacted, it reports that, and the recipe must read the keys again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,9 +13,8 @@ use tokio::time::timeout;
 use crate::error::{Error, Result, is_transient};
 use crate::store::{ANSWER_BYTES_MAX, Backoff, Range, Store, revision_of};
 
-/// Waits for a wanted change of some key of the range, at or after a revision. After a compaction or a broken connection it
-/// returns too: then the caller
-/// looks again.
+/// Waits for a wanted change of some key of the range, at or after a revision. After a compaction or a broken
+/// connection it returns too: then the caller looks again.
 pub(crate) async fn changed(store: &Store, range: Range, from: i64, wanted: impl Fn(&Event) -> bool) -> Result<()> {
     let mut watch = Resuming::new(store.patient(), range, from);
     while let Batch::Events(events) = watch.next().await? {
@@ -35,7 +34,7 @@ pub(crate) fn is_deletion(event: &Event) -> bool {
 pub(crate) enum Batch {
     /// Whole revisions, in order.
     Events(Vec<Event>),
-    /// The events from the wanted revision on are no more to be had.
+    /// The events from the wanted revision on are compacted.
     Compacted,
     /// The watch goes on over a new stream. The cluster may have been restored meanwhile, and lack what was reported.
     Resumed,
@@ -118,7 +117,7 @@ impl Resuming {
         }
     }
 
-    /// What a response adds; none if it is only about the watch itself.
+    /// What a response adds; `None` if it is only about the watch itself.
     fn read(&mut self, response: &WatchResponse) -> Result<Option<Batch>> {
         if response.canceled() {
             self.stream = None;

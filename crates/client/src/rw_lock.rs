@@ -1,7 +1,7 @@
 //! A lock that many readers or one writer hold, in the order in which they asked.
 //!
-//! Claims are `PATH/read/LEASE` and `PATH/write/LEASE`. A reader waits for the writers before it, a writer for everybody
-//! before it, so neither starves. What a lock in a store can promise is said at [`crate::Mutex`].
+//! Claims are `PATH/read/LEASE` and `PATH/write/LEASE`. A reader waits for the writers before it, a writer for
+//! everybody before it, so neither starves. What a lock in a store can promise is said at [`crate::Mutex`].
 
 use crate::claim::Claim;
 use crate::error::Result;
@@ -29,7 +29,7 @@ impl Namespace {
     /// The lock for readers and writers at a path.
     ///
     /// # Errors
-    /// A path that is none.
+    /// The path is invalid.
     pub fn rw_lock(&self, path: &str) -> Result<RwLock> {
         Ok(RwLock { namespace: self.clone(), folder: self.folder(path)? })
     }
@@ -39,7 +39,7 @@ impl RwLock {
     /// Waits until no writer holds it or asked before. Dropping the future gives the place in the queue up.
     ///
     /// # Errors
-    /// The session ends, or reads or writes here already; the store refuses.
+    /// The session ends, or reads or writes here already, or the store refuses the request.
     pub async fn read(&self, session: &Session) -> Result<Guard> {
         self.acquire(session, "read/", "write/", "write/").await
     }

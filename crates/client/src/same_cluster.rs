@@ -1,6 +1,6 @@
 //! Whether two clients speak to one cluster, however many members, proxies and names lie between.
 //!
-//! Invariant: no key is written for the question.
+//! The test writes no key.
 
 use etcd_client::LeaseGrantOptions;
 use tokio::time::timeout;
@@ -11,8 +11,8 @@ use crate::store::{Store, random_u64};
 /// How long the lease lives that is asked about, if nobody can end it, in seconds.
 const PROBE_TTL_SECONDS: i64 = 60;
 
-/// A lease decides: what one granted, the other knows only if it is the same. The clusters' IDs say too little: all that were set
-/// up by the same flags have the same one, as lone members with etcd's defaults do.
+/// Grants a lease through one client, and looks for it through the other. Cluster IDs cannot decide this, since all
+/// clusters that were set up with the same flags have the same ID.
 pub(crate) async fn is_same_cluster(one: &Store, other: &Store) -> Result<bool> {
     let granted = one.retried(|client| {
         // Another one in each try: the answer to the one before may have been lost.

@@ -1,7 +1,7 @@
-//! A semaphore: so many holders at a time, in the order in which they asked.
+//! A semaphore: admits a fixed number of holders at a time, in the order in which they asked.
 //!
-//! It owns the agreement on the number, which is stored at `PATH/limit` by whoever comes first; claims are
-//! `PATH/holders/LEASE`. Every waiter watches all holders, so it is meant for tens of waiters, not thousands.
+//! The first user stores that number at `PATH/limit`. Claims are `PATH/holders/LEASE`. Every waiter watches all
+//! holders, so the recipe suits tens of waiters, not thousands.
 
 use etcd_client::{SortOrder, Txn, TxnOp};
 
@@ -33,10 +33,11 @@ pub struct Semaphore {
 }
 
 impl Namespace {
-    /// The semaphore at a path, for so many holders.
+    /// Returns the semaphore at a path, which admits `limit` holders.
     ///
     /// # Errors
-    /// A path that is none; no holders at all; [`Error::Conflict`] if it exists for another number; no member answers.
+    /// The path is invalid, `limit` is zero, or no member answers. [`Error::Conflict`] if the semaphore exists with
+    /// another limit.
     pub async fn semaphore(&self, path: &str, limit: u32) -> Result<Semaphore> {
         if limit == 0 {
             return Err(Error::InvalidSetting("a semaphore for no holder"));
@@ -61,7 +62,7 @@ impl Semaphore {
     /// Waits for a permit. Dropping the future gives the place in the queue up.
     ///
     /// # Errors
-    /// The session ends, or holds or awaits a permit here already; the store refuses.
+    /// The session ends, or holds or awaits a permit here already, or the store refuses the request.
     pub async fn acquire(&self, session: &Session) -> Result<Guard> {
         let claim = Claim::enter(session, &self.folder, Vec::new()).await?;
         // The count in an answer knows no revisions: the keys have to come, as many as matter.

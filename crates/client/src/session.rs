@@ -1,11 +1,10 @@
-//! A session: one lease, kept alive by a task, and the clock that says until when it is certain.
+//! A session: a lease that a task keeps alive, and the deadline until which that lease certainly lives.
 //!
-//! It owns the lease and its deadline. It owns no key: claims, guards and ephemeral keys are made with it.
+//! Claims, guards and ephemeral keys attach their keys to this lease.
 //!
-//! Invariant: the store lets a lease live for its whole time from when it *executed* the last renewal, which is never
-//! before that renewal was *sent*. So a session counts from the sending, takes a margin off, and is lost before the store
-//! can give its keys to anybody else; a process that was paused sees it in its first question after waking, because
-//! questions compare the clock and wait for no task.
+//! Invariant: a session is lost before the store can give its keys to another client. The store counts the TTL from
+//! when it *executed* the last renewal. The session counts from when it *sent* that renewal, and subtracts a margin.
+//! Every check reads the clock instead of waiting for a task, so a paused process notices the loss at its first check.
 
 use std::fmt;
 use std::future::Future;
@@ -29,8 +28,8 @@ pub const TTL_DEFAULT: Duration = Duration::from_secs(10);
 /// How a session is opened.
 #[derive(Clone, Debug)]
 pub struct SessionOptions {
-    /// How long the lease lives after its last renewal. Whole seconds, rounded up; etcd gives at least its election
-    /// timeout and a half (2 s by default). Longer rides out longer outages, shorter hands over sooner.
+    /// How long the lease lives after its last renewal, rounded up to whole seconds. etcd grants at least 1.5 election
+    /// timeouts (2 s by default). A long TTL survives longer outages; a short one gives faster failover.
     pub ttl: Duration,
     /// How long before the lease can end the session counts as lost: the time that the holder has to stop. A fifth of
     /// the lease's time if none is given. It also covers clocks of different speed.
@@ -138,7 +137,7 @@ impl Session {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// One whose time is over, which none of its tasks has noticed: the process has just woken up.
+    /// Creates a session whose deadline has passed unnoticed, as after a pause of the process.
     #[cfg(test)]
     pub(crate) fn overslept(store: Store) -> Self {
         let (lease, runtime) = (Lease::new(1, TTL_DEFAULT, Instant::now()), Handle::current());
@@ -157,13 +156,14 @@ impl Session {
         self.inner.lease.ttl
     }
 
-    /// Whether nobody else can have got what this session holds. Asks the clock, waits for nothing.
+    /// Returns whether the session is certainly alive, so that no other client can have its claims. It reads only local
+    /// state and the clock.
     #[must_use]
     pub fn is_alive(&self) -> bool {
         self.loss().is_none()
     }
 
-    /// How the session ended; none while it lives.
+    /// How the session ended; `None` while it lives.
     #[must_use]
     pub fn loss(&self) -> Option<Loss> {
         let recorded = *self.inner.lease.state.borrow();
@@ -187,14 +187,15 @@ impl Session {
         }
     }
 
-    /// Waits until the session is over, and says how. Then there is the margin left to stop what it guarded.
+    /// Waits until the session is over, and returns why. After a missed renewal, the caller has the margin to stop the
+    /// guarded work.
     pub async fn lost(&self) -> Loss {
         let mut state = self.inner.lease.state.subscribe();
         let ended = state.wait_for(Option::is_some).await.ok().and_then(|loss| *loss);
         ended.unwrap_or(Loss::Closed)
     }
 
-    /// Ends the session and with it all that it holds, and reports it.
+    /// Revokes the lease, which releases everything that the session holds.
     ///
     /// # Errors
     /// The lease could not be revoked: it ends by itself within its time to live.
@@ -208,7 +209,7 @@ impl Session {
         answered.await.unwrap_or(Ok(()))
     }
 
-    /// Does something unless the session ends first.
+    /// Runs `work`, but fails if the session ends first.
     pub(crate) fn unless_lost<T>(&self, work: impl Future<Output = Result<T>>) -> impl Future<Output = Result<T>> {
         // Boxed at once: recipes hand such futures on by value through many layers, and each would hold it twice.
         let mut work = Box::pin(work);
@@ -237,7 +238,7 @@ impl Session {
         Error::SessionLost { lease: self.lease(), loss }
     }
 
-    /// Calls that repeat for as long as the caller waits.
+    /// Returns a client whose calls are retried without a time limit.
     pub(crate) fn store(&self) -> &Store {
         &self.inner.store
     }

@@ -1,7 +1,7 @@
-//! Transactions over many keys, written as if nobody else were there.
+//! Serializable transactions over many keys, with optimistic concurrency (software transactional memory).
 //!
-//! It owns the reads of an attempt: all are of one revision, and the commit compares each of them, so a transaction that
-//! commits is as if it had run alone at the moment of its commit. It holds nothing between attempts.
+//! An attempt reads all keys at one revision, and its commit checks that none of them has changed. So a committed
+//! transaction acts as if it had run alone at the moment of its commit. No locks are taken.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -65,8 +65,8 @@ impl Namespace {
         Transaction { namespace: self.clone(), attempt: Arc::default() }
     }
 
-    /// Runs a function until an attempt commits, a hundred times at the most. The function may run often: it must not do
-    /// anything but read and write by its transaction. An error of the function ends it without a write.
+    /// Runs `function` until an attempt commits, at most 100 times. Since it may run repeatedly, it must have no
+    /// effects outside its transaction. If it returns an error, nothing is written.
     ///
     /// # Errors
     /// The function's; [`Error::Contended`]; [`Error::OutcomeUnknown`] if the answer to a commit was lost.
@@ -94,10 +94,10 @@ impl Namespace {
 }
 
 impl Transaction {
-    /// The value of a key; none if it does not exist.
+    /// The value of a key; `None` if it does not exist.
     ///
     /// # Errors
-    /// A path that is none; no member answers; the store refuses.
+    /// The path is invalid, no member answers, or the store refuses the request.
     pub async fn get(&self, path: &str) -> Result<Option<Vec<u8>>> {
         let key = self.namespace.key(path)?;
         let revision = {
@@ -126,7 +126,7 @@ impl Transaction {
     /// Writes a key at the commit.
     ///
     /// # Errors
-    /// A path that is none.
+    /// The path is invalid.
     pub fn put(&self, path: &str, value: impl Into<Vec<u8>>) -> Result<()> {
         let key = self.namespace.key(path)?;
         self.attempt().writes.insert(key, Some(value.into()));
@@ -136,14 +136,14 @@ impl Transaction {
     /// Deletes a key at the commit.
     ///
     /// # Errors
-    /// A path that is none.
+    /// The path is invalid.
     pub fn delete(&self, path: &str) -> Result<()> {
         let key = self.namespace.key(path)?;
         self.attempt().writes.insert(key, None);
         Ok(())
     }
 
-    /// Writes all if all that was read is still so. What clones do after that belongs to no attempt.
+    /// Commits the writes if no key that was read has changed. Later operations on clones are not part of this attempt.
     ///
     /// # Errors
     /// The store refuses, as when there are more keys than a transaction may have (128 in etcd);

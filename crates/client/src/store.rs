@@ -1,7 +1,7 @@
-//! The calls that recipes make: each with a limit of time, repeated where repeating is safe.
+//! The calls that recipes make, with timeouts and retries.
 //!
-//! It owns what "safe" means: reads, and transactions that say themselves whether they were executed already. Anything
-//! else is tried once, and a failure on the way is [`Error::OutcomeUnknown`].
+//! Only reads and idempotent transactions are retried. Any other call is tried once, and a lost reply gives
+//! [`Error::OutcomeUnknown`].
 
 use std::future::Future;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ pub struct Options {
     pub call_timeout: Duration,
     /// How long a call that is not bound to a session is repeated before it ends as [`Error::Unavailable`].
     pub retry_for: Duration,
-    /// After how long without a word a watch is asked whether it is alive; after twice that it is opened anew.
+    /// How long a watch may be silent before it is probed. After twice this time it is reopened.
     pub watch_probe_interval: Duration,
 }
 
@@ -56,7 +56,7 @@ impl Store {
         self.client.clone()
     }
 
-    /// The same, repeating for ever: for calls that end with something else, as with a session.
+    /// Returns a copy that retries without a time limit, for calls that the end of a session cancels.
     pub(crate) fn patient(&self) -> Self {
         let options = Options { retry_for: Duration::MAX, ..self.options.clone() };
         Self { client: self.client.clone(), options }
@@ -157,7 +157,7 @@ fn no_answer() -> etcd_client::Error {
     etcd_client::Error::IoError(std::io::Error::new(std::io::ErrorKind::TimedOut, "no answer in time"))
 }
 
-/// The revision in a header; 0 in the header that no server leaves out.
+/// Returns the revision in a header, or 0 if the header is missing.
 pub(crate) fn revision_of(header: Option<&etcd_client::ResponseHeader>) -> i64 {
     header.map_or(0, etcd_client::ResponseHeader::revision)
 }
@@ -166,7 +166,7 @@ pub(crate) fn revision_of(header: Option<&etcd_client::ResponseHeader>) -> i64 {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Range {
     pub(crate) first: Vec<u8>,
-    /// The first key behind the range; none for one key.
+    /// The first key behind the range; `None` for one key.
     pub(crate) end: Option<Vec<u8>>,
 }
 

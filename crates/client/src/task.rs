@@ -1,6 +1,6 @@
 //! Tasks that work for a recipe in the background, and end with it.
 //!
-//! It owns their end, not their work.
+//! Dropping a task's handle aborts the task.
 
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -8,7 +8,8 @@ use tokio::task::AbortHandle;
 
 use crate::error::{Error, Result};
 
-/// A task that is aborted when this is dropped. As a struct's first field, it is aborted before the other fields are dropped.
+/// A task that is aborted when this is dropped. As a struct's first field, it is aborted before the other fields are
+/// dropped.
 pub(crate) struct Task(AbortHandle);
 
 impl Task {
@@ -31,7 +32,7 @@ impl Drop for Task {
     }
 }
 
-/// The newest value that a task has sent; waits for one that was not given yet.
+/// Waits for a value that this receiver has not seen, and returns the newest one.
 pub(crate) async fn newest<T: Clone>(sent: &mut watch::Receiver<Option<T>>) -> Result<T> {
     loop {
         sent.changed().await.map_err(|_| Error::Stopped)?;

@@ -1,6 +1,6 @@
 //! The parts of transactions that many recipes use, and the keys in their answers.
 //!
-//! It owns no call: [`crate::store`] sends them.
+//! [`crate::store`] sends the transactions.
 
 use etcd_client::{Compare, CompareOp, GetOptions, KeyValue, SortOrder, SortTarget, TxnOp, TxnOpResponse, TxnResponse};
 
@@ -27,7 +27,7 @@ pub(crate) fn by_creation(order: SortOrder) -> GetOptions {
     GetOptions::new().with_prefix().with_keys_only().with_sort(SortTarget::Create, order)
 }
 
-/// The keys that an operation found; none if it was no read.
+/// The keys that an operation found; `None` if it was no read.
 pub(crate) fn found(answer: TxnOpResponse) -> Option<Vec<KeyValue>> {
     match answer {
         TxnOpResponse::Get(mut got) => Some(got.take_kvs()),
@@ -35,7 +35,7 @@ pub(crate) fn found(answer: TxnOpResponse) -> Option<Vec<KeyValue>> {
     }
 }
 
-/// The same of a transaction's first operation.
+/// Returns the keys that a transaction's first operation found.
 pub(crate) fn found_first(response: &TxnResponse) -> Option<Vec<KeyValue>> {
     response.op_responses().into_iter().next().and_then(found)
 }

@@ -1,4 +1,4 @@
-//! The other locks, barriers and queues: who gets in, and what happens to those who go without a word.
+//! Tests the other locks, barriers and queues: who is admitted, and what happens when a participant vanishes.
 
 mod common;
 
@@ -260,8 +260,8 @@ async fn jobs_of_earlier_versions_keep_their_order(kind: Kind) {
     }
 }
 
-/// The store sorts all jobs for each one that is taken while a job of an earlier version is among them, and must not otherwise. Its
-/// processor time tells, which does not depend on what else the machine does.
+/// The store sorts all jobs for each one that is taken while a job of an earlier version is among them, and must not
+/// otherwise. Its processor time tells, which does not depend on what else the machine does.
 async fn a_job_is_found_without_sorting_the_others(kind: Kind) {
     let cluster = Cluster::start(kind, 1).await;
     let (namespace, mut client) = (cluster.namespace().await, cluster.client().await);
@@ -305,8 +305,8 @@ async fn a_job_of_a_partitioned_taker_is_anothers(kind: Kind) {
     assert_eq!(value(&client, "app/result").await.as_deref(), Some("near"));
 }
 
-/// A worker is cut off, its lease is revoked, and another worker does the job. The first one finds its item gone, which also
-/// happens when its own earlier try succeeded. Only the state of the lease tells the two cases apart.
+/// A worker is cut off, its lease is revoked, and another worker does the job. The first one finds its item gone, which
+/// also happens when its own earlier try succeeded. Only the state of the lease tells the two cases apart.
 async fn a_job_that_another_did_is_not_reported_as_done(kind: Kind) {
     let cluster = Cluster::start(kind, 1).await;
     let proxy = Proxy::to(&cluster.members[0].address).await;

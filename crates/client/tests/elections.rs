@@ -1,4 +1,5 @@
-//! Elections: one leader at a time, who comes back, in the order of candidacy, and together with another language.
+//! Tests elections: one leader at a time, the order of candidates, recovery after a loss, and clients in another
+//! language.
 
 mod common;
 

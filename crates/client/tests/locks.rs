@@ -1,4 +1,5 @@
-//! Sessions and locks: order, fences, and what a holder learns when, under partition, pause, expiry and another language.
+//! Sessions and locks: order, fences, and what a holder learns when, under partition, pause, expiry and another
+//! language.
 
 mod common;
 
@@ -133,8 +134,8 @@ async fn a_short_cut_ends_no_session(kind: Kind) {
     held.put("data", "1").await.unwrap();
 }
 
-/// A server may end a connection that asks too much. The client library reports that as an exhausted resource, like a refusal
-/// by the store. Only the refusal is final; a failure of the transport is retried.
+/// A server may end a connection that asks too much. The client library reports that as an exhausted resource, like a
+/// refusal by the store. Only the refusal is final; a failure of the transport is retried.
 async fn a_client_that_is_turned_away_comes_again(kind: Kind) {
     let cluster = Cluster::start(kind, 1).await;
     let proxy = Proxy::to(&cluster.members[0].address).await;

@@ -176,8 +176,8 @@ async fn an_observer_from_a_compacted_revision_starts_with_the_state(kind: Kind)
     assert_eq!(next(&mut observer).await, "d/b=2");
 }
 
-/// After a cut, all cancelled calls reach the server together with their cancellations. The HTTP/2 library takes too many of
-/// them for an attack and ends the connection, with all its watches; the server's bound is 4,096.
+/// After a cut, all cancelled calls reach the server together with their cancellations. The HTTP/2 library takes too
+/// many of them for an attack and ends the connection, with all its watches; the server's bound is 4,096.
 async fn calls_given_up_in_a_cut_cost_no_watch(kind: Kind) {
     let cluster = Cluster::start(kind, 1).await;
     let proxy = Proxy::to(&cluster.members[0].address).await;

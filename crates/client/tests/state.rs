@@ -1,4 +1,4 @@
-//! What keeps state: transactions, mirrors, membership, a leader's configuration, the cluster's health.
+//! Tests the recipes that keep state: transactions, mirrors, membership, a leader's configuration, and health.
 
 mod common;
 
@@ -142,7 +142,8 @@ async fn a_mirror_is_kept_equal(kind: Kind) {
     assert_eq!(value(&to, "app/copy/other").await.as_deref(), Some("1"));
 }
 
-/// One path lies inside the other. An exact mirror deletes what it did not copy, so it must write nothing into its source.
+/// One path lies inside the other. An exact mirror deletes what it did not copy, so it must write nothing into its
+/// source.
 async fn a_mirror_leaves_its_source_alone(kind: Kind) {
     let cluster = Cluster::start(kind, 1).await;
     // Two connections do not show that they lead to one cluster.
@@ -177,7 +178,8 @@ async fn a_mirror_leaves_its_source_alone(kind: Kind) {
     assert_eq!(keys(&other.client().await, "app/").await, keys(&client, "app/").await);
 }
 
-/// A request of more than one and a half mebibytes is refused, however few its keys, and less where the members were told so.
+/// A request of more than one and a half mebibytes is refused, however few its keys, and less where the members were
+/// told so.
 async fn a_mirror_weighs_what_it_writes(kind: Kind) {
     let source = Cluster::start(kind, 1).await;
     let mut client = source.client().await;

@@ -1,7 +1,6 @@
-//! What a backend file holds beside the records: of a checkpoint, into buckets, and back.
+//! Converts between our checkpoint and the buckets of a backend file that hold everything but the records.
 //!
-//! Owns which pairs there are in the small buckets. Invariant: pairs come in the order of their keys; what is read was
-//! understood whole, or refused.
+//! Pairs are produced in key order. A pair that cannot be decoded fails the whole read.
 
 use crate::bbolt::{FileError, Reader};
 use crate::messages::Lease;
@@ -17,21 +16,21 @@ use quorate_store::v2::Replay;
 use std::collections::BTreeMap;
 use thiserror::Error;
 
-/// Why a file's contents can't be taken.
+/// Why a file's contents cannot be imported.
 #[derive(Debug, Error)]
 pub enum ContentError {
     /// The file is broken.
     #[error(transparent)]
     File(#[from] FileError),
-    /// A pair means nothing.
+    /// A pair cannot be decoded.
     #[error("bucket {bucket}: {what}")]
     Pair {
-        /// Where.
+        /// The bucket that holds the pair.
         bucket: &'static str,
         /// What was found.
         what: String,
     },
-    /// Our own disk refused.
+    /// Writing the new store failed.
     #[error(transparent)]
     Disk(#[from] quorate_store::error::DiskError),
 }
@@ -43,12 +42,14 @@ pub(crate) fn refused<T>(bucket: &'static str, what: impl Into<String>) -> Resul
 /// Everything but the records.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Content {
-    /// The file's state in the form of our store, without the revision, which only the records tell. A file of 3.4 has no term
-    /// and no voters. `auth` is `None` if there were never users or roles; `v2` if nobody used it, or the file is etcd's.
+    /// The file's state in the form of our store, without the revision, which only the records tell. A file of 3.4 has
+    /// no term and no voters. `auth` is `None` if there were never users or roles; `v2` if nobody used it, or the file
+    /// is etcd's.
     ///
-    /// The compact revision is as etcd has it once it runs: what was asked for counts at once; -1: never compacted.
+    /// The compact revision includes a compaction that is only scheduled, as etcd's does after a start. It is -1 if
+    /// there was none.
     pub checkpoint: Checkpoint,
-    /// The form of the file; empty: before 3.6.
+    /// The file's storage version, which is empty before etcd 3.6.
     pub storage_version: String,
 }
 
@@ -56,7 +57,7 @@ pub struct Content {
 pub(crate) type SmallBucket = BTreeMap<Vec<u8>, Vec<u8>>;
 
 impl Content {
-    /// Of a file.
+    /// Reads everything but the records from a file.
     pub fn read(reader: &Reader) -> Result<Self, ContentError> {
         let mut content = Self::default();
         for bucket in reader.buckets()? {

@@ -1,7 +1,7 @@
-//! Our store at one moment as a backend file, piece by piece.
+//! Streams one moment of our store as a backend file, and computes its SHA-256.
 //!
-//! Owns the order of buckets and the file's SHA-256. Does not own where pieces go. Invariant: two passes over the records
-//! (lengths, then bytes) and no more memory than a few pages, the leases, and one block of a segment.
+//! The export makes two passes over the records: one for their lengths, and one for their bytes. It keeps only a few
+//! pages, the leases and one block of a segment in memory.
 
 use crate::bbolt::{BucketPairs, Layout, Measure, Writer};
 use crate::content::{lease_pair, small_bucket};
@@ -81,7 +81,7 @@ impl BucketPairs for Source {
     }
 }
 
-/// A file on its way out.
+/// An export in progress.
 pub struct Export {
     layout: Layout,
     writer: Writer<Source>,
@@ -90,7 +90,7 @@ pub struct Export {
 }
 
 impl Export {
-    /// The file of a moment. Reads all lengths: not on a thread that others wait for.
+    /// Starts an export. It reads the lengths of all records, so call it on a thread that may block.
     pub fn new(moment: &Moment) -> Result<Self, DiskError> {
         let checkpoint = moment.checkpoint();
         let has_v2 = checkpoint.v2.as_ref().is_some_and(is_used);
@@ -146,7 +146,7 @@ impl Export {
         Ok(piece)
     }
 
-    /// The SHA-256 of all pieces, which stands behind the file.
+    /// Returns the SHA-256 of all pieces, which the caller appends to the file.
     pub fn sum(self) -> [u8; SUM_BYTES] {
         self.sum.finalize().into()
     }

@@ -1,7 +1,7 @@
 //! HashKV of a file, as a server that ran on it would answer.
 //!
-//! The rules are those of the store's own HashKV. What counts of the compacted part needs to know the newest version of
-//! each key, so that part alone costs memory per key. Invariant: one pass for that, one for the sum.
+//! The rules are those of the store's own HashKV. A first pass finds the newest version of each key in the compacted
+//! part, which takes memory for each such key. A second pass computes the hash.
 
 use crate::bbolt::Reader;
 use crate::content::{Content, ContentError, refused};
@@ -19,17 +19,17 @@ pub struct FileHash {
     pub hash: u32,
     /// The revision hashed.
     pub hash_revision: i64,
-    /// -1: never compacted.
+    /// The revision of the last compaction, or -1 if there was none.
     pub compact_revision: i64,
 }
 
 /// Why there is no hash.
 #[derive(Debug, thiserror::Error)]
 pub enum HashError {
-    /// Below the compact revision.
+    /// The requested revision is compacted.
     #[error("mvcc: required revision has been compacted")]
     Compacted,
-    /// Above the newest one.
+    /// The requested revision is newer than the file.
     #[error("mvcc: required revision is a future revision")]
     Future,
     /// The file is broken.

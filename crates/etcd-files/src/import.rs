@@ -1,6 +1,6 @@
-//! The records of a backend file into a new store of ours.
+//! Copies the records of a backend file into a new store.
 //!
-//! Owns the way of one record. Invariant: every record of the file that holds a key arrives, in order, or nothing is made.
+//! Invariant: every record that has a key is copied, in order, or the import fails.
 
 use crate::bbolt::Reader;
 use crate::content::{ContentError, refused};
@@ -12,10 +12,10 @@ use quorate_store::store::seed::StoreSeed;
 /// Records between two reports of progress.
 const PROGRESS_RECORDS: u64 = 10_000;
 
-/// What was taken.
+/// A summary of the copied records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Taken {
-    /// Records.
+    /// Number of records.
     pub records: u64,
     /// The newest revision that the file names.
     pub revision: i64,
@@ -23,7 +23,8 @@ pub struct Taken {
     pub bump_marker: i64,
 }
 
-/// Tells all records of a file in order: the key in the bucket, its revision, whether it is a deletion, and the value.
+/// Visits all records of a file in order. The callback gets the bucket's key, the revision, whether it is a deletion,
+/// and the value.
 pub(crate) fn each_record(
     reader: &Reader,
     mut each: impl FnMut(&[u8], Revision, bool, &[u8]) -> Result<(), ContentError>,

@@ -1,8 +1,8 @@
-//! etcd's backend file (bbolt): written from our store, so that etcd's tools understand our backups, and read into it.
+//! Reads and writes etcd's files. Our snapshots are etcd's backend file (bbolt), so etcd's tools understand them.
+//! Imports also read etcd's log and v2 snapshots.
 //!
-//! Owns the file's pages, the buckets in them and what they mean. Does not own where files lie, nor our own formats.
-//! Invariant: a file from outside is only bytes until it was checked: nothing here panics, loops or takes memory beyond a
-//! named bound because of what a file says.
+//! The caller opens the files. Invariant: no file's content makes this crate panic, loop forever, or take memory beyond
+//! a named bound.
 
 pub mod bbolt;
 pub mod content;

@@ -1,6 +1,6 @@
-//! etcd's inner messages, as far as files hold them: leases, records of its log, the entries in them.
+//! The internal protobuf messages in etcd's files: leases, log records and entries.
 //!
-//! Owns field numbers. Not here: etcd's public messages (`quorate_proto`).
+//! etcd's public messages are in `quorate_proto`.
 
 use quorate_proto::etcdserverpb::{
     AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest,
@@ -71,7 +71,7 @@ pub(crate) struct HardState {
     pub(crate) commit: u64,
 }
 
-/// Where a snapshot stands that the log goes on behind.
+/// The position of a snapshot, after which the log continues.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(crate) struct WalSnapshot {
     #[prost(uint64, tag = "1")]
@@ -114,7 +114,8 @@ pub(crate) struct SnapshotMetadata {
     pub(crate) index: u64,
 }
 
-/// An entry of the v2 API. etcd writes every field that can't be missing, so that no other request passes for one.
+/// A request of the v2 API in an entry. etcd always writes its required fields, so no other request can be mistaken for
+/// one.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct V2Request {
     #[prost(bytes = "bytes", tag = "2")]
@@ -141,7 +142,7 @@ pub(crate) struct V2Request {
     pub(crate) refresh: Option<bool>,
 }
 
-/// Who asked.
+/// The header of a request, which names its user.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct RequestHeader {
     #[prost(uint64, tag = "1")]
@@ -152,7 +153,7 @@ pub(crate) struct RequestHeader {
     pub(crate) auth_revision: u64,
 }
 
-/// What an entry asks for; what changes nothing that is taken over is left out.
+/// The request in an entry. Kinds that do not affect the imported data are left out.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct InternalRequest {
     #[prost(message, optional, tag = "4")]

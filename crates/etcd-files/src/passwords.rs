@@ -1,7 +1,8 @@
-//! Passwords in the log of etcd 3.4: it holds them as they were typed, and each member hashed them when it applied the entry.
+//! Hashes the passwords in the log of etcd 3.4, which stores them in plain text and hashes them when it applies the
+//! entry.
 //!
-//! Invariant: every import of one log gives the same hash, since the members that are made of it must agree byte for byte;
-//! the salt tells nothing of the password.
+//! Invariants: every import of one log gives the same hash, since the resulting members must agree byte for byte. The
+//! salt reveals nothing about the password.
 
 use crate::messages::RequestHeader;
 use base64::Engine;
@@ -12,7 +13,7 @@ use sha2::{Digest, Sha256};
 const COST: u32 = 10;
 const SALT_BYTES: usize = 16;
 
-/// The hash that goes with a request: the one it has or, of a request that has a password only, a new one.
+/// Returns the request's hash, or computes one if the request has only a plain password.
 pub(crate) fn hashed(hashed_password: String, password: &str, name: &str, header: Option<&RequestHeader>) -> String {
     if !hashed_password.is_empty() || password.is_empty() {
         return hashed_password;

@@ -1,7 +1,7 @@
 //! The buckets of etcd's backend, and the forms of keys and values in them.
 //!
-//! Owns one pair at a time. Does not own which pairs there are (`content`). Invariant: what is written here is what etcd
-//! 3.7 reads; what is read may be etcd's of 3.4 and later. docs/formats.md has the table.
+//! This file encodes and decodes single pairs; `content` decides which pairs a bucket has. It writes the format of etcd
+//! 3.7, and reads those of 3.4 and later. docs/formats.md has the table.
 
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::ConfState;
@@ -26,7 +26,7 @@ pub const LEASE: &str = "lease";
 pub const MEMBERS: &str = "members";
 /// Ids of members that were removed.
 pub const MEMBERS_REMOVED: &str = "members_removed";
-/// Where the log and compaction stand.
+/// The bucket with the applied index and the state of compaction.
 pub const META: &str = "meta";
 
 /// The tree of the v2 API: our own, which etcd passes over.
@@ -48,13 +48,13 @@ pub const STORAGE_VERSION: &str = "storageVersion";
 pub const SCHEDULED_COMPACT: &str = "scheduledCompactRev";
 /// The compaction that was done last.
 pub const FINISHED_COMPACT: &str = "finishedCompactRev";
-/// In the bucket of the cluster.
+/// The key of the cluster's version, in the bucket `cluster`.
 pub const CLUSTER_VERSION: &str = "clusterVersion";
-/// In the bucket of the cluster.
+/// The key of a downgrade in progress, in the bucket `cluster`.
 pub const DOWNGRADE: &str = "downgrade";
-/// In the bucket of authentication.
+/// The key that says whether authentication is on, in the bucket `auth`.
 pub const AUTH_ENABLED: &str = "authEnabled";
-/// In the bucket of authentication.
+/// The key of the revision of users and roles, in the bucket `auth`.
 pub const AUTH_REVISION: &str = "authRevision";
 /// A value of [`AUTH_ENABLED`].
 pub const AUTH_IS_ENABLED: &[u8] = &[1];
@@ -63,13 +63,13 @@ pub const AUTH_IS_DISABLED: &[u8] = &[0];
 /// The value of a removed member.
 pub const REMOVED: &str = "removed";
 
-/// The form that is written.
+/// The storage version of the files that this crate writes.
 pub const STORAGE_VERSION_WRITTEN: &str = "3.7.0";
 
 /// Length of a revision's key; a deletion's is one longer, bytes.
 const REVISION_BYTES: usize = 17;
 
-/// The revision that a key of the `key` bucket (or a value of `meta`) is, and whether it marks a deletion.
+/// Parses a key of the `key` bucket, or a value of `meta`, into its revision and whether it marks a deletion.
 pub fn parse_revision(key: &[u8]) -> Option<(Revision, bool)> {
     let deletion = match key.len() {
         REVISION_BYTES => false,
@@ -171,7 +171,7 @@ pub fn downgrade_json(target_version: &str) -> Vec<u8> {
     serde_json::to_vec(&downgrade).expect("a map with names as keys")
 }
 
-/// The version that a cluster goes down to; `None`: it does not, or the value cannot be read.
+/// Returns the target version of a downgrade, or `None` if there is none or the value is invalid.
 pub fn parse_downgrade(json: &[u8]) -> Option<String> {
     let downgrade: DowngradeJson = serde_json::from_slice(json).ok()?;
     downgrade.enabled.then_some(downgrade.target_version)

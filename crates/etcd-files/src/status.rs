@@ -1,7 +1,7 @@
 //! What `snapshot status` says of a file.
 //!
-//! Invariant: the numbers are etcdutl's: a CRC-32C over every bucket's name and pairs, the newest revision, the keys that
-//! exist at it.
+//! Invariant: the numbers are etcdutl's: a CRC-32C over every bucket's name and pairs, the newest revision, the keys
+//! that exist at it.
 
 use crate::bbolt::Reader;
 use crate::content::{ContentError, refused};
@@ -13,7 +13,7 @@ use std::collections::HashSet;
 /// A file's figures.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
-    /// Of everything in it.
+    /// The CRC-32C of all buckets.
     pub hash: u32,
     /// The newest revision.
     pub revision: i64,
@@ -21,7 +21,7 @@ pub struct Status {
     pub total_keys: usize,
     /// Length of the database, bytes.
     pub total_bytes: u64,
-    /// The form of the file; empty: before 3.6.
+    /// The file's storage version, which is empty before etcd 3.6.
     pub version: String,
 }
 

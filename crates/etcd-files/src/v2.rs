@@ -1,8 +1,7 @@
-//! The v2 keys of a real etcd: its snapshot files (`.snap`) and what its log asks for behind them.
+//! Rebuilds the v2 tree of an etcd from its snapshot file (`.snap`) and the log entries after it.
 //!
-//! Owns the formats. Does not own what a change does (`quorate_store::v2`). Invariant: the tree that comes out has the
-//! nodes, the times to live and the indexes that etcd's would have had after its next start; nothing that a checksum does
-//! not cover is used.
+//! `quorate_store::v2` applies the changes. Invariants: the tree has the nodes, TTLs and indexes that etcd's would have
+//! after its next start. Only data that a checksum covers is used.
 
 pub(crate) mod bucket;
 mod snapshot;
@@ -16,8 +15,8 @@ use quorate_proto::quoratepb::V2Record;
 use quorate_store::v2::Replay;
 use step::Members;
 
-/// The tree as a snapshot has it, with the steps of the log behind it. `now_ns` (since 1970) is what the events of the
-/// history count their times to live from, for want of the time at which they happened.
+/// Applies `steps` to the snapshot's tree. The log does not say when events happened, so their TTLs count from `now_ns`
+/// (since 1970).
 pub fn tree(snapshot: Snapshot, steps: impl IntoIterator<Item = Step>, now_ns: i64) -> V2Record {
     let Snapshot { record, members, removed, .. } = snapshot;
     let mut members = Members { present: members, removed };

@@ -1,7 +1,7 @@
 //! Reads a real etcd's write-ahead log: the entries that its data file does not hold yet.
 //!
-//! Owns the format of that log (length-prefixed records with a running CRC-32C). Does not own what entries do. Invariant:
-//! every byte that is used was covered by a checksum; a torn end is told from damage as etcd does it (a sector of zeros).
+//! The log consists of length-prefixed records with a running CRC-32C. Only bytes that a checksum covers are used. As
+//! in etcd, a sector of zeros distinguishes a torn last write from damage.
 
 use crate::messages::{Entry, HardState, InternalRequest, WalRecord, WalSnapshot};
 use crate::passwords::hashed;
@@ -39,47 +39,47 @@ pub enum WalError {
     Io {
         /// The file.
         path: String,
-        /// Its word.
+        /// The operating system's error.
         source: std::io::Error,
     },
-    /// It is broken.
+    /// A file of the log is corrupt.
     #[error("{path}: corrupt at offset {offset}: {what}")]
     Corrupt {
         /// The file.
         path: String,
-        /// Where.
+        /// The byte offset of the damage.
         offset: u64,
         /// What was found.
         what: String,
     },
-    /// It does not go on where the data file ends.
+    /// Entries are missing between the end of the data file and the start of the log.
     #[error(
         "the log begins at entry {first}, but the data file ends at entry {applied}: files of the log are missing. Take a \
          snapshot of the running cluster (etcdctl snapshot save) and restore that"
     )]
     Gap {
-        /// Of the data file.
+        /// Index of the data file's last entry.
         applied: u64,
-        /// In the log.
+        /// Index of the log's first entry.
         first: u64,
     },
-    /// It ends before the data file does, though everything is in the log first.
+    /// The log ends before the data file does. etcd writes the log first, so its end must be missing.
     #[error(
         "the log ends at entry {last}, but the data file holds entry {applied}: the end of the log is missing, and with it writes that were \
          acknowledged. If its files lie elsewhere, name their folder (--etcd-wal-dir). If they are lost, `utl snapshot restore \
          member/snap/db --skip-hash-check` takes the data file alone"
     )]
     Short {
-        /// Of the data file.
+        /// Index of the data file's last entry.
         applied: u64,
-        /// In the log; 0: none.
+        /// Index of the log's last entry; 0 if it has none.
         last: u64,
     },
 }
 
 /// A file of the log.
 pub struct WalFile {
-    /// For messages.
+    /// The file's path, for error messages.
     pub path: String,
     /// The file.
     pub file: Arc<dyn DiskFile>,
@@ -88,18 +88,18 @@ pub struct WalFile {
 /// An entry that the data file does not hold.
 #[derive(Clone, Debug, PartialEq)]
 pub struct WalEntry {
-    /// Its place.
+    /// The entry's index.
     pub index: u64,
     /// Its term.
     pub term: u64,
-    /// What it asks for, as our own log would; `None`: nothing that is taken over.
+    /// The entry's commands in the format of our log, or `None` if it does not affect the imported data.
     pub batch: Option<Bytes>,
 }
 
-/// What was read.
+/// The part of the log that the data file lacks.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct WalTail {
-    /// In order, without gaps; the first one follows the data file's.
+    /// The entries after the data file's last one, in order and without gaps.
     pub entries: Vec<WalEntry>,
     /// The changes of the v2 tree after the v2 snapshot; `None`: a part is missing.
     pub v2_steps: Option<Vec<Step>>,
@@ -111,7 +111,7 @@ pub struct WalTail {
     pub term: u64,
 }
 
-/// Reads a log's files, oldest first, for what lies behind entry `applied` and, for the v2 tree, behind `v2_applied`.
+/// Reads the entries after `applied`, and the v2 changes after `v2_applied`. `files` must be sorted oldest first.
 pub fn read_tail(files: &[WalFile], applied: u64, v2_applied: u64) -> Result<WalTail, WalError> {
     let start = applied.min(v2_applied);
     let mut log = Log { start, applied, entries: Vec::new(), last: 0, state: HardState::default(), crc: 0 };
@@ -272,8 +272,8 @@ fn lengths(head: u64) -> (u64, u64) {
     (record_bytes, record_bytes.saturating_add(padding_bytes))
 }
 
-/// Whether two records in a row lie within what is said to be one: then it is not that one that was cut in a crash, but its length
-/// that was changed. Each one's checksum goes on from that of the one before.
+/// Whether two records in a row lie within what is said to be one: then it is not that one that was cut in a crash, but
+/// its length that was changed. Each one's checksum goes on from that of the one before.
 fn hides_records(data: &[u8]) -> bool {
     let record_at = |at: usize| {
         let head = u64::from_le_bytes(*data.get(at..)?.first_chunk()?);

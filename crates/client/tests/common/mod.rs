@@ -19,8 +19,8 @@ use quorate_client::{Change, Error, Namespace, Options, Session, SessionOptions,
 /// Longer than anything here takes on a slow machine.
 pub const LIMIT: Duration = Duration::from_secs(40);
 
-/// How long a session lives after its last renewal whose end, or whose renewal, a test waits for. It is renewed after two
-/// seconds and lost after 4.8: a machine that stands still in between ends none.
+/// How long a session lives after its last renewal whose end, or whose renewal, a test waits for. It is renewed after
+/// two seconds and lost after 4.8: a machine that stands still in between ends none.
 pub const TTL: Duration = Duration::from_secs(6);
 
 /// Which program serves.
@@ -129,8 +129,8 @@ pub struct Cluster {
 static FOLDERS: AtomicU32 = AtomicU32::new(0);
 static ADDRESSES: AtomicU32 = AtomicU32::new(0);
 
-/// host:port that nobody else uses: a loopback address of this process alone, so that no outgoing connection takes the port
-/// while the member is down, and a port that the kernel chose.
+/// host:port that nobody else uses: a loopback address of this process alone, so that no outgoing connection takes the
+/// port while the member is down, and a port that the kernel chose.
 fn free_address() -> String {
     let (process, number) = (std::process::id(), ADDRESSES.fetch_add(1, Ordering::Relaxed));
     let host = format!("127.{}.{}.{}", 1 + (process >> 8) % 200, process % 256, 1 + number % 250);

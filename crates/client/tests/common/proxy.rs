@@ -1,5 +1,6 @@
-//! A TCP proxy between a client and a member, which lets pass, pauses (a partition: nothing is lost and nothing arrives),
-//! cuts (connections end, new ones are closed) or turns away (new ones end as a server ends one that it finds too busy).
+//! A TCP proxy between a client and a member, which lets pass, pauses (a partition: nothing is lost and nothing
+//! arrives), cuts (connections end, new ones are closed) or turns away (new ones end as a server ends one that it finds
+//! too busy).
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};

@@ -1,7 +1,7 @@
 //! Every recipe under every fault, on both servers, each as a test of its own: `semaphore::pause::etcd`.
 //!
-//! It owns the two tables. A fault strikes one cluster with all recipes on it at the same time: whichever test comes first
-//! plays that out, the others ask how their recipe fared. What a fault does is in `stage`, what must hold in `recipes`.
+//! Each fault strikes one cluster that runs all recipes at once. The first test of a fault runs it, and the others look
+//! up their recipe's result. `stage` has the faults, and `recipes` the guarantees.
 
 #[path = "../common/mod.rs"]
 mod common;

@@ -1,5 +1,5 @@
-//! What each recipe promises, as a story with a fault in its middle: both sides set it up, the near side goes on while the
-//! fault lasts, and afterwards it works for both and nobody has broken the promise.
+//! What each recipe promises, as a story with a fault in its middle: both sides set it up, the near side goes on while
+//! the fault lasts, and afterwards it works for both and nobody has broken the promise.
 
 use std::time::Duration;
 

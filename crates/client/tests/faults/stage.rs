@@ -1,8 +1,8 @@
 //! The stage: a cluster of three, a near side that nothing happens to, and a far host that most faults strike.
 //!
-//! It owns what each fault is, and when it strikes: after every recipe is set up, and until each has done what it does
-//! meanwhile. The far host is a process as far as recipes can tell: one thread, and connections of its own that go through a
-//! proxy to each member. It is paused by holding that thread, while its sockets take what comes, as SIGSTOP does.
+//! A fault strikes after every recipe is set up, and lasts until each has done its work for that phase. The far host
+//! stands for a separate process: it has one thread, and its own connections through a proxy to each member. A pause
+//! blocks that thread while its sockets keep receiving, as under SIGSTOP.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -107,7 +107,8 @@ pub(crate) async fn play(
     failures
 }
 
-/// Ends all leases of the far host, which are those with its time to live, by the command that ends them when it is over.
+/// Ends all leases of the far host, which are those with its time to live, by the command that ends them when it is
+/// over.
 async fn end_leases(cluster: &Cluster) {
     let client = Client::connect([&cluster.members[0].address], None).await.expect("a client");
     // This member has applied every grant that was answered.

@@ -1,4 +1,4 @@
-//! A copy of a file without its unused pages.
+//! Copies a file without its unused pages.
 
 use super::{BucketPairs, FileError, Measure, Pairs, Reader, Writer};
 use bytes::Bytes;

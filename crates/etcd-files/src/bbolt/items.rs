@@ -15,7 +15,7 @@ pub enum FileError {
     /// Not a file of this kind at all: neither meta page is valid.
     #[error("invalid database")]
     NotADatabase,
-    /// It is broken.
+    /// A page is corrupt.
     #[error("page {page}: {what}")]
     Corrupt {
         /// The number of the damaged page.
@@ -86,7 +86,7 @@ impl Page {
         self.head.count.into()
     }
 
-    /// The number of further places that it takes in the file.
+    /// Returns the number of overflow pages that follow this page.
     pub fn overflow(&self) -> u64 {
         self.head.overflow.into()
     }

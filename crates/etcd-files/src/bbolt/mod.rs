@@ -1,6 +1,6 @@
 //! bbolt's file format: pages, trees of pages, buckets.
 //!
-//! Knows nothing of etcd. Invariant: what `Writer` writes is what `Reader` reads, and what bbolt's own check accepts.
+//! This module knows nothing of etcd. Invariant: `Reader` and bbolt's own check accept every file that `Writer` writes.
 
 mod compact;
 mod items;

@@ -1,29 +1,29 @@
-//! The bytes of pages.
+//! The binary layout of pages.
 //!
-//! All numbers little-endian. A page is a head of 16 bytes and elements; pages that are too large for one place of the
-//! file take the places that follow (`overflow`). docs/formats.md says where the format is described.
+//! All numbers are little-endian. A page has a head of 16 bytes, followed by elements. A page that exceeds the page
+//! size continues in the following pages (`overflow`). docs/formats.md says where the format is described.
 
 /// The size of a page in files that are written here, bytes.
 pub const PAGE_BYTES: usize = 4096;
-/// Head of a page.
+/// Size of a page's head.
 pub(super) const HEAD_BYTES: usize = 16;
-/// Element of a branch or leaf page, without its key and value.
+/// Size of an element of a branch or leaf page, without its key and value.
 pub(super) const ELEMENT_BYTES: usize = 16;
-/// The head of a bucket in its parent's value.
+/// Size of a bucket's head in its parent's value.
 pub(super) const BUCKET_BYTES: usize = 16;
-/// What a meta page holds behind its head.
+/// Size of a meta page's fields after its head.
 pub(super) const META_BYTES: usize = 64;
 
 pub(super) const FLAG_BRANCH: u16 = 0x01;
 pub(super) const FLAG_LEAF: u16 = 0x02;
 pub(super) const FLAG_META: u16 = 0x04;
 pub(super) const FLAG_FREELIST: u16 = 0x10;
-/// A leaf element whose value is a bucket.
+/// The flag of a leaf element whose value is a bucket.
 pub(super) const ELEMENT_IS_BUCKET: u32 = 0x01;
 
 pub(super) const MAGIC: u32 = 0xed0c_daed;
 pub(super) const VERSION: u32 = 2;
-/// The place of a freelist that is not stored.
+/// The page number which says that no freelist is stored.
 pub(super) const NO_FREELIST: u64 = u64::MAX;
 /// The count of a freelist that is too long for the head.
 pub(super) const COUNT_ELSEWHERE: u16 = 0xffff;
@@ -45,7 +45,7 @@ impl Head {
         out.extend_from_slice(&self.overflow.to_le_bytes());
     }
 
-    /// `None`: fewer bytes than a head.
+    /// Parses a head. Returns `None` if `bytes` is too short.
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
         Some(Self {
             id: u64_at(bytes, 0)?,
@@ -63,13 +63,13 @@ pub(super) struct Meta {
     /// Root page of the tree of buckets.
     pub(super) root: u64,
     pub(super) freelist: u64,
-    /// Pages of the file.
+    /// Number of pages in the file.
     pub(super) pages: u64,
     pub(super) transaction: u64,
 }
 
 impl Meta {
-    /// The whole page.
+    /// Appends the whole meta page to `out`.
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         let start = out.len();
         Head { id: self.transaction % 2, flags: FLAG_META, count: 0, overflow: 0 }.write(out);
@@ -85,7 +85,7 @@ impl Meta {
         out.resize(start + PAGE_BYTES, 0);
     }
 
-    /// Reads the meta page that `bytes` begin with; what is wrong with it otherwise.
+    /// Parses the meta page at the start of `bytes`, or returns what is wrong with it.
     pub(super) fn read(bytes: &[u8]) -> Result<Self, &'static str> {
         let Some(body) = bytes.get(HEAD_BYTES..HEAD_BYTES + META_BYTES) else { return Err("the end of the file") };
         let number = |offset| u32_at(body, offset).unwrap_or_default();

@@ -1,8 +1,8 @@
-//! Reads a file that may be anything.
+//! Reads a bbolt file that may be damaged or malicious.
 //!
-//! Every number is checked before it is used. Owns the walk over pages. Invariant: a walk visits no page twice and tells
-//! keys in strictly rising order, so it ends; memory is bounded by the depth of a tree, the largest page
-//! ([`LARGE_PAGE_BYTES_MAX`]) and one bit per page of the file.
+//! Every number is checked before it is used. A walk visits no page twice and yields keys in strictly ascending order,
+//! so it always ends. Memory is bounded by the depth of a tree, the largest page ([`LARGE_PAGE_BYTES_MAX`]) and one bit
+//! for each page of the file.
 
 use super::items::{FileError, Item, Page, PageKind, corrupt};
 use super::page::{BUCKET_BYTES, FLAG_LEAF, HEAD_BYTES, Head, META_BYTES, Meta, NO_FREELIST};
@@ -10,7 +10,7 @@ use super::usage::Usage;
 use quorate_store::storage::disk::DiskFile;
 use std::sync::Arc;
 
-/// A page, what overflows included, at most; a longer value is refused, bytes.
+/// The maximum size of a page with its overflow. A longer value is refused.
 pub(super) const LARGE_PAGE_BYTES_MAX: u64 = 1 << 30;
 /// Levels of a tree at the most: with two children each, more pages than a file can have.
 const DEPTH_MAX: usize = 64;
@@ -107,12 +107,12 @@ impl Reader {
         self.page_bytes
     }
 
-    /// The number of places for pages in the database.
+    /// Returns the number of pages in the database, including overflow pages.
     pub fn pages(&self) -> u64 {
         self.meta.pages
     }
 
-    /// The bytes at one place of the file, whatever they are.
+    /// Reads the bytes of one page without interpreting them.
     pub fn raw_page(&self, id: u64) -> Result<Vec<u8>, FileError> {
         if id >= self.meta.pages {
             return corrupt(id, format!("out of bounds: {}", self.meta.pages));
@@ -224,8 +224,8 @@ impl Reader {
         Walk::begin(self, &BucketRoot::Page(id), Visited::new(self.meta.pages))?.finish().map(drop)
     }
 
-    /// Walks all buckets and the freelist: every page is part of one thing only, in bounds, of a known kind, its keys in
-    /// order. What is wrong, if anything is.
+    /// Checks all buckets and the freelist: every page must be referenced at most once, lie in bounds, have a known
+    /// kind, and have its keys in order.
     pub fn check(&self) -> Result<(), FileError> {
         let mut visited = self.reachable()?;
         if self.meta.freelist == NO_FREELIST {

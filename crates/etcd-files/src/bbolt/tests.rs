@@ -1,4 +1,4 @@
-//! Writer and reader against each other, and the reader against damage.
+//! Tests round trips through the writer and the reader, and the reader on damaged files.
 
 use super::{BucketPairs, FileError, Layout, Measure, PAGE_BYTES, Reader, Writer};
 use bytes::Bytes;

@@ -1,9 +1,10 @@
 //! Builds one tree of pages from pairs in key order, from left to right, page by page.
 //!
-//! A leaf page is complete when the next pair does not fit; its place goes to the branch page above, and so on upwards. So
-//! at any time one page per level is in memory, and pages leave in the order of their places. The same code counts pages
-//! (values are then lengths only) and writes them. Invariant: a tree's shape depends on the lengths of keys and values and
-//! on the keys that begin pages, so both runs give the same places.
+//! A leaf is complete when the next pair does not fit. Its page number then goes into the branch above, and so on
+//! upwards. So only one page per level is in memory, and pages are emitted in file order.
+//!
+//! The same code runs twice: to count pages from the lengths of values, and to write them. A tree's shape depends only
+//! on the keys and those lengths, so both runs give the same page numbers.
 
 use super::page::{
     BUCKET_BYTES, ELEMENT_BYTES, ELEMENT_IS_BUCKET, FLAG_BRANCH, FLAG_LEAF, HEAD_BYTES, Head, PAGE_BYTES,
@@ -13,13 +14,13 @@ use bytes::{Buf, BufMut};
 /// A bucket whose pairs fit this lies in its parent's value, as bbolt does it; bytes.
 const INLINE_BYTES_MAX: usize = PAGE_BYTES / 4;
 
-/// Where pages go.
+/// Allocates page numbers, and collects the written pages.
 pub(super) struct Pages {
-    /// The first place that no page has.
+    /// The next free page number.
     pub(super) next: u64,
     /// Whether pages are written. Otherwise only their number counts.
     pub(super) is_written: bool,
-    /// Written pages go behind what is here.
+    /// The buffer to which pages are appended.
     pub(super) out: Vec<u8>,
 }
 
@@ -38,14 +39,14 @@ impl Pages {
     }
 }
 
-/// What an element's second part is.
+/// The value of an element.
 #[derive(Clone, Copy)]
 pub(super) enum Value<'a> {
     /// Only its length is known: for counting.
     Length(usize),
     /// A value.
     Bytes(&'a [u8]),
-    /// The value that a bucket is.
+    /// The encoded value of a bucket.
     Bucket(&'a [u8]),
     /// The page below a branch. Its number is a part of the element, so it has no length.
     Child(u64),
@@ -182,7 +183,7 @@ impl Tree {
         value
     }
 
-    /// Ends the tree; its root page.
+    /// Finishes the tree, and returns the number of its root page.
     pub(super) fn finish(mut self, pages: &mut Pages) -> u64 {
         let mut level = 0;
         // Ending a page may add a level.

@@ -8,7 +8,7 @@ use super::page::{ELEMENT_BYTES, HEAD_BYTES};
 pub struct PageUsage {
     /// Pages, without their overflow.
     pub pages: u64,
-    /// Further places that they take.
+    /// Number of their overflow pages.
     pub overflow: u64,
     /// Their size.
     pub bytes: u64,
@@ -21,7 +21,7 @@ pub struct PageUsage {
 pub struct Usage {
     /// Branch pages.
     pub branches: PageUsage,
-    /// Leaves with a place of their own.
+    /// Leaves that have their own page.
     pub leaves: PageUsage,
     /// Leaves that lie in the list of buckets: one for each small bucket.
     pub inline: PageUsage,

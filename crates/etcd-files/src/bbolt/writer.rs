@@ -1,8 +1,8 @@
 //! Writes a whole file in one pass: meta pages, an empty freelist, the trees of the buckets, the tree of buckets.
 //!
-//! The meta pages stand first and name the root, which comes last; so the pages are counted first ([`Measure`]), from keys
-//! and lengths alone. Owns the order of pages. Invariant: the file is exactly as long as the layout says, and no more
-//! than a page per level of one tree is in memory beside what was asked for.
+//! The meta pages come first but name the root, which comes last. So [`Measure`] counts the pages beforehand, from keys
+//! and lengths alone. Invariants: the file is exactly as long as the layout says. Memory holds only the requested
+//! piece, and one page per level of one tree.
 
 use super::page::{FLAG_FREELIST, Head, Meta, PAGE_BYTES};
 use super::tree::{Pages, Tree, Value};
@@ -15,7 +15,7 @@ const FREELIST_PAGE: u64 = 2;
 /// Of the first meta page; the other one has one less.
 const TRANSACTION: u64 = 2;
 
-/// What was counted.
+/// The layout of a file, as counted before it is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
     root: u64,
@@ -56,18 +56,18 @@ impl Default for Measure {
 }
 
 impl Measure {
-    /// A pair of the bucket at hand.
+    /// Counts a pair of the current bucket.
     pub fn pair(&mut self, key: &[u8], value_bytes: usize) {
         self.tree.push(key, Value::Length(value_bytes), &mut self.pages);
     }
 
-    /// The bucket at hand is complete.
+    /// Ends the current bucket.
     pub fn end_bucket(&mut self, name: impl AsRef<[u8]>) {
         let value = std::mem::take(&mut self.tree).finish_bucket(&mut self.pages);
         self.buckets.push(name.as_ref(), Value::Bucket(&value), &mut self.pages);
     }
 
-    /// All buckets are complete.
+    /// Returns the layout after the last bucket.
     pub fn finish(&mut self) -> Layout {
         let root = std::mem::take(&mut self.buckets).finish(&mut self.pages);
         Layout { root, pages: self.pages.next }
@@ -76,7 +76,7 @@ impl Measure {
 
 /// A bucket's pairs, in the order of their keys.
 pub trait BucketPairs {
-    /// Why there is no next pair.
+    /// The error of reading a pair.
     type Error;
 
     /// The next pair; `None` at the end.
@@ -94,7 +94,7 @@ pub struct Writer<P, Name = &'static str> {
 }
 
 impl<P: BucketPairs, Name: AsRef<[u8]>> Writer<P, Name> {
-    /// The file of `layout`, which was measured over the same pairs. Buckets in the order of their names.
+    /// Creates a writer. `layout` must have been measured over the same pairs, and `buckets` must be sorted by name.
     pub fn new(layout: Layout, buckets: Vec<(Name, P)>) -> Self {
         assert!(buckets.is_sorted_by_key(|(name, _)| name.as_ref()), "buckets come in the order of their names");
         let pages = Pages { next: FIRST_PAGE, is_written: true, out: layout.first_pages() };

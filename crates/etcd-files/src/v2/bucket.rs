@@ -8,7 +8,7 @@ const INDEX: &[u8] = b"index";
 const NODE: &[u8] = b"node";
 const EVENT: &[u8] = b"event";
 
-/// Whether a tree holds more than every new one.
+/// Returns whether a tree has any node that an empty tree lacks.
 pub(crate) fn is_used(tree: &V2Record) -> bool {
     tree.nodes.iter().any(|node| node.path != KEYS)
 }
@@ -21,7 +21,7 @@ pub(crate) fn pairs(tree: &V2Record) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)>
     std::iter::once((INDEX.to_vec(), tree.index.to_be_bytes().to_vec())).chain(nodes).chain(events)
 }
 
-/// Takes a pair; `None`: it is none of these.
+/// Adds a stored pair to `tree`. Returns `None` if the pair cannot be decoded.
 pub(crate) fn take(tree: &mut V2Record, key: &[u8], value: &[u8]) -> Option<()> {
     if key == INDEX {
         return value.try_into().map(|index| tree.index = u64::from_be_bytes(index)).ok();

@@ -11,10 +11,10 @@ use thiserror::Error;
 /// Why a file gives no tree.
 #[derive(Debug, Error)]
 pub enum SnapshotError {
-    /// etcd passes over such a file, too.
+    /// The file is corrupt. etcd skips such a file, too.
     #[error("the checksum is wrong, or the file is torn")]
     Damaged,
-    /// The bytes are as they were written.
+    /// The checksum is right, but the content has an unknown format.
     #[error("not understood: {0}")]
     Unknown(String),
 }
@@ -22,7 +22,7 @@ pub enum SnapshotError {
 /// The tree at an entry of the log.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Snapshot {
-    /// The entry; 0: before the first one.
+    /// Index of the last entry that the snapshot contains; 0 for the empty tree.
     pub index: u64,
     /// Keys, users and roles; not the records of members.
     pub record: V2Record,

@@ -13,12 +13,12 @@ const ENTRY_CONF_CHANGE: i32 = 1;
 const REMOVE_NODE: i32 = 1;
 const UPDATE_NODE: i32 = 2;
 
-/// A step of the tree.
+/// The effect of one log entry on the tree.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
-    /// Of a client.
+    /// A client's write.
     Change(Box<V2Change>),
-    /// What was to die by this time (ns since 1970) dies.
+    /// Removes the keys that expire by this time (ns since 1970).
     Expire(i64),
     /// The cluster's version is recorded.
     Version,
@@ -97,7 +97,7 @@ fn change_of(request: V2Request) -> Option<Step> {
     Some(Step::Change(Box::new(change)))
 }
 
-/// Who is and who was a member: what nobody could do then changes nothing now.
+/// The current and the removed members. They tell which changes in the log etcd rejected.
 #[derive(Debug, Default)]
 pub(super) struct Members {
     pub(super) present: BTreeSet<u64>,
@@ -105,7 +105,7 @@ pub(super) struct Members {
 }
 
 impl Members {
-    /// Makes a change; how many records of the tree change with it.
+    /// Applies a membership change, and returns how many records of the tree it changes.
     pub(super) fn records_changed(&mut self, id: u64, change: MemberChange) -> u32 {
         match change {
             MemberChange::Add => u32::from(!self.removed.contains(&id) && self.present.insert(id)),
