@@ -1,8 +1,10 @@
-//! Makes a member's folder out of history from elsewhere.
+//! Builds a new member's data folder, for a restore, an import or a recovery.
 //!
-//! Owns the order: store, what is applied on top, what the new cluster is, the log. Invariants: a folder that could not be made
-//! whole is removed again, and one that nobody could remove any more says that it is not whole; what another process finished or
-//! still makes is never removed nor written to.
+//! The steps are: write the records, apply further log entries, set the new cluster's members and history, and begin
+//! the write-ahead log. Invariants:
+//!
+//! - A failed build removes its folder. A killed build leaves a marker file, which keeps a member from starting there.
+//! - A build never changes a folder that another process has finished or is still building.
 
 use crate::disk::{Durability, RealDisk, create_mark, create_new_folder_durably};
 use crate::fingerprint::fingerprint;
@@ -29,32 +31,33 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Changes the store that the records made.
+/// A step that changes the new store after its records are written, for example by replaying a log.
 pub type OnTop<'a> = Box<dyn FnOnce(&mut Store) -> anyhow::Result<()> + 'a>;
 
-/// What a folder is made of, beside its records.
+/// The inputs of a build, apart from the records and the checkpoint.
 #[derive(Default)]
 pub struct Plan<'a> {
-    /// Done on top.
+    /// Runs on the store after its records are written.
     pub on_top: Option<OnTop<'a>>,
-    /// Where the new log begins, index and term; `None`: where the store stands.
+    /// The index and term at which the new log begins. `None` keeps those of the store's last applied entry.
     pub position: Option<(u64, u64)>,
-    /// How the new history begins. The term of the data counts as the parent's, too.
+    /// How the new history begins. Its `parent_term` is raised to the store's applied term if that is higher.
     pub beginning: Beginning,
-    /// Whether the CORRUPT alarms of the old cluster end, because only what can be read was taken.
+    /// Whether to clear the old cluster's CORRUPT alarms, because only readable records were copied.
     pub ends_damage: bool,
 }
 
-/// What was made.
+/// The result of a build.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Built {
-    /// The store's own account.
+    /// The checkpoint of the new store.
     pub checkpoint: Checkpoint,
-    /// The newest revision before it was raised.
+    /// The newest revision of the data, before any revision bump.
     pub latest_revision: i64,
 }
 
-/// Refuses places that hold something, in etcdutl's words. What an interrupted restore or import left counts as nothing.
+/// Fails with etcdutl's message if the folders are occupied. The remains of an interrupted restore or import do not
+/// count.
 pub fn ensure_vacant(folders: &Folders) -> anyhow::Result<()> {
     let is_unfinished = folders.is_unfinished();
     if !is_unfinished && !is_vacant(&folders.data) {
@@ -74,7 +77,7 @@ fn wal_exists(wal: &Path) -> String {
     format!("wal-dir {:?} exists", wal.display().to_string())
 }
 
-/// Makes a folder. `seed` appends the records and says everything else.
+/// Builds a data folder. `seed` appends the records, and returns the checkpoint and the plan for the remaining steps.
 pub fn build<'a>(
     folders: &Folders,
     cluster: &NewCluster,
@@ -102,7 +105,8 @@ struct Claimed<'folders> {
 }
 
 impl<'folders> Claimed<'folders> {
-    /// Takes a place that was vacant a moment ago. If several processes want it, the first one gets it, and the others change nothing.
+    /// Takes a place that was vacant a moment ago. If several processes want it, the first one gets it, and the others
+    /// change nothing.
     fn take(folders: &'folders Folders) -> anyhow::Result<Self> {
         let (had_data, was_unfinished) = (folders.data.is_dir(), folders.is_unfinished());
         let lock = lock_folder(&folders.member(), Durability::Synced)?;
@@ -127,8 +131,8 @@ impl<'folders> Claimed<'folders> {
         Ok(claimed)
     }
 
-    /// Leaves both places as vacant as they were. The mark that the folder is not whole goes behind the data, and the lock goes last:
-    /// this process may be killed, and another one may want the place.
+    /// Leaves both places as vacant as they were. The mark that the folder is not whole goes behind the data, and the
+    /// lock goes last: this process may be killed, and another one may want the place.
     fn remove(&self) {
         let _ = fs::remove_dir_all(self.folders.wal_folder());
         let _ = self.clear_member();
@@ -172,6 +176,7 @@ fn make<'a>(
     }
     i64::try_from(plan.beginning.revision_bump).ok().context("--bump-revision is too large")?;
     let voters: Vec<u64> = cluster.members.iter().map(|member| member.id).collect();
+    assert!(voters.contains(&cluster.member_id), "the new member is a voter of its cluster");
     let conf_state = ConfState { voters, ..ConfState::default() };
     let mut latest_revision = 0;
     let mut begun = Ok(());
@@ -205,6 +210,9 @@ fn make<'a>(
         checkpoint.seed = fingerprint(checkpoint);
     })?;
     begun?;
+    assert!(checkpoint.revision >= latest_revision, "a new history never lowers the revision");
+    debug_assert_eq!(checkpoint.seed, fingerprint(&checkpoint), "the seed covers the final state of the store");
+
     begin_log(folders, cluster, &checkpoint, conf_state)?;
     Ok(Built { checkpoint, latest_revision })
 }
@@ -217,15 +225,16 @@ fn keep_remaining_times(checkpoint: &mut Checkpoint, before: &[LeaseRecord]) {
     }
 }
 
-/// A NOSPACE alarm was about the quota of the old cluster. The new one counts it as its own, and so clears it once there is room.
+/// A NOSPACE alarm was about the quota of the old cluster. The new one counts it as its own, and so clears it once
+/// there is room.
 fn adopt_space_alarms(checkpoint: &mut Checkpoint) {
     let is_own =
         |alarm: &&AlarmMember| checkpoint.own_alarms.contains(alarm) || alarm.alarm == AlarmType::Nospace as i32;
     checkpoint.own_alarms = checkpoint.alarms.iter().filter(is_own).copied().collect();
 }
 
-/// Says in the folder that it is not whole, durably, until `work` has succeeded: whoever makes it may be killed at any moment,
-/// and a store without a log would pass for a new member's.
+/// Says in the folder that it is not whole, durably, until `work` has succeeded: whoever makes it may be killed at any
+/// moment, and a store without a log would pass for a new member's.
 fn while_unfinished<T>(folders: &Folders, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let path = folders.unfinished();
     let folder = create_mark(&path).with_context(|| format!("cannot write {}", path.display()))?;
@@ -235,7 +244,7 @@ fn while_unfinished<T>(folders: &Folders, work: impl FnOnce() -> anyhow::Result<
     Ok(made)
 }
 
-/// Entries that are applied on top. `denied` counts their commands that are refused for lack of rights.
+/// Returns a step that applies `entries`. `denied` counts their commands that are refused for lack of rights.
 pub(crate) fn replay(entries: Vec<WalEntry>, denied: &Cell<u64>) -> Option<OnTop<'_>> {
     let apply = |store: &mut Store| {
         for WalEntry { index, term, batch } in entries {
@@ -267,6 +276,10 @@ fn begin_log(
     let identity = Identity { cluster_id: cluster.cluster_id, member_id: cluster.member_id };
     let (mut wal, _) = Wal::open(disk, &folder, wal_config(), identity)?;
     let (index, term) = (checkpoint.applied_index, checkpoint.applied_term);
+    assert!(
+        checkpoint.history.is_some_and(|history| history.first_term >= term),
+        "the member starts in a term that is not below that of its last entry"
+    );
     wal.append(&[Persist {
         number: 1,
         hard_state: Some(HardState {
@@ -301,8 +314,8 @@ mod tests {
         Ok((Checkpoint { applied_index: 1, applied_term: 1, ..Checkpoint::default() }, Plan::default()))
     }
 
-    /// A store without a log looks like that of a new member. A file marks a folder that is still being made, so that a member
-    /// does not start empty after a restore was killed.
+    /// A store without a log looks like that of a new member. A file marks a folder that is still being made, so that a
+    /// member does not start empty after a restore was killed.
     #[test]
     fn what_a_kill_leaves_of_a_folder_is_no_members() {
         let (folder, cluster) = scene("kill");
@@ -318,8 +331,8 @@ mod tests {
         fs::remove_dir_all(&folder).expect("removed");
     }
 
-    /// Two restores that began at the same time both saw a vacant place. The later one looks again once it has the lock, and
-    /// must not remove what the first one made.
+    /// Two restores that began at the same time both saw a vacant place. The later one looks again once it has the
+    /// lock, and must not remove what the first one made.
     #[test]
     fn of_two_that_want_a_place_the_first_gets_it() {
         let (folder, cluster) = scene("two");

@@ -1,10 +1,10 @@
-//! The disk of the real world: files below one root folder of the operating system.
+//! Implements `Disk` with the operating system's files below one root folder.
 //!
-//! Owns nothing but the root's path, and the closing of files that were removed. The invariant: what `sync`, `sync_dir` and
-//! `create_folder` answer with success is on the disk, unless the user gave that up with `--unsafe-no-fsync`.
+//! Invariant: when `sync`, `sync_dir` or `create_folder` succeeds, the change is durable, unless `--unsafe-no-fsync` is
+//! set.
 //!
-//! The log's syncs are what callers wait for, and each waits for what else is on its way to the disk. So much that was written
-//! does not lie about until somebody syncs it, and deleted files do not free their space all at once.
+//! Clients wait for the log's fsync, which in turn waits for other work of the disk. To keep that wait short, large
+//! writes start their write-back at once, and a background thread frees deleted files in small steps.
 
 #[cfg(target_os = "linux")]
 mod page_cache;
@@ -33,8 +33,8 @@ const FILE_MODE: u32 = 0o600;
 const SENT_ON_BYTES_MIN: usize = 64 << 10;
 /// Removed files that wait to be closed at the most.
 const CLOSING_MAX: usize = 1_024;
-/// Bytes of a removed file that are freed at a time. Where the file system tells the disk what is free (`discard`), a sync that comes
-/// meanwhile waits for all of it: 130 ms at the most for a segment of 64 MiB at once, 16 ms so.
+/// Bytes of a removed file that are freed at a time. Where the file system tells the disk what is free (`discard`), a
+/// sync that comes meanwhile waits for all of it: 130 ms at the most for a segment of 64 MiB at once, 16 ms so.
 const FREED_BYTES: u64 = 4 << 20;
 /// Linux reads as much ahead for one call at the most (`max_sectors_kb` of most disks is larger).
 #[cfg(target_os = "linux")]
@@ -43,21 +43,21 @@ const AHEAD_BYTES: u64 = 512 << 10;
 /// Whether syncs reach the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// They do.
+    /// Every sync is carried out.
     Synced,
-    /// They are left out (`--unsafe-no-fsync`).
+    /// Syncs are skipped (`--unsafe-no-fsync`).
     Unsynced,
 }
 
-/// Is told how long writes and syncs take.
+/// Receives the durations of writes and syncs, for metrics.
 pub trait DiskTimer: Send + Sync + std::fmt::Debug {
-    /// A write took so long.
+    /// Records the duration of a write.
     fn wrote(&self, took: Duration);
-    /// A sync took so long.
+    /// Records the duration of a sync.
     fn synced(&self, took: Duration);
 }
 
-/// A root folder.
+/// The files below one root folder.
 #[derive(Debug)]
 pub struct RealDisk {
     root: PathBuf,
@@ -71,7 +71,7 @@ impl RealDisk {
         Self { root: root.into(), durability, times: None }
     }
 
-    /// The same disk, its files' writes and syncs timed.
+    /// Makes the disk report the durations of its writes and syncs to `times`.
     pub fn timed(self, times: Arc<dyn DiskTimer>) -> Self {
         Self { times: Some(times), ..self }
     }
@@ -110,7 +110,7 @@ pub fn free_bytes(folder: &Path) -> Option<u64> {
     rustix::fs::statvfs(folder).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Creates a folder and those above it with the mode of data folders, each durable in its parent.
+/// Creates a folder and its missing ancestors with mode 0700, and syncs the parent of each.
 pub fn create_folder_durably(folder: &Path, durability: Durability) -> io::Result<()> {
     if folder.as_os_str().is_empty() || folder.is_dir() {
         return Ok(());
@@ -122,7 +122,7 @@ pub fn create_folder_durably(folder: &Path, durability: Durability) -> io::Resul
     }
 }
 
-/// The same for a folder that nobody else has made: one that exists is an error. Of several processes that try, one succeeds.
+/// Works like [`create_folder_durably`], but fails if the folder exists. So only one of several processes succeeds.
 pub fn create_new_folder_durably(folder: &Path, durability: Durability) -> io::Result<()> {
     create_folder_durably(folder.parent().unwrap_or(Path::new("")), durability)?;
     fs::DirBuilder::new().mode(FOLDER_MODE).create(folder)?;
@@ -141,8 +141,8 @@ fn sync_folder(folder: &Path, durability: Durability) -> io::Result<()> {
     }
 }
 
-/// Removes a folder with everything in it, and goes on behind what cannot be removed. Of several errors it answers the one that says
-/// most: `ResourceBusy` means that nothing is in the way but files that are open.
+/// Removes a folder with everything in it, and goes on behind what cannot be removed. Of several errors it answers the
+/// one that says most: `ResourceBusy` means that nothing is in the way but files that are open.
 fn remove_tree(folder: &Path, remove_file: &dyn Fn(&Path) -> io::Result<()>) -> io::Result<()> {
     // The whole list first: in some file systems names are passed over when others go meanwhile.
     let entries = match fs::read_dir(folder).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
@@ -172,7 +172,7 @@ fn graver(first: io::Result<()>, second: io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// Makes an empty file whose name says something, durable when this returns; answers its folder.
+/// Creates an empty marker file durably, and returns its open parent folder.
 pub(crate) fn create_mark(path: &Path) -> io::Result<File> {
     File::create(path)?.sync_all()?;
     let folder = File::open(path.parent().unwrap_or(Path::new(".")))?;
@@ -233,6 +233,8 @@ fn handles() -> MutexGuard<'static, BTreeMap<FileId, usize>> {
 /// Whether this was the last open file of it.
 fn forget_handle(id: FileId) -> bool {
     let mut handles = handles();
+    // The last handle truncates a removed file, so a missing count could take data from a reader.
+    assert!(handles.contains_key(&id), "every open file is counted");
     let left = handles.get(&id).map_or(0, |count| count - 1);
     if left == 0 {
         handles.remove(&id);
@@ -262,8 +264,8 @@ impl Drop for RealFile {
     }
 }
 
-/// Closes a file that has no name and no reader any more. That frees its space, which takes tens of milliseconds and makes syncs
-/// wait: so it is done by a thread of its own, piece by piece, with a rest after each as long as that took.
+/// Closes a file that has no name and no reader any more. That frees its space, which takes tens of milliseconds and
+/// makes syncs wait: so it is done by a thread of its own, piece by piece, with a rest after each as long as that took.
 fn close_removed(file: File) {
     static CLOSING: OnceLock<Option<SyncSender<File>>> = OnceLock::new();
     let closing = CLOSING.get_or_init(|| {

@@ -1,10 +1,10 @@
 //! Keeps two clusters from writing to one order, when one of them runs on a copy of the other's data.
 //!
-//! The uploader draws a token, commits it to the cluster's log, and only then writes it into the manifest. It does so whenever
-//! it writes the manifest, and at once if a member that may be a copy knocks. So a cluster knows every token of its own, and a copy
-//! soon meets one that it does not know. Uploaders read the manifest
-//! before and after each upload, and the objects after their first write of it. So if two clusters begin together, at least one
-//! notices the other. This needs no conditional writes, which folders and some storages lack.
+//! The uploader draws a token, commits it to the cluster's log, and only then writes it into the manifest. It does so
+//! whenever it writes the manifest, and at once if a member that may be a copy knocks. So a cluster knows every token
+//! of its own, and a copy soon meets one that it does not know. Uploaders read the manifest before and after each
+//! upload, and the objects after their first write of it. So if two clusters begin together, at least one notices the
+//! other. This needs no conditional writes, which folders and some storages lack.
 
 use super::{Failure, Work, other_key};
 use crate::catalog::{self, Run};
@@ -31,7 +31,8 @@ pub fn is_contested(mark: &BackupMark) -> bool {
     mark.is_superseded || [MOVED, AHEAD].contains(&mark.problem.as_str())
 }
 
-/// Whether the cluster with this mark wrote a manifest. `NotHeld`: it is missing, or older than the mark remembers.
+/// Checks that the cluster with this mark wrote the manifest. Fails with `NotHeld` if the manifest is missing or older
+/// than all tokens in the mark, and with `Superseded` if another cluster wrote it.
 pub(super) fn check_owner(manifest: Option<&BackupManifest>, mark: &BackupMark) -> Result<(), Failure> {
     match manifest {
         Some(manifest) if manifest.token == 0 || mark.tokens.contains(&manifest.token) => Ok(()),
@@ -49,7 +50,8 @@ pub(super) fn confirm(work: &Work<'_>, mark: &BackupMark) -> Result<BackupManife
     if manifest.key_id == own { Ok(manifest) } else { Err(Failure::Passing(other_key(own, Some(manifest.key_id)))) }
 }
 
-/// Checks that the objects behind the entry `index` hold this cluster's entries. Those of a former uploader do.
+/// Checks that the uploaded entries after `index` match this member's log, as those of the cluster's former uploader
+/// do.
 pub(super) fn compare_history(work: &mut Work<'_>, run: &Run, index: u64) -> Result<(), Failure> {
     for &log in run.logs.iter().filter(|log| log.last > index) {
         // The read-back deals with what is not sound.
@@ -82,8 +84,8 @@ pub(super) fn knock(work: &mut Work<'_>, folder: &str) -> Result<(), StorageErro
     work.storage.put(&names::knock(folder), vec![0; length].into())
 }
 
-/// Knocks at the orders that this cluster was restored from, and at other restores of those. A restore follows this cluster unless
-/// one of them answers.
+/// Knocks at the orders that this cluster was restored from, and at other restores of those. A restore follows this
+/// cluster unless one of them answers.
 pub(super) fn knock_at_kin(work: &mut Work<'_>) -> Result<(), StorageError> {
     if work.order.ancestors.is_empty() {
         return Ok(());

@@ -14,12 +14,12 @@ use quorate_store::meta::backup::Boundary;
 const JOINED_MAX: usize = 256;
 const HOUR_S: i64 = 3600;
 
-/// What an upload came to.
+/// The result of one upload.
 #[derive(Default)]
 pub(super) struct Uploaded {
     /// More entries wait.
     pub(super) is_behind: bool,
-    /// Entries before it are gone for good.
+    /// Whether the upload skipped entries that this member's log lacks.
     pub(super) follows_gap: bool,
     /// Small objects that a joined one has replaced.
     pub(super) removed: Vec<String>,
@@ -32,8 +32,8 @@ pub(super) struct LogUpload {
 }
 
 impl LogUpload {
-    /// Uploads the next entries behind `done`, and moves it on. `mark` has the cluster's tokens. `may_skip`: entries that
-    /// this member lacks are given up.
+    /// Uploads the entries that follow `done`, and advances `done`. `mark` has the cluster's tokens. With `may_skip`,
+    /// entries that this member lacks are left out.
     pub(super) fn next(
         &mut self,
         work: &mut Work<'_>,
@@ -55,6 +55,9 @@ impl LogUpload {
             put_message(&mut raw, entry);
             last = index;
         }
+
+        assert!(first > done.index, "the uploaded index only advances");
+        assert!(last <= applied.index, "only applied entries are uploaded");
 
         let is_all = last == applied.index;
         let (revision, digest) = if is_all { (applied.revision, applied.digest) } else { (0, 0) };
@@ -89,8 +92,8 @@ impl LogUpload {
         Ok(Uploaded { is_behind: !is_all, follows_gap, removed: self.join(work) })
     }
 
-    /// Makes one object of many, so that a restore has less to fetch. An hour's last moment stays the end of an object. Returns the
-    /// names of those that it removed.
+    /// Makes one object of many, so that a restore has less to fetch. An hour's last moment stays the end of an object.
+    /// Returns the names of those that it removed.
     fn join(&mut self, work: &mut Work<'_>) -> Vec<String> {
         let bytes: usize = self.recent.iter().map(|(_, piece)| piece.len()).sum();
         let hour = |unix_s: i64| unix_s.div_euclid(HOUR_S);
@@ -107,6 +110,10 @@ impl LogUpload {
         small.truncate(small.iter().rposition(|(name, _)| name.revision != 0).map_or(0, |position| position + 1));
         let [(first, _), .., (last, _)] = &small[..] else { return Vec::new() };
 
+        assert!(
+            small.windows(2).all(|pair| pair[0].0.last + 1 == pair[1].0.first),
+            "a joined object has every entry that its name claims"
+        );
         let joined: Vec<u8> = small.iter().flat_map(|(_, piece)| piece.iter().copied()).collect();
         let name = Name::Log(LogName { first: first.first, ..*last }).path(work.folder);
         let object = Listed { name, bytes: joined.len() as u64, version: String::new() };

@@ -1,7 +1,7 @@
 //! Commands that run under a lock or for an event.
 //!
-//! Not here: when they run. The invariants: a child writes to this process's outputs, and has nothing on its input; one that is to
-//! end takes with it what it started.
+//! A child writes to this process's outputs, and gets no input. Stopping a child also stops the processes that it
+//! started.
 
 pub mod guard;
 mod last_line;
@@ -31,7 +31,7 @@ use quorate_go_compat::{duration_text, io_text};
 pub(crate) struct ChildFault {
     /// The exit code for this process.
     pub(crate) code: i32,
-    /// In the words of Go's `os/exec`.
+    /// The error, worded as Go's `os/exec` words it.
     pub(crate) message: String,
 }
 
@@ -101,8 +101,8 @@ pub(crate) async fn run(words: &[String], variables: &[(&str, String)]) -> Resul
     run_until(words, variables, std::future::pending()).await.map(drop)
 }
 
-/// Runs a command until its end or until `over`: then it is asked to end with all that it started, and what does not is killed.
-/// Answers whether it ended by itself.
+/// Runs a command until it exits or `over` completes. In the second case, the command and its descendants are asked to
+/// end, and are killed if they do not. Returns whether the command exited by itself.
 ///
 /// # Errors
 /// It could not be started, or ended by itself without success.
@@ -114,9 +114,9 @@ pub(crate) async fn run_until(
     attend(words, variables, None, Orphans::Left, async || std::future::pending().await, over).await
 }
 
-/// Works like [`run_until`], for the one command that a process is there to run. After a signal from `stops` the command may take its
-/// time, and has ended only when all that it started has. This includes processes whose parent has ended. If this process is killed,
-/// a [`guard`] ends the command.
+/// Works like [`run_until`], for the one command that a process is there to run. After a signal from `stops` the
+/// command may take its time, and has ended only when all that it started has. This includes processes whose parent has
+/// ended. If this process is killed, a [`guard`] ends the command.
 ///
 /// # Errors
 /// It could not be started, or ended by itself without success.
@@ -216,7 +216,8 @@ pub(crate) async fn run_line(
     }
 }
 
-/// Makes this process the command, which so keeps its input and gets its signals. Returns only if it cannot be started.
+/// Replaces this process with the command (`exec`), which thus inherits the input and gets the signals. Returns only on
+/// failure.
 pub(crate) fn replace_process(words: &[String], variables: &[(&str, String)]) -> ChildFault {
     not_run(&words[0], &command_of(words, variables).as_std_mut().exec())
 }
@@ -308,7 +309,8 @@ async fn end_all(child: &mut Child, orphans: Orphans, family: &mut Vec<Process>)
     }
 }
 
-/// Asks the processes that a child has started to end, and waits for them. Then it does the same with those that they started meanwhile.
+/// Asks the processes that a child has started to end, and waits for them. Then it does the same with those that they
+/// started meanwhile.
 async fn end_family(child: &Child, orphans: Orphans, family: &mut Vec<Process>) {
     loop {
         *family = family_of(child, orphans);
@@ -320,7 +322,8 @@ async fn end_family(child: &Child, orphans: Orphans, family: &mut Vec<Process>) 
     }
 }
 
-/// Kills a child and its family. A process can start another one just before its end, so this repeats until it finds no new one.
+/// Kills a child and its family. A process can start another one just before its end, so this repeats until it finds no
+/// new one.
 fn kill_all(child: &mut Child, orphans: Orphans, family: &mut Vec<Process>) {
     loop {
         let alive = family.iter().filter(|process| process.is_alive()).map(|process| process.pid);
@@ -336,7 +339,8 @@ fn kill_all(child: &mut Child, orphans: Orphans, family: &mut Vec<Process>) {
     }
 }
 
-/// Returns the processes that a child has started, as far as they can be found. Other children, such as checks, are not among them.
+/// Returns the processes that a child has started, as far as they can be found. Other children, such as checks, are not
+/// among them.
 fn family_of(child: &Child, orphans: Orphans) -> Vec<Process> {
     let mut family: Vec<Process> = pid_of(child).into_iter().flat_map(Process::below).collect();
     if orphans == Orphans::Adopted {
@@ -406,8 +410,8 @@ mod tests {
             .count()
     }
 
-    /// When a lock is lost, the signal goes to everything that the command started. With `sh -c`, the shell's children would
-    /// otherwise work on under the next holder of the lock.
+    /// When a lock is lost, the signal goes to everything that the command started. With `sh -c`, the shell's children
+    /// would otherwise work on under the next holder of the lock.
     #[tokio::test]
     async fn what_a_shell_started_ends_with_it() {
         let seconds = format!("300.{}", std::process::id());

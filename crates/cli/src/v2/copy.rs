@@ -1,7 +1,7 @@
-//! `copy`: the keys of one cluster, an etcd 3.4's for example, into another over the v2 API, while both run.
+//! `copy`: copies the v2 keys of one running cluster, such as an etcd 3.4, into another.
 //!
-//! Not here: users and roles, whose passwords no API tells. The invariant: with `--follow`, no change of the source
-//! between the listing and the first event is missed; without, the target has what the source had at one index.
+//! Users and roles are not copied, since no API returns passwords. The target gets the source's keys as of one index.
+//! With `--follow` it also gets every later change, without a gap.
 
 use super::context::{Context, name_and_password};
 use super::http::{Client, HttpRequest, HttpResponse};
@@ -110,8 +110,8 @@ impl Copying<'_> {
         Ok(reply.map(|reply| reply.document).unwrap_or_default())
     }
 
-    /// Whether the target is the source: what is written there is found here. Their IDs tell nothing, as clusters that were set up by
-    /// the same flags have the same one. Who may not write a key at the top is believed.
+    /// Whether the target is the source: what is written there is found here. Their IDs tell nothing, as clusters that
+    /// were set up by the same flags have the same one. Who may not write a key at the top is believed.
     async fn is_of_one_cluster(&self) -> Result<bool, Exit> {
         let key = format!("/_copy-{:016x}", rand::random::<u64>());
         let node = json!({ "key": key, "value": "", "ttl": PROBE_TTL_SECONDS });

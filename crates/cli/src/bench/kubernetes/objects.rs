@@ -1,7 +1,6 @@
 //! The objects of a Kubernetes cluster: their keys, their values, and the order in which they are written.
 //!
-//! It owns the sizes and the rates, and makes no call. The invariant: the kind and the object of write number `n` depend
-//! on `n` and the number of nodes alone.
+//! Invariant: the object that write number `n` changes depends only on `n` and the number of nodes.
 
 use crate::bench::payload::{below, mix};
 use bytes::Bytes;
@@ -13,7 +12,8 @@ pub(crate) const API_SERVERS: usize = 3;
 /// The order of the kinds repeats after a time in which each node writes each kind a whole number of times.
 const CYCLE_S: u64 = 300;
 
-/// Successive writes of a kind are this many objects apart. A prime above any number of objects visits them all in turn.
+/// Successive writes of a kind are this many objects apart. A prime above any number of objects visits them all in
+/// turn.
 const STRIDE: u64 = 1_000_000_007;
 
 const OBJECTS_PER_NAMESPACE: u64 = 100;

@@ -1,7 +1,7 @@
 //! One measured run of the Kubernetes load.
 //!
-//! It owns the watches, the end of the run and its verdict. The invariant: each API server must see every write of a
-//! lease, a node or a pod that succeeded, once and in order.
+//! The run passes only if each API server's watch sees every successful write of a lease, a node or a pod, once and in
+//! order.
 
 use super::calls::{Calls, Part};
 use super::fill::Stored;
@@ -109,7 +109,8 @@ async fn watch(calls: &Calls) -> anyhow::Result<(Vec<(Kind, FanOut)>, JoinSet<()
     Ok((watched, readers))
 }
 
-/// Adds what the watchers saw. A failed write, a broken watch, or an event that is lost or out of order, makes the run wrong.
+/// Adds what the watchers saw. A failed write, a broken watch, or an event that is lost or out of order, makes the run
+/// wrong.
 fn judge(measurement: &mut Measurement, delivered: &[Delivered]) {
     for of_kind in delivered {
         measurement.parts[Part::WatchDelay as usize].merge(&of_kind.events);

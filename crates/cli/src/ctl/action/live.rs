@@ -1,7 +1,7 @@
-//! A prefix of keys as it is, and then each change of it, without a gap.
+//! Reads the keys with a prefix, and then follows their changes without a gap.
 //!
-//! Not here: showing them. The invariant: the keys known here are those of the store at the last revision reported; after a
-//! compaction of events that were not read, the difference to that is reported, deletions included.
+//! Invariant: the local copy equals the store at the last reported revision. If a compaction removes unread events, the
+//! keys are read again, and the difference is reported, including deletions.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,8 @@ pub(crate) struct Live {
     is_stale: bool,
     /// Whether the watch has resumed on a new stream, and `known` was not compared with the cluster yet.
     is_resumed: bool,
-    /// The read that is under way. It is kept here, so that a caller that drops [`Self::next`] does not begin a long read again.
+    /// The read that is under way. It is kept here, so that a caller that drops [`Self::next`] does not begin a long
+    /// read again.
     reading: Option<BoxFuture<'static, (Client, Result<pb::RangeResponse, CallError>)>>,
 }
 
@@ -130,7 +131,8 @@ impl Live {
         }
     }
 
-    /// Reads the keys at a revision, or at the newest one for 0. The read is linearizable, so a member that lags has that revision.
+    /// Reads the keys at a revision, or at the newest one for 0. The read is linearizable, so a member that lags has
+    /// that revision.
     async fn read_at(&mut self, revision: i64) -> Result<pb::RangeResponse, CallError> {
         let reading = self.reading.get_or_insert_with(|| {
             let (mut client, range) = (self.client.clone(), pb::RangeRequest { revision, ..self.range.clone() });
@@ -185,7 +187,7 @@ fn difference(before: &BTreeMap<Bytes, KeyValue>, after: &BTreeMap<Bytes, KeyVal
         .collect()
 }
 
-/// The keys as events, as if all were written after each other.
+/// Converts the keys of a range into put events.
 pub(crate) fn as_events(read: &pb::RangeResponse) -> WatchReply {
     let events = difference(&BTreeMap::new(), &by_key(read), 0);
     WatchReply { header: read.header, events, ..WatchReply::default() }

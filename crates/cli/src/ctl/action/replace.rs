@@ -1,9 +1,10 @@
-//! `member replace`: one member for another, without the quorum ever hanging on a member that does not run.
+//! `member replace`: replaces a member so that the quorum never depends on a member that is not running.
 //!
-//! Not here: starting members, and the replacement itself, which is the leader's: as soon as the new member holds the data it
-//! gets the old one's vote, by one change. The invariants: the new one begins as a learner, so that a mistyped address costs
-//! nothing; only who takes over the old one's address comes after it. And no member goes unless a new one comes for it: a
-//! member that has the address already is only waited for if the caller says that it was added for this.
+//! The new member begins as a learner, so a mistyped address does no harm. Once it has the data, the leader gives it
+//! the old member's vote in one change. If the new member reuses the old URL, the old member is removed first.
+//!
+//! No member is removed without a successor. The command accepts an existing member at the new address only if the user
+//! says that it was added for this purpose.
 
 use std::time::Duration;
 
@@ -23,7 +24,8 @@ const HEALTHY_TIMEOUT: Duration = Duration::from_secs(15);
 const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 /// How often the members are asked whether the new one has its vote.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
-/// How long nobody may answer: an election takes seconds, and a member that was removed can leave a call without an answer.
+/// How long nobody may answer: an election takes seconds, and a member that was removed can leave a call without an
+/// answer.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// `member replace`
@@ -109,7 +111,8 @@ impl Replacement {
         member.peer_ur_ls.iter().any(|url| self.peer_urls.iter().any(|own| own.trim() == url))
     }
 
-    /// Why a member that has the new one's URL is not to be waited for. No list says in whose place a learner was added.
+    /// Why a member that has the new one's URL is not to be waited for. No list says in whose place a learner was
+    /// added.
     fn refusal(&self, holder: &pb::Member, is_old_there: bool) -> Option<String> {
         let Self { id: old, name, .. } = self;
         let (id, urls) = (holder.id, self.peer_urls.join(","));
@@ -198,9 +201,9 @@ impl Replacement {
         self.printer.print(Printable::MemberChanged(self.id, "removed from", &list))
     }
 
-    /// The new member has its vote. The old one goes by the same change, of which the second half may still be under way. If it
-    /// does not and the new one was added here, nobody else went for it (somebody promoted it, or the server knows no
-    /// replacements): then the old one is removed here.
+    /// The new member has its vote. The old one goes by the same change, of which the second half may still be under
+    /// way. If it does not and the new one was added here, nobody else went for it (somebody promoted it, or the server
+    /// knows no replacements): then the old one is removed here.
     async fn see_off(&mut self, was_added_here: bool) -> Result<(), Failure> {
         let until = Instant::now() + SECOND_HALF_TIMEOUT;
         loop {
@@ -249,7 +252,7 @@ impl Replacement {
     }
 }
 
-/// Asks for a change until the members have been connected for long enough to be sure of the quorum.
+/// Retries a membership change until the members have been connected long enough for the cluster to accept it.
 pub(super) async fn change<Request: Call>(client: &mut Client, request: Request) -> Result<Request::Reply, CallError> {
     let until = Instant::now() + HEALTHY_TIMEOUT;
     loop {

@@ -1,7 +1,7 @@
 //! `txn`: a transaction read line by line.
 //!
-//! Not here: conditions (`comparison`) and the operations' words (`kv`). The invariant: nothing is sent unless all
-//! three parts were read to their end.
+//! `comparison` parses the conditions, and `kv` the operations. Nothing is sent until all three parts are read
+//! completely.
 
 use std::io::BufRead;
 
@@ -114,8 +114,8 @@ mod tests {
         ));
     }
 
-    /// `p KEY VALUE` means `put`. The command that is found by its short name must also run under its full name: an unknown
-    /// name that is taken for `del` would delete all keys from KEY to VALUE.
+    /// `p KEY VALUE` means `put`. The command that is found by its short name must also run under its full name: an
+    /// unknown name that is taken for `del` would delete all keys from KEY to VALUE.
     #[test]
     fn the_start_of_a_name_is_enough() {
         let kind = |line: &str| match parse_operation(line).expect(line).request {

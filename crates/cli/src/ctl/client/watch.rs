@@ -1,7 +1,6 @@
-//! One watch, which goes on where it was when the connection breaks.
+//! A watch that resumes after a broken connection.
 //!
-//! Not here: showing events. The invariant: no event is delivered twice and none is left out, whichever endpoint the
-//! watch is at.
+//! Invariant: every event is delivered exactly once, also across a change of endpoint.
 
 use std::time::Duration;
 
@@ -44,13 +43,14 @@ pub(crate) struct Watch {
     repeats_last: bool,
     reports_resumption: bool,
     was_created: bool,
-    /// The error that the next stream must recover from. It is kept here, since [`Self::next`] may be dropped meanwhile.
+    /// The error that the next stream must recover from. It is kept here, since [`Self::next`] may be dropped
+    /// meanwhile.
     error: Option<CallError>,
     setbacks: Setbacks,
 }
 
 impl Watch {
-    /// Will watch what `create` says; the stream is made when the first reply is waited for.
+    /// Prepares a watch. The stream is opened when the first reply is awaited.
     pub(crate) fn new(client: Client, create: pb::WatchCreateRequest) -> Self {
         Self {
             client,
@@ -67,19 +67,20 @@ impl Watch {
         }
     }
 
-    /// The same watch, which also asks the server how far it is, once for each message; the answer comes as a reply without
-    /// events. What is asked while there is no stream waits for one.
+    /// Makes the watch request a progress notification for each message on `questions`. A request waits while there is
+    /// no stream.
     pub(crate) fn asked_by(self, questions: broadcast::Receiver<()>) -> Self {
         Self { questions: Some(questions), ..self }
     }
 
-    /// The same watch, which follows the store's revision while its keys do not change. Otherwise it would resume at its last event,
-    /// which a compaction may have passed. Under etcd's name it does not, since etcdctl's does not.
+    /// The same watch, which follows the store's revision while its keys do not change. Otherwise it would resume at
+    /// its last event, which a compaction may have passed. Under etcd's name it does not, since etcdctl's does not.
     pub(crate) fn keeping_up(self) -> Self {
         Self { keeps_up: self.client.settings().speaks_plainly, ..self }
     }
 
-    /// The same watch, which delivers its last revision again after each broken connection, so that its reader can compare them.
+    /// The same watch, which delivers its last revision again after each broken connection, so that its reader can
+    /// compare them.
     pub(crate) fn repeating_last(self) -> Self {
         Self { repeats_last: true, ..self }
     }
@@ -118,7 +119,8 @@ impl Watch {
         }
     }
 
-    /// Waits for a reply of the stream, which it opens if there is none. A cancellation that a remedy can end is an error.
+    /// Waits for a reply of the stream, which it opens if there is none. A cancellation that a remedy can end is an
+    /// error.
     async fn receive(&mut self) -> Result<pb::WatchResponse, CallError> {
         if self.stream.is_none() {
             self.stream = Some(self.open().await?);

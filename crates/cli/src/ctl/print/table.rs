@@ -1,6 +1,6 @@
 //! The table form of members and endpoints.
 //!
-//! Not here: other replies, of which etcdctl draws no table. The invariant: every row has as many cells as the heading.
+//! etcdctl draws no table for other replies. Every row has as many cells as the heading.
 
 use quorate_proto::etcdserverpb as pb;
 
@@ -58,7 +58,8 @@ fn size(bytes: i64) -> String {
     size_text(u64::try_from(bytes).unwrap_or(0))
 }
 
-/// The heading and the rows of a reply; None where etcdctl has no table of it. The simple form joins the cells by commas.
+/// The heading and the rows of a reply; None where etcdctl has no table of it. The simple form joins the cells by
+/// commas.
 pub(super) fn cells(reply: Printable<'_>) -> Option<(Vec<&'static str>, Vec<Vec<String>>)> {
     fn fill<Item>(columns: &[Column<Item>], items: &[Item]) -> (Vec<&'static str>, Vec<Vec<String>>) {
         let row = |item| columns.iter().map(|(_, cell)| cell(item)).collect();
@@ -73,7 +74,7 @@ pub(super) fn cells(reply: Printable<'_>) -> Option<(Vec<&'static str>, Vec<Vec<
     }
 }
 
-/// Draws a table whose cells stand at the right.
+/// Draws a table with right-aligned cells.
 pub(crate) fn draw(heading: &[&str], rows: &[Vec<String>]) -> String {
     let width = |text: &str| text.trim_end().chars().count();
     let widths: Vec<usize> = heading

@@ -1,7 +1,6 @@
 //! `check perf`: a minute of puts at a fixed rate, and whether the cluster kept up.
 //!
-//! Not here: sending the puts (`load`). The invariant: the rate is that of the requests, whatever the answers take, up
-//! to the number of clients.
+//! Requests are sent at that rate however long the replies take, until all clients are busy.
 
 use std::time::Duration;
 
@@ -19,8 +18,8 @@ use crate::ctl::print::write_out;
 use quorate_go_compat::word;
 
 const DURATION_S: u64 = 60;
-/// How far the puts may lag behind their rate and catch up: the timer is not finer than a millisecond, and a stall of the
-/// cluster is not to be made up for.
+/// How far the puts may lag behind their rate and catch up: the timer is not finer than a millisecond, and a stall of
+/// the cluster is not to be made up for.
 const CATCH_UP_MAX: Duration = Duration::from_millis(5);
 const KEY_BYTES: usize = 256;
 const VALUE_BYTES: usize = 1024;
