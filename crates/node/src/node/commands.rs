@@ -89,7 +89,7 @@ impl Commands {
         }
     }
 
-    fn may_begin_batch(&self, replica: &mut Replica, now_ms: u64) -> bool {
+    fn may_begin_batch(&self, replica: &Replica, now_ms: u64) -> bool {
         let Batch { index, proposed_ms } = self.newest_batch;
         replica.consensus.commit() >= index || now_ms >= proposed_ms + OVERLAP_AFTER_MS
     }

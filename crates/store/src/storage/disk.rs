@@ -37,3 +37,8 @@ pub fn put_back(disk: &dyn Disk, path: &str, file: &dyn DiskFile) -> Result<bool
     };
     copy().map(|()| true).map_err(|error| DiskError::io(path, error))
 }
+
+/// Returns whether at least `bytes` are free. A disk that does not say has enough.
+pub(crate) fn has_room(disk: &dyn Disk, bytes: u64) -> bool {
+    disk.free_bytes().is_none_or(|free| free >= bytes)
+}

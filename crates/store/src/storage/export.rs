@@ -29,6 +29,6 @@ impl Moment {
     /// A pass over all records, in revision order. Those that a compaction made unreachable may be among them while it is
     /// not done.
     pub fn records(&self) -> Result<Records, DiskError> {
-        Records::new(&self.snapshot.checkpoint.segments, &self.snapshot.segments)
+        self.snapshot.segments.live_records(&self.snapshot.checkpoint.segments)
     }
 }

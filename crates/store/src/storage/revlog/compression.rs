@@ -8,21 +8,10 @@
 //! the next start tries again.
 
 use super::compressor::{Compressed, Compression, copy_path};
-use super::log::RevLog;
+use super::log::{RevLog, Uncompressed};
 use super::segment::Segment;
 use crate::error::DiskError;
-use std::collections::VecDeque;
 use std::sync::Arc;
-
-/// The ids of the sealed segments that have not been considered for compression, except those that await a sync.
-#[derive(Default)]
-pub(super) struct Uncompressed {
-    /// The segments that the checkpoint in progress lists as sealed for the first time.
-    pub(super) syncing: Vec<u32>,
-    /// The segments that a durable checkpoint lists as sealed.
-    pub(super) ready: VecDeque<u32>,
-    is_under_way: bool,
-}
 
 impl RevLog {
     /// Returns the task to compress the next segment. Returns `None` if no segment is ready, or if the caller has not

@@ -6,17 +6,16 @@
 //!
 //! The copy is synced and read back before it may replace the plain file.
 
+use super::blocks::Blocks;
 use super::compressed::CompressedFile;
 use super::directory::{Directory, FRAME_BYTES_MAX, Frame};
 use super::footer::{Footer, FooterCursor};
 use super::header::HEADER_BYTES;
 use super::load::read_footer;
 use super::record::{Location, value_range};
-use super::room::has_room;
-use super::scan::Blocks;
 use super::segment::Segment;
 use crate::error::DiskError;
-use crate::storage::disk::{Disk, DiskFile};
+use crate::storage::disk::{Disk, DiskFile, has_room};
 use std::io;
 use std::sync::Arc;
 use zstd_safe::{CCtx, CDict, CompressionLevel, compress_bound};

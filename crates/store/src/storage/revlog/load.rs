@@ -5,12 +5,12 @@
 //! Records are reported in strictly increasing revision order. If a file lacks any data that the
 //! checkpoint covers, loading fails instead of yielding a shorter log.
 
+use super::blocks::{Blocks, Verified};
 use super::contents::{CHECKSUM_BYTES, Contents, OTHER_RECORDS};
 use super::dead::DeadRecords;
 use super::footer::{Footer, FooterBuilder, FooterCursor, TRAILER_BYTES, Trailer};
 use super::header::HEADER_BYTES;
 use super::record::{KeyFields, LoadedEntry, Location, key_fields};
-use super::scan::{Blocks, Verified};
 use super::segment::{Segment, segment_path};
 use super::span::Span;
 use crate::error::DiskError;

@@ -4,20 +4,18 @@
 //! Crash safety rests on two rules. First, a file that the latest durable checkpoint lists is never deleted, and never
 //! changed below the listed length. Second, nothing more is written after a disk error.
 
-use super::compression::Uncompressed;
 use super::dead::DeadRecords;
 use super::load::{Opening, open_broken};
 use super::record::{LoadedEntry, Location, RECORD_OVERHEAD, author_bytes, encode, key_fields};
-use super::rewrite::Rewriting;
+use super::rewriting::Rewriting;
 use super::segment::{Segment, is_segment_name, segment_id, segment_path};
-use super::sizes::Sizes;
 use super::syncing::Syncing;
 use super::view::SegmentSet;
 use crate::error::DiskError;
 use crate::kv::revision::Revision;
 use crate::storage::disk::{Disk, is_left_behind, is_removed};
 use quorate_proto::quoratepb::SegmentRef;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 
@@ -67,6 +65,32 @@ pub struct RevLog {
 pub(super) struct Active {
     pub(super) segment: Arc<Segment>,
     synced_length: u64,
+}
+
+/// The ids of the sealed segments that have not been considered for compression, except those that await a sync.
+#[derive(Default)]
+pub(super) struct Uncompressed {
+    /// The segments that the checkpoint in progress lists as sealed for the first time.
+    pub(super) syncing: Vec<u32>,
+    /// The segments that a durable checkpoint lists as sealed.
+    pub(super) ready: VecDeque<u32>,
+    pub(super) is_under_way: bool,
+}
+
+/// Sums that change only when the list of segments changes or a record is marked dead. They are cached
+/// because the store asks for its size after every log entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Sizes {
+    /// Bytes of the records in sealed segments.
+    pub(super) record_bytes: u64,
+    /// Bytes of the files of sealed and retired segments.
+    pub(super) file_bytes: u64,
+    /// Bytes of the files of retired segments that cannot be deleted before another checkpoint is durable.
+    pub(super) retired_bytes: u64,
+    /// Bytes of the dead records in the sealed segments and the active segment.
+    pub(super) dead_bytes: u64,
+    /// The part of `file_bytes` that compression saves.
+    pub(super) saved_bytes: u64,
 }
 
 /// Paths of unused files that could not be removed because they were still open.
@@ -464,5 +488,23 @@ impl RevLog {
     pub(super) fn reference_of(&self, segment: &Segment) -> SegmentRef {
         let dead_offsets = self.dead.get(&segment.id()).map(|dead| dead.encode()).unwrap_or_default();
         SegmentRef { dead_offsets, ..segment.reference() }
+    }
+
+    /// Recomputes the sums. It must be called whenever the list of segments changes.
+    pub(super) fn measure(&mut self) {
+        let (mut retired_bytes, mut free_bytes) = (0, 0);
+        for retired in &self.retired {
+            *(if retired.named == Named::No { &mut free_bytes } else { &mut retired_bytes }) +=
+                retired.segment.length();
+        }
+
+        let files = self.sealed.iter().chain(self.retired.iter().map(|retired| &retired.segment));
+        self.sizes = Sizes {
+            saved_bytes: files.map(|segment| segment.saved_bytes()).sum(),
+            record_bytes: self.sealed.iter().map(|segment| segment.record_bytes()).sum(),
+            file_bytes: self.sealed.iter().map(|segment| segment.length()).sum::<u64>() + retired_bytes + free_bytes,
+            retired_bytes,
+            dead_bytes: self.ordered().map(|segment| self.dead_bytes_of(segment)).sum(),
+        };
     }
 }

@@ -9,6 +9,7 @@
 //! Revisions increase strictly along the ordered segments, and a sealed segment never changes. A record is returned
 //! only after its checksum has been verified.
 
+mod blocks;
 mod compressed;
 mod compression;
 mod compressor;
@@ -25,12 +26,12 @@ mod payloads;
 mod record;
 mod records;
 mod rewrite;
+mod rewriting;
 mod room;
 mod runs;
 mod salvage;
 mod scan;
 mod segment;
-mod sizes;
 mod span;
 mod syncing;
 mod unreadable;
@@ -47,6 +48,7 @@ pub use room::Shortage;
 pub use syncing::Syncing;
 pub use view::SegmentSet;
 
+pub(crate) use blocks::Blocks;
 pub(crate) use contents::{CHECKSUM_BYTES, CONTENTS_BYTES};
 pub(crate) use coverage::{Coverage, Description, Fingerprint};
 pub(crate) use footer::Footer;
@@ -58,7 +60,7 @@ pub(crate) use records::Found;
 pub(crate) use runs::{RUN_BYTES_MAX, RunDigest, Runs, run_digest};
 pub(crate) use salvage::{Broken, Salvaged, salvage};
 pub(crate) use scan::{
-    Blocks, RecordCheck, check_segment, complete_segment, copy_records, has_broken_ends, has_only_broken_footer,
-    is_complete, repair_derived_parts, verify_segment,
+    RecordCheck, check_segment, complete_segment, copy_records, has_broken_ends, has_only_broken_footer, is_complete,
+    repair_derived_parts, verify_segment,
 };
 pub(crate) use segment::{Segment, segment_path};

@@ -3,10 +3,10 @@
 //! Every compaction hashes the whole history. Decompressing all values for that would take a minute for a store of tens
 //! of gigabytes, so a compressed file lists these checksums, and its footer has everything else.
 
+use super::blocks::Blocks;
 use super::footer::{Footer, FooterCursor};
 use super::header::HEADER_BYTES;
 use super::load::read_footer;
-use super::scan::Blocks;
 use super::segment::Segment;
 use crate::error::DiskError;
 use crate::kv::encode::key_of;

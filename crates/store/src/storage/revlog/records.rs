@@ -7,14 +7,13 @@
 //! A broken record hides no other: from there on, the records of its segment are read one by one, at the places that the
 //! footer gives.
 
+use super::blocks::Blocks;
 use super::dead::DeadRecords;
 use super::footer::{Footer, FooterCursor};
 use super::header::HEADER_BYTES;
 use super::load::{listing, read_footer};
 use super::record::Record;
-use super::scan::Blocks;
 use super::segment::Segment;
-use super::view::SegmentSet;
 use crate::error::DiskError;
 use crate::kv::encode::{TAG_KEY, put_bytes};
 use crate::kv::revision::Revision;
@@ -133,12 +132,14 @@ pub struct Records {
 }
 
 impl Records {
-    /// Iterates over the records of `references` that are not dead. `view` must have been taken at the same moment as
-    /// `references`.
-    pub(crate) fn new(references: &[SegmentRef], view: &SegmentSet) -> Result<Self, DiskError> {
+    /// Iterates over the records of `references` that are not dead. `segment_of` finds a segment by its id.
+    pub(super) fn new<'a>(
+        references: &[SegmentRef],
+        segment_of: impl Fn(u32) -> Option<&'a Arc<Segment>>,
+    ) -> Result<Self, DiskError> {
         let mut parts = VecDeque::with_capacity(references.len());
         for reference in references {
-            let Some(segment) = view.segment(reference.id) else {
+            let Some(segment) = segment_of(reference.id) else {
                 let what = format!("segment {} is named, but is not in the view", reference.id);
                 return Err(DiskError::corrupt("revision log", 0, what));
             };

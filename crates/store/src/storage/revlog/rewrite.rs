@@ -6,11 +6,12 @@
 //! Outputs are sealed before they replace the sources in the log. Sources stay readable until every new location has
 //! been reported, and their files stay until a checkpoint that names the outputs is durable.
 
-use super::footer::{Footer, FooterBuilder, FooterCursor};
+use super::footer::{FooterBuilder, FooterCursor};
 use super::header::HEADER_BYTES;
 use super::load::{listing, rebuild_footer};
 use super::log::{Retired, RevLog};
 use super::record::{FRAME_BYTES, Location, decode, framed_length};
+use super::rewriting::{Copied, Open, Output, Rewriting, Stage};
 use super::segment::Segment;
 use crate::error::DiskError;
 use crate::kv::revision::Revision;
@@ -31,41 +32,6 @@ type Alive<'a> = dyn FnMut(&[u8], Revision, Location) -> bool + 'a;
 /// A callback that receives the key, revision, old location and new location of a moved record.
 type Moved<'a> = dyn FnMut(&[u8], Revision, Location, Location) + 'a;
 
-/// The state of one rewrite of adjacent segments.
-pub(super) struct Rewriting {
-    sources: Vec<Arc<Segment>>,
-    outputs: Vec<Output>,
-    /// The records that were copied, in order.
-    copies: Vec<Copied>,
-    /// For each source that has been opened, the index of its first record in `copies`.
-    copies_starts: Vec<usize>,
-    stage: Stage,
-}
-
-struct Output {
-    segment: Arc<Segment>,
-    footer: FooterBuilder,
-}
-
-/// The old and new location of a record. Its old segment follows from `copies_starts`.
-#[derive(Clone, Copy)]
-struct Copied {
-    from_offset: u32,
-    to_segment: u32,
-    to_offset: u32,
-}
-
-enum Stage {
-    Copying { source: usize, open: Option<Open> },
-    Relocating { output: usize, source: usize, position: usize, cursor: FooterCursor },
-}
-
-/// The source that is being read.
-struct Open {
-    footer: Footer,
-    cursor: FooterCursor,
-}
-
 /// Adjacent live records of a source that have yet to be copied.
 #[derive(Default)]
 struct Run {
@@ -83,35 +49,6 @@ impl Run {
 enum Progress {
     More,
     Done,
-}
-
-impl Rewriting {
-    /// Returns whether a segment is a source of this rewrite, so that locations in it may still be in use.
-    pub(super) fn reads(&self, segment: &Segment) -> bool {
-        self.sources.iter().any(|source| source.id() == segment.id())
-    }
-
-    /// Returns the location of a source record's copy. The record has both locations until the new one is reported.
-    pub(super) fn copied_to(&self, from: Location) -> Option<Location> {
-        let source = self.sources.iter().position(|source| source.id() == from.segment)?;
-        let start = *self.copies_starts.get(source)?;
-        let end = self.copies_starts.get(source + 1).copied().unwrap_or(self.copies.len());
-        let copies = &self.copies[start..end];
-        let found = copies.binary_search_by_key(&from.offset, |copied| copied.from_offset).ok()?;
-        let Copied { to_segment, to_offset, .. } = copies[found];
-        Some(Location { segment: to_segment, offset: to_offset, ..from })
-    }
-
-    /// Returns whether the outputs have replaced the sources in the log.
-    pub(super) fn is_placed(&self) -> bool {
-        matches!(self.stage, Stage::Relocating { .. })
-    }
-
-    /// Returns the outputs that are not yet part of the log.
-    pub(super) fn unplaced_outputs(&self) -> impl Iterator<Item = &Arc<Segment>> {
-        let is_placed = self.is_placed();
-        self.outputs.iter().filter(move |_| !is_placed).map(|output| &output.segment)
-    }
 }
 
 impl RevLog {
@@ -434,12 +371,6 @@ impl RevLog {
             }
         }
         Progress::Done
-    }
-}
-
-impl Output {
-    fn finish(&self) -> Result<(), DiskError> {
-        self.segment.seal(&self.footer.finish(self.segment.records_end()))
     }
 }
 

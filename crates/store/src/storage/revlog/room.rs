@@ -5,15 +5,10 @@
 
 use super::log::RevLog;
 use super::segment::Segment;
-use crate::storage::disk::Disk;
+use crate::storage::disk::has_room;
 
 /// Rewrites follow each other without a pause while the disk has room for this many segments.
 const AMPLE_SEGMENTS: u64 = 4;
-
-/// Returns whether at least `bytes` are free. A disk that does not say has enough.
-pub(super) fn has_room(disk: &dyn Disk, bytes: u64) -> bool {
-    disk.free_bytes().is_none_or(|free| free >= bytes)
-}
 
 /// Why the next rewrite cannot begin yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

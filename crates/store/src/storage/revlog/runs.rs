@@ -5,11 +5,11 @@
 //! with equal histories get equal runs even if their segments are cut differently. Runs differ only at the ends of
 //! segments, and around records that only one of the members still has. A run consists of whole, verified records.
 
+use super::blocks::Blocks;
 use super::footer::{Footer, FooterCursor, TRAILER_BYTES};
 use super::header::HEADER_BYTES;
 use super::load::read_footer;
 use super::record::{FRAME_BYTES, framed_length};
-use super::scan::Blocks;
 use super::segment::Segment;
 use crate::error::DiskError;
 use crate::kv::revision::Revision;

@@ -1,97 +1,16 @@
-//! Sequential reading of a segment's records in large blocks, and checks of whole segments that build on it.
-//!
-//! Every record is verified before it is returned, and a scan ends at its first error.
+//! Checks and completes whole segments by reading their records.
 
+use super::blocks::Blocks;
 use super::contents::{Contents, OTHER_RECORDS};
 use super::header::HEADER_BYTES;
 use super::load::{Summary, read_footer, rebuild_footer};
-use super::record::{FRAME_BYTES, Parts, decode, framed_length};
+use super::record::{FRAME_BYTES, decode, framed_length};
 use super::segment::Segment;
 use crate::error::DiskError;
 use crate::storage::disk::Disk;
 use bytes::Bytes;
 use quorate_proto::quoratepb::SegmentRef;
-use std::ops::Range;
 use std::sync::Arc;
-
-/// Number of bytes read at a time. A longer record is read as a whole.
-const BLOCK_BYTES: usize = 256 << 10;
-
-/// A cursor over the records in a part of one segment, which reads them block by block.
-pub(crate) struct Blocks {
-    segment: Arc<Segment>,
-    position: u64,
-    end: u64,
-    block: Vec<u8>,
-    block_start: u64,
-}
-
-/// A verified record, borrowed from the current block.
-pub(crate) struct Verified<'a> {
-    pub(crate) offset: u32,
-    pub(crate) bytes: &'a [u8],
-    pub(crate) parts: Parts,
-}
-
-impl Verified<'_> {
-    pub(crate) fn payload(&self) -> &[u8] {
-        &self.bytes[self.parts.payload.clone()]
-    }
-}
-
-impl Blocks {
-    /// Creates a cursor over the records in `start..end`. Both offsets must be record boundaries.
-    pub(crate) fn new(segment: Arc<Segment>, start: u32, end: u64) -> Self {
-        Self { segment, position: start.into(), end, block: Vec::new(), block_start: start.into() }
-    }
-
-    /// Returns the offsets of the records that are left.
-    pub(crate) fn rest(&self) -> Range<u64> {
-        self.position..self.end
-    }
-
-    pub(crate) fn next(&mut self) -> Option<Result<Verified<'_>, DiskError>> {
-        if self.position >= self.end {
-            return None;
-        }
-        let start = self.position;
-        match self.load() {
-            Ok((range, parts)) => Some(Ok(Verified { offset: start as u32, bytes: &self.block[range], parts })),
-            Err(error) => {
-                self.position = self.end;
-                Some(Err(error))
-            }
-        }
-    }
-
-    /// Verifies the next record and moves past it. Returns its range within the block and its decoded parts.
-    fn load(&mut self) -> Result<(Range<usize>, Parts), DiskError> {
-        let start = self.position;
-        let frame = self.ensure(FRAME_BYTES as u64)?;
-        let length = framed_length(&self.block[frame..]);
-        let from = self.ensure(length)?;
-        let range = from..from + length as usize;
-        let parts = decode(&self.block[range.clone()]).map_err(|what| self.segment.corrupt(start, what))?;
-        self.position += length;
-        Ok((range, parts))
-    }
-
-    /// Ensures that the block holds the next `count` bytes, and returns their offset within the block.
-    fn ensure(&mut self, count: u64) -> Result<usize, DiskError> {
-        let left = self.end - self.position;
-        if count > left {
-            let what = format!("a record of at least {count} bytes, expected at most {left}");
-            return Err(self.segment.corrupt(self.position, what));
-        }
-
-        if self.position + count > self.block_start + self.block.len() as u64 {
-            let wanted = count.max(left.min(BLOCK_BYTES as u64));
-            self.segment.read_into(self.position, wanted as usize, &mut self.block)?;
-            self.block_start = self.position;
-        }
-        Ok((self.position - self.block_start) as usize)
-    }
-}
 
 /// A check of all records that a segment has now, which can be done in steps.
 pub(crate) struct RecordCheck {
@@ -120,7 +39,7 @@ impl RecordCheck {
         if self.contents.are(&self.expected) {
             return Ok(());
         }
-        let Blocks { segment, end, .. } = self.blocks;
+        let (segment, end) = (self.blocks.segment(), self.blocks.rest().end);
         segment.condition().mark_foreign();
         Err(segment.corrupt(end, OTHER_RECORDS))
     }

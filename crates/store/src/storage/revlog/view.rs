@@ -8,6 +8,7 @@ use super::record::{Location, Record};
 use super::records::Records;
 use super::segment::{Segment, segment_path};
 use crate::error::DiskError;
+use quorate_proto::quoratepb::SegmentRef;
 use std::sync::Arc;
 
 /// The segments of the log at one moment. Readers share it and never wait for the writer.
@@ -55,6 +56,11 @@ impl SegmentSet {
     /// included.
     pub fn scan(self: &Arc<Self>, from: i64) -> Records {
         Records::from_revision(&self.ordered, from)
+    }
+
+    /// Returns the records of `references` that are not dead. They must have been listed when this view was taken.
+    pub(crate) fn live_records(&self, references: &[SegmentRef]) -> Result<Records, DiskError> {
+        Records::new(references, |id| self.segment(id))
     }
 
     /// Returns the checksums of the payloads of all records, in order.
