@@ -49,15 +49,7 @@ const EDGES: [(&str, &[&str]); 24] = [
     // Metrics describe calls, the store and the disk, and spans are sent over gRPC.
     (
         "quorate-telemetry",
-        &[
-            "quorate-go-compat",
-            "quorate-net",
-            "quorate-proto",
-            "quorate-store",
-            "quorate-datadir",
-            "quorate-dns",
-            "quorate-profile",
-        ],
+        &["quorate-go-compat", "quorate-net", "quorate-proto", "quorate-store", "quorate-dns", "quorate-profile"],
     ),
     // Members and proxies both run as services.
     ("quorate-daemon", &["quorate-go-compat"]),

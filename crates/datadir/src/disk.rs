@@ -9,7 +9,7 @@
 #[cfg(target_os = "linux")]
 mod page_cache;
 
-use quorate_store::storage::disk::{Disk, DiskFile};
+use quorate_store::storage::disk::{Disk, DiskFile, DiskTimer};
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
@@ -47,14 +47,6 @@ pub enum Durability {
     Synced,
     /// Syncs are skipped (`--unsafe-no-fsync`).
     Unsynced,
-}
-
-/// Receives the durations of writes and syncs, for metrics.
-pub trait DiskTimer: Send + Sync + std::fmt::Debug {
-    /// Records the duration of a write.
-    fn wrote(&self, took: Duration);
-    /// Records the duration of a sync.
-    fn synced(&self, took: Duration);
 }
 
 /// The files below one root folder.

@@ -13,6 +13,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// A folder tree. Cheap to share; every method may be called from any thread.
 pub trait Disk: Send + Sync {
@@ -91,4 +92,12 @@ pub fn read_exact_at(file: &dyn DiskFile, offset: u64, length: usize) -> io::Res
         }
     }
     Ok(buffer)
+}
+
+/// Receives the durations of writes and syncs, for metrics.
+pub trait DiskTimer: Send + Sync + std::fmt::Debug {
+    /// Records the duration of a write.
+    fn wrote(&self, took: Duration);
+    /// Records the duration of a sync.
+    fn synced(&self, took: Duration);
 }

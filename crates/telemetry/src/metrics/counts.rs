@@ -171,7 +171,7 @@ counted! {
 }
 
 counted! {
-    /// How long the log's disk takes. The disk itself is `quorate_datadir`'s.
+    /// How long the log's disk takes.
     DiskTimes {
         sync_seconds: Histogram(0.001, 14), "etcd_disk_wal_fsync_duration_seconds",
             "The latency distributions of fsync called by WAL.";

@@ -1,7 +1,7 @@
-//! How long the log's disk takes, as metrics. The disk itself is `quorate_datadir`'s.
+//! How long the log's disk takes, as metrics.
 
 use super::DiskTimes;
-use quorate_datadir::disk::DiskTimer;
+use quorate_store::storage::disk::DiskTimer;
 use std::time::Duration;
 
 impl DiskTimer for DiskTimes {
