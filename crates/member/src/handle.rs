@@ -23,6 +23,7 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Caller, Command, LeaseRequest};
 use quorate_store::apply::outcome::Reply;
 use quorate_store::auth::cluster_caller;
+use quorate_store::meta::command::Footprint;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::reader::StoreReader;
 use quorate_store::storage::export::Moment;
@@ -73,12 +74,7 @@ pub(crate) fn leaderless_ms(election_timeout_ms: u64) -> u64 {
 /// Returns the priority of a command. The table of waiting commands is bounded, and a part of it is reserved for
 /// `Vital` commands. Writes of keys are `Ordinary`, so a flood of them cannot lock out lease or admin commands.
 pub fn priority(operation: &Operation) -> Priority {
-    match operation {
-        Operation::Put(_) | Operation::DeleteRange(_) | Operation::Txn(_) | Operation::V2Change(_) => {
-            Priority::Ordinary
-        }
-        _ => Priority::Vital,
-    }
+    if Footprint::of(operation).writes_keys() { Priority::Ordinary } else { Priority::Vital }
 }
 
 /// The ids and the name of this member.

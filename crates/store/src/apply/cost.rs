@@ -11,6 +11,7 @@
 
 use crate::apply::txn::ends_comparison;
 use crate::kv::range::KeyRange;
+use crate::meta::command::Footprint;
 use crate::meta::quota::{CHANGE_BYTES, put_bytes};
 use crate::mvcc::scan::Plan;
 use crate::mvcc::state::{Core, READ_WORK, Source, State, TURN_WORK, key_work, read_work, visible};
@@ -60,10 +61,10 @@ pub type Hidden<'a> = dyn Fn(&[u8]) -> Option<u64> + 'a;
 /// Returns whether an operation's cost depends on the stored data, and not only on the size of the request. Such an
 /// operation is measured before it is proposed, and carries an allowance: an upper bound on its cost.
 pub fn needs_allowance(operation: &Operation) -> bool {
-    match operation {
-        Operation::Put(put) => put.ignore_value,
-        Operation::Txn(txn) => !is_plain(txn),
-        _ => false,
+    match Footprint::of(operation) {
+        Footprint::Put(put) => put.ignore_value,
+        Footprint::Txn(txn) => !is_plain(txn),
+        Footprint::Deletion | Footprint::V2(_) | Footprint::Lease | Footprint::Account | Footprint::Nothing => false,
     }
 }
 

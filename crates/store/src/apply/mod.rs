@@ -20,6 +20,7 @@ use crate::apply::txn::{Failure, Step};
 use crate::auth::{Act, Changed};
 use crate::error::{DiskError, Error};
 use crate::kv::range::KeyRange;
+use crate::meta::command::Footprint;
 use crate::meta::downgrade;
 use crate::meta::feature_level::FeatureLevel;
 use crate::meta::integrity::Verdict;
@@ -562,10 +563,10 @@ fn takes_lock(change: &V2Change) -> bool {
 
 /// Returns whether a NOSPACE alarm refuses the operation.
 fn takes_space(operation: &Operation) -> bool {
-    match operation {
-        Operation::Put(_) | Operation::LeaseGrant(_) => true,
-        Operation::Txn(request) => txn_puts(request),
-        _ => false,
+    match Footprint::of(operation) {
+        Footprint::Put(_) | Footprint::Lease => true,
+        Footprint::Txn(request) => txn_puts(request),
+        Footprint::Deletion | Footprint::V2(_) | Footprint::Account | Footprint::Nothing => false,
     }
 }
 

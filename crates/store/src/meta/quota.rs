@@ -5,6 +5,7 @@
 //! as a command. The alarm is cleared only at 90 percent or less. This hysteresis keeps the alarm from flapping when
 //! the store is near the limit.
 
+use crate::meta::command::Footprint;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use quorate_proto::quoratepb::V2Change;
@@ -20,8 +21,6 @@ const DELAY_MS_MAX: u64 = 100;
 
 /// The bytes that a write counts for in addition to its key and value, as in etcd.
 pub(crate) const CHANGE_BYTES: u64 = 256;
-/// An upper bound on the length of a bcrypt hash, even in base64.
-const HASH_BYTES_MAX: usize = 128;
 /// The bytes that a lease counts for, as in etcd.
 pub const LEASE_BYTES: u64 = 64;
 /// The pending writes of one member may fill only `1 / SHARES` of the remaining space, because all members admit writes
@@ -63,12 +62,13 @@ fn operations_bytes(operations: &[RequestOp]) -> u64 {
 /// Returns the bytes that an operation adds to the store. If [`crate::apply::cost::needs_allowance`] is true for the
 /// operation, use its allowance instead.
 pub fn stored_bytes(operation: &Operation) -> u64 {
-    match operation {
-        Operation::Put(request) => put_bytes(request),
-        Operation::Txn(request) => txn_bytes(request),
-        Operation::LeaseGrant(_) => LEASE_BYTES,
-        Operation::V2Change(change) => v2_bytes(change),
-        other => auth_bytes(other),
+    match Footprint::of(operation) {
+        Footprint::Put(request) => put_bytes(request),
+        Footprint::Txn(request) => txn_bytes(request),
+        Footprint::V2(change) => v2_bytes(change),
+        Footprint::Lease => LEASE_BYTES,
+        Footprint::Account => CHANGE_BYTES + operation.encoded_len() as u64,
+        Footprint::Deletion | Footprint::Nothing => 0,
     }
 }
 
@@ -81,21 +81,6 @@ fn v2_bytes(change: &V2Change) -> u64 {
     // Each path component may create a node, except for the first, which is a built-in directory such as `/1`.
     let nodes = change.path.iter().filter(|&&byte| byte == b'/').count().saturating_sub(1).max(1) as u64;
     nodes * CHANGE_BYTES + (change.path.len() + change.value.len()) as u64
-}
-
-/// Returns the bytes that a change of users and roles counts for, or 0 if it adds no data.
-fn auth_bytes(operation: &Operation) -> u64 {
-    let adds = matches!(
-        operation,
-        Operation::AuthUserAdd(_)
-            | Operation::AuthUserGrantRole(_)
-            | Operation::AuthRoleAdd(_)
-            | Operation::AuthRoleGrantPermission(_)
-    );
-    // A new password hash replaces the old one, so it needs space only if a client supplies an unusually long hash.
-    let adds = adds
-        || matches!(operation, Operation::AuthUserChangePassword(change) if change.hashed_password.len() > HASH_BYTES_MAX);
-    if adds { CHANGE_BYTES + operation.encoded_len() as u64 } else { 0 }
 }
 
 /// The decision whether a write may be proposed.
