@@ -292,7 +292,7 @@ fn writes_nothing(command: &Command, store: &Store) -> bool {
         }
         Some(Operation::Txn(txn)) => reader.txn_only_reads(txn),
         Some(Operation::LeaseRevoke(LeaseRevokeRequest { id }) | Operation::LeaseExpire(LeaseExpire { id, .. })) => {
-            reader.lease_key_count(*id) == 0
+            reader.leases().key_count(*id) == 0
         }
         _ => false,
     }

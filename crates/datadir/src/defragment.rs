@@ -58,7 +58,7 @@ fn rewrite(folders: &Folders) -> anyhow::Result<Defragmented> {
         if store.has_files_to_release() || (!has_more && store.awaits_checkpoint()) {
             store.checkpoint()?;
         } else if !has_more && store.is_defragmenting() {
-            if let Some(reason) = reader.corrupt_reason() {
+            if let Some(reason) = reader.health().corrupt_reason() {
                 bail!("{reason}; `quorate utl check` says what to do");
             }
             let task = store.begin_compression().context("no space left on device; free 32 MiB and try again")?;

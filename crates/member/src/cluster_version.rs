@@ -28,7 +28,7 @@ pub(crate) async fn run(handle: MemberHandle, transport: Transport) {
     loop {
         sleep(LOOK_INTERVAL).await;
         if let Some(wanted) = wanted_version(&handle, &transport).await {
-            let (from, to) = (major_minor(&handle.reader().cluster_version()), major_minor(&wanted.to_string()));
+            let (from, to) = (major_minor(&handle.reader().cluster().version()), major_minor(&wanted.to_string()));
             tracing::info!(from, to, "updating cluster version using v3 API");
             let set = ClusterVersionSet { version: wanted.to_string() };
             match handle.propose(None, Operation::ClusterVersionSet(set)).await {
@@ -43,7 +43,7 @@ pub(crate) async fn run(handle: MemberHandle, transport: Transport) {
 pub(crate) async fn run_downgrade_check(handle: MemberHandle, transport: Transport, interval: Duration) {
     loop {
         sleep(interval).await;
-        let target = handle.reader().downgrade_target();
+        let target = handle.reader().cluster().downgrade_target();
         if target.is_empty() || !handle.is_leader() {
             continue;
         }
@@ -63,12 +63,12 @@ pub(crate) async fn run_downgrade_check(handle: MemberHandle, transport: Transpo
 /// The first leader names the version that the cluster speaks.
 async fn name_first(handle: &MemberHandle) {
     let mut status = handle.subscribe_status();
-    while handle.reader().cluster_version().is_empty() {
+    while handle.reader().cluster().version().is_empty() {
         if status.wait_for(|status| status.leader != 0).await.is_err() {
             return;
         }
         // The newest part of the log may name one: a leader that was killed learns only with its first entry what is committed.
-        let is_unnamed = async || handle.read_barrier().await.is_ok() && handle.reader().cluster_version().is_empty();
+        let is_unnamed = async || handle.read_barrier().await.is_ok() && handle.reader().cluster().version().is_empty();
         if handle.is_leader() && is_unnamed().await {
             let set = ClusterVersionSet { version: version::STORAGE.to_owned() };
             if handle.propose(None, Operation::ClusterVersionSet(set)).await.is_ok() {
@@ -85,8 +85,8 @@ async fn wanted_version(handle: &MemberHandle, transport: &Transport) -> Option<
     if !handle.is_leader() {
         return None;
     }
-    let cluster = MinorVersion::parse(&handle.reader().cluster_version())?;
-    let target = MinorVersion::parse(&handle.reader().downgrade_target());
+    let cluster = MinorVersion::parse(&handle.reader().cluster().version())?;
+    let target = MinorVersion::parse(&handle.reader().cluster().downgrade_target());
     let is_settled = match target {
         Some(target) => target == cluster,
         None => MinorVersion::parse(version::reported()) == Some(cluster),
@@ -111,7 +111,7 @@ async fn wanted_version(handle: &MemberHandle, transport: &Transport) -> Option<
 async fn member_versions(handle: &MemberHandle, transport: &Transport) -> Option<Vec<MinorVersion>> {
     let own_id = handle.identity().member_id;
     let mut versions = Vec::new();
-    for member in handle.reader().members() {
+    for member in handle.reader().cluster().members() {
         versions.push(match member.id == own_id {
             true => MinorVersion::parse(version::reported())?,
             false => ask_version(&member, transport).await?,

@@ -23,7 +23,7 @@ const IMMINENT_LOOK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Whether the cluster has the newest level, and its history an id.
 fn is_settled(handle: &MemberHandle) -> bool {
-    handle.reader().feature_level() >= FeatureLevel::NEWEST && handle.reader().cluster_history().id != 0
+    handle.reader().cluster().feature_level() >= FeatureLevel::NEWEST && handle.reader().cluster().history().id != 0
 }
 
 /// Runs until the cluster has the newest level. The same command gives a new history its id.
@@ -42,7 +42,7 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
             let has_run = !member.client_ur_ls.is_empty() || peers.heard().contains(&member.id);
             !has_run && peers.release(member.id).is_none() && leaderless.elapsed() > FIRST_START_WAIT
         };
-        let has_level = handle.reader().feature_level() >= level;
+        let has_level = handle.reader().cluster().feature_level() >= level;
         let is_ready = || has_level || members_below(&handle, &peers, level).iter().all(is_excused);
         // The table of members is complete only behind a read barrier.
         if is_ready() && handle.read_barrier().await.is_ok() && is_ready() {
@@ -58,7 +58,7 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
 
 /// The other members that are not known to understand a level.
 fn members_below(handle: &MemberHandle, peers: &Transport, level: FeatureLevel) -> Vec<Member> {
-    let mut members = handle.reader().members();
+    let mut members = handle.reader().cluster().members();
     members.retain(|member| {
         member.id != handle.identity().member_id && peers.release(member.id).is_none_or(|release| release.level < level)
     });
@@ -68,7 +68,7 @@ fn members_below(handle: &MemberHandle, peers: &Transport, level: FeatureLevel) 
 /// Returns when the cluster has a level. Waits for a leader that is about to raise it; the error names the members that keep it low.
 pub async fn require(handle: &MemberHandle, peers: &Transport, level: FeatureLevel) -> Result<(), CallError> {
     let deadline = Instant::now() + handle.call_timeout();
-    while handle.reader().feature_level() < level {
+    while handle.reader().cluster().feature_level() < level {
         let below = members_below(handle, peers, level);
         let is_hopeless =
             below.iter().any(|member| peers.release(member.id).is_some() || !member.client_ur_ls.is_empty());

@@ -381,14 +381,14 @@ impl MemberHandle {
         let parts = &self.inner.parts;
         let operation = command.operation.as_ref().expect("a member proposes only what it knows");
         let needed = FeatureLevel::of(operation);
-        if needed > parts.reader.feature_level() {
+        if needed > parts.reader.cluster().feature_level() {
             return Err(CallError::LevelTooLow { needed, obstacles: Box::default() });
         }
 
         // Below feature level 3, some members may run an older release that ignores `allowance` (the command's cost
         // limit) and `author` (who made the write). Clear both fields. Otherwise only the newer members would enforce
         // the limit and store the author, and the members' data would diverge.
-        if parts.reader.feature_level() < FeatureLevel::V0_3 {
+        if parts.reader.cluster().feature_level() < FeatureLevel::V0_3 {
             command.allowance = None;
             command.author.clear();
         }
@@ -544,7 +544,8 @@ impl MemberHandle {
         while self.reader().pruned_revision() < revision {
             // A large compaction may take longer than the call timeout, so a healthy store gets unlimited time. The
             // deadline applies only if the store is damaged, because its compaction may never finish.
-            let is_damaged = self.reader().is_quarantined() || self.reader().corrupt_reason().is_some();
+            let is_damaged =
+                self.reader().health().is_quarantined() || self.reader().health().corrupt_reason().is_some();
             if is_damaged && self.inner.parts.clock.now_ms() >= deadline_ms {
                 return Err(CallError::TimedOut);
             }

@@ -37,12 +37,12 @@ pub(crate) async fn watch(reader: StoreReader, apply: Sender<ApplyTask>, mailbox
     let mut next_look: Option<Instant> = None;
     loop {
         beat::next(LOOK_INTERVAL).await;
-        let Some(reason) = reader.doubt() else {
+        let Some(reason) = reader.repair().doubt() else {
             // It is whole again, or another store.
             (told, next_look) = (false, None);
             continue;
         };
-        if reader.is_quarantined() {
+        if reader.health().is_quarantined() {
             told = told || apply.try_send(ApplyTask::FoundBroken(reason)).is_ok();
             continue;
         }
@@ -50,7 +50,7 @@ pub(crate) async fn watch(reader: StoreReader, apply: Sender<ApplyTask>, mailbox
             continue;
         }
         let (examining, began) = (reader.clone(), Instant::now());
-        let Ok(examined) = tokio::task::spawn_blocking(move || examining.examine()).await else { continue };
+        let Ok(examined) = tokio::task::spawn_blocking(move || examining.repair().examine()).await else { continue };
         match examined {
             Examined::Whole => {
                 if next_look.is_none() {
@@ -66,7 +66,7 @@ pub(crate) async fn watch(reader: StoreReader, apply: Sender<ApplyTask>, mailbox
                 }
             }
             // A member without others has no one to ask.
-            _ if !reader.awaits_repair() => told = apply.try_send(ApplyTask::FoundBroken(reason)).is_ok(),
+            _ if !reader.repair().awaits_repair() => told = apply.try_send(ApplyTask::FoundBroken(reason)).is_ok(),
             Examined::Wanted(records) => {
                 if next_look.is_none() {
                     tracing::error!(
@@ -76,7 +76,7 @@ pub(crate) async fn watch(reader: StoreReader, apply: Sender<ApplyTask>, mailbox
                          this member's disk"
                     );
                 }
-                mailbox.post(Input::RecordsWanted(reader.wanted()));
+                mailbox.post(Input::RecordsWanted(reader.repair().wanted()));
             }
             Examined::TooMany => drop(apply.try_send(ApplyTask::FoundBroken(reason))),
         }
@@ -88,7 +88,7 @@ pub(crate) async fn watch(reader: StoreReader, apply: Sender<ApplyTask>, mailbox
 pub(crate) async fn scrub(reader: StoreReader, metrics: Arc<Metrics>, bytes_per_second: u64) {
     loop {
         tokio::time::sleep(PASS_PAUSE).await;
-        if reader.is_quarantined() {
+        if reader.health().is_quarantined() {
             continue;
         }
         let started = Instant::now();
@@ -108,7 +108,7 @@ pub(crate) async fn scrub(reader: StoreReader, metrics: Arc<Metrics>, bytes_per_
 
 /// One pass; answers how much it read. Reading the disk is not for the network thread.
 async fn pass(reader: &StoreReader, metrics: &Metrics, bytes_per_second: u64) -> Result<u64, Error> {
-    let mut scrub = reader.scrub();
+    let mut scrub = reader.health().scrub();
     let (mut total, mut outcome) = (0, Ok(()));
     loop {
         let stepped = tokio::task::spawn_blocking(move || (scrub.step(STEP_BYTES), scrub)).await;
@@ -135,15 +135,15 @@ async fn pass(reader: &StoreReader, metrics: &Metrics, bytes_per_second: u64) ->
 /// Returns whether this is a lone member that raised CORRUPT before it stopped. It forgot which record is broken, and
 /// would clear the alarm unless it reads them all.
 pub(crate) fn was_broken_alone(reader: &StoreReader) -> bool {
-    matches!(&reader.members()[..], [only] if reader.has_corrupt_alarm(only.id))
+    matches!(&reader.cluster().members()[..], [only] if reader.health().has_corrupt_alarm(only.id))
 }
 
 /// Reads every record before clients are served. The store notes broken ones for repair.
 pub(crate) fn check_at_start(reader: &StoreReader) {
     tracing::info!("starting initial corruption check");
-    let mut scrub = reader.scrub();
+    let mut scrub = reader.health().scrub();
     while !matches!(scrub.step(STEP_BYTES), Ok(Scrubbed::Ended(_))) {}
-    match reader.corrupt_reason() {
+    match reader.health().corrupt_reason() {
         None => tracing::info!("initial corruption checking passed; no corruption"),
         Some(_) => tracing::error!("found a broken record before anybody was served"),
     }
@@ -151,11 +151,11 @@ pub(crate) fn check_at_start(reader: &StoreReader) {
 
 /// Repairs what the start has found broken from the member's own log, if it has no other member to ask.
 pub(crate) fn repair_alone(reader: &StoreReader, log: &Recovered) {
-    if reader.members().iter().filter(|member| !member.is_learner).count() == 1
-        && !reader.is_quarantined()
-        && let records @ 1.. = reader.repair_from_log(&log.batches())
+    if reader.cluster().members().iter().filter(|member| !member.is_learner).count() == 1
+        && !reader.health().is_quarantined()
+        && let records @ 1.. = reader.repair().repair_from_log(&log.batches())
     {
-        let reason = reader.corrupt_reason();
+        let reason = reader.health().corrupt_reason();
         tracing::warn!(records, reason, "repaired broken records from the write-ahead log; look at this member's disk");
     }
 }

@@ -23,12 +23,12 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
     loop {
         beat::next(LOOK_INTERVAL).await;
         let quota = handle.limits().quota;
-        let live_bytes = handle.reader().live_bytes();
+        let live_bytes = handle.reader().space().live_bytes();
         if quota.is_warned(live_bytes) != is_warned {
             is_warned = !is_warned;
             log_level(is_warned, live_bytes, quota.bytes);
         }
-        if handle.limits().sticky_nospace || !quota.has_room(live_bytes) || handle.reader().is_quarantined() {
+        if handle.limits().sticky_nospace || !quota.has_room(live_bytes) || handle.reader().health().is_quarantined() {
             continue;
         }
         for AlarmMember { member_id, alarm } in over(&handle, &peers) {
@@ -50,7 +50,7 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
 fn over(handle: &MemberHandle, peers: &Transport) -> Vec<AlarmMember> {
     let own_id = handle.identity().member_id;
     let leads = handle.is_leader();
-    let mut alarms = handle.reader().own_alarms();
+    let mut alarms = handle.reader().health().own_alarms();
     alarms.retain(|alarm| {
         let is_mine = alarm.member_id == own_id || (leads && peers.active_since(alarm.member_id).is_none());
         [AlarmType::Nospace as i32, SHORTAGE].contains(&alarm.alarm) && is_mine

@@ -27,7 +27,7 @@ pub(crate) async fn run(handle: MemberHandle) {
 
         // Users, leases and v2 keys change without a revision, and a backup must know their times, too.
         let (reader, applied) = (handle.reader(), handle.reader().boundary());
-        let has_changed = applied.revision > reader.marked_revision()
+        let has_changed = applied.revision > reader.times().marked_revision()
             || applied.digest != noted_digest && reader.backup().running().is_some();
         if has_changed && handle.is_leader() {
             noted_digest = if note(&handle).await { applied.digest } else { noted_digest };
@@ -37,7 +37,7 @@ pub(crate) async fn run(handle: MemberHandle) {
 
 /// Notes the time of a leader's last revisions. Otherwise they would get the time at which the next leader begins.
 pub(crate) async fn note_last(handle: &MemberHandle) {
-    if handle.is_leader() && handle.reader().revision() > handle.reader().marked_revision() {
+    if handle.is_leader() && handle.reader().revision() > handle.reader().times().marked_revision() {
         let _ = tokio::time::timeout(LAST_MARK_WAIT, note(handle)).await;
     }
 }

@@ -14,9 +14,9 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
     let config = peers.config();
     loop {
-        let v2_deadline_ns = handle.reader().v2_next_deadline_ns();
+        let v2_deadline_ns = handle.reader().v2().next_deadline_ns();
         let (now, at_ms) = (Instant::now(), handle.now_ms());
-        let voters = handle.reader().members().iter().filter(|member| !member.is_learner).count();
+        let voters = handle.reader().cluster().members().iter().filter(|member| !member.is_learner).count();
         config.cluster_clock.follow(now, wall_ns(), peers.clocks_ns(now), voters);
 
         // Without deadlines nothing is urgent, and an idle node is not woken for it.

@@ -215,7 +215,7 @@ impl<W> ApplyLoop<W> {
 
     /// Returns whether the cluster has other members, which could supply records or a replacement store.
     pub fn has_others(&self) -> bool {
-        self.store.reader().members().len() > 1
+        self.store.reader().cluster().members().len() > 1
     }
 
     /// Takes the events that the driver has yet to log or to pass to the node, oldest first.
@@ -231,15 +231,15 @@ impl<W> ApplyLoop<W> {
     pub fn begin(&mut self) {
         self.report_own_alarm();
         let reader = self.store.reader();
-        if reader.is_quarantined() {
-            self.quarantine(reader.corrupt_reason().unwrap_or_default());
-        } else if let Some(reason) = reader.corrupt_reason()
+        if reader.health().is_quarantined() {
+            self.quarantine(reader.health().corrupt_reason().unwrap_or_default());
+        } else if let Some(reason) = reader.health().corrupt_reason()
             && !self.has_others()
         {
             // The store has a damaged file, and no other member exists that could repair it. But the damage may affect
             // only records that the store no longer needs (`Whole`). Then no data is lost, and `renew` makes compaction
             // move the needed records to new files.
-            match reader.examine() {
+            match reader.repair().examine() {
                 Examined::Whole => self.store.renew(),
                 Examined::Wanted(_) | Examined::TooMany => self.found_broken(reason),
             }
@@ -425,14 +425,14 @@ impl<W> ApplyLoop<W> {
     /// Repairs broken records with the copies that the member `from` sent.
     fn repair_records(&mut self, from: u64, reply: RecordsReply) -> Option<Step<W>> {
         let reader = self.store.reader();
-        let repaired = reader.repair_records(reply);
+        let repaired = reader.repair().repair_records(reply);
         self.news.push(News::RecordsRepaired {
             from,
             records: repaired.records,
             bytes: repaired.bytes,
             left: repaired.left,
         });
-        self.notify_node(Input::RecordsWanted(reader.wanted()));
+        self.notify_node(Input::RecordsWanted(reader.repair().wanted()));
         if repaired.left == 0 {
             return self.records_repaired();
         }
@@ -456,7 +456,9 @@ impl<W> ApplyLoop<W> {
 
     /// Gives up on single records. That costs the whole store only if the log cannot go on without them.
     fn lose_records(&mut self) {
-        let Some(reason) = self.store.reader().corrupt_reason().filter(|_| !self.is_quarantined()) else { return };
+        let Some(reason) = self.store.reader().health().corrupt_reason().filter(|_| !self.is_quarantined()) else {
+            return;
+        };
         if self.is_stalled {
             self.quarantine(format!("{reason}; the broken records could not be fetched one by one"));
         } else {
@@ -489,7 +491,7 @@ impl<W> ApplyLoop<W> {
     }
 
     fn report_own_alarm(&mut self) {
-        let stands = self.store.reader().has_corrupt_alarm(self.own_id);
+        let stands = self.store.reader().health().has_corrupt_alarm(self.own_id);
         self.notify_node(Input::OwnAlarm { stands });
     }
 

@@ -111,18 +111,18 @@ fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
         .max_blocking_threads(BLOCKING_THREADS_MAX)
         .build()
         .context("cannot start the network runtime")?;
-    if switch::carry_out(&config.folders())? {
+    if switch::carry_out(&config.folders)? {
         tracing::warn!("switched the data folder, as `quorate recover` ordered");
     }
     let prepared = runtime.block_on(async { Prepared::new(&config) })?;
     let start = find_start_first(&config, &runtime, &prepared.tls.dialer)?;
     let _locks = lock_folders(&config)?;
-    switch::discard(&config.folders())?;
+    switch::discard(&config.folders)?;
 
     let ports = || Claims::while_waiting(&config, &prepared.tls, prepared.desk.clone());
     let data = open_data(&config, start, &prepared.metrics, &runtime, &prepared.tls.dialer, &ports)
         .map_err(|error| with_advice(&config, error))?;
-    let threads = ClientThreads::start(client_threads::count(config.client_threads), runtime.handle().clone())
+    let threads = ClientThreads::start(client_threads::count(config.clients.threads), runtime.handle().clone())
         .context("cannot start the threads for clients")?;
 
     runtime.block_on(async {
@@ -148,7 +148,7 @@ impl Prepared {
             audit: config
                 .audit
                 .as_ref()
-                .map(|audit| AuditLog::start(audit, &config.name, metrics.clone()))
+                .map(|audit| AuditLog::start(audit, &config.cluster.name, metrics.clone()))
                 .transpose()?,
             metrics,
             tls,
@@ -184,8 +184,8 @@ impl Server {
         tokio::spawn(notices::log_changes(handle.reader().clone()));
         tokio::spawn(desk.clone().watch(handle.clone()));
         tokio::spawn(notices::watch_open_files());
-        tokio::spawn(room::keep_reserve(config.folders()));
-        tokio::spawn(history::keep(metrics.clone(), handle.reader().clone(), config.data_dir.clone()));
+        tokio::spawn(room::keep_reserve(config.folders.clone()));
+        tokio::spawn(history::keep(metrics.clone(), handle.reader().clone(), config.folders.data.clone()));
 
         let (stop, stopped) = watch::channel(false);
         let tracing = config.operability.tracing.clone().map(|wanted| {
@@ -209,8 +209,8 @@ impl Server {
             metrics,
             features: config.operability.features,
             debug_pages: config.operability.debug_pages,
-            http: config.http.clone(),
-            connection: config.connection,
+            http: config.clients.http.clone(),
+            connection: config.clients.connection,
             loads,
             threads,
             certificates: tls.certificates(),
@@ -292,11 +292,14 @@ impl Server {
 
 fn backup_of(config: &Config, running: &RunningMember, key: Option<Key>) -> Arc<Backup> {
     let identity = running.handle().identity();
-    let home = backup::home(&config.data_dir, &[&config.advertise_client_urls, &config.initial_advertise_peer_urls]);
-    let cluster_token_hash = Token::new(&config.initial_cluster_token).hash();
+    let home = backup::home(
+        &config.folders.data,
+        &[&config.clients.advertise_urls, &config.cluster.initial_advertise_peer_urls],
+    );
+    let cluster_token_hash = Token::new(&config.cluster.initial_cluster_token).hash();
     let member = ship::Member {
         id: identity.member_id,
-        name: config.name.clone(),
+        name: config.cluster.name.clone(),
         cluster_id: identity.cluster_id,
         cluster_token_hash,
         home,
@@ -304,5 +307,5 @@ fn backup_of(config: &Config, running: &RunningMember, key: Option<Key>) -> Arc<
     };
 
     let (handle, peers) = (running.handle().clone(), running.peers().clone());
-    Backup::new(handle, peers, config.folders(), config.backup.clone(), member)
+    Backup::new(handle, peers, config.folders.clone(), config.backup.clone(), member)
 }

@@ -47,13 +47,13 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
         // The settings of the log are unknown as well: its defaults hold.
         Err(ConfigError::Settings(message)) => return refuse(&message),
     };
-    if called == Called::AsQuorate && config.log_is_default && std::io::stderr().is_terminal() {
+    if called == Called::AsQuorate && config.log.is_default && std::io::stderr().is_terminal() {
         // A person looks at it: what goes well is said in a few lines of its own (`Greeting`).
-        config.log_format = LogFormat::Console;
-        "warn".clone_into(&mut config.log_level);
+        config.log.format = LogFormat::Console;
+        "warn".clone_into(&mut config.log.level);
     }
     let rotation = config.operability.log_rotation;
-    if let Err(message) = logging::start(&config.log_level, config.log_format, &config.log_outputs, rotation) {
+    if let Err(message) = logging::start(&config.log.level, config.log.format, &config.log.outputs, rotation) {
         // The log that was asked for cannot be had: the reason goes where it would go by default.
         return refuse(&message);
     }

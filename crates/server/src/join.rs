@@ -3,7 +3,7 @@
 //! Owns the questions to the others' peer ports and every reason not to join. The log and the data come later, by raft.
 //! Invariant: whoever passes has the id that the cluster gave it, and knows everybody whom the cluster knows.
 
-use crate::config::Config;
+use crate::config::ClusterSettings;
 use anyhow::{anyhow, bail, ensure};
 use quorate_datadir::member_ids::{cluster_id, member_id};
 use quorate_go_compat::urls::{Address, parse as parse_url};
@@ -50,7 +50,7 @@ pub(crate) enum Beginning {
 }
 
 /// The members that the settings name, and the id of their cluster.
-pub(crate) fn first_members(config: &Config) -> (Vec<Member>, u64) {
+pub(crate) fn first_members(config: &ClusterSettings) -> (Vec<Member>, u64) {
     let member = |(name, urls): (&String, &Vec<String>)| Member {
         id: member_id(urls, &config.initial_cluster_token),
         name: name.clone(),
@@ -63,7 +63,7 @@ pub(crate) fn first_members(config: &Config) -> (Vec<Member>, u64) {
 }
 
 /// The cluster that `--initial-cluster` names, and this member's id in it; the error is etcd's word with an explanation.
-pub(crate) async fn join(config: &Config, dialer: &TlsDialer) -> anyhow::Result<(Cluster, u64)> {
+pub(crate) async fn join(config: &ClusterSettings, dialer: &TlsDialer) -> anyhow::Result<(Cluster, u64)> {
     config.verify_join().map_err(|reason| anyhow!(reason))?;
     let urls = remote_urls(config);
     ensure!(
@@ -105,7 +105,7 @@ pub(crate) async fn join(config: &Config, dialer: &TlsDialer) -> anyhow::Result<
 ///
 /// `None`: a running cluster has added this member as a learner and waits for it, so it is to join.
 pub(crate) async fn check_new(
-    config: &Config,
+    config: &ClusterSettings,
     dialer: &TlsDialer,
     own_id: u64,
     own_cluster_id: u64,
@@ -167,7 +167,7 @@ fn ensure_unknown(cluster: &Cluster, own_id: u64) -> anyhow::Result<()> {
 }
 
 /// Which settings make this member's cluster another one than that which runs: a cluster's id comes of them all.
-fn differing_settings(config: &Config, cluster: &Cluster, own_cluster_id: u64) -> String {
+fn differing_settings(config: &ClusterSettings, cluster: &Cluster, own_cluster_id: u64) -> String {
     let (known, given) = (known_urls(cluster), given_urls(config));
     let list = |urls: &BTreeSet<&str>| urls.iter().copied().collect::<Vec<_>>().join(",");
     let reason = if known == given {
@@ -196,12 +196,12 @@ fn known_urls(cluster: &Cluster) -> BTreeSet<&str> {
 }
 
 /// The peer URLs of all that `--initial-cluster` names.
-fn given_urls(config: &Config) -> BTreeSet<&str> {
+fn given_urls(config: &ClusterSettings) -> BTreeSet<&str> {
     config.initial_cluster.values().flatten().map(String::as_str).collect()
 }
 
 /// The others' peer URLs, sorted.
-fn remote_urls(config: &Config) -> Vec<String> {
+fn remote_urls(config: &ClusterSettings) -> Vec<String> {
     let others = config.initial_cluster.iter().filter(|(name, _)| **name != config.name);
     let urls: BTreeSet<String> = others.flat_map(|(_, urls)| urls.iter().cloned()).collect();
     urls.into_iter().collect()
@@ -270,7 +270,7 @@ fn parse_member(value: &serde_json::Value) -> Option<Member> {
 }
 
 /// Holds `--initial-cluster` against the cluster's members; answers the own id.
-async fn match_members(config: &Config, cluster: &Cluster) -> anyhow::Result<u64> {
+async fn match_members(config: &ClusterSettings, cluster: &Cluster) -> anyhow::Result<u64> {
     let listed = &config.initial_cluster;
     let describe = || {
         let known = cluster.members.iter().map(|member| {

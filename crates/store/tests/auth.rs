@@ -282,8 +282,11 @@ fn open(disk: &Arc<MemoryDisk>) -> Store {
 
 /// What the store says of users and roles, in the model's words.
 fn read_back(store: &Store) -> Model {
-    let view = store.reader().auth();
-    assert_eq!((store.reader().auth_enabled(), store.reader().auth_revision()), (view.enabled(), view.revision()));
+    let view = store.reader().access().auth();
+    assert_eq!(
+        (store.reader().access().auth_enabled(), store.reader().access().auth_revision()),
+        (view.enabled(), view.revision())
+    );
     let users = view.users().map(|(name, user)| {
         let read = User {
             no_password: user.no_password(),
@@ -312,7 +315,7 @@ fn compare_permissions(store: &Store, model: &Model, random: &mut SeededRandom, 
         let expected = |wanted| model.is_root(user) || inside().all(|inside| model.permits(user, wanted, &inside));
         let read = RangeRequest { key: key.clone(), range_end: range_end.clone(), ..RangeRequest::default() };
         let write = DeleteRangeRequest { key: key.clone(), range_end: range_end.clone(), prev_kv: false };
-        let answered = |act: Act<'_>| match reader.authorize(Some(&caller), act) {
+        let answered = |act: Act<'_>| match reader.access().authorize(Some(&caller), act) {
             Ok(()) => true,
             Err(AuthError::PermissionDenied) => false,
             Err(other) => panic!("seed {seed}: {other}"),
@@ -357,7 +360,7 @@ fn run(seed: u64) -> (usize, usize) {
         if model.enabled {
             compare_permissions(&store, &model, &mut random, seed);
         }
-        let shown = |store: &Store| (store.reader().stats().digest, store.reader().live_bytes());
+        let shown = |store: &Store| (store.reader().stats().digest, store.reader().space().live_bytes());
         let before = shown(&store);
         match random.below(20) {
             0 => {

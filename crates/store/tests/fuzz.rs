@@ -143,8 +143,11 @@ fn answers(store: &Store) -> Vec<Option<String>> {
     let position = Position { received_index: 0, ..store.position() };
     let mut answers = vec![
         Some(format!("{} {} {} {}", stats.revision, stats.compact_revision, stats.digest, stats.keys)),
-        Some(format!("{position:?} {:?} {:?}", reader.alarms(), reader.members())),
-        Some(format!("{:?}", reader.leases().iter().map(|&(id, _)| reader.lease_keys(id)).collect::<Vec<_>>())),
+        Some(format!("{position:?} {:?} {:?}", reader.health().alarms(), reader.cluster().members())),
+        Some(format!(
+            "{:?}",
+            reader.leases().list().iter().map(|&(id, _)| reader.leases().keys(id)).collect::<Vec<_>>()
+        )),
         read(reader.hash_kv(0).map(|hash| format!("{hash:?}"))),
         // At the compact revision itself the number is one that the process remembers.
         read(reader.hash_kv(stats.compact_revision.saturating_add(1)).map(|hash| format!("{hash:?}"))),

@@ -470,7 +470,7 @@ impl Bench {
             assert_eq!(self.busy.reader().hash_kv(hash), self.quiet.reader().hash_kv(hash), "HashKV at {hash}");
         }
         assert_eq!(self.busy.reader().stats().digest, self.quiet.reader().stats().digest);
-        for (id, _) in self.busy.reader().leases() {
+        for (id, _) in self.busy.reader().leases().list() {
             let attached: Vec<Bytes> = self
                 .model
                 .state(self.model.revision)
@@ -478,7 +478,7 @@ impl Bench {
                 .filter(|kv| kv.lease == id)
                 .map(|kv| kv.key)
                 .collect();
-            assert_eq!(self.busy.reader().lease_keys(id), attached);
+            assert_eq!(self.busy.reader().leases().keys(id), attached);
         }
     }
 }

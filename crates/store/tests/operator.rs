@@ -128,7 +128,7 @@ fn exactly_the_writes_that_grow_beyond_a_limit_are_refused() {
 
             let (reader, used) = (member.store.reader(), usage(&member.sizes()));
             assert!(
-                reader.limits().iter().zip(used).all(|(status, used)| status.used == used),
+                reader.access().limits().iter().zip(used).all(|(status, used)| status.used == used),
                 "seed {seed}, step {step}"
             );
             let total = reader.usage(&"a/".into()).total.unwrap();
@@ -146,10 +146,10 @@ fn a_dry_run_counts_and_lifts_no_real_limit() {
 
     let outcomes = ["a/1", "a/2", "a/3"].map(|key| member.apply(Operation::Put(put(key, 1))));
     assert_eq!(outcomes, [Ok(()), Ok(()), Err(Error::OverLimit)]);
-    assert_eq!(member.store.reader().limits().iter().map(|status| status.hits).collect::<Vec<_>>(), [1, 2]);
+    assert_eq!(member.store.reader().access().limits().iter().map(|status| status.hits).collect::<Vec<_>>(), [1, 2]);
 
     member.limit(vec![limit("a/", Kind::Keys, 3)]).unwrap();
-    assert_eq!(member.store.reader().limits().len(), 1);
+    assert_eq!(member.store.reader().access().limits().len(), 1);
     let many = (0..LIMITS_MAX).map(|number| limit(&number.to_string(), Kind::Keys, 1)).collect();
     assert_eq!(member.limit(many), Err(Error::TooManyLimits));
 }

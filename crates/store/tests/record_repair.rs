@@ -121,7 +121,7 @@ impl Members {
             let (key, range_end) = (Bytes::from_static(&[0]), Bytes::from_static(&[0]));
             let request = RangeRequest { key, range_end, revision, ..RangeRequest::default() };
             let decoded = store.reader().range(&request).and_then(|reply| reply.items.decode());
-            decoded.unwrap_or_else(|error| panic!("{error:?}: {:?}", store.reader().corrupt_reason()))
+            decoded.unwrap_or_else(|error| panic!("{error:?}: {:?}", store.reader().health().corrupt_reason()))
         };
         let (compacted, newest) = (self.stores[0].reader().compact_revision(), self.stores[0].reader().revision());
         for revision in compacted..=newest {
@@ -143,14 +143,15 @@ impl Members {
             if round % 10 == 9 {
                 // The others have compacted what is missing: this one is about to.
                 while self.stores[0].maintain(500).unwrap() {}
-                if reader.examine() == Examined::Whole {
+                if reader.repair().examine() == Examined::Whole {
                     self.stores[0].renew();
                     return sum;
                 }
             }
             let lender = 1 + round % 2;
-            let reply = self.stores[lender].reader().lend(&RecordsRequest { records: reader.wanted() });
-            let repaired = reader.repair_records(reply);
+            let reply =
+                self.stores[lender].reader().repair().lend(&RecordsRequest { records: reader.repair().wanted() });
+            let repaired = reader.repair().repair_records(reply);
             sum.records += repaired.records;
             sum.bytes += repaired.bytes;
             if repaired.left == 0 {
@@ -158,12 +159,12 @@ impl Members {
                 return sum;
             }
         }
-        panic!("{:?} are never repaired", self.stores[0].reader().wanted());
+        panic!("{:?} are never repaired", self.stores[0].reader().repair().wanted());
     }
 }
 
 fn scrub(store: &Store) -> bool {
-    let mut scrub = store.reader().scrub();
+    let mut scrub = store.reader().health().scrub();
     loop {
         match scrub.step(1 << 20) {
             Ok(Scrubbed::Bytes(_)) => {}
@@ -189,7 +190,7 @@ fn what_rots_is_given_back_record_by_record() {
         members.rot(&mut random, bits);
         // Whoever reads finds something or nothing; the scrub finds everything that a segment's records hold.
         while !scrub(&members.stores[0]) {
-            match members.stores[0].reader().examine() {
+            match members.stores[0].reader().repair().examine() {
                 Examined::Wanted(_) => {
                     let repaired = members.repair_records();
                     assert!(repaired.records <= bits, "seed {seed}");
@@ -233,8 +234,11 @@ fn one_broken() -> (Members, RecordsReply) {
     contents[place + 1] = b'7';
     members.disk.overwrite(&path, &contents);
     assert!(!scrub(&members.stores[0]));
-    assert_eq!(members.stores[0].reader().examine(), Examined::Wanted(1));
-    let reply = members.stores[1].reader().lend(&RecordsRequest { records: members.stores[0].reader().wanted() });
+    assert_eq!(members.stores[0].reader().repair().examine(), Examined::Wanted(1));
+    let reply = members.stores[1]
+        .reader()
+        .repair()
+        .lend(&RecordsRequest { records: members.stores[0].reader().repair().wanted() });
     assert_eq!(reply.records.len(), 1);
     (members, reply)
 }
@@ -253,7 +257,7 @@ fn only_the_record_itself_is_taken() {
     let (members, right) = one_broken();
     let reader = members.stores[0].reader();
     let refused = |reply: RecordsReply| {
-        let repaired = reader.repair_records(reply);
+        let repaired = reader.repair().repair_records(reply);
         assert_eq!((repaired.records, repaired.left), (0, 1));
     };
     refused(RecordsReply { format_version: right.format_version + 1, ..right.clone() });
@@ -266,7 +270,11 @@ fn only_the_record_itself_is_taken() {
     // Another value: who sends it differs. Only if the next answer is the same is it believed before what is left here.
     let other = forged(&right, |record| *record.last_mut().unwrap() ^= 1);
     refused(other);
-    assert_eq!(reader.repair_records(right.clone()).records, 1, "what the old checksum proves needs no second member");
+    assert_eq!(
+        reader.repair().repair_records(right.clone()).records,
+        1,
+        "what the old checksum proves needs no second member"
+    );
     members.agree();
 }
 
@@ -279,10 +287,10 @@ fn where_too_much_is_broken_two_answers_in_a_row_must_agree() {
     contents[16] ^= 1;
     members.disk.overwrite(&path, &contents);
     let reader = members.stores[0].reader();
-    assert_eq!(reader.repair_records(right.clone()).records, 0);
-    assert_eq!(reader.repair_records(forged(&right, |record| *record.last_mut().unwrap() ^= 1)).records, 0);
-    assert_eq!(reader.repair_records(right.clone()).records, 0, "another member has contradicted");
-    assert_eq!(reader.repair_records(right).records, 1);
+    assert_eq!(reader.repair().repair_records(right.clone()).records, 0);
+    assert_eq!(reader.repair().repair_records(forged(&right, |record| *record.last_mut().unwrap() ^= 1)).records, 0);
+    assert_eq!(reader.repair().repair_records(right.clone()).records, 0, "another member has contradicted");
+    assert_eq!(reader.repair().repair_records(right).records, 1);
     members.agree();
 }
 
@@ -316,7 +324,7 @@ fn an_entry_waits_for_its_record_and_goes_on_where_it_stopped() {
         assert!(members.stores[0].is_unfinished());
         assert_eq!(members.stores[0].reader().applied_index(), index - 1);
     }
-    assert_eq!(members.stores[0].reader().repair_records(reply).left, 0);
+    assert_eq!(members.stores[0].reader().repair().repair_records(reply).left, 0);
     let outcome = apply(&mut members.stores[0]).unwrap();
     assert!(!members.stores[0].is_unfinished());
     assert_eq!(format!("{:?}", outcome.replies), format!("{:?}", expected[0].replies));
@@ -390,8 +398,8 @@ fn nobody_is_sent_a_broken_record_and_the_next_snapshot_is_whole() {
         };
         assert!(matches!(error, DiskError::Corrupt { .. }), "seed {seed}: {error}");
         found += 1;
-        assert!(members.stores[0].reader().doubt().is_some(), "seed {seed}: nobody would look for the damage");
-        if let Examined::Wanted(_) = members.stores[0].reader().examine() {
+        assert!(members.stores[0].reader().repair().doubt().is_some(), "seed {seed}: nobody would look for the damage");
+        if let Examined::Wanted(_) = members.stores[0].reader().repair().examine() {
             members.repair_records();
         }
         members.stores[0].renew();
@@ -444,12 +452,12 @@ fn a_store_that_cannot_be_opened_is_worth_something() {
     contents.pop();
     members.disk.overwrite(&growing, &contents);
     let opened = open(&members.disk, 10 * SEGMENT_BYTES);
-    assert!(opened.reader().is_quarantined());
+    assert!(opened.reader().health().is_quarantined());
     members.stores.insert(0, opened);
     let [first, second, ..] = &mut members.stores[..] else { unreachable!() };
     let (sent, reused) = send(second, first);
     assert!(reused as usize > sent, "{sent} sent, {reused} reused");
-    assert!(!members.stores[0].reader().is_quarantined());
+    assert!(!members.stores[0].reader().health().is_quarantined());
     members.agree();
 }
 
@@ -459,7 +467,7 @@ fn a_crash_while_files_are_renewed_leaves_the_old_or_the_new() {
     let mut renewed = 0;
     for operations in 0..60 {
         let (mut members, reply) = one_broken();
-        assert_eq!(members.stores[0].reader().repair_records(reply).left, 0);
+        assert_eq!(members.stores[0].reader().repair().repair_records(reply).left, 0);
         members.stores[0].renew();
         members.disk.halt_after(operations);
         let ended = (0..20).find_map(|_| members.stores[0].maintain(100).err());
@@ -468,7 +476,7 @@ fn a_crash_while_files_are_renewed_leaves_the_old_or_the_new() {
         members.disk.crash(operations);
         members.stores.insert(0, open(&members.disk, SEGMENT_BYTES));
         let reader = members.stores[0].reader();
-        if reader.examine() == Examined::Wanted(1) {
+        if reader.repair().examine() == Examined::Wanted(1) {
             // The segment that may grow is read at the start, and was still the broken one.
             assert!(ended.is_some(), "after {operations} operations");
             continue;
@@ -491,8 +499,8 @@ fn a_watcher_misses_nothing_while_it_waits_for_a_record() {
     members.apply(vec![put(1, 3)]);
     members.apply(vec![put(1, 4)]);
     assert_eq!(stream.next(1 << 20), []);
-    assert_eq!(members.stores[0].reader().repair_records(reply).left, 0);
-    members.stores[0].reader().examine();
+    assert_eq!(members.stores[0].reader().repair().repair_records(reply).left, 0);
+    members.stores[0].reader().repair().examine();
     let told = stream.next(1 << 20).into_iter().map(|delivery| match delivery {
         Delivery::Events { revision, events, .. } => (revision, events.len()),
         other => panic!("{other:?}"),

@@ -76,7 +76,7 @@ fn a_later_grant_takes_them_on_every_member() {
     let mut stores = [running, restarted, received_before, received];
     let expected = ["k04", "k06", "k08", "k10"].map(Bytes::from);
     for store in &stores {
-        assert_eq!(store.reader().lease_keys(LEASE), expected);
+        assert_eq!(store.reader().leases().keys(LEASE), expected);
     }
     stores.iter_mut().for_each(|store| apply(store, Operation::LeaseRevoke(LeaseRevokeRequest { id: LEASE })));
     let state = |store: &Store| {

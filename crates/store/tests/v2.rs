@@ -121,7 +121,7 @@ impl Machine {
                 Ok(made) => event(&made),
                 Err(why) => fault(&why),
             },
-            _ => format!("index {}", self.store().reader().v2_index()),
+            _ => format!("index {}", self.store().reader().v2().index()),
         }
     }
 
@@ -164,7 +164,7 @@ impl Machine {
             "get" => {
                 let now_ns = self.now_ns();
                 let recursive = words.contains(&"recursive");
-                match self.store().reader().v2_get(&path_of(words[1]), recursive, now_ns) {
+                match self.store().reader().v2().get(&path_of(words[1]), recursive, now_ns) {
                     (_, Ok(found)) => image(&found),
                     (_, Err(why)) => fault(&why),
                 }
@@ -178,7 +178,7 @@ impl Machine {
                 };
                 let woken = Arc::new(AtomicBool::new(false));
                 let flag = woken.clone();
-                match self.store().reader().v2_watch(&spec, Box::new(move || flag.store(true, Ordering::SeqCst))) {
+                match self.store().reader().v2().watch(&spec, Box::new(move || flag.store(true, Ordering::SeqCst))) {
                     Ok(watcher) => {
                         let text = format!("from index {}", watcher.index);
                         self.watchers.insert(words[1].to_owned(), (watcher, woken));
@@ -198,7 +198,7 @@ impl Machine {
                     }
                 }
             }
-            "watchers" => self.store().reader().v2_stats().watchers.to_string(),
+            "watchers" => self.store().reader().v2().stats().watchers.to_string(),
             "drop" => {
                 self.watchers.remove(words[1]).expect("the watcher exists");
                 String::new()
@@ -239,7 +239,7 @@ impl Machine {
                 }
                 let (stats, expected) = (store.reader().stats(), self.twin.reader().stats());
                 assert_eq!((stats.digest, stats.live_bytes), (expected.digest, expected.live_bytes));
-                let text = format!("index {}", store.reader().v2_index());
+                let text = format!("index {}", store.reader().v2().index());
                 self.store = Some(store);
                 text
             }
@@ -252,7 +252,7 @@ impl Machine {
                     sink.write(&piece).unwrap();
                 }
                 store.install(sink.finish().unwrap()).unwrap();
-                let text = format!("index {}", store.reader().v2_index());
+                let text = format!("index {}", store.reader().v2().index());
                 (self.disk, self.store) = (disk, Some(store));
                 self.watchers.clear();
                 text
@@ -297,15 +297,15 @@ fn slow_and_many_watchers_are_bounded() {
     let wake = || Box::new(|| {}) as Box<dyn Fn() + Send + Sync>;
     let spec = WatchSpec { path: path_of("/many"), recursive: false, stream: true, since: 0 };
     let reader = machine.store().reader();
-    let slow = reader.v2_watch(&spec, wake()).unwrap();
+    let slow = reader.v2().watch(&spec, wake()).unwrap();
     let once = WatchSpec { stream: false, ..spec };
-    let many: Vec<_> = (0..10_000).map(|_| reader.v2_watch(&once, wake()).unwrap()).collect();
-    assert_eq!(reader.v2_stats().watchers, 10_001);
+    let many: Vec<_> = (0..10_000).map(|_| reader.v2().watch(&once, wake()).unwrap()).collect();
+    assert_eq!(reader.v2().stats().watchers, 10_001);
     machine.run("many 1");
-    assert_eq!(reader.v2_stats().watchers, 1);
+    assert_eq!(reader.v2().stats().watchers, 1);
     assert!(many.iter().all(|watcher| matches!(watcher.take(), Taken::Event(_)) && watcher.take() == Taken::End));
     machine.run("many 200");
-    assert_eq!(reader.v2_stats().watchers, 0);
+    assert_eq!(reader.v2().stats().watchers, 0);
     let mut taken = 0;
     while let Taken::Event(_) = slow.take() {
         taken += 1;
@@ -320,7 +320,7 @@ fn watchers_that_take_nothing_share_a_bound() {
     let reader = machine.store().reader();
     let watch = |key: &str| {
         let spec = WatchSpec { path: path_of(key), recursive: false, stream: true, since: 0 };
-        reader.v2_watch(&spec, Box::new(|| {})).unwrap()
+        reader.v2().watch(&spec, Box::new(|| {})).unwrap()
     };
     let value = "x".repeat(1 << 20);
     let per_sweep = quorate_store::v2::SWEEP_BYTES / value.len();

@@ -106,11 +106,11 @@ async fn respond(
         _ if PUBLIC_PATHS.contains(&path) => Claim::Public,
         _ => Claim::Member(sender),
     };
-    match config.trust.permit(caller, claim, &config.reader.members()) {
+    match config.trust.permit(caller, claim, &config.reader.cluster().members()) {
         Ok(()) if Questions::are_at(path) => questions.answer(request, transport).await,
         Ok(()) => answer_to(request, transport, Origin::Peer),
         // The table no longer lists the host of a removed member, which must still learn that it is to end.
-        Err(_) if config.reader.is_removed(from) => refused(REMOVED, request.headers(), transport),
+        Err(_) if config.reader.cluster().is_removed(from) => refused(REMOVED, request.headers(), transport),
         Err(reason) => {
             log_refusal("refused a caller of the peer port that is no member", reason, request.headers(), transport);
             text(StatusCode::FORBIDDEN, format!("{reason}\n"))
@@ -135,14 +135,15 @@ pub(super) fn answer_reversed(request: Request<Body>, transport: &Transport, pee
 /// With the headers that say who answers.
 fn presented(answer: PeerResponse, transport: &Transport) -> PeerResponse {
     let answer = with_header(answer, ETCD_CLUSTER_HEADER, &format!("{:x}", transport.config().cluster_id));
-    let answer = with_header(answer, CLUSTER_LEVEL_HEADER, &transport.config().reader.feature_level().0.to_string());
+    let answer =
+        with_header(answer, CLUSTER_LEVEL_HEADER, &transport.config().reader.cluster().feature_level().0.to_string());
     let answer = with_header(answer, LEVEL_HEADER, &FeatureLevel::NEWEST.0.to_string());
     let answer = with_header(answer, SEED_HEADER, &format!("{:x}", transport.seed()));
 
     let config = transport.config();
     let vouched = [
         (CERTIFICATE_HEADER, config.dialer.separate_certificate().map(|own| own.digest())),
-        (LISTED_HEADER, config.trust.vouched_urls(&config.reader.members())),
+        (LISTED_HEADER, config.trust.vouched_urls(&config.reader.cluster().members())),
     ];
     let answer = vouched.into_iter().fold(answer, |answer, (name, value)| match value {
         Some(value) => with_header(answer, name, &value),
@@ -158,7 +159,7 @@ fn answer_to(request: Request<Body>, transport: &Transport, origin: Origin) -> P
             let heard: Vec<String> = transport.heard().iter().map(|id| format!("{id:x}")).collect();
             with_header(json(members_json(reader)), HEARD_HEADER, &heard.join(","))
         }
-        (&Method::GET | &Method::HEAD, "/version") => json(version_text(&reader.cluster_version())),
+        (&Method::GET | &Method::HEAD, "/version") => json(version_text(&reader.cluster().version())),
         (_, "/members" | "/version") => method_not_allowed(),
         (&Method::POST, STREAM_PATH) => upgrade(request, transport, origin, Purpose::Messages),
         (&Method::POST, CONTROL_PATH) => upgrade(request, transport, origin, Purpose::Control),
@@ -173,7 +174,7 @@ fn answer_to(request: Request<Body>, transport: &Transport, origin: Origin) -> P
             json(format!("{{\"OK\":true,\"Now\":\"{now}\"}}\n"))
         }
         (&Method::GET | &Method::HEAD, "/downgrade/enabled") => {
-            text(StatusCode::OK, (!reader.downgrade_target().is_empty()).to_string())
+            text(StatusCode::OK, (!reader.cluster().downgrade_target().is_empty()).to_string())
         }
         _ => text(StatusCode::NOT_FOUND, "404 page not found\n"),
     }
@@ -317,12 +318,12 @@ fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Re
     if cluster != transport.config().cluster_id {
         return Err(OTHER_CLUSTER);
     }
-    if transport.config().reader.is_removed(from) {
+    if transport.config().reader.cluster().is_removed(from) {
         return Err(REMOVED);
     }
     let (own, history) = (transport.history(), history_of(headers));
     let fits_seed = transport.accepts_seed(id(SEED_HEADER).unwrap_or(0));
-    let origin_of_own = transport.config().reader.cluster_history();
+    let origin_of_own = transport.config().reader.cluster().history();
     if !own.fits(history) && origin_of_own.is_recovery && origin_of_own.parent == history.id {
         return Err(SUPERSEDED);
     }
@@ -336,7 +337,7 @@ fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Re
     if !fits_seed {
         return Err(OTHER_SEED);
     }
-    if release_of(headers).level < transport.config().reader.feature_level() {
+    if release_of(headers).level < transport.config().reader.cluster().feature_level() {
         return Err(TOO_OLD);
     }
     if transport.is_doubled(from, process_of(headers)) {

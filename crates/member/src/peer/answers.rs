@@ -31,6 +31,7 @@ pub(super) fn with_header(mut answer: PeerResponse, name: impl IntoHeaderName, v
 /// `/members`, as etcd's peer port writes it.
 pub(super) fn members_json(reader: &StoreReader) -> String {
     let members: Vec<String> = reader
+        .cluster()
         .members()
         .iter()
         .map(|member| {

@@ -510,7 +510,7 @@ impl Link {
     async fn dial_main(&self, route: &Route, config: &PeerConfig) -> Result<(Stream, Release), DialError> {
         let Upgraded { stream, head, .. } = self.dial(STREAM_PATH, "", route, &config.dialer).await?;
         let release = Release::of_head(&head);
-        if release.level < config.reader.feature_level() {
+        if release.level < config.reader.cluster().feature_level() {
             let status = format!("the peer runs Quorate {}", release.version);
             return Err(DialError::Rejected { status, body: TOO_OLD.to_owned() });
         }

@@ -139,7 +139,7 @@ impl Questions {
             return with_header(method_not_allowed(), ALLOW, "POST");
         }
         let config = transport.config();
-        let (trust, members) = (&config.trust, &config.reader.members());
+        let (trust, members) = (&config.trust, &config.reader.cluster().members());
         let answering = if request.uri().path() == RECOVERY_PATH {
             let request = read_recovery(request, caller, trust, members).await;
             request.map(|request| (self.services.recovery)(request).map(|reply| reply.encode_to_vec()).boxed())

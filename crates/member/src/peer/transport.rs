@@ -106,7 +106,7 @@ pub struct Transport {
 impl Transport {
     pub(super) fn with_offering(config: PeerConfig, offering: Offering) -> Self {
         let own_urls = OwnUrls::new(config.given_urls.clone());
-        let seed = Arc::new(AtomicU64::new(config.reader.seed()));
+        let seed = Arc::new(AtomicU64::new(config.reader.cluster().seed()));
         let history = Arc::new(Mutex::new(config.first_history));
         Self {
             inner: Arc::new(Inner {
@@ -143,13 +143,13 @@ impl Transport {
     pub(super) fn accepts_seed(&self, seed: u64) -> bool {
         self.inner.has_met_data.fetch_or(seed > EMPTY_SEED, Relaxed);
         // Compare with the store's seed, which may be newer than `Inner::seed`.
-        let own = self.config().reader.seed();
+        let own = self.config().reader.cluster().seed();
         seed == own || seed == 0 || own == 0
     }
 
     /// Returns this member's history.
     pub(super) fn history(&self) -> HistoryId {
-        let history = self.config().reader.cluster_history();
+        let history = self.config().reader.cluster().history();
         if history.id == 0 { self.config().first_history } else { HistoryId::of(&history, 0) }
     }
 
@@ -177,7 +177,7 @@ impl Transport {
 
         // A snapshot or the first entry gives this member a seed. Peers that were accepted before that must reconnect,
         // so that their seeds are checked.
-        let seed = config.reader.seed();
+        let seed = config.reader.cluster().seed();
         let may_differ = seed != EMPTY_SEED || self.inner.has_met_data.load(Relaxed);
         let history = self.history();
         *self.inner.history.lock() = history;
@@ -203,7 +203,7 @@ impl Transport {
         config.trust.references.lock().retain(|id, _| by_id.contains_key(id));
 
         // Open links to new members, and update the addresses of the others.
-        let level = config.reader.feature_level();
+        let level = config.reader.cluster().feature_level();
         for (id, addresses) in wanted {
             // A peer may have been downgraded just as the feature level rose. Replacing its link closes its
             // connections, and new connections are refused.
@@ -333,7 +333,7 @@ impl Transport {
         let Ok(permit) = self.inner.lending.clone().try_acquire_owned() else { return };
         let transport = self.clone();
         self.inner.config.bulk_runtime.spawn_blocking(move || {
-            let reply = reader.lend(&request);
+            let reply = reader.repair().lend(&request);
             tracing::info!(
                 "remote-peer-id" = format!("{to:x}"),
                 wanted = request.records.len(),

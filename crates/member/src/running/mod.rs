@@ -145,7 +145,7 @@ impl RunningMember {
     fn other_voters(&self) -> Vec<u64> {
         let own_id = self.handle.identity().member_id;
         let is_other_voter = |member: &&Member| member.id != own_id && !member.is_learner;
-        self.handle.reader().members().iter().filter(is_other_voter).map(|member| member.id).collect()
+        self.handle.reader().cluster().members().iter().filter(is_other_voter).map(|member| member.id).collect()
     }
 
     /// Returns when this member is connected to no other voter, as happens when all members stop together.

@@ -121,7 +121,7 @@ impl RunningMember {
 
 /// The history of a member that starts. Its id may be in the log only, and peers connect before that is applied.
 fn first_history(store: &Store, log: &Recovered) -> HistoryId {
-    let (history, applied_index) = (store.reader().cluster_history(), store.reader().applied_index());
+    let (history, applied_index) = (store.reader().cluster().history(), store.reader().applied_index());
     let commit = log.hard_state.commit.max(applied_index);
     let unapplied =
         log.entries.iter().filter(|entry| history.id == 0 && (applied_index + 1..=commit).contains(&entry.index));
@@ -160,7 +160,7 @@ impl Wiring<'_> {
             cluster_clock: self.cluster_clock.clone(),
         });
 
-        peers.refresh(&self.reader.members(), |id| self.reader.is_removed(id));
+        peers.refresh(&self.reader.cluster().members(), |id| self.reader.cluster().is_removed(id));
         peers
     }
 

@@ -336,7 +336,7 @@ impl ApplyThread {
         while let Some(entry) = self.apply_loop.next_entry() {
             let index = entry.index;
             let changes_members = matches!(entry.payload, Payload::Members { .. });
-            let before = changes_members.then(|| self.apply_loop.store.reader().members());
+            let before = changes_members.then(|| self.apply_loop.store.reader().cluster().members());
             let started = Instant::now();
             let applied = self.apply_loop.apply(entry, &|id| self.waiting.is_local(id));
             if let Err(error @ DiskError::Corrupt { .. }) = &applied {
@@ -442,14 +442,14 @@ impl ApplyThread {
     /// applied the removal too.
     fn follow_members(&self, before: Option<&[Member]>) {
         let reader = self.apply_loop.store.reader();
-        let members = reader.members();
+        let members = reader.cluster().members();
         let config = self.peers.config();
         if let Some(before) = before {
             log_changes(config.cluster_id, config.member_id, before, &members);
         }
-        self.peers.refresh(&members, |id| reader.is_removed(id));
+        self.peers.refresh(&members, |id| reader.cluster().is_removed(id));
 
-        let cluster_version = reader.cluster_version();
+        let cluster_version = reader.cluster().version();
         if !cluster_version.is_empty() {
             self.metrics.cluster_versions.see(&major_minor(&cluster_version));
         }

@@ -26,7 +26,7 @@ impl ApplyThread {
     }
 
     fn log_unrepaired(&self, reason: &str) {
-        let broken = self.apply_loop.store.reader().broken_keys(KEYS_NAMED_MAX);
+        let broken = self.apply_loop.store.reader().repair().broken_keys(KEYS_NAMED_MAX);
         let name = |(key, revision): &(Bytes, i64)| {
             format!("{} at revision {revision}", key[..key.len().min(KEY_BYTES_MAX)].escape_ascii())
         };
@@ -95,7 +95,7 @@ impl ApplyThread {
                 News::NoRepairSource => die(
                     "this member's data is not to be trusted, and no other member has any: restore a backup, or use \
                      `quorate utl recover` to go on with what can be read",
-                    &self.apply_loop.store.reader().corrupt_reason().unwrap_or_default(),
+                    &self.apply_loop.store.reader().health().corrupt_reason().unwrap_or_default(),
                 ),
                 News::TooMuchHeld => {
                     die("too much happened while this member waited for a store from another one", &"start it again")

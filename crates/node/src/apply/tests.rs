@@ -143,8 +143,8 @@ fn a_sound_store_that_holds_its_members_alarm_is_trusted_at_a_start() {
 fn the_cluster_raises_no_alarm_for_a_member_that_it_no_longer_has() {
     let mut apply_loop = apply_loop(3);
     raise(&mut apply_loop, 4, AlarmType::Nospace);
-    assert!(apply_loop.store.reader().alarms().is_empty());
+    assert!(apply_loop.store.reader().health().alarms().is_empty());
 
     raise(&mut apply_loop, 3, AlarmType::Nospace);
-    assert_eq!(apply_loop.store.reader().alarms().len(), 1);
+    assert_eq!(apply_loop.store.reader().health().alarms().len(), 1);
 }

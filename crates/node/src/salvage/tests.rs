@@ -373,8 +373,8 @@ fn a_start_takes_the_value_for_a_comparison_from_the_log() {
 
     let disk = lone.disk.fork();
     let (mut store, (_, mut log)) = (open(&disk), Wal::read(&disk, "wal").unwrap().unwrap());
-    assert_eq!(store.reader().repair_from_log(&log.batches()), 1);
-    assert_eq!(store.reader().examine(), Examined::Whole);
+    assert_eq!(store.reader().repair().repair_from_log(&log.batches()), 1);
+    assert_eq!(store.reader().repair().examine(), Examined::Whole);
     crate::replay::apply(&mut store, log.entries.pop().unwrap()).unwrap();
     assert_eq!(keys_at(&store, 0), existing(lone.model()));
 }

@@ -9,7 +9,7 @@ pub(super) type Facts = BTreeMap<String, Option<String>>;
 
 pub(super) fn facts(handle: &MemberHandle, peers: &Transport) -> Facts {
     let (reader, status) = (handle.reader(), handle.status());
-    let members = reader.members();
+    let members = reader.cluster().members();
     let name = |id: u64| match members.iter().find(|member| member.id == id && !member.name.is_empty()) {
         Some(member) => member.name.clone(),
         None => format!("{id:x}"),
@@ -32,11 +32,11 @@ pub(super) fn facts(handle: &MemberHandle, peers: &Transport) -> Facts {
             facts.insert(format!("Member {} is connected.", name(id)), None);
         }
     }
-    for alarm in reader.alarms() {
+    for alarm in reader.health().alarms() {
         let subject = format!("Alarm {} of member {:x}", alarm.alarm().as_str_name(), alarm.member_id);
         facts.insert(format!("{subject} was raised."), Some(format!("{subject} has ended.")));
     }
-    if reader.auth_enabled() {
+    if reader.access().auth_enabled() {
         facts.insert("Authentication was enabled.".to_owned(), Some("Authentication was disabled.".to_owned()));
     }
     facts

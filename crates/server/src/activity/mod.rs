@@ -230,7 +230,7 @@ impl Activity {
     fn forget_ended_leases(&self) {
         // The store's lock may take a while, and renewals must not wait for it.
         let mut known: Vec<i64> = self.leases.lock().keys().copied().collect();
-        known.retain(|&lease| self.handle.reader().lease_ttl(lease).is_none());
+        known.retain(|&lease| self.handle.reader().leases().ttl(lease).is_none());
 
         let mut leases = self.leases.lock();
         for ended in known {

@@ -50,7 +50,7 @@ impl From<IssueError> for Status {
 
 /// Reads users and roles for the act that was authorized.
 fn read<T>(call: &Authorized, act: Act<'_>, read: impl FnOnce(&AuthView) -> Result<T, AuthError>) -> Result<T, Status> {
-    call.confirmed(act, read(&call.reader().auth()).map_err(Error::Auth))
+    call.confirmed(act, read(&call.reader().access().auth()).map_err(Error::Auth))
 }
 
 fn header(call: &Authorized) -> Option<quorate_proto::etcdserverpb::ResponseHeader> {
@@ -77,7 +77,7 @@ pub(super) async fn authenticate(call: &Authorized, mut request: AuthenticateReq
         if call.authenticator().tokens.need_key() {
             provide_token_key(call).await?;
         }
-        let view = call.reader().auth();
+        let view = call.reader().access().auth();
         let current = view.user(&request.name).is_some_and(|user| user.identity_revision() == checked);
         if !view.enabled() || !current {
             tracing::info!("revision when password checked became stale; retrying");
@@ -105,7 +105,7 @@ async fn without_leader(call: &Authorized) {
 
 /// Whether the password is the user's. Answers the revision of the identity that it proves.
 async fn check_password(call: &Authorized, request: &AuthenticateRequest) -> Result<u64, Status> {
-    let view = call.reader().auth();
+    let view = call.reader().access().auth();
     if !view.enabled() {
         return Err(AuthError::AuthNotEnabled.into());
     }
@@ -128,7 +128,7 @@ async fn check_password(call: &Authorized, request: &AuthenticateRequest) -> Res
 
 /// Sees to it that the cluster has a key for its tokens: the first one that is proposed stands.
 async fn provide_token_key(call: &Authorized) -> Result<(), Status> {
-    if call.reader().auth().token_key().is_some() {
+    if call.reader().access().auth().token_key().is_some() {
         return Ok(());
     }
     let key: [u8; TOKEN_KEY_BYTES] = rand::random();

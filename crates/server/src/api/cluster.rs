@@ -30,7 +30,7 @@ pub(super) async fn member_list(call: &Authorized, request: MemberListRequest) -
     if request.linearizable {
         call.member().read_barrier().await?;
     }
-    Ok(framed(&MemberListResponse { header: header(call), members: call.reader().members() }))
+    Ok(framed(&MemberListResponse { header: header(call), members: call.reader().cluster().members() }))
 }
 
 /// Answers about members have no revision in their header.
@@ -103,7 +103,7 @@ pub(crate) async fn add(
             learners_max: if replaces == 0 {
                 learners_max
             } else {
-                call.reader().membership().room_for_candidate(learners_max)
+                call.reader().cluster().membership().room_for_candidate(learners_max)
             },
             auto_promote: matches!(standing, Standing::Candidate | Standing::Replaces(_)),
             replaces,
@@ -132,13 +132,13 @@ pub(crate) async fn remove(call: &Authorized, id: u64) -> Result<Vec<Member>, St
         biased;
         members = removal => members,
         () = peers.removal.posted(), if id == peers.member_id => {
-            Ok(call.reader().members().into_iter().filter(|member| member.id != id).collect())
+            Ok(call.reader().cluster().members().into_iter().filter(|member| member.id != id).collect())
         }
     }
 }
 
 pub(super) async fn member_update(call: &Authorized, request: MemberUpdateRequest) -> Result<Bytes, Status> {
-    let is_known = call.reader().members().iter().any(|member| member.id == request.id);
+    let is_known = call.reader().cluster().members().iter().any(|member| member.id == request.id);
     // etcd takes anything, and ends when it then cannot connect to it.
     let peer_ur_ls = match checked_urls(&request.peer_ur_ls) {
         Some(urls) => urls,
@@ -205,7 +205,7 @@ struct Quorum<'a>(&'a Authorized);
 
 impl Quorum<'_> {
     fn voters(&self) -> Vec<Member> {
-        self.0.reader().members().into_iter().filter(|member| !member.is_learner).collect()
+        self.0.reader().cluster().members().into_iter().filter(|member| !member.is_learner).collect()
     }
 
     /// Voters that this member is connected to for long enough, itself among them.
@@ -242,7 +242,14 @@ impl Quorum<'_> {
 
     /// A new member needs one with intact data. Otherwise both would wait for a repair from each other.
     fn has_source(&self, id: u64) -> Result<(), Status> {
-        if self.0.reader().members().iter().all(|member| self.0.reader().has_corrupt_alarm(member.id)) {
+        if self
+            .0
+            .reader()
+            .cluster()
+            .members()
+            .iter()
+            .all(|member| self.0.reader().health().has_corrupt_alarm(member.id))
+        {
             let reason = "no member has intact data to send: use `quorate utl recover`, or restore a backup";
             self.log_refusal("member add", id, "not enough healthy members", reason);
             return Err(Error::Corrupt.into());
@@ -252,10 +259,13 @@ impl Quorum<'_> {
 
     /// The cluster without the member must not lose its quorum.
     fn may_remove(&self, id: u64) -> Result<(), Status> {
-        let members = self.0.reader().members();
+        let members = self.0.reader().cluster().members();
         let mut others = members.iter().filter(|member| member.id != id).peekable();
         let may_have_data = count_started(members.iter().filter(|member| member.id == id)) > 0;
-        if may_have_data && others.peek().is_some() && others.all(|other| self.0.reader().has_corrupt_alarm(other.id)) {
+        if may_have_data
+            && others.peek().is_some()
+            && others.all(|other| self.0.reader().health().has_corrupt_alarm(other.id))
+        {
             let reason =
                 "it is the only member whose data is right: wait until the others have repaired theirs from it";
             self.log_refusal("member remove", id, "not enough healthy members", reason);
@@ -282,7 +292,7 @@ impl Quorum<'_> {
     /// The learner counts as started; whether it is ready only the leader knows.
     fn may_promote(&self, id: u64) -> Result<(), Status> {
         let voters = self.voters();
-        let is_learner = self.0.reader().members().iter().any(|member| member.id == id && member.is_learner);
+        let is_learner = self.0.reader().cluster().members().iter().any(|member| member.id == id && member.is_learner);
         if is_learner && count_started(voters.iter()) + 1 < quorum(voters.len() + 1) {
             return Err(self.too_few_started("member promote", id));
         }

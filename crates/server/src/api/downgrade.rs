@@ -18,7 +18,7 @@ use quorate_store::meta::downgrade::MinorVersion;
 
 pub(super) async fn downgrade(call: &Authorized, request: DowngradeRequest) -> Result<Bytes, Status> {
     let reader = call.reader();
-    let version_before = reader.cluster_version();
+    let version_before = reader.cluster().version();
     let version = match DowngradeAction::try_from(request.action) {
         Ok(DowngradeAction::Validate) => {
             validate(call, &request.version).await?;
@@ -28,14 +28,14 @@ pub(super) async fn downgrade(call: &Authorized, request: DowngradeRequest) -> R
             enable(call, &request.version).await.inspect_err(|refusal| {
                 tracing::warn!(error = &*refusal.message, "reject downgrade request");
             })?;
-            reader.cluster_version()
+            reader.cluster().version()
         }
         Ok(DowngradeAction::Cancel) => {
             // As in etcd: whoever cancels nothing is not told so.
             if let Err(refusal) = cancel(call).await {
                 tracing::warn!(error = &*refusal.message, "failed to cancel downgrade");
             }
-            reader.cluster_version()
+            reader.cluster().version()
         }
         Err(_) => return Err(UNKNOWN_METHOD),
     };
@@ -46,11 +46,11 @@ pub(super) async fn downgrade(call: &Authorized, request: DowngradeRequest) -> R
 /// The target, as commands name it.
 async fn validate(call: &Authorized, version: &str) -> Result<String, Status> {
     let target = MinorVersion::parse(version).ok_or(WRONG_DOWNGRADE_VERSION)?.to_string();
-    if call.reader().cluster_version().is_empty() {
+    if call.reader().cluster().version().is_empty() {
         return Err(Error::ClusterVersionUnavailable.into());
     }
     call.member().read_barrier().await?;
-    call.reader().check_downgrade(&target)?;
+    call.reader().cluster().check_downgrade(&target)?;
     Ok(target)
 }
 

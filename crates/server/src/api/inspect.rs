@@ -17,7 +17,7 @@ pub(super) async fn history(call: &Authorized, request: HistoryRequest) -> Resul
     let read = loop {
         let (reader, request) = (call.reader().clone(), request.clone());
         match call.read_on_blocking_thread(false, move || reader.history(&request)).await {
-            Err(Error::Corrupt) if repair.should_retry(call.reader().awaits_repair()) => repair.wait().await,
+            Err(Error::Corrupt) if repair.should_retry(call.reader().repair().awaits_repair()) => repair.wait().await,
             read => break read,
         }
     };

@@ -59,7 +59,9 @@ async fn range_when_repaired(call: &Authorized, request: &RangeRequest) -> Resul
     let mut repair = RepairWait::default();
     loop {
         match answer_range(call, request).await {
-            Err(status) if status.code == Code::DataLoss && repair.should_retry(call.reader().awaits_repair()) => {
+            Err(status)
+                if status.code == Code::DataLoss && repair.should_retry(call.reader().repair().awaits_repair()) =>
+            {
                 repair.wait().await;
             }
             outcome => return outcome,
@@ -157,7 +159,7 @@ pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply,
         let mut repair = RepairWait::default();
         let read = loop {
             match read_txn(call, |reader| Some(reader.begin_txn(&request))).await {
-                Err(Error::Corrupt) if repair.should_retry(call.reader().awaits_repair()) => {}
+                Err(Error::Corrupt) if repair.should_retry(call.reader().repair().awaits_repair()) => {}
                 read => break read,
             }
             repair.wait().await;
@@ -165,7 +167,7 @@ pub(super) async fn txn(call: &Authorized, request: TxnRequest) -> Result<Reply,
         call.confirmed(Act::Txn(&request), read)?.expect("it was begun")
     } else {
         // A recipe that finds its key already there takes the lock without a put. A recovery may have brought that key back.
-        if any_lease(&request, &|id| call.reader().is_lease_frozen(id)) {
+        if any_lease(&request, &|id| call.reader().leases().is_frozen(id)) {
             return Err(Error::LeaseNotFound.into());
         }
 
@@ -275,7 +277,7 @@ async fn read_txn<'a>(
 /// Proposes a valid transaction, and returns its result once it is applied.
 pub(super) async fn write_txn(call: &Authorized, txn: Operation) -> Result<TxnAnswer, Status> {
     // Lock recipes give up at an error, but expect to wait. The store refuses a transaction that slips past this.
-    while matches!(&txn, Operation::Txn(txn) if any_lease(txn, &|_| call.reader().are_locks_paused())) {
+    while matches!(&txn, Operation::Txn(txn) if any_lease(txn, &|_| call.reader().leases().are_locks_paused())) {
         beat::next(PAUSE_LOOK_INTERVAL).await;
     }
 

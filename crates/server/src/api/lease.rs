@@ -80,11 +80,11 @@ pub(super) async fn run_grant(call: &Authorized, request: LeaseGrantRequest) -> 
 
 pub(super) async fn revoke(call: &Authorized, request: LeaseRevokeRequest) -> Result<Bytes, Status> {
     // Any user may revoke a lease without keys, but this one guards the locks of all. It needs root, as a compaction does.
-    if request.id == PAUSE_LEASE && call.reader().are_locks_paused() {
+    if request.id == PAUSE_LEASE && call.reader().leases().are_locks_paused() {
         call.check(Act::Compact)?;
     }
 
-    let keys = call.reader().lease_key_count(request.id);
+    let keys = call.reader().leases().key_count(request.id);
     let applied = call.propose(Operation::LeaseRevoke(request)).await?;
     call.request().note_keys_touched(keys as u64);
     Ok(done(call, &applied))
@@ -199,9 +199,9 @@ async fn renew(request: &Arc<Request>, bytes: Bytes, urgency: Urgency) -> Result
     let handle = call.member();
 
     // A missing lease does not fail the stream. Its response has a TTL of 0.
-    let ttl_s = if handle.reader().is_lease_frozen(id) {
+    let ttl_s = if handle.reader().leases().is_frozen(id) {
         None
-    } else if handle.reader().feature_level() >= FeatureLevel::V0_3 {
+    } else if handle.reader().cluster().feature_level() >= FeatureLevel::V0_3 {
         handle.renew_lease(id, urgency).await?.map(|ttl_ms| (ttl_ms / 1000).cast_signed())
     } else {
         renew_in_log(&call, id).await?
@@ -231,14 +231,14 @@ pub(super) async fn time_to_live(call: &Authorized, request: LeaseTimeToLiveRequ
     let reader = call.reader();
     let id = request.id;
     let remaining_ms =
-        call.member().lease_remaining(id).await?.filter(|_| id == PAUSE_LEASE || !reader.is_lease_frozen(id));
+        call.member().lease_remaining(id).await?.filter(|_| id == PAUSE_LEASE || !reader.leases().is_frozen(id));
     if request.keys {
         turns::next(call.connection().number()).await;
     }
 
     let header = Some(call.header(reader.revision()));
     let mut response = LeaseTimeToLiveResponse { header, id, ttl: -1, granted_ttl: 0, keys: Vec::new() };
-    if let (Some(remaining_ms), Some(granted_ttl)) = (remaining_ms, reader.lease_ttl(id)) {
+    if let (Some(remaining_ms), Some(granted_ttl)) = (remaining_ms, reader.leases().ttl(id)) {
         response.ttl = (remaining_ms / 1000) as i64;
         response.granted_ttl = granted_ttl;
     }
@@ -248,7 +248,7 @@ pub(super) async fn time_to_live(call: &Authorized, request: LeaseTimeToLiveRequ
 
     // Check the read permission for each key again, because other users may have attached keys to the lease since the
     // request was authorized.
-    response.keys = reader.lease_keys(id);
+    response.keys = reader.leases().keys(id);
     for key in &response.keys {
         call.check(Act::Range(&RangeRequest { key: key.clone(), ..RangeRequest::default() }))?;
     }
@@ -261,7 +261,7 @@ pub(super) async fn time_to_live(call: &Authorized, request: LeaseTimeToLiveRequ
 pub(super) async fn leases(call: &Authorized, _: LeaseLeasesRequest) -> Result<Bytes, Status> {
     turns::next(call.connection().number()).await;
     let (revision, mut leases) =
-        call.confirmed(Act::LeaseLeases, Ok((call.reader().revision(), call.reader().leases())))?;
+        call.confirmed(Act::LeaseLeases, Ok((call.reader().revision(), call.reader().leases().list())))?;
     turns::made((LISTING_WORK * leases.len()) as u64);
 
     // etcd sorts leases by their expiry time. Here only the leader knows the exact expiry times, and any member may

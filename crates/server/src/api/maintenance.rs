@@ -50,7 +50,7 @@ pub(super) async fn alarm(call: &Authorized, request: AlarmRequest) -> Result<By
             call.member().read_barrier().await?;
             // `etcdctl endpoint health` lists the alarms to see whether the member can commit.
             call.member().write_barrier().await?;
-            let alarms = reader.alarms().into_iter();
+            let alarms = reader.health().alarms().into_iter();
             let wanted = |alarm: &AlarmMember| kind == AlarmType::None || alarm.alarm == kind as i32;
             Ok(answer(reader.revision(), alarms.filter(wanted).collect()))
         }
@@ -61,7 +61,7 @@ pub(super) async fn alarm(call: &Authorized, request: AlarmRequest) -> Result<By
             let mut applied = call.propose(Operation::Alarm(request)).await?;
             // What clients know as NOSPACE may stand in the log as either of two.
             let shortage = AlarmRequest { alarm: SHORTAGE, ..request };
-            if action == AlarmAction::Deactivate && kind == AlarmType::Nospace && reader.is_short() {
+            if action == AlarmAction::Deactivate && kind == AlarmType::Nospace && reader.space().is_short() {
                 let further = call.propose(Operation::Alarm(shortage)).await?;
                 if let (ReplyBody::Alarms(alarms), ReplyBody::Alarms(more)) = (&mut applied.body, further.body) {
                     alarms.extend(more);
@@ -88,7 +88,7 @@ pub(super) async fn status(call: &Authorized, question: MomentQuestion, _: Statu
         // A member that lags would take its last revision for that of the time.
         call.member().read_barrier().await?;
         let mut answer = MomentAnswer::default();
-        match reader.revision_at(unix_s) {
+        match reader.times().revision_at(unix_s) {
             Ok(revision) => answer.revision = revision,
             Err(Unknown::Before(oldest)) => answer.oldest_unix_s = oldest.unwrap_or(0),
             Err(Unknown::Between(earlier, later)) => (answer.earlier_unix_s, answer.later_unix_s) = (earlier, later),
@@ -96,7 +96,10 @@ pub(super) async fn status(call: &Authorized, question: MomentQuestion, _: Statu
         return Ok(framed(&answer));
     }
     if revision != 0 {
-        return Ok(framed(&MomentAnswer { unix_s: reader.time_of(revision).unwrap_or(0), ..MomentAnswer::default() }));
+        return Ok(framed(&MomentAnswer {
+            unix_s: reader.times().time_of(revision).unwrap_or(0),
+            ..MomentAnswer::default()
+        }));
     }
     if release {
         let release = version::QUORATE.to_owned();
@@ -108,7 +111,7 @@ pub(super) async fn status(call: &Authorized, question: MomentQuestion, _: Statu
     // Before the commit index, which must not lie behind it.
     let applied_index = reader.applied_index();
     let node = call.member().status();
-    let downgrade_target = reader.downgrade_target();
+    let downgrade_target = reader.cluster().downgrade_target();
     let text = |obstacle| match obstacle {
         Obstacle::NoLeader => NO_LEADER.message.into_owned(),
         Obstacle::Stall => "quorate: this member's disk or store hangs".to_owned(),
@@ -127,7 +130,7 @@ pub(super) async fn status(call: &Authorized, question: MomentQuestion, _: Statu
         errors,
         db_size_in_use: shown_size(stats.live_bytes) as i64,
         is_learner: node.is_learner,
-        storage_version: version::storage(&reader.cluster_version()).to_owned(),
+        storage_version: version::storage(&reader.cluster().version()).to_owned(),
         db_size_quota: call.member().limits().quota.shown(),
         downgrade_info: Some(DowngradeInfo { enabled: !downgrade_target.is_empty(), target_version: downgrade_target }),
     }))
@@ -197,7 +200,7 @@ pub(super) async fn move_leader(call: &Authorized, request: MoveLeaderRequest) -
     if call.member().status().leader != own_id {
         return Err(NOT_LEADER);
     }
-    let members = call.reader().members();
+    let members = call.reader().cluster().members();
     if !members.iter().any(|member| member.id == target && !member.is_learner) {
         return Err(BAD_TRANSFEREE);
     }

@@ -517,7 +517,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         let mut ended = BTreeMap::new();
         for watch_id in self.unsent.iter().filter_map(watcher_of).chain(self.large.iter().map(|large| large.watch_id)) {
             let Some(watcher) = self.authorized.get_mut(&watch_id) else { continue };
-            let revision = watcher.call.reader().auth_revision();
+            let revision = watcher.call.reader().access().auth_revision();
             if std::mem::replace(&mut watcher.checked_revision, revision) != revision
                 && let Err(status) =
                     watcher.call.check_user(Act::Watch { key: &watcher.key, range_end: &watcher.range_end })

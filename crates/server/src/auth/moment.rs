@@ -28,7 +28,7 @@ impl Moment {
     pub(crate) fn now(handle: &MemberHandle) -> Self {
         let (steady, clock) = (Instant::now(), handle.cluster_clock());
         let milliseconds = |ns: i64| u64::try_from(ns / 1_000_000).unwrap_or(0);
-        let cluster = (handle.reader().feature_level() >= FeatureLevel::V0_3).then(|| {
+        let cluster = (handle.reader().cluster().feature_level() >= FeatureLevel::V0_3).then(|| {
             let reading = clock.steady_reading(steady);
             ClusterTime { origin_ms: milliseconds(reading.origin_ns), age_ms: reading.age.as_millis() as u64 }
         });

@@ -1,6 +1,6 @@
 //! A running member's answer to one without data. Every member describes its cluster, and the leader adds the newcomer.
 
-use crate::config::{Config, InitialClusterState};
+use crate::config::{ClusterSettings, InitialClusterState};
 use quorate_member::MemberHandle;
 use quorate_member::peer::{Admission, Transport};
 use quorate_member::{CallError, FOUNDING_TERM};
@@ -26,7 +26,7 @@ struct Admitter {
 }
 
 /// The peer port's service for members without data.
-pub(crate) fn admission(config: &Config, handle: MemberHandle, peers: Transport) -> Admission {
+pub(crate) fn admission(config: &ClusterSettings, handle: MemberHandle, peers: Transport) -> Admission {
     let admitter = Arc::new(Admitter {
         handle,
         peers,
@@ -54,11 +54,11 @@ impl Admitter {
         RunningCluster {
             cluster_id: identity.cluster_id,
             member_id: identity.member_id,
-            members: reader.members(),
+            members: reader.cluster().members(),
             heard: self.peers.heard(),
             // The status has the term 0 until the node has reported.
-            is_unelected: self.handle.status().term == reader.cluster_history().first_term.max(FOUNDING_TERM),
-            is_seeded: reader.seed() > EMPTY_SEED,
+            is_unelected: self.handle.status().term == reader.cluster().history().first_term.max(FOUNDING_TERM),
+            is_seeded: reader.cluster().seed() > EMPTY_SEED,
             admitted_id,
             refusal,
         }
@@ -74,7 +74,8 @@ impl Admitter {
         let _adding = self.adding.try_lock().map_err(|_| "it is adding another member".to_owned())?;
         self.handle.read_barrier().await.map_err(|error| error.to_string())?;
 
-        let (table, cluster_level) = (self.handle.reader().membership(), self.handle.reader().feature_level());
+        let (table, cluster_level) =
+            (self.handle.reader().cluster().membership(), self.handle.reader().cluster().feature_level());
         if FeatureLevel(request.level) < cluster_level {
             return Err(cluster_level.requirement());
         }

@@ -70,8 +70,8 @@ pub(crate) async fn find_place(
 ) -> Place {
     let own = Member {
         id: rand::random(),
-        name: config.name.clone(),
-        peer_ur_ls: config.initial_advertise_peer_urls.clone(),
+        name: config.cluster.name.clone(),
+        peer_ur_ls: config.cluster.initial_advertise_peer_urls.clone(),
         ..Member::default()
     };
     let token = ports.trust.token.clone();
@@ -83,7 +83,8 @@ pub(crate) async fn find_place(
         wants_place: false,
     };
     // DNS records have no names, so each member has invented those of the others.
-    let is_invented = |member: &Member| matches!(config.finding, Finding::Dns { .. }) && member.name != own.name;
+    let is_invented =
+        |member: &Member| matches!(config.cluster.finding, Finding::Dns { .. }) && member.name != own.name;
     let known = first
         .iter()
         .cloned()

@@ -198,7 +198,7 @@ pub(crate) fn unix_s(handle: &MemberHandle) -> i64 {
 
 /// Whether the backup is safe, as far as this member knows.
 pub(crate) fn health(handle: &MemberHandle, view: &BackupView) -> Health {
-    let members = handle.reader().members();
+    let members = handle.reader().cluster().members();
     Health::of(view, unix_s(handle), |id| {
         members.iter().find(|member| member.id == id).map(|member| member.name.clone())
     })

@@ -61,7 +61,7 @@ async fn collect(backup: &Backup, trial: &BackupTrial) -> Result<Outcome, String
         let is_connected = |member: &Member| member.id == own.id || peers.active_since(member.id).is_some();
 
         // A member that was added and has never run has nothing to prove.
-        let mut members = handle.reader().members();
+        let mut members = handle.reader().cluster().members();
         members.retain(|member| is_connected(member) || !member.client_ur_ls.is_empty());
         if Instant::now() >= deadline
             || members.iter().all(|member| report_of(member).is_some() || !is_connected(member))

@@ -65,7 +65,7 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
         let end = stopping.or((!shipper.is_wanted(&view)).then_some(End::Order));
 
         // Another member takes over: nothing of this store may be called the cluster's.
-        match (end, reader.is_quarantined()) {
+        match (end, reader.health().is_quarantined()) {
             (Some(end), true) | (Some(end @ End::Superseded), _) => return end,
             (None, true) => continue,
             (Some(end), false) => {
@@ -94,7 +94,8 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
 }
 
 fn surroundings(backup: &Backup, mark: &BackupMark, begun: Instant) -> Now {
-    let (own_id, leader, members) = (backup.member.id, backup.handle.status().leader, backup.handle.reader().members());
+    let (own_id, leader, members) =
+        (backup.member.id, backup.handle.status().leader, backup.handle.reader().cluster().members());
     let place = |id: u64| (id == leader, id);
     let is_there = members.iter().any(|member| member.id == mark.member);
     Now {

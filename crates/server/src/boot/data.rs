@@ -49,7 +49,7 @@ pub(super) fn with_advice(config: &Config, error: Error) -> Error {
     if !matches!(error.downcast_ref(), Some(DiskError::Corrupt { .. })) {
         return error;
     }
-    let members = read_checkpoint(&config.folders()).map_or(0, |checkpoint| checkpoint.members.len());
+    let members = read_checkpoint(&config.folders).map_or(0, |checkpoint| checkpoint.members.len());
     Error::msg(format!("{error:#}. The file was changed or the disk is failing; {}", advice(members)))
 }
 
@@ -76,13 +76,13 @@ fn ensure_never_ran(folders: &Folders) -> anyhow::Result<()> {
 
 /// Refuses settings with which no member can begin, before anything is written.
 pub(super) fn ensure_can_begin(config: &Config) -> anyhow::Result<()> {
-    let folders = config.folders();
+    let folders = config.folders.clone();
     folders.ensure_usable()?;
     let is_new = !folders.has_log() && !folders.has_store();
-    if is_new && matches!(config.finding, Finding::Listed) {
-        match config.initial_cluster_state {
-            InitialClusterState::New => config.verify_bootstrap().map_err(Error::msg)?,
-            InitialClusterState::Existing => config.verify_join().map_err(Error::msg)?,
+    if is_new && matches!(config.cluster.finding, Finding::Listed) {
+        match config.cluster.initial_cluster_state {
+            InitialClusterState::New => config.cluster.verify_bootstrap().map_err(Error::msg)?,
+            InitialClusterState::Existing => config.cluster.verify_join().map_err(Error::msg)?,
             InitialClusterState::Auto => verify_auto(config)?,
         }
     }
@@ -91,13 +91,14 @@ pub(super) fn ensure_can_begin(config: &Config) -> anyhow::Result<()> {
 
 /// A member that `--initial-cluster` does not name can only join, so it needs no entry there.
 fn verify_auto(config: &Config) -> anyhow::Result<()> {
-    let is_newcomer = !config.initial_cluster.is_empty() && !config.initial_cluster.contains_key(&config.name);
-    if is_newcomer { Ok(()) } else { config.verify_bootstrap().map_err(Error::msg) }
+    let is_newcomer = !config.cluster.initial_cluster.is_empty()
+        && !config.cluster.initial_cluster.contains_key(&config.cluster.name);
+    if is_newcomer { Ok(()) } else { config.cluster.verify_bootstrap().map_err(Error::msg) }
 }
 
 /// Creates the folders and keeps every other process out of them while the answer lives.
 pub(super) fn lock_folders(config: &Config) -> anyhow::Result<Vec<File>> {
-    [config.folders().member()].iter().chain(&config.wal_dir).map(|folder| lock(config, folder)).collect()
+    [config.folders.member()].iter().chain(&config.folders.wal).map(|folder| lock(config, folder)).collect()
 }
 
 /// Waits as etcd does until another process lets go of a folder: an old container may outlive the beginning of the new one.
@@ -126,9 +127,9 @@ pub(super) fn find_start_first(
     runtime: &Runtime,
     dialer: &TlsDialer,
 ) -> anyhow::Result<Option<Start>> {
-    let is_new = !config.folders().member().exists() && !config.folders().has_log();
-    match config.initial_cluster_state {
-        _ if !is_new || !matches!(config.finding, Finding::Listed) => Ok(None),
+    let is_new = !config.folders.member().exists() && !config.folders.has_log();
+    match config.cluster.initial_cluster_state {
+        _ if !is_new || !matches!(config.cluster.finding, Finding::Listed) => Ok(None),
         InitialClusterState::New => begin_cluster(config, runtime, dialer).map(Some),
         InitialClusterState::Existing => join_cluster(config, runtime, dialer).map(Some),
         // Its flags are the same at every start.
@@ -152,7 +153,7 @@ pub(super) fn open_data(
     dialer: &TlsDialer,
     ports: &dyn Fn() -> anyhow::Result<Ports>,
 ) -> anyhow::Result<Data> {
-    let folders = config.folders();
+    let folders = config.folders.clone();
     let member_folder = folders.member();
     let (wal_root, wal_name) = folders.wal_parts();
     let member_disk: Arc<dyn Disk> = Arc::new(RealDisk::new(&member_folder, durability(config)));
@@ -169,7 +170,7 @@ pub(super) fn open_data(
     let mut identity = kept_identity.unwrap_or_default();
     if !has_wal {
         let found = discovery::find_members(config, runtime)?;
-        (identity, bootstrap) = match (start, config.initial_cluster_state) {
+        (identity, bootstrap) = match (start, config.cluster.initial_cluster_state) {
             (Some(start), _) => start,
             (None, InitialClusterState::New) => begin_cluster(&found, runtime, dialer)?,
             (None, InitialClusterState::Existing) => join_cluster(&found, runtime, dialer)?,
@@ -189,7 +190,7 @@ pub(super) fn open_data(
     let keeps_spares = make_room(&folders);
     let store_config = StoreConfig { revlog: REVISION_LOG };
     let initial_members = bootstrap.members.clone();
-    let opened = match config.force_new_cluster {
+    let opened = match config.cluster.force_new_cluster {
         true => Store::open(member_disk.clone(), "store", store_config, bootstrap),
         false => Store::open_to_repair(member_disk.clone(), "store", store_config, bootstrap),
     };
@@ -232,7 +233,7 @@ pub(super) fn open_data(
     }
     let applied = (position.applied_index, position.applied_term);
     recovered.check_whole(&wal_name, applied, position.received_index).with_context(in_wal_root)?;
-    if config.force_new_cluster && has_wal {
+    if config.cluster.force_new_cluster && has_wal {
         force_new_cluster(&store, &mut wal, &mut recovered, identity).context("--force-new-cluster")?;
         store = begin_history(config, store, &recovered, member_disk).context("--force-new-cluster")?;
     }
@@ -267,7 +268,7 @@ impl Data {
 
         // The first checkpoint must not release entries that the backup still lacks.
         let reader = storage.store.reader();
-        let free_bytes = room::free_bytes(&config.folders().wal_folder());
+        let free_bytes = room::free_bytes(&config.folders.wal_folder());
         let (from, bytes_max) = backup::wanted_log(&reader.backup(), config.backup.hold_bytes, free_bytes);
         storage.wal.hold(from, bytes_max)?;
 
@@ -290,8 +291,8 @@ fn log_defragmentation(threshold_megabytes: u64, stats: &StoreStats) {
 
 /// The start of a member that the settings name as one of the first.
 fn as_founder(config: &Config, beginning: Beginning) -> (wal::Identity, Bootstrap) {
-    let (members, cluster_id) = first_members(config);
-    let own = members.iter().find(|member| member.name == config.name).expect("only a first member founds");
+    let (members, cluster_id) = first_members(&config.cluster);
+    let own = members.iter().find(|member| member.name == config.cluster.name).expect("only a first member founds");
     let identity = wal::Identity { cluster_id, member_id: own.id };
 
     let mut conf_state = ConfState::default();
@@ -314,15 +315,16 @@ fn as_added(cluster_id: u64, member_id: u64, members: Vec<Member>) -> (wal::Iden
 
 /// `--initial-cluster-state=new`
 fn begin_cluster(config: &Config, runtime: &Runtime, dialer: &TlsDialer) -> anyhow::Result<(wal::Identity, Bootstrap)> {
-    config.verify_bootstrap().map_err(Error::msg)?;
+    config.cluster.verify_bootstrap().map_err(Error::msg)?;
     let (identity, _) = as_founder(config, Beginning::Empty);
-    let beginning = runtime.block_on(join::check_new(config, dialer, identity.member_id, identity.cluster_id))?;
+    let beginning =
+        runtime.block_on(join::check_new(&config.cluster, dialer, identity.member_id, identity.cluster_id))?;
     beginning.map_or_else(|| join_cluster(config, runtime, dialer), |beginning| Ok(as_founder(config, beginning)))
 }
 
 /// `--initial-cluster-state=existing`
 fn join_cluster(config: &Config, runtime: &Runtime, dialer: &TlsDialer) -> anyhow::Result<(wal::Identity, Bootstrap)> {
-    let (cluster, member_id) = runtime.block_on(join::join(config, dialer))?;
+    let (cluster, member_id) = runtime.block_on(join::join(&config.cluster, dialer))?;
     Ok(as_added(cluster.id, member_id, cluster.members))
 }
 
@@ -335,13 +337,13 @@ async fn find_place(
     verify_auto(config)?;
 
     // A start that was killed before it made its log left an empty store, which names the members of that attempt.
-    let folders = config.folders();
+    let folders = config.folders.clone();
     if read_checkpoint(&folders).is_some_and(|checkpoint| checkpoint.applied_index == 0) && !folders.has_begun() {
         let store = folders.member().join(STORE);
         std::fs::remove_dir_all(&store).with_context(|| format!("cannot remove {}", store.display()))?;
     }
 
-    let (first, cluster_id) = first_members(config);
+    let (first, cluster_id) = first_members(&config.cluster);
     Ok(match auto::find_place(config, first, cluster_id, ports()?, dialer).await {
         Place::Founder(beginning) => as_founder(config, beginning),
         Place::Added { cluster_id, member_id, members } => as_added(cluster_id, member_id, members),

@@ -17,7 +17,7 @@ pub(super) async fn log_changes(reader: StoreReader) {
     let (mut known_alarms, mut known_version) = (Vec::new(), String::new());
     loop {
         beat::next(CHANGES_INTERVAL).await;
-        let (alarms, version) = (reader.alarms(), reader.cluster_version());
+        let (alarms, version) = (reader.health().alarms(), reader.cluster().version());
         if alarms != known_alarms {
             log_alarms(&alarms, &known_alarms, "alarm raised");
             log_alarms(&known_alarms, &alarms, "alarm disarmed");
@@ -28,7 +28,7 @@ pub(super) async fn log_changes(reader: StoreReader) {
                 tracing::info!(from, to, "updated cluster version");
             }
             tracing::info!("cluster-version" = to, "enabled capabilities for version");
-            if version == reader.downgrade_target() {
+            if version == reader.cluster().downgrade_target() {
                 tracing::info!("target-version" = version, "The server is ready to downgrade");
             }
         }

@@ -40,22 +40,22 @@ impl Tls {
             let is_asked_for = addresses.iter().any(Address::is_encrypted);
             is_asked_for.then(|| TlsAcceptor::new(endpoint, settings).map(Arc::new)).transpose()
         };
-        let suites = config.peer_tls.cipher_suites.join(",");
+        let suites = config.peers.tls.cipher_suites.join(",");
 
-        if !config.peer_tls.is_empty() {
-            let info = config.peer_tls.to_string();
+        if !config.peers.tls.is_empty() {
+            let info = config.peers.tls.to_string();
             tracing::info!("tls-info" = info, "cipher-suites" = suites, "starting with peer TLS");
         }
-        let peers = acceptor(Endpoint::Peer, &config.listen_peer_urls, &config.peer_tls).context("peer TLS")?;
-        let dialer = Arc::new(TlsDialer::new(&config.peer_tls, Protocol::Http1).context("peer TLS")?);
+        let peers = acceptor(Endpoint::Peer, &config.peers.listen_urls, &config.peers.tls).context("peer TLS")?;
+        let dialer = Arc::new(TlsDialer::new(&config.peers.tls, Protocol::Http1).context("peer TLS")?);
 
-        if !config.client_tls.is_empty() {
-            let info = config.client_tls.to_string();
+        if !config.clients.tls.is_empty() {
+            let info = config.clients.tls.to_string();
             tracing::info!("tls-info" = info, "cipher-suites" = suites, "starting with client TLS");
         }
-        let for_clients = [&config.listen_client_urls[..], &config.listen_client_http_urls].concat();
-        let clients = acceptor(Endpoint::Client, &for_clients, &config.client_tls).context("client TLS")?;
-        let metrics = acceptor(Endpoint::Metrics, &config.operability.listen_metrics_urls, &config.client_tls)
+        let for_clients = [&config.clients.listen_urls[..], &config.clients.listen_http_urls].concat();
+        let clients = acceptor(Endpoint::Client, &for_clients, &config.clients.tls).context("client TLS")?;
+        let metrics = acceptor(Endpoint::Metrics, &config.operability.listen_metrics_urls, &config.clients.tls)
             .context("client TLS")?;
 
         let trust = Arc::new(trust(config, peers.clone(), clients.clone()));
@@ -78,18 +78,18 @@ fn trust(config: &Config, peer_tls: Option<Arc<TlsAcceptor>>, client_tls: Option
             || address.host == "localhost"
             || address.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
     };
-    let is_checked = |address: &Address| address.is_encrypted() && config.peer_tls.asks_for_certificate();
+    let is_checked = |address: &Address| address.is_encrypted() && config.peers.tls.asks_for_certificate();
 
     // The default of `--initial-cluster` is http://localhost, a name that many certificates have.
-    let given_urls = config.initial_cluster.values().flatten().filter(|url| !url.starts_with("http:"));
+    let given_urls = config.cluster.initial_cluster.values().flatten().filter(|url| !url.starts_with("http:"));
 
     Trust {
-        token: Token::new(&config.initial_cluster_token),
+        token: Token::new(&config.cluster.initial_cluster_token),
         peer_tls,
         client_tls,
         given_urls: given_urls.cloned().collect(),
-        verifies_peers: config.peer_tls.verifies_others(),
-        has_open_listener: config.listen_peer_urls.iter().any(|address| !is_local(address) && !is_checked(address)),
+        verifies_peers: config.peers.tls.verifies_others(),
+        has_open_listener: config.peers.listen_urls.iter().any(|address| !is_local(address) && !is_checked(address)),
         references: Arc::default(),
     }
 }
@@ -133,9 +133,9 @@ impl Claims {
             claim_all(addresses, acceptor.as_ref(), reuse_port)
         };
         Ok(Self {
-            clients: claim(&config.listen_client_urls, &tls.clients)?,
-            http: claim(&config.listen_client_http_urls, &tls.clients)?,
-            peers: claim(&config.listen_peer_urls, &tls.peers)?,
+            clients: claim(&config.clients.listen_urls, &tls.clients)?,
+            http: claim(&config.clients.listen_http_urls, &tls.clients)?,
+            peers: claim(&config.peers.listen_urls, &tls.peers)?,
             metrics: claim(&config.operability.listen_metrics_urls, &tls.metrics)?,
         })
     }
@@ -171,7 +171,7 @@ impl Listeners {
     ) -> Clients {
         let services = peer::Services {
             promotion: promotion(server.gate.clone(), server.loads.unattributed()),
-            admission: auto::admission(config, member.handle().clone(), member.peers().clone()),
+            admission: auto::admission(&config.cluster, member.handle().clone(), member.peers().clone()),
             recovery: desk.service(member.handle().clone()),
         };
         for listener in self.peers {
@@ -189,7 +189,8 @@ impl Listeners {
             });
         }
 
-        let connections_max = client_connections_max(config.connections_max, store_files_max(config.quota_bytes));
+        let connections_max =
+            client_connections_max(config.clients.connections_max, store_files_max(config.limits.quota_bytes));
         let permits = Arc::new(Semaphore::new(connections_max as usize));
         let split = if self.http.is_empty() { Traffic::All } else { Traffic::Grpc };
         let of_grpc = self.clients.into_iter().map(|listener| (listener, split));

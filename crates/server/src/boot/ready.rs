@@ -51,19 +51,19 @@ impl Served {
 /// Whether the cluster has been told this member's name and addresses. Until then clients wait: a member list without
 /// addresses would leave them with none, and what they ask would fail for want of a first leader.
 fn is_published(reader: &StoreReader, member_id: u64) -> bool {
-    reader.members().iter().any(|member| member.id == member_id && !member.client_ur_ls.is_empty())
+    reader.cluster().members().iter().any(|member| member.id == member_id && !member.client_ur_ls.is_empty())
 }
 
 /// The other members that this one is not connected to, as `NAME=URL`s.
 fn missing(reader: &StoreReader, peers: &Transport, own_id: u64) -> String {
-    let members = reader.members();
+    let members = reader.cluster().members();
     let others = members.iter().filter(|member| member.id != own_id && peers.active_since(member.id).is_none());
     others.map(|member| format!("{}={}", member.name, member.peer_ur_ls.join(","))).collect::<Vec<_>>().join(",")
 }
 
 /// Whether the cluster knows the member as it wants to be known.
 fn is_known(reader: &StoreReader, publish: &MemberPublish) -> bool {
-    reader.members().iter().any(|member| {
+    reader.cluster().members().iter().any(|member| {
         member.id == publish.member_id && member.name == publish.name && member.client_ur_ls == publish.client_urls
     })
 }
@@ -122,15 +122,15 @@ pub(super) async fn become_ready(
 ) {
     let publish = MemberPublish {
         member_id: handle.identity().member_id,
-        name: config.name.clone(),
-        client_urls: config.advertise_client_urls.clone(),
+        name: config.cluster.name.clone(),
+        client_urls: config.clients.advertise_urls.clone(),
     };
     {
         let telling = publish_member(&handle, &publish, &peers);
         tokio::pin!(telling);
         tokio::select! {
             () = &mut telling => {}
-            () = until_left_alone(&handle, Duration::from_millis(config.election_timeout_ms)) => {
+            () = until_left_alone(&handle, Duration::from_millis(config.consensus.election_timeout_ms)) => {
                 if rights_are_certain {
                     tracing::warn!("there is no leader: clients are served what this member has, which may be old");
                     let _ = ready.send(true);
@@ -152,7 +152,8 @@ pub(super) async fn become_ready(
     let identity = handle.identity();
     tracing::info!(
         "local-member-id" = format!("{:x}", identity.member_id),
-        "local-member-attributes" = format!("{{Name:{} ClientURLs:[{}]}}", config.name, publish.client_urls.join(" ")),
+        "local-member-attributes" =
+            format!("{{Name:{} ClientURLs:[{}]}}", config.cluster.name, publish.client_urls.join(" ")),
         "cluster-id" = format!("{:x}", identity.cluster_id),
         "published local member to cluster through raft"
     );
@@ -177,8 +178,8 @@ pub(super) async fn become_ready(
 
 /// What a person who started a member wants to know.
 fn greeting_text(config: &Config) -> String {
-    let data_dir = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
-    let url = config.advertise_client_urls.first().map(String::as_str).unwrap_or_default();
+    let data_dir = std::path::absolute(&config.folders.data).unwrap_or_else(|_| config.folders.data.clone());
+    let url = config.clients.advertise_urls.first().map(String::as_str).unwrap_or_default();
     let program = std::env::args_os().next().unwrap_or_default();
     let program = program.to_string_lossy();
     let endpoints = if url == "http://localhost:2379" { String::new() } else { format!(" --endpoints={url}") };
@@ -187,11 +188,11 @@ fn greeting_text(config: &Config) -> String {
         quorate_net::version::QUORATE,
         data_dir.display()
     );
-    if config.http.gateway {
+    if config.clients.http.gateway {
         lines.push_str(&format!("  dashboard  {url}/dashboard\n"));
     }
     lines.push_str(&format!("\nTry in another terminal:  {program} ctl{endpoints} put greeting hello\n"));
-    if config.log_is_default {
+    if config.log.is_default {
         lines.push_str("Warnings and errors appear here. --log-level=info shows the whole log.\n");
     }
     lines + "\n"

@@ -11,25 +11,25 @@ use std::time::Duration;
 
 pub(super) fn of_member(config: &Config) -> MemberConfig {
     // The shortest lease lasts one and a half election timeouts, rounded up to seconds, as in etcd.
-    let lease_ttl_s_min = (3 * config.election_timeout_ms).div_ceil(2).div_ceil(1_000);
+    let lease_ttl_s_min = (3 * config.consensus.election_timeout_ms).div_ceil(2).div_ceil(1_000);
     let limits = Limits {
-        request_bytes_max: config.max_request_bytes,
-        txn_operations_max: config.max_txn_ops,
+        request_bytes_max: config.limits.max_request_bytes,
+        txn_operations_max: config.limits.max_txn_ops,
         lease_ttl_s_min: i64::try_from(lease_ttl_s_min).expect("bounded by the longest election timeout"),
-        quota: Quota { bytes: config.quota_bytes },
+        quota: Quota { bytes: config.limits.quota_bytes },
         sticky_nospace: config.integrity.sticky_nospace,
-        progress_interval: config.progress_interval,
+        progress_interval: config.limits.progress_interval,
         slow_request: config.operability.warning_unary_request_duration,
         slow_apply: config.operability.warning_apply_duration,
     };
 
     MemberConfig {
-        name: config.name.clone(),
-        given_peer_urls: config.given_peer_urls.clone(),
-        heartbeat_interval_ms: config.heartbeat_interval_ms,
-        election_timeout_ms: config.election_timeout_ms,
-        early_election: config.early_election,
-        snapshot_count: config.snapshot_count,
+        name: config.cluster.name.clone(),
+        given_peer_urls: config.cluster.given_peer_urls.clone(),
+        heartbeat_interval_ms: config.consensus.heartbeat_interval_ms,
+        election_timeout_ms: config.consensus.election_timeout_ms,
+        early_election: config.consensus.early_election,
+        snapshot_count: config.consensus.snapshot_count,
         limits,
         initial_check: config.integrity.initial_check,
         digest_interval: config.integrity.digest_interval,
@@ -41,9 +41,9 @@ pub(super) fn of_member(config: &Config) -> MemberConfig {
 
 pub(super) fn of_requests(config: &Config, client_threads: usize, stopping: request::Stopping) -> request::Settings {
     request::Settings {
-        election_timeout: Duration::from_millis(config.election_timeout_ms),
-        strict_reconfig: config.strict_reconfig_check,
-        learners_max: u32::try_from(config.max_learners).unwrap_or(u32::MAX),
+        election_timeout: Duration::from_millis(config.consensus.election_timeout_ms),
+        strict_reconfig: config.cluster.strict_reconfig_check,
+        learners_max: u32::try_from(config.cluster.max_learners).unwrap_or(u32::MAX),
         client_threads,
         stopping,
     }
@@ -59,46 +59,46 @@ pub(super) fn log(config: &Config) {
     }
 
     let milliseconds = |count| duration_text(Duration::from_millis(count));
-    let state = match config.initial_cluster_state {
+    let state = match config.cluster.initial_cluster_state {
         InitialClusterState::New => "new",
         InitialClusterState::Existing => "existing",
         InitialClusterState::Auto => "auto",
     };
-    let is_auto = config.initial_cluster_state == InitialClusterState::Auto;
-    let is_token_secret = is_auto && Token::new(&config.initial_cluster_token).is_secret();
+    let is_auto = config.cluster.initial_cluster_state == InitialClusterState::Auto;
+    let is_token_secret = is_auto && Token::new(&config.cluster.initial_cluster_token).is_secret();
     let urls = |list: &[Address]| list.iter().map(Address::to_string).collect::<Vec<_>>().join(",");
 
     tracing::info!(
         "quorate-version" = quorate_net::version::QUORATE,
         "etcd-version" = quorate_net::version::reported(),
-        name = config.name.as_str(),
-        "data-dir" = config.data_dir.display().to_string(),
-        "wal-dir" = config.wal_dir.as_deref().map(|folder| folder.display().to_string()).unwrap_or_default(),
-        "member-initialized" = config.data_dir.join("member").is_dir(),
-        "heartbeat-interval" = milliseconds(config.heartbeat_interval_ms),
-        "election-timeout" = milliseconds(config.election_timeout_ms),
-        "snapshot-count" = config.snapshot_count,
+        name = config.cluster.name.as_str(),
+        "data-dir" = config.folders.data.display().to_string(),
+        "wal-dir" = config.folders.wal.as_deref().map(|folder| folder.display().to_string()).unwrap_or_default(),
+        "member-initialized" = config.folders.data.join("member").is_dir(),
+        "heartbeat-interval" = milliseconds(config.consensus.heartbeat_interval_ms),
+        "election-timeout" = milliseconds(config.consensus.election_timeout_ms),
+        "snapshot-count" = config.consensus.snapshot_count,
         "snapshot-catchup-entries" = config.operability.snapshot_catchup_entries,
-        "max-request-bytes" = config.max_request_bytes as u64,
-        "max-txn-ops" = config.max_txn_ops as u64,
-        "max-concurrent-streams" = config.connection.concurrent_streams_max,
-        "quota-backend-bytes" = config.quota_bytes,
-        "initial-advertise-peer-urls" = config.initial_advertise_peer_urls.join(","),
-        "listen-peer-urls" = urls(&config.listen_peer_urls),
-        "advertise-client-urls" = config.advertise_client_urls.join(","),
-        "listen-client-urls" = urls(&config.listen_client_urls),
-        "listen-client-http-urls" = urls(&config.listen_client_http_urls),
-        "initial-cluster" = config.initial_cluster_text(),
+        "max-request-bytes" = config.limits.max_request_bytes as u64,
+        "max-txn-ops" = config.limits.max_txn_ops as u64,
+        "max-concurrent-streams" = config.clients.connection.concurrent_streams_max,
+        "quota-backend-bytes" = config.limits.quota_bytes,
+        "initial-advertise-peer-urls" = config.cluster.initial_advertise_peer_urls.join(","),
+        "listen-peer-urls" = urls(&config.peers.listen_urls),
+        "advertise-client-urls" = config.clients.advertise_urls.join(","),
+        "listen-client-urls" = urls(&config.clients.listen_urls),
+        "listen-client-http-urls" = urls(&config.clients.listen_http_urls),
+        "initial-cluster" = config.cluster.initial_cluster_text(),
         "initial-cluster-state" = state,
-        "initial-cluster-token" = if is_token_secret { "(hidden)" } else { &config.initial_cluster_token },
+        "initial-cluster-token" = if is_token_secret { "(hidden)" } else { &config.cluster.initial_cluster_token },
         "v2-deprecation" = "write-only",
-        "force-new-cluster" = config.force_new_cluster,
-        "max-learners" = config.max_learners as u64,
+        "force-new-cluster" = config.cluster.force_new_cluster,
+        "max-learners" = config.cluster.max_learners as u64,
         "unsafe-no-fsync" = config.unsafe_no_fsync,
         "starting an etcd server"
     );
 
-    if is_auto && !is_token_secret && !config.peer_tls.client_cert_auth && config.peer_tls.trusted_ca_file.is_none() {
+    if is_auto && !is_token_secret && !config.peers.tls.client_cert_auth && config.peers.tls.trusted_ca_file.is_none() {
         tracing::warn!(
             "any program that reaches the peer port can join this cluster: set a secret --initial-cluster-token, or peer TLS"
         );

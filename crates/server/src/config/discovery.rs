@@ -142,7 +142,7 @@ mod tests {
     fn read(arguments: &[&str]) -> Result<Finding, String> {
         let arguments: Vec<String> = arguments.iter().map(|text| (*text).to_owned()).collect();
         match parse(&arguments, &[]) {
-            Ok(Parsed::Run(config)) => Ok(config.finding),
+            Ok(Parsed::Run(config)) => Ok(config.cluster.finding),
             Err(ConfigError::Settings(reason)) => Err(reason),
             other => panic!("{other:?}"),
         }

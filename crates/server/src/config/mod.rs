@@ -5,6 +5,7 @@
 
 mod audit;
 mod checks;
+mod cluster;
 mod discovery;
 mod dns;
 mod features;
@@ -14,6 +15,7 @@ mod help;
 mod integrity;
 mod operability;
 mod parse;
+mod parts;
 mod security;
 mod table;
 mod yaml;
@@ -23,8 +25,9 @@ mod etcd_flags;
 #[cfg(test)]
 mod tests;
 
-pub use checks::{Config, InitialClusterState};
-pub(crate) use checks::{member_text, parse_cluster};
+pub use checks::Config;
+pub use cluster::{ClusterSettings, InitialClusterState};
+pub(crate) use cluster::{member_text, parse_cluster};
 pub use discovery::{Finding, Password, RegistrySettings};
 pub use features::Features;
 pub use given::Note;
@@ -32,4 +35,5 @@ pub use help::{expectation_text, flags_text, usage_text};
 pub use integrity::IntegritySettings;
 pub use operability::{AutoCompaction, Operability};
 pub use parse::{ConfigError, Parsed, environment, parse};
+pub use parts::{ClientSettings, ConsensusSettings, LimitSettings, LogSettings, PeerSettings};
 pub use table::{FLAGS, Flag, Kind, Section, Support};

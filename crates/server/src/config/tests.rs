@@ -44,7 +44,7 @@ fn settings(text: &str) -> ConfigError {
 fn who_listens_on_all_addresses_advertises_one_that_others_can_reach() {
     let told = |arguments: &[&str]| {
         let config = config(arguments, &[]);
-        [config.initial_advertise_peer_urls.join(","), config.advertise_client_urls.join(",")]
+        [config.cluster.initial_advertise_peer_urls.join(","), config.clients.advertise_urls.join(",")]
     };
     let [peers, clients] = told(&[
         "--listen-peer-urls=http://0.0.0.0:7000",
@@ -61,26 +61,32 @@ fn who_listens_on_all_addresses_advertises_one_that_others_can_reach() {
 #[test]
 fn another_port_makes_another_member() {
     let config = config(&["--port-offset=10"], &[]);
-    assert_eq!((config.name.as_str(), config.data_dir.as_path()), ("default-10", Path::new("default-10.etcd")));
-    assert_eq!(config.advertise_client_urls, ["http://localhost:2389"]);
-    assert_eq!(config.initial_cluster["default-10"], ["http://localhost:2390"]);
+    assert_eq!(
+        (config.cluster.name.as_str(), config.folders.data.as_path()),
+        ("default-10", Path::new("default-10.etcd"))
+    );
+    assert_eq!(config.clients.advertise_urls, ["http://localhost:2389"]);
+    assert_eq!(config.cluster.initial_cluster["default-10"], ["http://localhost:2390"]);
     assert!(read(&["--port-offset=70000"], &[]).is_err());
 }
 
 #[test]
 fn without_flags_it_is_etcds_default_member() {
     let config = config(&[], &[]);
-    assert_eq!((config.name.as_str(), config.data_dir.to_str()), ("default", Some("default.etcd")));
-    assert_eq!(config.listen_client_urls[0].to_string(), "http://localhost:2379");
-    assert_eq!(config.listen_peer_urls[0].to_string(), "http://localhost:2380");
-    assert_eq!(config.initial_cluster["default"], ["http://localhost:2380"]);
-    assert_eq!((config.heartbeat_interval_ms, config.election_timeout_ms), (100, 1000));
-    assert_eq!((config.snapshot_count, config.max_txn_ops, config.max_request_bytes), (10_000, 128, 1_572_864));
-    assert_eq!((config.quota_bytes, config.progress_interval), (2 << 30, Duration::from_secs(600)));
-    assert_eq!(config.initial_cluster_state, InitialClusterState::New);
-    assert_eq!(config.log_format, LogFormat::Json);
+    assert_eq!((config.cluster.name.as_str(), config.folders.data.to_str()), ("default", Some("default.etcd")));
+    assert_eq!(config.clients.listen_urls[0].to_string(), "http://localhost:2379");
+    assert_eq!(config.peers.listen_urls[0].to_string(), "http://localhost:2380");
+    assert_eq!(config.cluster.initial_cluster["default"], ["http://localhost:2380"]);
+    assert_eq!((config.consensus.heartbeat_interval_ms, config.consensus.election_timeout_ms), (100, 1000));
+    assert_eq!(
+        (config.consensus.snapshot_count, config.limits.max_txn_ops, config.limits.max_request_bytes),
+        (10_000, 128, 1_572_864)
+    );
+    assert_eq!((config.limits.quota_bytes, config.limits.progress_interval), (2 << 30, Duration::from_secs(600)));
+    assert_eq!(config.cluster.initial_cluster_state, InitialClusterState::New);
+    assert_eq!(config.log.format, LogFormat::Json);
     assert!(!config.unsafe_no_fsync && config.notes.is_empty());
-    assert_eq!(config.verify_bootstrap(), Ok(()));
+    assert_eq!(config.cluster.verify_bootstrap(), Ok(()));
 }
 
 #[test]
@@ -97,7 +103,7 @@ fn flags_are_written_as_gos() {
     for arguments in
         [&["--name", "m0"][..], &["-name", "m0"], &["--name=m0"], &["-name=m0"], &["--name=x", "--name", "m0"]]
     {
-        assert_eq!(config(arguments, &[]).name, "m0", "{arguments:?}");
+        assert_eq!(config(arguments, &[]).cluster.name, "m0", "{arguments:?}");
     }
     for (arguments, expected) in [
         (&["--unsafe-no-fsync"][..], true),
@@ -127,9 +133,12 @@ fn values_are_read_as_gos_and_etcds() {
         ],
         &[],
     );
-    assert_eq!((config.max_txn_ops, config.snapshot_count, config.log_level.as_str()), (16, 1000, "debug"));
-    assert_eq!(config.listen_peer_urls[0].to_string(), "http://localhost:2380");
-    assert_eq!(config.progress_interval, Duration::from_secs(600));
+    assert_eq!(
+        (config.limits.max_txn_ops, config.consensus.snapshot_count, config.log.level.as_str()),
+        (16, 1000, "debug")
+    );
+    assert_eq!(config.peers.listen_urls[0].to_string(), "http://localhost:2380");
+    assert_eq!(config.limits.progress_interval, Duration::from_secs(600));
 }
 
 #[test]
@@ -289,7 +298,7 @@ fn certificates_reach_the_settings() {
         ],
         &[],
     );
-    let client = &config.client_tls;
+    let client = &config.clients.tls;
     assert_eq!(
         client.to_string(),
         "cert = c, key = k, client-cert=, client-key=, trusted-ca = a, client-cert-auth = true, crl-file = r"
@@ -297,7 +306,7 @@ fn certificates_reach_the_settings() {
     assert_eq!(client.allowed_hostnames, ["x", "y"]);
     assert_eq!(client.cipher_suites, ["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]);
     assert_eq!(client.version_max, Some(TlsVersion::Tls12));
-    let peer = &config.peer_tls;
+    let peer = &config.peers.tls;
     let generated = peer.generated.as_ref().expect("self-made");
     assert!(generated.folder.is_absolute() && generated.folder.ends_with("default.etcd/fixtures/peer"));
     assert_eq!((generated.hosts.as_slice(), generated.validity_years), (&["127.0.0.1".to_owned()][..], 3));
@@ -331,9 +340,9 @@ fn variables_stand_in_for_flags() {
         &["--name=flag"],
         &[("ETCD_SNAPSHOT_COUNT", "7"), ("ETCD_VERIFY", "all"), ("ETCD_DATA_DIR", ""), ("ETCD_LOG_LEVEL", "WARN")],
     );
-    assert_eq!(config.log_level, "warn");
-    assert_eq!((config.name.as_str(), config.snapshot_count), ("flag", 7));
-    assert_eq!(config.data_dir.to_str(), Some("flag.etcd"));
+    assert_eq!(config.log.level, "warn");
+    assert_eq!((config.cluster.name.as_str(), config.consensus.snapshot_count), ("flag", 7));
+    assert_eq!(config.folders.data.to_str(), Some("flag.etcd"));
     assert!(config.notes.iter().any(|note| note.is_warning && note.subject == "ETCD_VERIFY"));
     let bad = read(&[], &[("ETCD_SNAPSHOT_COUNT", "abc")]).expect_err("bad");
     assert_eq!(bad, settings("invalid value \"abc\" for ETCD_SNAPSHOT_COUNT: parse error"));
@@ -374,11 +383,11 @@ fn a_file_beats_flags_and_variables() {
          client-cert-auth: false\npeer-transport-security:\n  auto-tls: false\nenable-v9: true\n",
     );
     let config = config(&["--config-file", file.path(), "--name=flag"], &[("ETCD_SNAPSHOT_COUNT", "7")]);
-    assert_eq!((config.name.as_str(), config.data_dir.to_str()), ("filed", Some("filed.etcd")));
-    assert_eq!((config.heartbeat_interval_ms, config.election_timeout_ms), (50, 500));
-    assert_eq!((config.snapshot_count, config.quota_bytes), (10_000, 0));
-    assert_eq!((config.progress_interval, config.listen_peer_urls.len()), (Duration::from_secs(600), 2));
-    assert_eq!(config.log_outputs, ["stderr", "stdout"]);
+    assert_eq!((config.cluster.name.as_str(), config.folders.data.to_str()), ("filed", Some("filed.etcd")));
+    assert_eq!((config.consensus.heartbeat_interval_ms, config.consensus.election_timeout_ms), (50, 500));
+    assert_eq!((config.consensus.snapshot_count, config.limits.quota_bytes), (10_000, 0));
+    assert_eq!((config.limits.progress_interval, config.peers.listen_urls.len()), (Duration::from_secs(600), 2));
+    assert_eq!(config.log.outputs, ["stderr", "stdout"]);
     assert!(config.unsafe_no_fsync);
     assert!(config.notes.iter().any(|note| note.subject == "enable-v9"), "unknown keys are told");
 }
@@ -392,8 +401,8 @@ fn a_file_may_be_written_as_yaml_1_1() {
          Peer-Transport-Security:\n  Client-Cert-Auth: NO\nname: yes\n---\n",
     );
     let config = config(&["--config-file", file.path()], &[]);
-    assert!(config.unsafe_no_fsync && !config.strict_reconfig_check);
-    assert_eq!((config.quota_bytes, config.name.as_str()), (99_999_999, "yes"));
+    assert!(config.unsafe_no_fsync && !config.cluster.strict_reconfig_check);
+    assert_eq!((config.limits.quota_bytes, config.cluster.name.as_str()), (99_999_999, "yes"));
     assert!(!config.notes.iter().any(|note| note.text.contains("unknown key")), "{:?}", config.notes);
 }
 
@@ -402,7 +411,7 @@ fn a_file_need_not_say_what_to_advertise() {
     let file = File::new("listen", "listen-client-urls: http://127.0.0.1:1\nquota-backend-bytes: 1e9\n");
     let config = config(&["--config-file", file.path()], &[]);
     assert_eq!(
-        (config.advertise_client_urls.as_slice(), config.quota_bytes),
+        (config.clients.advertise_urls.as_slice(), config.limits.quota_bytes),
         (&["http://localhost:2379".to_owned()][..], 1_000_000_000)
     );
 }
@@ -411,7 +420,7 @@ fn a_file_need_not_say_what_to_advertise() {
 fn a_json_file_and_the_variable_that_names_it_work() {
     let file = File::new("json", "{\"name\": \"filed\", \"snapshot-count\": 9}");
     let config = config(&[], &[("ETCD_CONFIG_FILE", file.path())]);
-    assert_eq!((config.name.as_str(), config.snapshot_count), ("filed", 9));
+    assert_eq!((config.cluster.name.as_str(), config.consensus.snapshot_count), ("filed", 9));
 }
 
 #[test]
@@ -423,7 +432,7 @@ fn a_file_names_the_discovery_service_as_etcds_does() {
          secure: {cacert: c}\n    auth: {username: u, password: p}\n",
     );
     let config = config(&["--config-file", file.path()], &[]);
-    let Finding::Registry(registry) = config.finding else { panic!("{:?}", config.finding) };
+    let Finding::Registry(registry) = config.cluster.finding else { panic!("{:?}", config.cluster.finding) };
     let endpoints: Vec<String> = registry.endpoints.iter().map(ToString::to_string).collect();
     assert_eq!((registry.token.as_str(), endpoints), ("t", vec!["https://a:1".to_owned(), "https://b:2".to_owned()]));
     assert_eq!(registry.dial_timeout, Duration::from_secs(1));
@@ -449,7 +458,7 @@ fn every_nested_key_of_etcds_file_is_read() {
     );
     let given = config(&["--config-file", file.path()], &[]);
     assert!(!given.notes.iter().any(|note| note.text.contains("unknown key")), "{:?}", given.notes);
-    for tls in [&given.client_tls, &given.peer_tls] {
+    for tls in [&given.clients.tls, &given.peers.tls] {
         let files = [&tls.cert_file, &tls.key_file, &tls.client_cert_file, &tls.client_key_file, &tls.trusted_ca_file];
         assert_eq!(
             files.map(|file| file.as_deref().and_then(|path| path.to_str()).unwrap_or("")),
@@ -458,7 +467,7 @@ fn every_nested_key_of_etcds_file_is_read() {
         assert_eq!(tls.allowed_common_names, ["a b", "c"]);
         assert!(tls.client_cert_auth && tls.skip_client_san_verification);
     }
-    let Finding::Registry(registry) = given.finding else { panic!("{:?}", given.finding) };
+    let Finding::Registry(registry) = given.cluster.finding else { panic!("{:?}", given.cluster.finding) };
     assert_eq!(registry.tls.server_name.as_deref(), Some("n"));
     assert_eq!(registry.auth_token.map(|token| token.0).as_deref(), Some("t"));
     let file = File::new(
@@ -468,10 +477,10 @@ fn every_nested_key_of_etcds_file_is_read() {
     );
     let config = config(&["--config-file", file.path()], &[]);
     assert_eq!(
-        (&config.client_tls.allowed_hostnames[..], config.peer_tls.allowed_hostnames.len()),
+        (&config.clients.tls.allowed_hostnames[..], config.peers.tls.allowed_hostnames.len()),
         (&["a".to_owned()][..], 2)
     );
-    assert_eq!(config.client_tls.crl_file.zip(config.peer_tls.crl_file), Some(("x".into(), "y".into())));
+    assert_eq!(config.clients.tls.crl_file.zip(config.peers.tls.crl_file), Some(("x".into(), "y".into())));
     assert!(config.notes.iter().any(|note| note.text.contains("every client is let in")), "{:?}", config.notes);
 }
 
@@ -521,7 +530,7 @@ fn a_wrong_file_says_what_is_wrong() {
 
 #[test]
 fn the_cluster_must_name_this_member_as_it_is_advertised() {
-    let bootstrap = |arguments: &[&str]| config(arguments, &[]).verify_bootstrap();
+    let bootstrap = |arguments: &[&str]| config(arguments, &[]).cluster.verify_bootstrap();
     let cluster = "--initial-cluster=a=http://127.0.0.1:1,a=http://127.0.0.1:2,b=http://127.0.0.1:3";
     let advertise = "--initial-advertise-peer-urls=http://127.0.0.1:2,http://127.0.0.1:1";
     assert_eq!(bootstrap(&["--name=a", cluster, advertise]), Ok(()));

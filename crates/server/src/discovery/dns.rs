@@ -3,7 +3,7 @@
 //! Owns the names that members get: the own one by the address that the own URL leads to, the others numbers, as in etcd.
 
 use super::is_auto;
-use crate::config::{Config, parse_cluster};
+use crate::config::{ClusterSettings, parse_cluster};
 use anyhow::{anyhow, ensure};
 use quorate_dns::Srv;
 use quorate_go_compat::urls::parse as parse_url;
@@ -37,7 +37,7 @@ impl Names for System {
 
 /// The members by name, each with its sorted peer URLs.
 pub(super) fn find_members(
-    config: &Config,
+    config: &ClusterSettings,
     domain: &str,
     service_name: &str,
     names: &impl Names,
@@ -77,7 +77,7 @@ pub(super) fn find_members(
 }
 
 fn find_service(
-    config: &Config,
+    config: &ClusterSettings,
     domain: &str,
     service: &str,
     scheme: &str,
@@ -157,7 +157,7 @@ mod tests {
             .map(|text| (*text).to_owned())
             .collect();
         let Ok(Parsed::Run(config)) = parse(&arguments, &[]) else { panic!("good settings") };
-        let members = find_members(&config, "example.com", "", zone).map_err(|error| error.to_string())?;
+        let members = find_members(&config.cluster, "example.com", "", zone).map_err(|error| error.to_string())?;
         Ok(members.iter().map(|(name, urls)| format!("{name}={}", urls.join("|"))).collect::<Vec<_>>().join(","))
     }
 

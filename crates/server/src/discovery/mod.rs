@@ -6,7 +6,7 @@ mod dns;
 mod registry;
 mod service;
 
-use crate::config::{Config, Finding, InitialClusterState, member_text, parse_cluster};
+use crate::config::{ClusterSettings, Config, Finding, InitialClusterState, member_text, parse_cluster};
 use anyhow::{anyhow, ensure};
 use quorate_datadir::member_ids::member_id;
 use quorate_net::tls::{Protocol, TlsDialer, TlsSettings};
@@ -27,27 +27,27 @@ const SIZE_MAX: usize = 1_000;
 /// etcd. The token that members prove to each other stays that of `--initial-cluster-token`.
 pub(crate) fn find_members<'a>(config: &'a Config, runtime: &Runtime) -> anyhow::Result<Cow<'a, Config>> {
     let mut found = config.clone();
-    match &config.finding {
+    match &config.cluster.finding {
         Finding::Listed => return Ok(Cow::Borrowed(config)),
         Finding::Dns { domain, service_name } => {
-            let members = dns::find_members(config, domain, service_name, &dns::System)?;
+            let members = dns::find_members(&config.cluster, domain, service_name, &dns::System)?;
             // They are told apart by the addresses that names lead to, so the records' own names are what is advertised.
-            if let Some(own) = members.get(&config.name)
-                && own.len() == config.initial_advertise_peer_urls.len()
+            if let Some(own) = members.get(&config.cluster.name)
+                && own.len() == config.cluster.initial_advertise_peer_urls.len()
             {
-                found.initial_advertise_peer_urls.clone_from(own);
+                found.cluster.initial_advertise_peer_urls.clone_from(own);
             }
-            found.initial_cluster = members;
+            found.cluster.initial_cluster = members;
         }
         Finding::Registry(registry) => {
-            found.initial_cluster_token.clone_from(&registry.token);
-            found.initial_cluster = runtime.block_on(registry::join(config, registry))?;
+            found.cluster.initial_cluster_token.clone_from(&registry.token);
+            found.cluster.initial_cluster = runtime.block_on(registry::join(&config.cluster, registry))?;
         }
         Finding::Service(url) => {
-            found.initial_cluster_token.clone_from(url);
+            found.cluster.initial_cluster_token.clone_from(url);
             // A stranger to the members: the system's authorities vouch for it, whatever their own certificates are.
             let dialer = TlsDialer::new(&TlsSettings::default(), Protocol::Http1)?;
-            found.initial_cluster = runtime.block_on(service::join(config, url, &dialer))?;
+            found.cluster.initial_cluster = runtime.block_on(service::join(&config.cluster, url, &dialer))?;
         }
     }
     Ok(Cow::Owned(found))
@@ -63,7 +63,7 @@ struct Registered<Position> {
 }
 
 /// With `auto`, a member may be registered already, or not be among the first ones. The other members then decide on its place.
-fn is_auto(config: &Config) -> bool {
+fn is_auto(config: &ClusterSettings) -> bool {
     config.initial_cluster_state == InitialClusterState::Auto
 }
 
@@ -82,7 +82,7 @@ fn settled(members: Vec<String>, size: usize) -> anyhow::Result<BTreeMap<String,
 }
 
 /// This member's id in the cluster of `token`, and the value under which it registers.
-fn own_entry(config: &Config, token: &str) -> (String, String) {
+fn own_entry(config: &ClusterSettings, token: &str) -> (String, String) {
     let mut urls = config.initial_advertise_peer_urls.clone();
     urls.sort();
     (format!("{:x}", member_id(&urls, token)), member_text(&config.name, &urls))

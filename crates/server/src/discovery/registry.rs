@@ -4,7 +4,7 @@
 //! each puts a key of its id, with its name and URLs as value; the first of them by creation are the cluster.
 
 use super::{Pauses, Registered, SIZE_MAX, WAIT_TIMEOUT, is_auto, own_entry, parse_size, settled};
-use crate::config::{Config, RegistrySettings};
+use crate::config::{ClusterSettings, RegistrySettings};
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
@@ -31,7 +31,7 @@ const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// Registers this member and waits for the others; all of them by name, each with its sorted peer URLs.
 pub(super) async fn join(
-    config: &Config,
+    config: &ClusterSettings,
     settings: &RegistrySettings,
 ) -> anyhow::Result<BTreeMap<String, Vec<String>>> {
     let dialer = TlsDialer::new(&settings.tls, Protocol::Http2).context("TLS of the discovery service")?;
@@ -60,7 +60,7 @@ struct Registry<'a> {
 }
 
 impl Registry<'_> {
-    async fn join(&self, config: &Config) -> anyhow::Result<BTreeMap<String, Vec<String>>> {
+    async fn join(&self, config: &ClusterSettings) -> anyhow::Result<BTreeMap<String, Vec<String>>> {
         self.reach().await?;
         self.log_in().await?;
         let (id, own) = own_entry(config, &self.settings.token);

@@ -4,7 +4,7 @@
 //! URLs as value; the first of them by creation are the cluster. Invariant: a member's key is made once, and never changed.
 
 use super::{Pauses, RETRY_PAUSE, Registered, WAIT_TIMEOUT, is_auto, own_entry, parse_size, settled};
-use crate::config::Config;
+use crate::config::ClusterSettings;
 use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
@@ -21,7 +21,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Registers this member and waits for the others; all of them by name, each with its sorted peer URLs.
 pub(super) async fn join(
-    config: &Config,
+    config: &ClusterSettings,
     url: &str,
     dialer: &TlsDialer,
 ) -> anyhow::Result<BTreeMap<String, Vec<String>>> {

@@ -65,7 +65,7 @@ pub(super) async fn run(settings: &DnsSettings, published: &Published, mut readi
 impl Follower<'_> {
     /// Replaces the zone with the newest keys, and returns their revision. The old zone answers meanwhile.
     async fn load(&mut self) -> anyhow::Result<i64> {
-        if self.published.reader.is_quarantined() {
+        if self.published.reader.health().is_quarantined() {
             bail!("this member's data is being repaired");
         }
 

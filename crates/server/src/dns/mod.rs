@@ -113,7 +113,7 @@ impl Published {
 
     /// Returns whether the zone can be trusted. The zone must be read again if its store turned out wrong.
     fn is_current(&self) -> bool {
-        if self.reader.is_quarantined() {
+        if self.reader.health().is_quarantined() {
             self.is_current.store(false, Relaxed);
         }
         self.is_current.load(Relaxed)

@@ -68,7 +68,7 @@ fn refuse<B>(server: &ServerState, info: &ConnectionInfo, request: &Request<B>) 
     // The refusal is only a warning for clients that expect rights from the name. The dashboard asks for a password.
     let is_gateway =
         asked_path(request.uri().path()).starts_with(routes::ROOT) && request.uri().query() != Some("dashboard");
-    let ignored = names_user && is_gateway && server.http.gateway && server.handle.reader().auth_enabled();
+    let ignored = names_user && is_gateway && server.http.gateway && server.handle.reader().access().auth_enabled();
     ignored.then(|| {
         refusal(
             StatusCode::BAD_REQUEST,
@@ -135,7 +135,7 @@ async fn page(
         None if matches!(path, "/version" | "/debug/vars") && method != Method::GET => {
             Some(method_not_allowed(Some("GET")))
         }
-        None if path == "/version" => Some(content(JSON, version_text(&server.handle.reader().cluster_version()))),
+        None if path == "/version" => Some(content(JSON, version_text(&server.handle.reader().cluster().version()))),
         None if server.debug_pages.profiling && path.starts_with(profiles::ROOT) => {
             Some(Box::pin(profiles::answer(path, query)).await)
         }

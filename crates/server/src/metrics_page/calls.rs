@@ -43,7 +43,7 @@ pub(super) fn grpc(out: &mut Exposition, server: &ServerState) {
     )
     .show_each(all().filter_map(|(labels, counters)| Some((labels, counters.handling_seconds.as_ref()?))));
     out.gauge("etcd_debugging_auth_revision", "The current revision of auth store.")
-        .show(server.handle.reader().auth_revision());
+        .show(server.handle.reader().access().auth_revision());
     let checks = metrics.health_checks.lock().clone();
     let labels = |kind: &str, name: &str| [label("name", name), label("type", kind)].join(",");
     out.gauge("etcd_server_healthcheck", "The result of each kind of healthcheck.")

@@ -14,7 +14,7 @@ pub(super) fn network(out: &mut Exposition, server: &ServerState) {
     let pair = |id: &str| [label("Local", format!("{own_id:x}")), label("Remote", id)].join(",");
     out.gauge("etcd_network_active_peers", "The current number of active peer connections.")
         .show_each(peers.iter().map(|(id, counters)| (pair(id), counters.active.get())));
-    let members = server.handle.reader().members();
+    let members = server.handle.reader().cluster().members();
     out.gauge("etcd_network_known_peers", "The current number of known peers.")
         .show_each(members.iter().map(|member| (pair(&format!("{:x}", member.id)), 1u64)));
     out.counter("etcd_network_disconnected_peers_total", "The total number of disconnected peers.")

@@ -47,7 +47,7 @@ pub(super) fn node(out: &mut Exposition, server: &ServerState) {
     );
     out.gauge("quorate_build_info", "Which version of Quorate is running.")
         .show_each([(label("version", version::QUORATE), 1u64)]);
-    let cluster_version = server.handle.reader().cluster_version();
+    let cluster_version = server.handle.reader().cluster().version();
     if !cluster_version.is_empty() {
         let seen = metrics.cluster_versions.see(&major_minor(&cluster_version));
         out.gauge(

@@ -11,7 +11,7 @@ use ring::digest::{SHA256, digest};
 pub(super) fn store(out: &mut Exposition, server: &ServerState) {
     let stats = server.handle.reader().stats();
     let hub = server.handle.reader().watch_hub();
-    let v2 = server.handle.reader().v2_stats();
+    let v2 = server.handle.reader().v2().stats();
     out.gauge("etcd_server_quota_backend_bytes", "Current backend storage quota size in bytes.")
         .show(server.handle.limits().quota.shown());
     out.counter("etcd_mvcc_put_total", "Total number of puts seen by this member.").show(stats.puts);
@@ -23,7 +23,7 @@ pub(super) fn store(out: &mut Exposition, server: &ServerState) {
         "quorate_cluster_feature_level",
         "The feature level that all members understand; 0 while one runs 0.2.0 or older.",
     )
-    .show(u64::from(server.handle.reader().feature_level().0));
+    .show(u64::from(server.handle.reader().cluster().feature_level().0));
     out.counter("etcd_debugging_lease_revoked_total", "The total number of revoked leases.").show(stats.leases_revoked);
     out.counter("etcd_debugging_server_lease_expired_total", "The total number of expired leases.")
         .show(stats.leases_expired);
@@ -96,10 +96,10 @@ pub(super) fn store(out: &mut Exposition, server: &ServerState) {
     out.gauge("quorate_backup_warnings", "Failures of the backup that put no new change at risk, and recent losses.")
         .show(health.warnings.len() as u64);
     out.gauge("quorate_quarantined", "1 while this member serves nobody because its data is not to be trusted.")
-        .show(u64::from(reader.is_quarantined()));
+        .show(u64::from(reader.health().is_quarantined()));
     out.gauge("quorate_quota_warning", "1 while live data is beyond 80 percent of the quota.")
         .show(u64::from(server.handle.limits().quota.is_warned(stats.live_bytes)));
-    let alarms = server.handle.reader().alarms().into_iter().map(|alarm| {
+    let alarms = server.handle.reader().health().alarms().into_iter().map(|alarm| {
         let name = AlarmType::try_from(alarm.alarm).map_or("NONE", |kind| kind.as_str_name());
         ([label("alarm_type", name), label("server_id", format!("{:x}", alarm.member_id))].join(","), 1u64)
     });
@@ -120,7 +120,7 @@ pub(super) fn store(out: &mut Exposition, server: &ServerState) {
 /// The digest as a caller without a user may see it. Two plain digests in a row give away the checksum of the value in between.
 /// Older releases show the plain one, so it stays while they may be members.
 fn shown_digest(reader: &StoreReader, plain: u64) -> u64 {
-    if !reader.auth_enabled() || reader.feature_level() < FeatureLevel::V0_3 {
+    if !reader.access().auth_enabled() || reader.cluster().feature_level() < FeatureLevel::V0_3 {
         return plain;
     }
     let hashed = digest(&SHA256, &plain.to_be_bytes());

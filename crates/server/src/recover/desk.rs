@@ -92,7 +92,7 @@ impl Desk {
     pub(crate) fn service(self: Arc<Self>, handle: MemberHandle) -> Recovery {
         Arc::new(move |request| {
             let (desk, handle) = (self.clone(), handle.clone());
-            Box::pin(async move { desk.answer(request, Some(&handle), handle.reader().members()).await })
+            Box::pin(async move { desk.answer(request, Some(&handle), handle.reader().cluster().members()).await })
         })
     }
 
@@ -124,17 +124,19 @@ impl Desk {
 
     fn describe(&self, handle: Option<&MemberHandle>, members: Vec<Member>) -> RecoveryReply {
         let config = &self.config;
-        let (id, peer_ur_ls) =
-            (handle.map_or(0, |handle| handle.identity().member_id), config.initial_advertise_peer_urls.clone());
+        let (id, peer_ur_ls) = (
+            handle.map_or(0, |handle| handle.identity().member_id),
+            config.cluster.initial_advertise_peer_urls.clone(),
+        );
         let order =
             handle.and_then(|handle| handle.reader().backup().state.order).filter(|order| !order.url.is_empty());
         RecoveryReply {
-            member: Some(Member { id, name: config.name.clone(), peer_ur_ls, ..Member::default() }),
+            member: Some(Member { id, name: config.cluster.name.clone(), peer_ur_ls, ..Member::default() }),
             members,
             holding: handle.map(holding),
             has_leader: handle.is_some_and(|handle| handle.status().leader != 0),
             leaderless_s: self.state.lock().leaderless_since.map_or(0, |since| since.elapsed().as_secs().cast_signed()),
-            is_auto: config.initial_cluster_state == InitialClusterState::Auto,
+            is_auto: config.cluster.initial_cluster_state == InitialClusterState::Auto,
             backup_url: order.map_or_else(|| config.backup.to.clone(), |order| order.url),
             ..RecoveryReply::default()
         }
@@ -180,7 +182,7 @@ impl Desk {
         if state.is_switching || state.job.take_if(|job| job.report.run == run && !job.is_running()).is_none() {
             return Ok(());
         }
-        switch::discard(&self.config.folders()).map_err(|error| format!("{error:#}"))
+        switch::discard(&self.config.folders).map_err(|error| format!("{error:#}"))
     }
 
     fn begin(&self, run: u64, last_index: u64) -> Result<String, String> {
@@ -196,20 +198,20 @@ impl Desk {
 
     fn give_way(&self) -> Result<String, String> {
         let mut state = self.state.lock();
-        if self.config.initial_cluster_state != InitialClusterState::Auto {
+        if self.config.cluster.initial_cluster_state != InitialClusterState::Auto {
             return Err("it cannot join by itself: restart it with --initial-cluster-state=auto".to_owned());
         }
         if state.is_switching || state.job.as_ref().is_some_and(Job::is_running) {
             return Err("another recovery is under way there".to_owned());
         }
-        switch::discard(&self.config.folders()).map_err(|error| format!("{error:#}"))?;
+        switch::discard(&self.config.folders).map_err(|error| format!("{error:#}"))?;
         self.switch(&mut state)
     }
 
     /// Orders the switch, and starts this program again. Returns where the present data is kept.
     fn switch(&self, state: &mut State) -> Result<String, String> {
         let stamp = Moment::of(SystemTime::now()).for_file_name();
-        let kept = switch::order(&self.config.folders(), &stamp).map_err(|error| format!("{error:#}"))?;
+        let kept = switch::order(&self.config.folders, &stamp).map_err(|error| format!("{error:#}"))?;
         let kept =
             kept.map(|kept| std::path::absolute(&kept).unwrap_or(kept).display().to_string()).unwrap_or_default();
         state.is_switching = true;
@@ -228,10 +230,11 @@ fn holding(handle: &MemberHandle) -> Holding {
     let (reader, status) = (handle.reader(), handle.status());
     let stats = reader.stats();
     let damage = reader
+        .health()
         .is_quarantined()
         .then(|| "Its store is damaged. `quorate utl recover` saves what can be read.".to_owned());
     Holding {
-        history: Some(reader.cluster_history()),
+        history: Some(reader.cluster().history()),
         revision: stats.revision,
         index: status.last_index.max(stats.applied_index),
         term: status.last_term,

@@ -93,7 +93,7 @@ pub(super) fn prepare(
     plan: &RecoveryPlan,
     progress: &mut dyn FnMut(u64),
 ) -> anyhow::Result<Vec<String>> {
-    let (folders, mut notes) = (config.folders(), Vec::new());
+    let (folders, mut notes) = (config.folders.clone(), Vec::new());
     switch::discard(&folders)?;
     let prepared = switch::prepared(&folders);
     // Only the data comes from the source. The backup may know of later revisions, orders and retentions.
@@ -156,12 +156,12 @@ fn known_orders(config: &Config, plan: &RecoveryPlan) -> Vec<Run> {
 
 /// The cluster of this member alone. It has a new id, since its old one may have voted. A `cluster_id` of 0 is not known.
 fn alone(config: &Config, cluster_id: u64) -> NewCluster {
-    let (member_id, peer_ur_ls) = (rand::random::<u64>().max(1), config.initial_advertise_peer_urls.clone());
-    let member = Member { id: member_id, name: config.name.clone(), peer_ur_ls, ..Member::default() };
+    let (member_id, peer_ur_ls) = (rand::random::<u64>().max(1), config.cluster.initial_advertise_peer_urls.clone());
+    let member = Member { id: member_id, name: config.cluster.name.clone(), peer_ur_ls, ..Member::default() };
     NewCluster {
         members: vec![member],
         member_id,
-        cluster_id: if cluster_id == 0 { first_members(config).1 } else { cluster_id },
+        cluster_id: if cluster_id == 0 { first_members(&config.cluster).1 } else { cluster_id },
     }
 }
 
@@ -170,7 +170,7 @@ fn result_lines(config: &Config, built: &Built, loss: Loss) -> Vec<String> {
     let leases = checkpoint.leases.iter().filter(|lease| lease.id != PAUSE_LEASE).count() as u64;
     let mut lines = vec![format!(
         "Prepared on {}: the data of revision {} with {}, as revision {}",
-        config.name,
+        config.cluster.name,
         built.latest_revision,
         counted(leases, "lease"),
         checkpoint.revision

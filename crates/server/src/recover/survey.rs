@@ -67,19 +67,20 @@ impl Asker {
             peer_ur_ls: urls.clone(),
             ..Member::default()
         };
-        let own = member(&config.name, &config.initial_advertise_peer_urls);
-        let proof = Token::new(&config.initial_cluster_token).prove(&own);
+        let own = member(&config.cluster.name, &config.cluster.initial_advertise_peer_urls);
+        let proof = Token::new(&config.cluster.initial_cluster_token).prove(&own);
 
         // This machine's member comes first, so that it does the work where any could.
-        let mut first: Vec<Member> = config.initial_cluster.iter().map(|(name, urls)| member(name, urls)).collect();
-        if !config.given_peer_urls.is_empty() {
+        let mut first: Vec<Member> =
+            config.cluster.initial_cluster.iter().map(|(name, urls)| member(name, urls)).collect();
+        if !config.cluster.given_peer_urls.is_empty() {
             first.retain(|listed| listed.name != own.name);
             first.push(own.clone());
         }
         first.sort_by_key(|listed| listed.name != own.name);
 
         let request = RecoveryRequest { member: Some(own), proof, run: rand::random::<u64>().max(1), step: None };
-        Ok(Self { dialer: TlsDialer::new(&config.peer_tls, Protocol::Http1)?, request, first })
+        Ok(Self { dialer: TlsDialer::new(&config.peers.tls, Protocol::Http1)?, request, first })
     }
 
     /// The number of this run of the command.

@@ -89,7 +89,7 @@ impl Request {
             self.origin
                 .common_name
                 .as_ref()
-                .filter(|name| !name.is_empty() && !self.gate.handle.reader().auth_enabled())
+                .filter(|name| !name.is_empty() && !self.gate.handle.reader().access().auth_enabled())
         };
         self.notes.user.get().or_else(certified)
     }

@@ -69,7 +69,7 @@ impl Authorized {
     /// has a lease. Returns false for a transaction that would delete nothing because its comparison currently fails.
     fn releases(&self, act: Act<'_>) -> bool {
         let is_futile = || matches!(act, Act::Txn(txn) if self.reader().txn_only_reads(txn));
-        keys::released(act).is_some_and(|key| self.reader().has_lease(key)) && !is_futile()
+        keys::released(act).is_some_and(|key| self.reader().leases().is_attached(key)) && !is_futile()
     }
 
     /// Like [`Self::admit`], but takes `self` by value. Returns:
@@ -96,7 +96,11 @@ impl Authorized {
             client.count(self.request.user(), &Counts::default());
         }
 
-        if gate.handle.reader().limits_mark() == 0 { self.refusal(demand) } else { self.admit_limited(demand, act) }
+        if gate.handle.reader().access().limits_mark() == 0 {
+            self.refusal(demand)
+        } else {
+            self.admit_limited(demand, act)
+        }
     }
 
     fn refusal(&self, demand: Demand) -> Option<Admission> {
@@ -179,7 +183,7 @@ impl Authorized {
 impl Gate {
     /// Returns whether `user` is a v3 user with the role root, or the v2 user named root.
     pub(crate) fn is_root(&self, user: &str) -> bool {
-        user == "v2/root" || self.handle.reader().auth().user(user).is_some_and(|user| user.is_root())
+        user == "v2/root" || self.handle.reader().access().auth().user(user).is_some_and(|user| user.is_root())
     }
 
     fn block_of(&self, user: Option<&str>, client: &Client) -> Option<Arc<Throttle>> {
@@ -193,7 +197,7 @@ impl Gate {
     /// refused at this member. For a dry-run limit, they count the calls that it would have delayed or refused.
     pub(super) fn limit_statuses(&self) -> Vec<LimitStatus> {
         let (throttles, now_unix_s) = (self.throttles.current(self.handle.reader()), self.activity.unix_s());
-        let mut statuses = self.handle.reader().limits();
+        let mut statuses = self.handle.reader().access().limits();
         statuses.retain(|status| status.limit.as_ref().is_some_and(|limit| !has_ended(limit.until_unix_s, now_unix_s)));
 
         for LimitStatus { limit, hits, .. } in &mut statuses {
@@ -212,10 +216,11 @@ impl Gate {
             // Call `current` for its side effect: it frees the state (`Throttle`) of each limit that the operator has
             // removed. Requests call it only while some limit exists, so they would never free the last limit's state.
             self.throttles.current(self.handle.reader());
-            if self.handle.reader().limits_mark() == 0 {
+            if self.handle.reader().access().limits_mark() == 0 {
                 continue;
             }
-            let limits: Vec<_> = self.handle.reader().limits().into_iter().filter_map(|status| status.limit).collect();
+            let limits: Vec<_> =
+                self.handle.reader().access().limits().into_iter().filter_map(|status| status.limit).collect();
             if limits.iter().any(|limit| limit.kind() == Kind::Block) {
                 self.close_blocked();
             }

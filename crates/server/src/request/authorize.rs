@@ -47,7 +47,7 @@ impl Request {
         if freshness == Freshness::Linearizable {
             self.gate.handle.read_barrier().await?;
         }
-        if matches!(act, Act::LeaseLeases) && self.gate.handle.reader().auth_enabled() {
+        if matches!(act, Act::LeaseLeases) && self.gate.handle.reader().access().auth_enabled() {
             // Authorizing a request to list the leases checks the keys of every lease. That can take long, even if the
             // request is refused. So first wait in `turns::next`, which lets the connections of this thread take turns
             // at expensive work. `turns::made` reports the amount of work to that scheduler.
@@ -68,7 +68,7 @@ impl Request {
     pub(crate) fn authorize_at_once(self: &Arc<Self>, act: Act<'_>, freshness: Freshness) -> Option<Authorized> {
         let handle = &self.gate.handle;
         let is_fresh = freshness != Freshness::Linearizable || handle.is_up_to_date();
-        if is_fresh && !handle.reader().auth_enabled() { self.try_authorize(act).ok() } else { None }
+        if is_fresh && !handle.reader().access().auth_enabled() { self.try_authorize(act).ok() } else { None }
     }
 
     /// Handles a failed authorization. If stale users or roles on this member may have caused the refusal, waits until
@@ -115,14 +115,14 @@ impl Request {
         let reader = self.gate.handle.reader();
         // `auth_mark` changes with every change of users or roles. Read it before the permission check: if users or
         // roles change during the check, `Authorized::confirmed` then sees a different value and checks again.
-        let mark = reader.auth_mark();
-        if !reader.auth_enabled() || matches!(act, Act::Call(method) if method.access() == Access::Public) {
+        let mark = reader.access().auth_mark();
+        if !reader.access().auth_enabled() || matches!(act, Act::Call(method) if method.access() == Access::Public) {
             return Ok(Authorized::new(self, Principal::Unidentified, mark));
         }
 
         let who = self.identify().map_err(Refusal::Token)?;
         self.note_principal(&who);
-        reader.authorize(who.caller(reader).as_ref(), act).map_err(Refusal::Rights)?;
+        reader.access().authorize(who.caller(reader).as_ref(), act).map_err(Refusal::Rights)?;
         Ok(Authorized::new(self, who, mark))
     }
 
@@ -130,7 +130,7 @@ impl Request {
     /// cannot give an open stream another token. A JSON Web Token still ends at the time that it names.
     pub(crate) fn keep_identity(&self) {
         if self.proven.get().is_none()
-            && self.gate.handle.reader().auth_enabled()
+            && self.gate.handle.reader().access().auth_enabled()
             && let Ok(Principal::User(identity @ Identity { standing: Standing::Follows, .. })) = self.identify()
         {
             let _ = self.proven.set(Box::new(identity));
@@ -139,7 +139,7 @@ impl Request {
 
     /// Identifies the user of a call that failed before it was authorized, so that operators can see who sent the call.
     pub(super) fn identify_late(&self) {
-        if self.gate.handle.reader().auth_enabled()
+        if self.gate.handle.reader().access().auth_enabled()
             && self.user().is_none()
             && let Ok(who) = self.identify()
         {
@@ -161,7 +161,7 @@ impl Request {
             return Ok(Principal::Anonymous);
         };
 
-        let view = self.gate.handle.reader().auth();
+        let view = self.gate.handle.reader().access().auth();
         if let Some(token) = credentials.token() {
             let identity = self.gate.authenticator.tokens.identify(token, &view, Moment::now(&self.gate.handle));
             let proven =

@@ -34,7 +34,7 @@ impl Principal {
     pub(super) fn caller(&self, reader: &StoreReader) -> Option<Caller> {
         match self {
             Self::Unidentified | Self::Anonymous => None,
-            Self::User(identity) => Some(identity.caller(&reader.auth())),
+            Self::User(identity) => Some(identity.caller(&reader.access().auth())),
             Self::V2User(name) => Some(Caller { user: format!("{V2_USER_PREFIX}{name}"), ..Caller::default() }),
         }
     }
@@ -45,7 +45,7 @@ impl Principal {
 pub(crate) struct Authorized {
     pub(super) request: Arc<Request>,
     pub(super) who: Principal,
-    /// The value of [`StoreReader::auth_mark`] when the request was authorized. A different value later means that
+    /// The value of `AccessReader::auth_mark` when the request was authorized. A different value later means that
     /// users or roles have changed since then.
     mark: u64,
     /// The term of the store when the request was authorized.
@@ -119,7 +119,7 @@ impl Authorized {
         if !self.is_identified() {
             return self.request.authorize_applied(act).map(drop);
         }
-        Ok(self.reader().authorize(self.who.caller(self.reader()).as_ref(), act)?)
+        Ok(self.reader().access().authorize(self.who.caller(self.reader()).as_ref(), act)?)
     }
 
     /// Checks a watcher's permission like [`Self::check`], but accepts the credentials even if the user's account has
@@ -127,14 +127,14 @@ impl Authorized {
     /// or loses the permission.
     pub(crate) fn check_user(&self, act: Act<'_>) -> Result<(), Status> {
         let caller = self.who.caller(self.reader()).map(|caller| Caller { auth_revision: u64::MAX, ..caller });
-        Ok(self.reader().authorize(caller.as_ref(), act)?)
+        Ok(self.reader().access().authorize(caller.as_ref(), act)?)
     }
 
     /// Returns the result of a read if the user still has the permission for `act`, and the permission error otherwise.
     /// So a client never sees data that was written after its permission was revoked. The check is skipped if users and
     /// roles have not changed since the request was authorized.
     pub(crate) fn confirmed<T>(&self, act: Act<'_>, read: Result<T, Error>) -> Result<T, Status> {
-        if self.reader().auth_mark() != self.mark {
+        if self.reader().access().auth_mark() != self.mark {
             self.check(act)?;
         }
         Ok(read?)

@@ -206,7 +206,7 @@ impl Gate {
 
     /// Returns whether this member's store is in quarantine, which means that its data cannot be trusted.
     pub(crate) fn is_quarantined(&self) -> bool {
-        self.handle.reader().is_quarantined()
+        self.handle.reader().health().is_quarantined()
     }
 }
 

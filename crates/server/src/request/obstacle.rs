@@ -41,15 +41,15 @@ impl Gate {
     /// Returns the alarms that concern this member: all, but for those that the cluster raised over another one's data.
     pub(crate) fn alarms(&self) -> Vec<AlarmMember> {
         let reader = self.handle.reader();
-        let (own_id, own_alarms) = (self.handle.identity().member_id, reader.own_alarms());
+        let (own_id, own_alarms) = (self.handle.identity().member_id, reader.health().own_alarms());
         let corrupt = AlarmType::Corrupt as i32;
         let concerns_another = |alarm: &AlarmMember| {
             alarm.alarm == corrupt && alarm.member_id != 0 && alarm.member_id != own_id && own_alarms.contains(alarm)
         };
 
-        let mut alarms = reader.alarms();
+        let mut alarms = reader.health().alarms();
         alarms.retain(|alarm| !concerns_another(alarm));
-        if reader.is_quarantined() && !alarms.iter().any(|alarm| alarm.alarm == corrupt) {
+        if reader.health().is_quarantined() && !alarms.iter().any(|alarm| alarm.alarm == corrupt) {
             alarms.push(AlarmMember { member_id: own_id, alarm: corrupt });
         }
         alarms

@@ -76,7 +76,7 @@ impl Space {
         }
 
         let (quota, reader) = (member.limits().quota, member.reader());
-        let is_roomy = !reader.is_short() && quota.has_room(reader.live_bytes() + bytes);
+        let is_roomy = !reader.space().is_short() && quota.has_room(reader.space().live_bytes() + bytes);
         if is_roomy && self.may_skip_line(bytes) { self.take(member, quota, bytes).ok() } else { None }
     }
 
@@ -90,7 +90,7 @@ impl Space {
         ceiling: impl FnOnce() -> Ceiling,
     ) -> Result<Reserved<'_>, CallError> {
         // Slow down writes near the quota, so that compaction has time to free space.
-        let (limits, live_bytes) = (member.limits(), member.reader().live_bytes());
+        let (limits, live_bytes) = (member.limits(), member.reader().space().live_bytes());
         if may_grow(member, bytes) && limits.quota.delay_ms(live_bytes + bytes) > 0 {
             sleep(Duration::from_millis(limits.quota.delay_ms(live_bytes + bytes))).await;
         }
@@ -157,7 +157,7 @@ impl Space {
         // from `pending`. So read `pending` first and `live_bytes` second. A concurrent write may be counted twice this
         // way, but is never missed.
         let pending_bytes = self.pending.fetch_add(bytes, SeqCst);
-        match quota.admits(member.reader().live_bytes(), pending_bytes, bytes) {
+        match quota.admits(member.reader().space().live_bytes(), pending_bytes, bytes) {
             Admission::Now => Ok(Reserved { space: self, bytes, is_settled: false }),
             not_now => {
                 self.pending.fetch_sub(bytes, SeqCst);
@@ -176,9 +176,10 @@ impl Space {
 ///   alarm is due to be cleared, so it is ignored.
 fn may_grow(member: &MemberHandle, bytes: u64) -> bool {
     let (reader, quota, own_id) = (member.reader(), member.limits().quota, member.identity().member_id);
-    let live_bytes = reader.live_bytes();
+    let live_bytes = reader.space().live_bytes();
     let is_another = |alarm: &AlarmMember| alarm.alarm == SHORTAGE && alarm.member_id != own_id;
-    let is_short = reader.is_short() && (!quota.has_room(live_bytes) || reader.own_alarms().iter().any(is_another));
+    let is_short = reader.space().is_short()
+        && (!quota.has_room(live_bytes) || reader.health().own_alarms().iter().any(is_another));
     !is_short && quota.fits(live_bytes, bytes)
 }
 
@@ -189,7 +190,7 @@ fn may_grow(member: &MemberHandle, bytes: u64) -> bool {
 async fn raise_alarm(member: &MemberHandle) -> Error {
     let member_id = member.identity().member_id;
     let alarm = if member.limits().sticky_nospace { AlarmType::Nospace as i32 } else { SHORTAGE };
-    if !member.reader().own_alarms().contains(&AlarmMember { member_id, alarm }) {
+    if !member.reader().health().own_alarms().contains(&AlarmMember { member_id, alarm }) {
         tracing::warn!(
             "quota-size-bytes" = member.limits().quota.shown(),
             error = Error::NoSpace.to_string(),

@@ -33,7 +33,7 @@ pub(super) struct Throttles(RwLock<Current>);
 
 #[derive(Default)]
 struct Current {
-    /// The value of `StoreReader::limits_mark` when `throttles` was built. A different value later means that the
+    /// The value of `AccessReader::limits_mark` when `throttles` was built. A different value later means that the
     /// operator's limits have changed.
     mark: u64,
     /// When `throttles` was last rebuilt because the limits had changed.
@@ -65,7 +65,7 @@ struct Pace {
 impl Throttles {
     /// Returns the throttles for the limits that the store has now.
     pub(super) fn current(&self, reader: &StoreReader) -> Arc<[Arc<Throttle>]> {
-        let mark = reader.limits_mark();
+        let mark = reader.access().limits_mark();
         if let Some(current) = Some(self.0.read()).filter(|current| current.mark == mark) {
             return current.throttles.clone();
         }
@@ -73,7 +73,7 @@ impl Throttles {
         // Rebuild the list. If only the rate or the expiry of a limit has changed, reuse its throttle, so that waiting
         // calls keep their place in its queue.
         let mut current = self.0.write();
-        let limits = reader.limits().into_iter().filter_map(|status| status.limit);
+        let limits = reader.access().limits().into_iter().filter_map(|status| status.limit);
         let throttles = limits.filter(|limit| matches!(limit.kind(), Kind::Requests | Kind::Block)).map(|limit| {
             let known = current.throttles.iter().find(|known| is_same_limit(&known.limit, &limit));
             let throttle = known.cloned().unwrap_or_else(|| Arc::new(Throttle::new(limit.clone())));

@@ -76,7 +76,7 @@ impl V2Request {
 
     /// Returns a value that changes whenever permissions for the v2 tree change.
     pub(crate) fn rights_mark(&self) -> (u64, u64) {
-        self.request.gate.handle.reader().v2_rights_mark()
+        self.request.gate.handle.reader().v2().rights_mark()
     }
 
     /// Counts a request for v2 keys in the metrics, as a success or a failure.
@@ -143,7 +143,7 @@ impl V2Request {
 
     fn as_caller(&self, who: Principal) -> Authorized {
         self.request.note_principal(&who);
-        Authorized::new(&self.request, who, self.request.gate.handle.reader().auth_mark())
+        Authorized::new(&self.request, who, self.request.gate.handle.reader().access().auth_mark())
     }
 
     fn accounts(&self) -> Lookup<'_> {
@@ -151,7 +151,7 @@ impl V2Request {
     }
 
     fn has_v3_auth(&self) -> bool {
-        self.request.gate.handle.reader().auth_enabled()
+        self.request.gate.handle.reader().access().auth_enabled()
     }
 
     fn common_name(&self) -> Option<&str> {
@@ -193,7 +193,7 @@ impl V2Request {
     /// Authenticates the request as a v3 user, by its password or its certificate. The returned `Identity` also records
     /// which version of the users and roles (the auth revision) was used for this check.
     async fn v3_user(&self) -> Option<Identity> {
-        let view = self.request.gate.handle.reader().auth();
+        let view = self.request.gate.handle.reader().access().auth();
         let name = match &self.authorization {
             AuthHeader::Malformed => return None,
             AuthHeader::Missing => self.common_name()?,
@@ -227,7 +227,7 @@ impl Authorized {
         let accounts = Lookup(self.member());
         if !accounts.enabled() {
             let is_root = || matches!(self.who, Principal::User(_)) && self.check_user(Act::AuthChange).is_ok();
-            return !self.reader().auth_enabled() || is_root();
+            return !self.reader().access().auth_enabled() || is_root();
         }
 
         match &self.who {

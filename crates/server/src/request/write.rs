@@ -79,7 +79,7 @@ impl Authorized {
                 read = self.read_on_blocking_thread(false, move || needed.read(&reader, WORK_MAX)).await;
             }
             match read {
-                Err(_) if repair.should_retry(self.reader().awaits_repair()) => repair.wait().await,
+                Err(_) if repair.should_retry(self.reader().repair().awaits_repair()) => repair.wait().await,
                 read => return read.map(drop),
             }
         }
@@ -195,7 +195,7 @@ impl Authorized {
     }
 
     fn ceiling(&self, operation: &Operation) -> Ceiling {
-        self.reader().ceiling(operation, &|key| self.may_read(key))
+        self.reader().space().ceiling(operation, &|key| self.may_read(key))
     }
 
     fn may_read(&self, key: &[u8]) -> bool {

@@ -220,7 +220,7 @@ async fn answer_read(
         return call_failure(error);
     }
     turns::next(call.connection().number()).await;
-    let (index, found) = call.reader().v2_get(path, recursive, now_ns(call.member()));
+    let (index, found) = call.reader().v2().get(path, recursive, now_ns(call.member()));
     let mut image = match found {
         Ok(image) => image,
         Err(fault) => return failure(&fault),

@@ -54,7 +54,7 @@ pub(super) fn machines(call: &Authorized, method: &Method) -> Response<ReplyBody
     if let Some(response) = check_method(method, "GET,HEAD") {
         return response;
     }
-    let members = call.reader().members();
+    let members = call.reader().cluster().members();
     let mut urls: Vec<String> = members.into_iter().flat_map(|member| member.client_ur_ls).collect();
     urls.sort();
     content(TEXT, urls.join(", "))
@@ -84,7 +84,7 @@ fn line(status: StatusCode, document: &impl Serialize) -> Response<ReplyBody> {
 }
 
 fn get(call: &Authorized, name: &str) -> Result<Response<ReplyBody>, Refusal> {
-    let mut members = call.reader().members().into_iter();
+    let mut members = call.reader().cluster().members().into_iter();
     match name {
         "" => Ok(line(StatusCode::OK, &List { members: members.map(Shown::from).collect() })),
         "leader" => {
@@ -118,7 +118,7 @@ async fn add(call: &Authorized, request: Request<Sent>) -> Result<Response<Reply
 async fn update(call: &Authorized, request: Request<Sent>, name: &str) -> Result<Response<ReplyBody>, Refusal> {
     let id = parse_id(name)?;
     let urls = peer_urls(call, request).await?;
-    if call.reader().is_removed(id) {
+    if call.reader().cluster().is_removed(id) {
         return Err((StatusCode::INTERNAL_SERVER_ERROR, INTERNAL.to_owned()));
     }
     cluster::update(call, id, urls).await.map_err(|status| refused(id, &status))?;
@@ -129,7 +129,7 @@ async fn remove(call: &Authorized, name: &str) -> Result<Response<ReplyBody>, Re
     let id = parse_id(name)?;
     match cluster::remove(call, id).await {
         Ok(_) => Ok(no_content()),
-        Err(_) if call.reader().is_removed(id) => {
+        Err(_) if call.reader().cluster().is_removed(id) => {
             Err((StatusCode::GONE, format!("Member permanently removed: {id:x}")))
         }
         Err(status) => Err(refused(id, &status)),

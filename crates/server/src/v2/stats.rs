@@ -76,7 +76,7 @@ fn own(call: &Authorized) -> String {
 fn leader(call: &Authorized) -> String {
     let own = call.member().identity().member_id;
     let mut text = format!("{{\"leader\":\"{own:x}\",\"followers\":{{");
-    let followers = call.reader().members().into_iter().filter(|member| member.id != own);
+    let followers = call.reader().cluster().members().into_iter().filter(|member| member.id != own);
     for (position, member) in followers.enumerate() {
         let comma = if position > 0 { "," } else { "" };
         let counters = call.gate().metrics.peer(member.id);
@@ -100,7 +100,7 @@ fn leader(call: &Authorized) -> String {
 }
 
 fn store(call: &Authorized) -> String {
-    let counts = call.reader().v2_stats();
+    let counts = call.reader().v2().stats();
     let fields = [
         ("getsSuccess", counts.gets_success),
         ("getsFail", counts.gets_fail),

@@ -22,7 +22,7 @@ pub(super) struct Right {
     pub(super) call: Authorized,
     /// Without the tree's first part.
     pub(super) key: Box<[u8]>,
-    /// [`quorate_store::reader::StoreReader::v2_rights_mark`] as of which it was judged last.
+    /// [`quorate_store::reader::V2Reader::rights_mark`] as of which it was judged last.
     pub(super) mark: (u64, u64),
 }
 
@@ -41,14 +41,14 @@ pub(super) fn begin(spec: &WatchSpec, right: Right) -> Result<(u64, ReplyBody), 
     let call = &right.call;
     let bytes = WATCHER_BYTES + PATH_COPIES * spec.path.len();
     let Some(_held) = call.connection().take(Resource::Watchers, bytes, || Priority::Ordinary) else {
-        let (cause, index) = (b"too many watchers".to_vec(), call.reader().v2_index());
+        let (cause, index) = (b"too many watchers".to_vec(), call.reader().v2().index());
         return Err(Fault { code: Code::TooManyWatchers, cause, index });
     };
 
     let stopping = call.request().stopping();
     let woken = Arc::new(Notify::new());
     let wake = woken.clone();
-    let watcher = call.reader().v2_watch(spec, Box::new(move || wake.notify_one()))?;
+    let watcher = call.reader().v2().watch(spec, Box::new(move || wake.notify_one()))?;
     let index = watcher.index;
     let waiting = Waiting { right, recursive: spec.recursive, watcher, woken, stopping, _held };
     let lines = stream::unfold(waiting, |mut waiting| async move {
@@ -61,7 +61,7 @@ pub(super) fn begin(spec: &WatchSpec, right: Right) -> Result<(u64, ReplyBody), 
 impl Waiting {
     /// To be asked behind the taking of an event: what was written after a right went is not sent.
     fn may_go_on(&mut self) -> bool {
-        let mark = self.right.call.reader().v2_rights_mark();
+        let mark = self.right.call.reader().v2().rights_mark();
         if mark == self.right.mark {
             return true;
         }

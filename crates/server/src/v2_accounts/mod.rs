@@ -104,18 +104,18 @@ pub(crate) struct Lookup<'a>(pub(crate) &'a MemberHandle);
 impl Lookup<'_> {
     /// Whether auth is on.
     pub(crate) fn enabled(self) -> bool {
-        self.0.reader().v2_value(b"/2/enabled").is_some_and(|text| &text[..] == b"true")
+        self.0.reader().v2().value(b"/2/enabled").is_some_and(|text| &text[..] == b"true")
     }
 
     /// A file's content and index.
     pub(crate) fn file(self, path: &[u8]) -> Option<(Bytes, u64)> {
-        let (_, found) = self.0.reader().v2_get(path, false, now_ns(self.0));
+        let (_, found) = self.0.reader().v2().get(path, false, now_ns(self.0));
         let image = found.ok()?;
         Some((image.value?, image.modified_index))
     }
 
     fn names(self, folder: &[u8]) -> Vec<String> {
-        let (_, found) = self.0.reader().v2_get(folder, false, now_ns(self.0));
+        let (_, found) = self.0.reader().v2().get(folder, false, now_ns(self.0));
         let children = found.map(|image| image.children).unwrap_or_default();
         let name = |path: &[u8]| String::from_utf8_lossy(&path[folder.len() + 1..]).into_owned();
         children.iter().map(|child| name(&child.path)).collect()

@@ -25,8 +25,8 @@ impl World {
             return;
         }
         let process = self.machines[member].process.as_mut().expect("it runs");
-        let table = process.reader.members();
-        process.ways.retain(|id, _| !process.reader.is_removed(*id));
+        let table = process.reader.cluster().members();
+        process.ways.retain(|id, _| !process.reader.cluster().is_removed(*id));
         for other in table {
             process.ways.entry(other.id).or_default().set(other.peer_ur_ls);
         }
@@ -39,7 +39,7 @@ impl World {
         }
         let id = member as u64 + 1;
         let process = self.machines[member].process.as_ref().expect("it ticks");
-        let own = process.reader.members().into_iter().find(|known| known.id == id);
+        let own = process.reader.cluster().members().into_iter().find(|known| known.id == id);
         let mut urls = own.map(|own| own.peer_ur_ls).unwrap_or_default();
         // Its operator moved it, so it knows its place before the log tells it.
         urls.push(self.machines[member].address.clone());
@@ -47,7 +47,7 @@ impl World {
             if other != member && self.knows_way(member, other) && self.net.reaches(member, other) {
                 let machine = &mut self.machines[other];
                 if let Some(process) = machine.process.as_mut().filter(|_| machine.paused.is_none())
-                    && !process.reader.is_removed(id)
+                    && !process.reader.cluster().is_removed(id)
                 {
                     process.ways.entry(id).or_default().hear(urls.iter().cloned());
                 }

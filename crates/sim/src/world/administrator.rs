@@ -160,10 +160,10 @@ impl World {
     /// Returns the user for a client's request, and logs the client in if necessary.
     pub(super) fn login(&mut self, client: usize, member: usize) -> Option<Caller> {
         let reader = &self.machines[member].process.as_ref().expect("the caller looked").reader;
-        if !reader.auth_enabled() {
+        if !reader.access().auth_enabled() {
             return None;
         }
-        let auth_revision = reader.auth_revision();
+        let auth_revision = reader.access().auth_revision();
         let user = if client < self.clients.len() { USERS[client % USERS.len()] } else { ROOT };
         let login = || Caller { user: user.to_owned(), auth_revision, cluster: false };
         Some(self.administrator.logins.entry(client).or_insert_with(login).clone())

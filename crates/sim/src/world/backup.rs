@@ -99,7 +99,7 @@ impl World {
             let order = BackupOrder { run: self.backups.run, url: "sim".to_owned(), ..BackupOrder::default() };
             return self.tell(member, command(Operation::BackupOrder(Box::new(order))));
         }
-        if leads && process.reader.revision() > process.reader.marked_revision() {
+        if leads && process.reader.revision() > process.reader.times().marked_revision() {
             self.tell(member, command(Operation::TimeMark(TimeMark { unix_s, ..TimeMark::default() })));
         }
         let (seed, Some((order, _))) = (self.backups.random.below(u64::MAX), view.running()) else { return };

@@ -93,7 +93,7 @@ impl World {
         if self.options.admin {
             self.calls[call].caller = self.login(self.calls[call].client, member);
         }
-        let renews_in_memory = self.process(member).reader.feature_level() >= FeatureLevel::V0_3;
+        let renews_in_memory = self.process(member).reader.cluster().feature_level() >= FeatureLevel::V0_3;
         match self.calls[call].request.clone() {
             Request::Command(Operation::LeaseRenew(renew)) if renews_in_memory => {
                 self.ask_lease(member, call, renew.id, true)

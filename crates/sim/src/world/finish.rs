@@ -106,7 +106,7 @@ impl World {
         }
         // Of a record that nobody can read any more a watcher is told that it is broken.
         let is_readable = |machine: &Machine| {
-            machine.process.as_ref().is_none_or(|process| process.reader.corrupt_reason().is_none())
+            machine.process.as_ref().is_none_or(|process| process.reader.health().corrupt_reason().is_none())
         };
         let complete = owed && self.machines.iter().all(is_readable);
         for client in &self.watch_clients {
@@ -168,7 +168,8 @@ impl World {
             Err(Error::Corrupt) if self.options.rot => return None,
             Err(error) => panic!("a range of everything cannot fail: {error}"),
         };
-        let leases = reader.leases().into_iter().map(|(id, ttl_s)| (id, ttl_s, reader.lease_keys(id))).collect();
+        let leases =
+            reader.leases().list().into_iter().map(|(id, ttl_s)| (id, ttl_s, reader.leases().keys(id))).collect();
         let events = self.history_of(member);
         if events.is_none() && self.options.rot {
             return None;

@@ -34,7 +34,7 @@ impl World {
             return;
         }
         if self.fault_random.permille(SCRUB_PERMILLE) || self.phase != Phase::Chaos {
-            let mut scrub = self.machines[member].process.as_ref().expect("it ticks").reader.scrub();
+            let mut scrub = self.machines[member].process.as_ref().expect("it ticks").reader.health().scrub();
             while let Ok(Scrubbed::Bytes(_)) = scrub.step(1 << 20) {}
         }
         self.look_for_damage(member);
@@ -111,7 +111,7 @@ impl World {
                 || machine.process.as_ref().is_some_and(|process| {
                     process.apply_loop.is_at_rest()
                         && machine.differs.is_none()
-                        && process.reader.own_alarms().is_empty()
+                        && process.reader.health().own_alarms().is_empty()
                 })
         })
     }

@@ -37,7 +37,7 @@ impl World {
         }
         let quota = self.quota;
         let process = self.machines[member].process.as_mut().expect("the caller looked");
-        let live_bytes = process.reader.live_bytes();
+        let live_bytes = process.reader.space().live_bytes();
         match quota.fits(live_bytes, bytes).then_some(live_bytes + bytes) {
             Some(used_bytes) if quota.delay_ms(used_bytes) > 0 => {
                 let life = self.machines[member].life;
@@ -72,8 +72,8 @@ impl World {
         self.compacted(member);
         let process = self.machines[member].process.as_ref().expect("it ticks");
         let (id, leads) = (member as u64 + 1, process.status.leader == member as u64 + 1);
-        if self.quota.has_room(process.reader.live_bytes()) && self.options.plant != Some(Plant::KeepAlarm) {
-            let mut alarms = process.reader.own_alarms();
+        if self.quota.has_room(process.reader.space().live_bytes()) && self.options.plant != Some(Plant::KeepAlarm) {
+            let mut alarms = process.reader.health().own_alarms();
             alarms.retain(|alarm| alarm.alarm == AlarmType::Nospace as i32);
             for alarm in alarms {
                 let is_gone = self.machines[alarm.member_id as usize - 1].process.is_none();
@@ -90,11 +90,11 @@ impl World {
     fn follow_version(&mut self, member: usize) {
         let reader = &self.machines[member].process.as_ref().expect("it ticks").reader;
         let own = MinorVersion::parse(VERSION).expect("it is one");
-        let next = match MinorVersion::parse(&reader.cluster_version()) {
+        let next = match MinorVersion::parse(&reader.cluster().version()) {
             None => Some(own),
             // A member that does not run does not tell its version.
             Some(_) if !self.all_run() => None,
-            Some(cluster) => next_version(cluster, MinorVersion::parse(&reader.downgrade_target()), own),
+            Some(cluster) => next_version(cluster, MinorVersion::parse(&reader.cluster().downgrade_target()), own),
         };
         if let Some(next) = next {
             self.say_for_cluster(member, Operation::ClusterVersionSet(ClusterVersionSet { version: next.to_string() }));
@@ -110,7 +110,7 @@ impl World {
     pub(super) fn is_tight(&self) -> bool {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         self.log.model().limits().is_full()
-            || processes.into_iter().any(|process| !self.quota.has_room(process.reader.live_bytes()))
+            || processes.into_iter().any(|process| !self.quota.has_room(process.reader.space().live_bytes()))
     }
 
     /// Tells the checker whether a member is full, after the member has applied entries.
@@ -118,7 +118,7 @@ impl World {
         if self.options.admin
             && let Some(process) = &self.machines[member].process
         {
-            let is_full = !self.quota.fits(process.reader.live_bytes(), 1);
+            let is_full = !self.quota.fits(process.reader.space().live_bytes(), 1);
             self.limits_check.observe(member as u64 + 1, is_full, self.now_us);
         }
     }

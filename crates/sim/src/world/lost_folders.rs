@@ -62,7 +62,9 @@ impl World {
         let is_asking = self.open_calls.iter().any(|&call| self.calls[call].client == OPERATOR);
         let Some(leader) = self.leader().filter(|_| !is_asking) else { return };
         let reader = &self.process(leader).reader;
-        let Ok(step) = reader.membership().step_for(&arrival, 1, reader.feature_level()) else { return };
+        let Ok(step) = reader.cluster().membership().step_for(&arrival, 1, reader.cluster().feature_level()) else {
+            return;
+        };
         if step.predecessors.iter().all(|&id| self.machines[id as usize - 1].condemned) {
             let change = step.changes.into_iter().next().expect("a step ends with an addition");
             self.invoke(OPERATOR, leader, Request::Command(Operation::MemberChange(change)));

@@ -98,7 +98,7 @@ pub(super) enum StoreWork {
 impl Process {
     /// Whether the store is not to be trusted, or some of its records cannot be read.
     pub(super) fn is_broken(&self) -> bool {
-        !self.apply_loop.is_at_rest() || self.reader.corrupt_reason().is_some()
+        !self.apply_loop.is_at_rest() || self.reader.health().corrupt_reason().is_some()
     }
 }
 
@@ -208,7 +208,7 @@ impl World {
         };
         let node = Node::new(config, recovered, position, machine.clock_ms(self.now_us));
         let reader = store.reader();
-        let accounts_at_start = (self.options.plant == Some(Plant::StaleAccess)).then(|| reader.auth());
+        let accounts_at_start = (self.options.plant == Some(Plant::StaleAccess)).then(|| reader.access().auth());
         Ok(Process {
             status: node.status(),
             node,

@@ -147,7 +147,8 @@ impl World {
             return false;
         }
         let id = member as u64 + 1;
-        let tables = self.machines.iter().filter_map(|machine| Some(machine.process.as_ref()?.reader.members()));
+        let tables =
+            self.machines.iter().filter_map(|machine| Some(machine.process.as_ref()?.reader.cluster().members()));
         let table = tables.into_iter().find(|table| table.iter().any(|member| member.id == id));
         if table.is_some() {
             self.machines[member].table = table;
@@ -166,7 +167,7 @@ impl World {
     /// operator sees it ask.
     fn is_still_asked(&self, member: usize) -> bool {
         let mut processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
-        processes.any(|process| process.reader.members().iter().any(|known| known.id == member as u64 + 1))
+        processes.any(|process| process.reader.cluster().members().iter().any(|known| known.id == member as u64 + 1))
     }
 
     /// Updates which members must serve after a membership change. `before` is the previous membership.
@@ -196,7 +197,7 @@ impl World {
     pub(super) fn reconnect(&mut self, member: usize) {
         let other = self.operator_random.below(self.machines.len() as u64) as usize;
         let knows = self.machines[other].process.as_ref().is_some_and(|process| {
-            process.reader.is_removed(member as u64 + 1) && self.machines[other].paused.is_none()
+            process.reader.cluster().is_removed(member as u64 + 1) && self.machines[other].paused.is_none()
         });
         if knows && self.net.reaches(member, other) && self.net.reaches(other, member) {
             let life = self.machines[member].life;
@@ -209,6 +210,6 @@ impl World {
     /// Returns whether a message is accepted. A member mostly ignores a sender that it knows to be removed.
     pub(super) fn hears(&mut self, from: usize, to: usize) -> bool {
         let receiver = self.machines[to].process.as_ref().expect("the caller looked");
-        !receiver.reader.is_removed(from as u64 + 1) || self.operator_random.permille(300)
+        !receiver.reader.cluster().is_removed(from as u64 + 1) || self.operator_random.permille(300)
     }
 }

@@ -41,7 +41,7 @@ impl World {
     /// Checks whether a read has met damage. Runs on each tick.
     pub(super) fn look_for_damage(&mut self, member: usize) {
         let process = self.machines[member].process.as_ref().expect("it ticks");
-        if !process.apply_loop.is_quarantined() && process.reader.doubt().is_some() {
+        if !process.apply_loop.is_quarantined() && process.reader.repair().doubt().is_some() {
             self.look_at_damage(member);
         }
     }
@@ -49,12 +49,12 @@ impl World {
     /// Finds the broken records, and requests them from other members.
     pub(super) fn look_at_damage(&mut self, member: usize) {
         let reader = self.machines[member].process.as_ref().expect("it runs").reader.clone();
-        if reader.members().len() < 2 || self.machines[member].disk.has_failed() {
+        if reader.cluster().members().len() < 2 || self.machines[member].disk.has_failed() {
             return;
         }
-        match reader.examine() {
+        match reader.repair().examine() {
             Examined::Whole => self.hand_over(member, Task::RecordsRepaired),
-            Examined::Wanted(_) => self.tell(member, Input::RecordsWanted(reader.wanted())),
+            Examined::Wanted(_) => self.tell(member, Input::RecordsWanted(reader.repair().wanted())),
             Examined::TooMany => self.hand_over(member, Task::FoundBroken("too many records".to_owned())),
         }
     }
@@ -65,7 +65,7 @@ impl World {
         if process.apply_loop.is_quarantined() {
             return;
         }
-        let mut reply = process.reader.lend(request);
+        let mut reply = process.reader.repair().lend(request);
         if self.options.plant == Some(Plant::ForgeRecords) {
             self.planted += reply.records.len() as u64;
             reply.records = reply.records.iter().map(|record| forged(record)).collect();

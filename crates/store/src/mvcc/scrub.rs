@@ -60,7 +60,7 @@ impl Scrub {
     }
 
     /// Reads and verifies about `bytes_max` more bytes. Fails if a record is damaged or unreadable. The store notes that
-    /// ([`crate::reader::StoreReader::corrupt_reason`]), and the next step goes on with the next segment.
+    /// ([`crate::reader::HealthReader::corrupt_reason`]), and the next step goes on with the next segment.
     pub fn step(&mut self, bytes_max: u64) -> Result<Scrubbed, Error> {
         self.check_files(1);
 

@@ -107,7 +107,7 @@ pub(crate) struct State {
     /// to detect whether their data differs.
     pub(crate) digest: u64,
     /// A fingerprint of the data with which the cluster started after a restore or an import. Members compare it when
-    /// they connect, to refuse a peer that started with other data. See [`crate::reader::StoreReader::seed`] for its
+    /// they connect, to refuse a peer that started with other data. See [`crate::reader::ClusterReader::seed`] for its
     /// special values.
     pub(crate) seed: u64,
     /// The history that this store belongs to.

@@ -1,8 +1,7 @@
 //! Lists a range as keys and folders, or searches the names of its keys. Neither reads a value.
 
-use super::StoreReader;
 use crate::kv::range::{KeyRange, RangeEnd};
-use crate::mvcc::state::{State, TURN_WORK};
+use crate::mvcc::state::{Core, State, TURN_WORK};
 use bytes::Bytes;
 use memchr::memmem::Finder;
 use quorate_proto::quoratepb::{BrowseEntry, BrowseRequest, BrowseResponse};
@@ -32,68 +31,65 @@ impl Listing {
     }
 }
 
-impl StoreReader {
-    /// Returns the next entries at the newest revision, without a header. Do not call this on a network thread.
-    pub fn browse(&self, request: &BrowseRequest) -> BrowseResponse {
-        let limit = if request.limit == 0 { ENTRIES_MAX } else { ENTRIES_MAX.min(request.limit as usize) };
-        let mut listing = Listing { entries: Vec::new(), bytes: 0, limit };
-        let range = KeyRange::new(request.key.clone(), request.range_end.clone());
+pub(super) fn browse(core: &Core, request: &BrowseRequest) -> BrowseResponse {
+    let limit = if request.limit == 0 { ENTRIES_MAX } else { ENTRIES_MAX.min(request.limit as usize) };
+    let mut listing = Listing { entries: Vec::new(), bytes: 0, limit };
+    let range = KeyRange::new(request.key.clone(), request.range_end.clone());
 
-        let depth = request.depth as usize;
-        let next = if request.contains.is_empty() {
-            self.list(range, depth, &mut listing)
+    let depth = request.depth as usize;
+    let next = if request.contains.is_empty() {
+        list(core, range, depth, &mut listing)
+    } else {
+        search(core, range, depth, &Finder::new(&request.contains), &mut listing)
+    };
+    BrowseResponse { header: None, entries: listing.entries, next: next.unwrap_or_default() }
+}
+
+/// Lists keys and folders, and returns the first key that is left. The index counts a folder's keys without visiting them.
+fn list(core: &Core, mut range: KeyRange, depth: usize, listing: &mut Listing) -> Option<Bytes> {
+    loop {
+        let state = core.state.read();
+        let key = first_key(&state, &range)?;
+        if listing.is_full() {
+            return Some(key);
+        }
+
+        // A key that ends with its first slash is listed as a key, and the keys after it as a folder of the same name.
+        let slash = key.iter().skip(depth).position(|&byte| byte == b'/').map(|position| depth + position + 1);
+        let after = if let Some(end) = slash.filter(|&end| end < key.len()) {
+            let folder = range.within_prefix(&key[..end]);
+            listing.push(key.slice(..end), state.index.count_live(&folder));
+            folder.exclusive_end()
         } else {
-            self.search(range, depth, &Finder::new(&request.contains), &mut listing)
+            listing.push(key.clone(), 0);
+            KeyRange::new(key, Bytes::new()).exclusive_end()
         };
-        BrowseResponse { header: None, entries: listing.entries, next: next.unwrap_or_default() }
-    }
 
-    /// Lists keys and folders, and returns the first key that is left. The index counts a folder's keys without visiting them.
-    fn list(&self, mut range: KeyRange, depth: usize, listing: &mut Listing) -> Option<Bytes> {
-        loop {
-            let state = self.core.state.read();
-            let key = first_key(&state, &range)?;
-            if listing.is_full() {
-                return Some(key);
+        range.start = after.filter(|_| range.end != RangeEnd::Single)?;
+    }
+}
+
+/// Lists the keys that contain a text, and returns the key at which the search stopped early.
+fn search(core: &Core, mut range: KeyRange, depth: usize, text: &Finder<'_>, listing: &mut Listing) -> Option<Bytes> {
+    let mut work = 0;
+    while work < SEARCH_WORK_MAX {
+        let mut left_over = None;
+        let resume = core.state.read().walk_turn(&range, i64::MAX, &mut work, |key, _| {
+            if key.get(depth..).and_then(|name| text.find(name)).is_none() {
+                return ControlFlow::Continue(());
             }
+            if listing.is_full() {
+                left_over = Some(Bytes::copy_from_slice(key));
+                return ControlFlow::Break(());
+            }
+            listing.push(Bytes::copy_from_slice(key), 0);
+            ControlFlow::Continue(())
+        });
 
-            // A key that ends with its first slash is listed as a key, and the keys after it as a folder of the same name.
-            let slash = key.iter().skip(depth).position(|&byte| byte == b'/').map(|position| depth + position + 1);
-            let after = if let Some(end) = slash.filter(|&end| end < key.len()) {
-                let folder = range.within_prefix(&key[..end]);
-                listing.push(key.slice(..end), state.index.count_live(&folder));
-                folder.exclusive_end()
-            } else {
-                listing.push(key.clone(), 0);
-                KeyRange::new(key, Bytes::new()).exclusive_end()
-            };
-
-            range.start = after.filter(|_| range.end != RangeEnd::Single)?;
-        }
+        let Some(next) = resume else { return left_over };
+        range.start = next;
     }
-
-    /// Lists the keys that contain a text, and returns the key at which the search stopped early.
-    fn search(&self, mut range: KeyRange, depth: usize, text: &Finder<'_>, listing: &mut Listing) -> Option<Bytes> {
-        let mut work = 0;
-        while work < SEARCH_WORK_MAX {
-            let mut left_over = None;
-            let resume = self.core.state.read().walk_turn(&range, i64::MAX, &mut work, |key, _| {
-                if key.get(depth..).and_then(|name| text.find(name)).is_none() {
-                    return ControlFlow::Continue(());
-                }
-                if listing.is_full() {
-                    left_over = Some(Bytes::copy_from_slice(key));
-                    return ControlFlow::Break(());
-                }
-                listing.push(Bytes::copy_from_slice(key), 0);
-                ControlFlow::Continue(())
-            });
-
-            let Some(next) = resume else { return left_over };
-            range.start = next;
-        }
-        Some(range.start)
-    }
+    Some(range.start)
 }
 
 fn first_key(state: &State, range: &KeyRange) -> Option<Bytes> {

@@ -1,8 +1,7 @@
 //! Lists the versions of one key with their authors.
 
-use super::StoreReader;
 use crate::error::Error;
-use crate::mvcc::state::decode_key_value;
+use crate::mvcc::state::{Core, decode_key_value};
 use crate::storage::key_index::Version;
 use crate::storage::revlog::Record;
 use core::net::{IpAddr, SocketAddr};
@@ -14,36 +13,32 @@ use quorate_proto::quoratepb::{Author, HistoryRequest, HistoryResponse, KeyVersi
 const VERSIONS_MAX: usize = 1_000;
 const BYTES_MAX: usize = 1 << 20;
 
-impl StoreReader {
-    /// Returns the versions that compaction has left, newest first. The header holds only the revision. Reads from disk.
-    pub fn history(&self, request: &HistoryRequest) -> Result<HistoryResponse, Error> {
-        let limit = if request.limit == 0 { VERSIONS_MAX } else { VERSIONS_MAX.min(request.limit as usize) };
-        let state = self.core.state.read();
-        let all = state.index.get(&request.key);
-        // The index may still hold compacted versions, since compaction runs in the background.
-        let kept = all.forgotten(state.compact_revision)
-            ..all.partition_point(|version| request.before <= 0 || version.main < request.before);
+pub(super) fn history(core: &Core, request: &HistoryRequest) -> Result<HistoryResponse, Error> {
+    let limit = if request.limit == 0 { VERSIONS_MAX } else { VERSIONS_MAX.min(request.limit as usize) };
+    let state = core.state.read();
+    let all = state.index.get(&request.key);
+    // The index may still hold compacted versions, since compaction runs in the background.
+    let kept = all.forgotten(state.compact_revision)
+        ..all.partition_point(|version| request.before <= 0 || version.main < request.before);
 
-        // A transaction can write a key twice. The next request begins before a revision, so a page must not end within one.
-        let (mut wanted, mut bytes) = (Vec::<Version>::new(), 0);
-        for version in all.range(kept.clone()).rev() {
-            if (wanted.len() >= limit || bytes >= BYTES_MAX)
-                && wanted.last().is_some_and(|last| last.main != version.main)
-            {
-                break;
-            }
-            bytes += version.location.length as usize;
-            wanted.push(version);
+    // A transaction can write a key twice. The next request begins before a revision, so a page must not end within one.
+    let (mut wanted, mut bytes) = (Vec::<Version>::new(), 0);
+    for version in all.range(kept.clone()).rev() {
+        if (wanted.len() >= limit || bytes >= BYTES_MAX) && wanted.last().is_some_and(|last| last.main != version.main)
+        {
+            break;
         }
-
-        let header = Some(ResponseHeader { revision: state.revision, ..ResponseHeader::default() });
-        let (view, compact_revision) = (state.view.clone(), state.compact_revision.max(0));
-        drop(state);
-
-        let read = |version: &Version| describe(view.read(version.location).map_err(|error| self.core.broken(&error))?);
-        let versions = wanted.iter().map(read).collect::<Result<_, _>>()?;
-        Ok(HistoryResponse { header, versions, more: wanted.len() < kept.len(), compact_revision })
+        bytes += version.location.length as usize;
+        wanted.push(version);
     }
+
+    let header = Some(ResponseHeader { revision: state.revision, ..ResponseHeader::default() });
+    let (view, compact_revision) = (state.view.clone(), state.compact_revision.max(0));
+    drop(state);
+
+    let read = |version: &Version| describe(view.read(version.location).map_err(|error| core.broken(&error))?);
+    let versions = wanted.iter().map(read).collect::<Result<_, _>>()?;
+    Ok(HistoryResponse { header, versions, more: wanted.len() < kept.len(), compact_revision })
 }
 
 fn describe(record: Record) -> Result<KeyVersion, Error> {

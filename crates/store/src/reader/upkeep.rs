@@ -4,8 +4,8 @@
 //! the marker that Kubernetes writes before a compaction. [`crate::meta::quota`] reserves space for such writes. Each member
 //! decides for itself whether to propose a write; the apply loop treats all writes alike.
 
-use super::StoreReader;
 use crate::meta::quota::{SHORTAGE, put_bytes};
+use crate::mvcc::state::Core;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, PutRequest, RequestOp, TxnRequest};
 use quorate_proto::quoratepb::command::Operation;
@@ -34,7 +34,18 @@ pub enum Ceiling {
     Unlimited,
 }
 
-impl StoreReader {
+/// Reads the space that the store uses, and that a write may use. Each call sees the newest applied state.
+#[derive(Clone, Copy)]
+pub struct SpaceReader<'a> {
+    pub(super) core: &'a Core,
+}
+
+impl SpaceReader<'_> {
+    /// Returns the bytes that count toward the quota, including keys, values and uncompacted history. Takes no lock.
+    pub fn live_bytes(&self) -> u64 {
+        self.core.counters.live_bytes.load(Relaxed)
+    }
+
     /// Returns how far an operation may fill the store. A key for which `may_read` returns false is treated as new, so that
     /// the result reveals nothing about that key.
     pub fn ceiling(&self, operation: &Operation, may_read: &dyn Fn(&[u8]) -> bool) -> Ceiling {
@@ -44,11 +55,6 @@ impl StoreReader {
             Operation::LeaseGrant(_) => Ceiling::Reserve,
             _ => Ceiling::Quota,
         }
-    }
-
-    /// Returns whether a key exists and is attached to a lease.
-    pub fn has_lease(&self, key: &[u8]) -> bool {
-        self.core.state.read().index.get(key).last().is_some_and(|newest| newest.lease != 0)
     }
 
     fn is_upkeep_put(&self, request: &PutRequest, may_read: &dyn Fn(&[u8]) -> bool) -> bool {
@@ -131,8 +137,11 @@ mod tests {
         store.apply_commands(1, 1, batch.into(), &|_| true).expect("the disk works");
 
         let reader = store.reader();
-        let is_upkeep = |key, bytes, lease| reader.is_upkeep_put(&put(key, bytes, lease), &|_| true);
-        assert!(!reader.is_upkeep_put(&put("lease/node-1", 600, 0), &|_| false), "the writer may not learn its size");
+        let is_upkeep = |key, bytes, lease| reader.space().is_upkeep_put(&put(key, bytes, lease), &|_| true);
+        assert!(
+            !reader.space().is_upkeep_put(&put("lease/node-1", 600, 0), &|_| false),
+            "the writer may not learn its size"
+        );
         assert!(is_upkeep("lease/node-1", 600, 0) && is_upkeep("lease/node-1", 650, 0) && is_upkeep("large", 10, 0));
         assert!(!is_upkeep("lease/node-1", 2_000, 0) && !is_upkeep("lease/node-2", 600, 0));
         assert!(is_upkeep("election/7", 100, 7) && !is_upkeep("election/7", 1_000, 7));
@@ -143,7 +152,7 @@ mod tests {
             success: puts.into_iter().map(operation).collect(),
             ..Default::default()
         };
-        let ceiling = |puts| reader.ceiling_of_txn(&txn(puts), &|_| true);
+        let ceiling = |puts| reader.space().ceiling_of_txn(&txn(puts), &|_| true);
         assert_eq!(ceiling(vec![put("large", 5_000, 0), put("mark", 1, 0)]), Ceiling::Reserve);
         assert_eq!(ceiling(vec![put("large", 5_000, 0), put("new", 5_000, 0)]), Ceiling::Quota);
 

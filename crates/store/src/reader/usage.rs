@@ -2,9 +2,8 @@
 //!
 //! The walk releases the lock between turns, so under writes the figures are not those of one revision.
 
-use super::StoreReader;
 use crate::kv::range::KeyRange;
-use crate::mvcc::state::{TURN_WORK, key_work};
+use crate::mvcc::state::{Core, TURN_WORK, key_work};
 use crate::storage::key_index::Versions;
 use bytes::Bytes;
 use quorate_proto::quoratepb::{PrefixUsage, UsageResponse};
@@ -27,26 +26,23 @@ struct Folders {
     omitted: u64,
 }
 
-impl StoreReader {
-    /// Returns the largest folders below a prefix, largest first. This visits every key there, so do not call it on a network thread.
-    pub fn usage(&self, prefix: &Bytes) -> UsageResponse {
-        let mut folders = Folders::default();
-        let mut range = KeyRange::of_prefix(prefix);
-        loop {
-            let (mut work, mut resume) = (0, None);
-            self.core.state.read().index.walk(&range, &mut |key, versions| {
-                if work >= TURN_WORK {
-                    resume = Some(Bytes::copy_from_slice(key));
-                    return ControlFlow::Break(());
-                }
-                work += key_work(key) + versions.len() as u64;
-                folders.add(folder_of(key, prefix.len()), &usage_of(key, versions));
-                ControlFlow::Continue(())
-            });
+pub(super) fn usage(core: &Core, prefix: &Bytes) -> UsageResponse {
+    let mut folders = Folders::default();
+    let mut range = KeyRange::of_prefix(prefix);
+    loop {
+        let (mut work, mut resume) = (0, None);
+        core.state.read().index.walk(&range, &mut |key, versions| {
+            if work >= TURN_WORK {
+                resume = Some(Bytes::copy_from_slice(key));
+                return ControlFlow::Break(());
+            }
+            work += key_work(key) + versions.len() as u64;
+            folders.add(folder_of(key, prefix.len()), &usage_of(key, versions));
+            ControlFlow::Continue(())
+        });
 
-            let Some(next) = resume else { return folders.finish(prefix) };
-            range.start = next;
-        }
+        let Some(next) = resume else { return folders.finish(prefix) };
+        range.start = next;
     }
 }
 

@@ -98,7 +98,7 @@ impl Store {
     /// Begins a new file in place of any that is not published yet. Returns whether it did.
     fn begin_saving(&mut self) -> bool {
         // A checkpoint in progress may be about to rename the previous file.
-        let is_possible = self.reader().feature_level() >= FeatureLevel::V0_3
+        let is_possible = self.reader().cluster().feature_level() >= FeatureLevel::V0_3
             && !self.is_checkpoint_under_way
             && !self.log.has_failed()
             && self.compaction.is_between_stages(&self.log);

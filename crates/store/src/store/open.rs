@@ -140,7 +140,7 @@ impl Store {
         if let Some(error) = broken {
             store.quarantine(&error.to_string());
         }
-        store.reader().doubt();
+        store.reader().repair().doubt();
         if is_new {
             // Save the initial members now, so that a restart finds them even if no entry has been applied yet.
             store.checkpoint()?;
@@ -153,7 +153,7 @@ impl Store {
     /// writes nothing. Returns the errors that were found in those files.
     pub fn repair_files(&mut self) -> Result<Vec<DiskError>, DiskError> {
         let damaged = self.home.take_damaged();
-        if !damaged.is_empty() && !self.reader().is_quarantined() {
+        if !damaged.is_empty() && !self.reader().health().is_quarantined() {
             self.home.write_current()?;
             self.checkpoint()?;
         }

@@ -61,16 +61,29 @@ pub struct Repaired {
     pub left: usize,
 }
 
+/// Finds this store's broken records, takes copies of them, and lends copies to other members. Any thread may use it.
+#[derive(Clone, Copy)]
+pub struct Repair<'a> {
+    reader: &'a StoreReader,
+}
+
 impl StoreReader {
+    /// Returns the handle for repairs of single records.
+    pub fn repair(&self) -> Repair<'_> {
+        Repair { reader: self }
+    }
+}
+
+impl Repair<'_> {
     /// Finds the damaged live records in the segments that had a read error. Reads from disk, and walks the whole index
     /// in batches.
     pub fn examine(&self) -> Examined {
-        let installs = self.core.installs.load(Acquire);
-        let suspects: Vec<_> = self.core.state.read().view.suspects().cloned().collect();
+        let installs = self.reader.core.installs.load(Acquire);
+        let suspects: Vec<_> = self.reader.core.state.read().view.suspects().cloned().collect();
         let found = self.find_broken(&suspects);
 
-        let mut known = self.core.health.wanted.lock();
-        if self.core.installs.load(Acquire) != installs {
+        let mut known = self.reader.core.health.wanted.lock();
+        if self.reader.core.installs.load(Acquire) != installs {
             // A snapshot has replaced the store that was examined.
             return Examined::Whole;
         }
@@ -107,7 +120,7 @@ impl StoreReader {
 
         let (mut wanted, mut bytes, mut next) = (BTreeMap::new(), 0, Some(KeyRange::all()));
         while let Some(range) = next {
-            let (mut versions, state) = (Vec::new(), self.core.state.read());
+            let (mut versions, state) = (Vec::new(), self.reader.core.state.read());
             next = versions_in(&state.index, &ids, range, &mut versions);
             let view = state.view.clone();
             drop(state);
@@ -137,38 +150,39 @@ impl StoreReader {
 
     /// Marks the store as sound if no record is wanted any more. Returns the number of wanted records.
     fn conclude_repair(&self) -> usize {
-        let left = self.core.health.wanted.lock().len();
+        let left = self.reader.core.health.wanted.lock().len();
         if left == 0 {
-            self.core.health.note_repaired();
+            self.reader.core.health.note_repaired();
         }
-        self.hub.resume_after_repair();
+        self.reader.hub.resume_after_repair();
         left
     }
 
     /// Returns the reason why the store is known to be damaged, if it is. This includes damage found while the raw
     /// files were read for another member or for a backup.
     pub fn doubt(&self) -> Option<String> {
-        if self.core.health.is_sound() {
-            let state = self.core.state.read();
+        if self.reader.core.health.is_sound() {
+            let state = self.reader.core.state.read();
             let suspect = state.view.suspects().next()?;
-            self.core.broken(&DiskError::corrupt(
+            self.reader.core.broken(&DiskError::corrupt(
                 suspect.path(),
                 0,
                 "this file is gone, or a part of it could not be read",
             ));
         }
-        self.corrupt_reason()
+        self.reader.health().corrupt_reason()
     }
 
     /// Returns the names of the first damaged records, as many as fit in one request.
     pub fn wanted(&self) -> Vec<RecordName> {
         let name = |wanted: &Wanted| RecordName { main: wanted.version.main, sub: wanted.version.sub };
-        self.core.health.wanted.lock().values().take(NAMES_MAX).map(name).collect()
+        self.reader.core.health.wanted.lock().values().take(NAMES_MAX).map(name).collect()
     }
 
     /// Returns the key and the revision of the first `count` damaged records.
     pub fn broken_keys(&self, count: usize) -> Vec<(Bytes, i64)> {
-        self.core
+        self.reader
+            .core
             .health
             .wanted
             .lock()
@@ -181,10 +195,10 @@ impl StoreReader {
     /// Returns this member's copies of the records that another member requests. Reads from disk.
     pub fn lend(&self, request: &RecordsRequest) -> RecordsReply {
         let mut reply = RecordsReply { format_version: FORMAT_VERSION, records: Vec::new() };
-        let view = self.core.state.read().view.clone();
+        let view = self.reader.core.state.read().view.clone();
         let mut bytes = 0;
         for name in request.records.iter().take(NAMES_MAX) {
-            if self.is_quarantined() || bytes >= REPLY_BYTES_MAX {
+            if self.reader.health().is_quarantined() || bytes >= REPLY_BYTES_MAX {
                 break;
             }
             let wanted = Revision { main: name.main, sub: name.sub.into() };
@@ -219,12 +233,12 @@ impl StoreReader {
     fn repair_record(&self, record: &Bytes) -> Option<()> {
         let revision = decode(record).ok()?.revision;
         let (location, is_confirmed) = {
-            let mut all = self.core.health.wanted.lock();
+            let mut all = self.reader.core.health.wanted.lock();
             let wanted = all.get_mut(&revision).filter(|wanted| fits(record, &wanted.key, &wanted.version))?;
             (wanted.version.location, wanted.told.replace(record.clone()).as_ref() == Some(record))
         };
 
-        let segment = self.core.state.read().view.segment(location.segment)?.clone();
+        let segment = self.reader.core.state.read().view.segment(location.segment)?.clone();
         let is_proven = segment.read_raw(location).is_some_and(|broken| {
             broken[..CHECKSUM_BYTES] == record[..CHECKSUM_BYTES] || broken[CHECKSUM_BYTES..] == record[CHECKSUM_BYTES..]
         });
@@ -233,7 +247,7 @@ impl StoreReader {
         }
 
         segment.condition().patch(location.offset, record.clone());
-        let mut all = self.core.health.wanted.lock();
+        let mut all = self.reader.core.health.wanted.lock();
         all.remove(&revision);
         if all.values().all(|wanted| wanted.version.location.segment != location.segment) {
             segment.condition().mark_examined();
@@ -245,19 +259,24 @@ impl StoreReader {
     /// commands of each entry of that log, by its index. Returns the number of repaired records.
     pub fn repair_from_log(&self, batches: &[(u64, Bytes)]) -> usize {
         // These commands may have been acknowledged, so the values that they need must be there.
-        let unapplied = batches.iter().filter(|(index, _)| *index > self.applied_index());
+        let unapplied = batches.iter().filter(|(index, _)| *index > self.reader.applied_index());
         let commands =
             unapplied.flat_map(|(_, batch)| CommandBatch::decode(batch.clone()).unwrap_or_default().commands);
         for needed in commands.filter_map(|command| NeededValues::for_outcome(&command.operation?)) {
-            let _ = needed.read(self, u64::MAX);
+            let _ = needed.read(self.reader, u64::MAX);
         }
 
         let (logged, mut repaired) = (LoggedValues::new(batches), 0);
-        let view = self.core.state.read().view.clone();
+        let view = self.reader.core.state.read().view.clone();
         for segment in view.suspects() {
-            let file = self.core.disk.open(segment.path()).ok();
-            let found =
-                salvage(file.as_ref(), &segment.listing_reference(), Revision::default(), self.revision(), &|| None);
+            let file = self.reader.core.disk.open(segment.path()).ok();
+            let found = salvage(
+                file.as_ref(),
+                &segment.listing_reference(),
+                Revision::default(),
+                self.reader.revision(),
+                &|| None,
+            );
             for (offset, record) in logged.rebuild(&found.unwrap_or_default()) {
                 segment.condition().patch(offset, record.encode());
                 repaired += 1;
@@ -268,7 +287,7 @@ impl StoreReader {
 
     /// Returns whether the store has a damaged record that another member may be able to repair.
     pub fn awaits_repair(&self) -> bool {
-        self.core.awaits_repair()
+        self.reader.core.awaits_repair()
     }
 }
 

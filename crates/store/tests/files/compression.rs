@@ -139,9 +139,9 @@ fn a_flipped_bit_costs_at_most_one_record_and_another_member_repairs_it() {
         member.disk.flip_bit(path, byte, byte as u8 % 8);
         if !member.scrub() {
             let reader = member.store.reader();
-            assert_eq!(reader.examine(), Examined::Wanted(1), "byte {byte}");
-            let reply = lender.store.reader().lend(&RecordsRequest { records: reader.wanted() });
-            assert_eq!(reader.repair_records(reply).left, 0, "byte {byte}");
+            assert_eq!(reader.repair().examine(), Examined::Wanted(1), "byte {byte}");
+            let reply = lender.store.reader().repair().lend(&RecordsRequest { records: reader.repair().wanted() });
+            assert_eq!(reader.repair().repair_records(reply).left, 0, "byte {byte}");
 
             member.store.renew();
             member.maintain().unwrap();
@@ -276,10 +276,10 @@ fn a_file_that_is_unreadable_only_for_a_moment_is_whole_again() {
 
     flip_directories(&member);
     assert!(!member.scrub());
-    assert!(member.store.reader().corrupt_reason().is_some());
+    assert!(member.store.reader().health().corrupt_reason().is_some());
 
     flip_directories(&member);
-    assert_eq!(member.store.reader().examine(), Examined::Whole);
+    assert_eq!(member.store.reader().repair().examine(), Examined::Whole);
     member.assert_same(&sound, "readable again");
 }
 
@@ -294,7 +294,7 @@ fn a_file_whose_unread_directories_are_both_broken_comes_back_record_by_record()
 
     let mut member = damaged.copy().unwrap();
     let reader = member.store.reader();
-    assert!(!member.scrub() && reader.corrupt_reason().unwrap().contains("both directories"));
+    assert!(!member.scrub() && reader.health().corrupt_reason().unwrap().contains("both directories"));
 
     member.repair_from(&sound);
     let restarted = member.copy().unwrap();
@@ -312,14 +312,14 @@ fn an_unreadable_file_is_dropped_once_all_its_records_are_compacted() {
     let mut member = sound.copy().unwrap();
     [50, length - 20].into_iter().for_each(|byte| member.disk.flip_bit(&path, byte, 0));
     assert!(!member.scrub());
-    assert!(matches!(member.store.reader().examine(), Examined::Wanted(_)));
+    assert!(matches!(member.store.reader().repair().examine(), Examined::Wanted(_)));
 
     for member in [&mut member, &mut sound] {
         (0..150).for_each(|number| member.apply(put(format!("key/{number:03}"), "new", 0)).unwrap());
         member.apply(compact(member.store.reader().revision())).unwrap();
         member.maintain().unwrap();
     }
-    assert_eq!(member.store.reader().examine(), Examined::Whole);
+    assert_eq!(member.store.reader().repair().examine(), Examined::Whole);
     member.store.renew();
     member.maintain().unwrap();
 

@@ -97,7 +97,7 @@ fn a_broken_record_that_is_dead_costs_nothing() {
 
     let mut member = damaged.copy().unwrap();
     assert_eq!(member.store.moment().records().unwrap().map(Result::unwrap).count(), 101);
-    assert_eq!(member.store.reader().examine(), Examined::Whole);
+    assert_eq!(member.store.reader().repair().examine(), Examined::Whole);
     member.maintain().unwrap();
     assert!(member.copy().unwrap().scrub());
 }
@@ -117,7 +117,7 @@ fn two_members_with_different_lost_blocks_repair_each_other() {
     zero(&second, length - 100..length);
     assert!(!first.scrub() && !second.scrub());
 
-    second.store.reader().examine();
+    second.store.reader().repair().examine();
     first.repair_from(&second);
     second.repair_from(&first);
     for member in [first, second] {

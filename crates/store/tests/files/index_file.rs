@@ -66,11 +66,11 @@ fn a_compaction_outdates_the_file_until_it_is_saved_again() {
 
         member.maintain().unwrap();
         assert!(starts_from_the_file(&member) || revision == 30, "only the smallest compaction waits");
-        let live_bytes = member.store.reader().live_bytes();
+        let live_bytes = member.store.reader().space().live_bytes();
         member.store.close().unwrap();
         member = Member::open(member.disk, SEGMENT_BYTES).unwrap();
         assert!(starts_from_the_file(&member), "a store that is closed saves every change");
-        assert_eq!(member.store.reader().live_bytes(), live_bytes);
+        assert_eq!(member.store.reader().space().live_bytes(), live_bytes);
         member.assert_same(&Member::with(&log, 1 << 20), "saved again");
     }
 }

@@ -147,7 +147,7 @@ fn a_file_of_another_store_is_found_and_none_of_it_is_recovered() {
 
     let restarted = own.copy().unwrap();
     assert!(!restarted.scrub() && other.scrub());
-    assert_eq!(restarted.store.reader().examine(), Examined::TooMany);
+    assert_eq!(restarted.store.reader().repair().examine(), Examined::TooMany);
     assert!(restarted.keys_at(0).is_err());
     assert!(restarted.store.moment().records().unwrap().any(|record| record.is_err()));
 }
@@ -173,7 +173,7 @@ fn a_store_is_not_called_whole_while_its_reads_fail() {
     let member = Member::with(&history(1, 60, 2_000), 16 << 10);
     member.disk.halt_after_reads(0);
     assert!(member.keys_at(0).is_err());
-    assert!(matches!(member.store.reader().examine(), Examined::Wanted(_)));
+    assert!(matches!(member.store.reader().repair().examine(), Examined::Wanted(_)));
 }
 
 #[test]
@@ -194,8 +194,8 @@ fn a_scrub_restores_any_file_that_was_removed_or_lost_its_header() {
         let mut robbed = sound.copy().unwrap();
         robbed.disk.rename(&path, "elsewhere").unwrap();
         robbed.scrub();
-        assert!(robbed.store.reader().doubt().is_some_and(|reason| reason.contains(&path)));
-        assert_eq!(robbed.store.reader().examine(), Examined::Whole);
+        assert!(robbed.store.reader().repair().doubt().is_some_and(|reason| reason.contains(&path)));
+        assert_eq!(robbed.store.reader().repair().examine(), Examined::Whole);
         robbed.store.renew();
         robbed.maintain().unwrap();
         robbed.copy().unwrap().assert_same(&sound, &path);
@@ -213,7 +213,7 @@ fn a_scrub_notices_that_writes_no_longer_reach_the_named_file() {
     member.follow(&log).unwrap();
 
     member.scrub();
-    assert_eq!(member.store.reader().examine(), Examined::Whole);
+    assert_eq!(member.store.reader().repair().examine(), Examined::Whole);
     member.store.renew();
     member.maintain().unwrap();
     member.copy().unwrap().assert_same(&Member::with(&log, 16 << 10), "replaced");
@@ -227,7 +227,7 @@ fn a_scrub_restores_a_footer_that_was_cut_off() {
     let contents = member.disk.contents(path).unwrap();
     member.disk.open(path).unwrap().set_len(contents.len() as u64 - 20).unwrap();
 
-    assert!(member.scrub() && member.store.reader().doubt().is_none());
+    assert!(member.scrub() && member.store.reader().repair().doubt().is_none());
     assert!(member.disk.contents(path) == Some(contents));
 }
 

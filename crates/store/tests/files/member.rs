@@ -102,8 +102,10 @@ impl Member {
     pub(crate) fn repair_from(&mut self, lender: &Self) {
         let reader = self.store.reader();
         for _ in 0..2 {
-            reader.examine();
-            reader.repair_records(lender.store.reader().lend(&RecordsRequest { records: reader.wanted() }));
+            reader.repair().examine();
+            reader.repair().repair_records(
+                lender.store.reader().repair().lend(&RecordsRequest { records: reader.repair().wanted() }),
+            );
         }
         self.store.renew();
         self.maintain().unwrap();
@@ -111,7 +113,7 @@ impl Member {
 
     /// Returns whether all records are intact.
     pub(crate) fn scrub(&self) -> bool {
-        self.store.reader().scrub().step(u64::MAX).is_ok_and(|end| matches!(end, Scrubbed::Ended(_)))
+        self.store.reader().health().scrub().step(u64::MAX).is_ok_and(|end| matches!(end, Scrubbed::Ended(_)))
     }
 
     pub(crate) fn keys_at(&self, revision: i64) -> Result<Vec<KeyValue>, Error> {
@@ -134,7 +136,7 @@ impl Member {
             assert!(self.keys_at(revision).unwrap() == other.keys_at(revision).unwrap(), "{what}: at {revision}");
         }
         assert_eq!(own.hash_kv(0), others.hash_kv(0), "{what}");
-        assert_eq!(LEASES.map(|id| own.lease_keys(id)), LEASES.map(|id| others.lease_keys(id)), "{what}");
+        assert_eq!(LEASES.map(|id| own.leases().keys(id)), LEASES.map(|id| others.leases().keys(id)), "{what}");
     }
 }
 

@@ -90,8 +90,8 @@ pub(crate) fn operation(words: &mut Words<'_>) -> Option<Operation> {
 
 /// What a caller is shown of users and roles.
 pub(crate) fn show(reader: &StoreReader, caller: Option<&Caller>, mut words: Words<'_>) -> String {
-    let view = reader.auth();
-    let authorize = |act: Act<'_>| reader.authorize(caller, act);
+    let view = reader.access().auth();
+    let authorize = |act: Act<'_>| reader.access().authorize(caller, act);
     let shown = match words.word() {
         "auth" => {
             assert_eq!(words.word(), "status");

@@ -141,8 +141,8 @@ impl Machine {
                 let lease = leases.iter().find(|lease| lease.id == id).expect("the lease exists");
                 format!("{}\n", lease.renewals)
             }
-            "alarms" => alarm_lines(&self.store().reader().alarms()),
-            "hash" => match reader.authorize(caller.as_ref(), Act::Call(Method::HashKv)) {
+            "alarms" => alarm_lines(&self.store().reader().health().alarms()),
+            "hash" => match reader.access().authorize(caller.as_ref(), Act::Call(Method::HashKv)) {
                 Ok(()) => self.hash(words.peek().map_or(0, |word| words.parse(word))),
                 Err(error) => failed(&error.into()),
             },
@@ -177,7 +177,7 @@ impl Machine {
         };
         let (user, auth_revision) = match name.split_once('@') {
             Some((user, revision)) => (user, revision.parse().expect("a revision")),
-            None => (name, self.store().reader().auth_revision()),
+            None => (name, self.store().reader().access().auth_revision()),
         };
         (Some(Caller { user: user.to_owned(), auth_revision, cluster: false }), rest)
     }
@@ -237,13 +237,13 @@ impl Machine {
     fn leases(&mut self, caller: Option<&Caller>) -> String {
         let reader = self.store().reader();
         let mut text = String::new();
-        let leases = match reader.read_as(caller, Act::LeaseLeases, StoreReader::leases) {
+        let leases = match reader.read_as(caller, Act::LeaseLeases, |reader| reader.leases().list()) {
             Ok(leases) => leases,
             Err(error) => return failed(&error.into()),
         };
         for (id, ttl_s) in leases {
             let _ = write!(text, "{id}: {ttl_s} s");
-            for key in reader.lease_keys(id) {
+            for key in reader.leases().keys(id) {
                 let _ = write!(text, " {}", notation::shown(&key));
             }
             text.push('\n');
@@ -359,7 +359,7 @@ impl Machine {
                         let (key, range_end) = notation::keys(words.peek().unwrap_or_default());
                         let act = Act::Watch { key: &key, range_end: &range_end };
                         let reader = place.store.as_ref().expect("the store is open").reader();
-                        match reader.authorize(caller.as_ref(), act) {
+                        match reader.access().authorize(caller.as_ref(), act) {
                             Ok(()) => created(stream.create(spec(words))),
                             Err(error) => format!("refused: {error}\n"),
                         }

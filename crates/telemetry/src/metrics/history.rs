@@ -112,7 +112,7 @@ pub async fn keep(metrics: Arc<Metrics>, reader: StoreReader, folder: PathBuf) {
             json!(per_second(before.failed, after.failed)),
             json!(percentile_99(&before.latency, &after.latency)),
             json!(percentile_99(&before.sync, &after.sync)),
-            json!(reader.live_bytes()),
+            json!(reader.space().live_bytes()),
         ]);
         before = after;
     }

@@ -81,13 +81,13 @@ impl World {
         let ticket = process.next_ticket;
         process.next_ticket += 1;
         process.lease_questions.insert(ticket, call);
-        if process.reader.feature_level() >= FeatureLevel::V0_3 {
+        if process.reader.cluster().feature_level() >= FeatureLevel::V0_3 {
             self.calls[call].request = Request::LeaseAtLeader { id, renews };
         }
 
         if renews && self.options.plant == Some(Plant::RenewLocally) {
             self.planted += 1;
-            let remaining_ms = self.process(member).reader.lease_ttl(id).map(|ttl_s| ttl_s as u64 * 1000);
+            let remaining_ms = self.process(member).reader.leases().ttl(id).map(|ttl_s| ttl_s as u64 * 1000);
             return self.answer_lease(member, LeaseReply { ticket, remaining_ms });
         }
         self.tell(member, Input::AskLeases(vec![LeaseRequest { ticket, id, renews }]));

@@ -39,7 +39,7 @@ impl World {
         let is_time = self.now_us >= self.level_us;
         let process = self.process(member);
         let is_due = is_time && process.status.leader == process.status.id;
-        if is_due && process.reader.feature_level() < FeatureLevel::NEWEST {
+        if is_due && process.reader.cluster().feature_level() < FeatureLevel::NEWEST {
             let operation =
                 Some(Operation::FeatureLevelSet(FeatureLevelSet { level: FeatureLevel::NEWEST.0, history: 1 }));
             self.tell(member, Input::Propose(vec![Command { id: 0, operation, ..Command::default() }]));

@@ -1,0 +1,47 @@
+//! Read access to the leases and their keys.
+
+use crate::mvcc::state::Core;
+use bytes::Bytes;
+
+/// Reads the leases and their keys. Each call sees the newest applied state.
+#[derive(Clone, Copy)]
+pub struct LeaseReader<'a> {
+    pub(super) core: &'a Core,
+}
+
+impl LeaseReader<'_> {
+    /// Returns the id and the granted TTL in seconds of every lease, sorted by id.
+    pub fn list(&self) -> Vec<(i64, i64)> {
+        self.core.state.read().leases.iter().map(|(id, lease)| (id, lease.ttl_s)).collect()
+    }
+
+    /// Returns a lease's granted TTL in seconds, or `None` if the lease does not exist.
+    pub fn ttl(&self, id: i64) -> Option<i64> {
+        self.core.state.read().leases.get(id).map(|lease| lease.ttl_s)
+    }
+
+    /// Returns the keys attached to a lease, in sorted order.
+    pub fn keys(&self, id: i64) -> Vec<Bytes> {
+        self.core.state.read().leases.get(id).map_or_else(Vec::new, |lease| lease.keys.iter().cloned().collect())
+    }
+
+    /// Returns the number of a lease's keys, or 0 if there is no such lease.
+    pub fn key_count(&self, id: i64) -> usize {
+        self.core.state.read().leases.get(id).map_or(0, |lease| lease.keys.len())
+    }
+
+    /// Returns whether a key exists and is attached to a lease.
+    pub fn is_attached(&self, key: &[u8]) -> bool {
+        self.core.state.read().index.get(key).last().is_some_and(|newest| newest.lease != 0)
+    }
+
+    /// Returns whether a recovery has frozen this lease, so that it must not be renewed.
+    pub fn is_frozen(&self, id: i64) -> bool {
+        self.core.state.read().is_frozen(id)
+    }
+
+    /// Returns whether no transaction may put a key on a lease yet, because a recovery may have lost locks.
+    pub fn are_locks_paused(&self) -> bool {
+        self.core.state.read().are_locks_paused()
+    }
+}
