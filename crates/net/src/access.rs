@@ -1,6 +1,6 @@
-//! Who may ask over HTTP: the host that a request names (`--host-whitelist`), and the origins of browsers (`--cors`).
+//! Access control for plain HTTP: the allowed host names (`--host-whitelist`) and browser origins (`--cors`).
 //!
-//! gRPC calls pass by: no browser can make one without asking first.
+//! gRPC calls are not checked, because a browser cannot send one without a CORS preflight request.
 
 use crate::grpc::body::ReplyBody;
 use crate::reply::refusal;
@@ -11,17 +11,17 @@ use http::header::{
 use http::{Request, Response, StatusCode};
 use std::collections::BTreeSet;
 
-/// Names that are let in.
+/// A list of allowed host names or origins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Allowed {
-    /// All of them.
+    /// Every name is allowed.
     Any,
-    /// These.
+    /// Only these names are allowed.
     Only(BTreeSet<String>),
 }
 
 impl Allowed {
-    /// From a comma-separated list; `*` among the names lets everybody in.
+    /// Parses a comma-separated list. A `*` in the list allows every name.
     pub fn parse(list: &str) -> Self {
         let names: BTreeSet<String> = list.split(',').map(str::to_owned).collect();
         if names.contains("*") { Self::Any } else { Self::Only(names) }
@@ -35,7 +35,7 @@ impl Allowed {
     }
 }
 
-/// Which of these pages are served beside `/debug/vars`.
+/// The optional debug pages. `/debug/vars` is always served.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DebugPages {
     /// `/debug/pprof`.
@@ -44,7 +44,7 @@ pub struct DebugPages {
     pub requests: bool,
 }
 
-/// What HTTP serves, and to whom.
+/// The HTTP APIs that the client port serves, and the hosts and origins that may use them.
 #[derive(Clone, Debug)]
 pub struct HttpSettings {
     /// Origins of pages that may read answers.
@@ -58,7 +58,7 @@ pub struct HttpSettings {
 }
 
 impl HttpSettings {
-    /// The refusal of a request that calls this server by a foreign name: a page that had its own name point here.
+    /// Returns the refusal for a request whose host name is not allowed. This prevents DNS rebinding.
     pub fn refuse_host<B>(&self, request: &Request<B>) -> Option<Response<ReplyBody>> {
         let host = host_name(request);
         if self.hosts.lets_in(host) {
@@ -68,7 +68,7 @@ impl HttpSettings {
         Some(refusal(StatusCode::MISDIRECTED_REQUEST, refusal_text(host)))
     }
 
-    /// The origin that an answer is opened to, if any.
+    /// Returns the value of `Access-Control-Allow-Origin` for a request, or `None` if its origin is not allowed.
     pub fn opened_to(&self, headers: &HeaderMap) -> Option<HeaderValue> {
         let any = HeaderValue::from_static("*");
         if self.origins == Allowed::Any {
@@ -79,7 +79,7 @@ impl HttpSettings {
     }
 }
 
-/// Opens an answer to pages of an origin.
+/// Adds the CORS headers that let pages of `origin` read the response.
 pub fn open(headers: &mut HeaderMap, origin: HeaderValue) {
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.insert(ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static("accept, content-type, authorization"));

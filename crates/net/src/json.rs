@@ -1,8 +1,8 @@
-//! A message's bytes into JSON, with proto names and without empty fields: for the gateway and for `ctl -w json`.
+//! Prints an encoded protobuf message as JSON, for the gateway and for `ctl -w json`. It uses the field names of the
+//! .proto files, and omits empty fields.
 //!
-//! The message may come in pieces: what is complete is printed at once, so a large answer is never whole in memory. Fields
-//! are printed in the order in which they come, which for answers of this server is the order of their declaration; items of
-//! a repeated field come in one run.
+//! The printer streams, so a large response is never whole in memory. It prints fields in their encoded order, and
+//! expects the items of a repeated field to be adjacent. This server encodes fields in the order of their declaration.
 
 use crate::grpc::status::{Code, Status};
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -12,7 +12,7 @@ use quorate_go_compat::json::{Escapes, put_string};
 use quorate_proto::descriptor::{FieldDescriptor, FieldKind, MessageDescriptor};
 use std::io::Write;
 
-/// The bytes are no message of their type: an error of this program.
+/// The bytes are not a message of the expected type. This program encoded them, so this is a bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed;
 
@@ -42,7 +42,7 @@ struct Level {
 }
 
 impl Printer {
-    /// For a message of `length` bytes.
+    /// Starts to print a message of `length` bytes to `out`.
     pub fn new(message: &'static MessageDescriptor, length: u64, escapes: Escapes, out: &mut Vec<u8>) -> Self {
         out.push(b'{');
         let outermost = Level { message, end: length, last: None };
@@ -52,12 +52,12 @@ impl Printer {
         printer
     }
 
-    /// Whether all of it is printed.
+    /// Returns whether the whole message has been printed.
     pub fn is_done(&self) -> bool {
         self.levels.is_empty()
     }
 
-    /// Prints what `piece` completes. Nothing may follow the message's end.
+    /// Prints the fields that `piece` completes. Bytes after the end of the message are an error.
     pub fn push(&mut self, piece: &[u8], out: &mut Vec<u8>) -> Result<(), Malformed> {
         if self.rest.is_empty() {
             let taken = self.take_fields(piece, out)?;
@@ -136,7 +136,7 @@ impl Printer {
     }
 }
 
-/// A whole message.
+/// Prints a complete message.
 pub fn print(message: &'static MessageDescriptor, bytes: &[u8], escapes: Escapes) -> Result<Vec<u8>, Malformed> {
     let mut out = Vec::with_capacity(bytes.len() * 3 / 2 + 64);
     let mut printer = Printer::new(message, bytes.len() as u64, escapes, &mut out);
@@ -226,18 +226,18 @@ pub fn status_text(status: &Status, escapes: Escapes) -> Vec<u8> {
     out
 }
 
-/// How numbers of 64 bits and enumerations are written.
+/// The JSON form of 64-bit integers and enums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Numbers {
-    /// As `protojson` does: in quotes, and by name.
+    /// Integers are quoted and enums are names, as in `protojson`.
     Gateway,
-    /// As etcdctl does: as numbers.
+    /// Both are plain numbers, as in etcdctl.
     Bare,
-    /// The same, with the ids of clusters and members as hexadecimal strings.
+    /// Like `Bare`, but the ids of clusters and members are hexadecimal strings.
     HexIds,
 }
 
-/// A message that this process encoded, as etcdctl prints it.
+/// Prints a message as etcdctl does. Panics on malformed bytes, so this process must have encoded them itself.
 pub fn tool_text(message: &'static MessageDescriptor, bytes: &[u8], numbers: Numbers) -> String {
     let mut out = Vec::new();
     let mut printer = Printer { numbers, ..Printer::new(message, bytes.len() as u64, Escapes::Html, &mut out) };

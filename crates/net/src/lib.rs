@@ -1,6 +1,7 @@
-//! Connections: sockets, TLS, HTTP and gRPC's frames, the threads that serve them, and how much each may hold.
+//! The network layer: sockets, TLS, HTTP, gRPC framing, the threads that serve connections, and each connection's
+//! limits.
 //!
-//! Whose they are, clients' or members', and what is served over them is the server's matter.
+//! Members, proxies and tools share this crate. It knows neither the store nor the services that a connection carries.
 
 pub mod access;
 pub mod beat;

@@ -1,7 +1,6 @@
-//! Listening sockets, and the connections that come through them.
+//! Binds listening sockets and accepts their connections. This module does not know which services they carry.
 //!
-//! Knows which address asks for TLS, not what is served. The invariant: connections are bounded, and one that is slow to
-//! say who it is keeps no other from being served.
+//! Invariant: the number of connections is bounded, and a slow TLS handshake delays no other connection.
 
 use crate::client_threads::ClientThreads;
 use crate::socket::{Bound, ListeningSocket, UnixSocketFile};
@@ -38,7 +37,7 @@ fn files_max() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Refuses to begin where so few files may be open that a member would stop at its first burst of work.
+/// Fails if the limit of open files is so low that a member would stop at its first burst of work.
 pub fn ensure_files() -> anyhow::Result<()> {
     let files = files_max();
     anyhow::ensure!(
@@ -48,9 +47,8 @@ pub fn ensure_files() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// How many clients may be connected at a time. A connection takes a file, and a member that can open none of its own any
-/// more would have to stop: so enough of them stay free for its store (`store_files`), and for handshakes. `asked`:
-/// `--quorate-max-connections`.
+/// Returns how many clients may be connected at once: at most `asked` (`--quorate-max-connections`). A member stops if
+/// it cannot open a file, so file descriptors are set aside for its store (`store_files`) and for handshakes.
 pub fn client_connections_max(asked: u64, store_files: u64) -> u32 {
     let asked = u32::try_from(asked.max(1)).unwrap_or(u32::MAX);
     connections_beside(files_max(), store_files).min(asked)
@@ -69,7 +67,7 @@ pub enum ReusePort {
     No,
 }
 
-/// A bound socket.
+/// A listening socket with its TLS settings.
 pub struct Listener {
     pub address: Bound,
     pub socket: ListeningSocket,
@@ -77,7 +75,7 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// How to reach it; over TLS only if there is no other way.
+    /// Returns the listener's URL. If it serves both plaintext and TLS, the URL has the plaintext scheme.
     pub fn url(&self) -> String {
         let (plain, encrypted) = match self.address {
             Bound::Ip(_) => ("http", "https"),
@@ -88,7 +86,7 @@ impl Listener {
     }
 }
 
-/// An address that nobody else listens on, nor this process yet: who comes is refused, and turns to another member at once.
+/// An address that is bound but does not listen yet. Clients are refused, so they try another member at once.
 pub struct Claim {
     address: Address,
     place: ClaimedPlace,
@@ -101,8 +99,8 @@ enum ClaimedPlace {
     Unix(PathBuf),
 }
 
-/// Claims every address; an error names the one that failed. The same host and port may be given with http and with https:
-/// one socket serves both. `acceptor` is there when a scheme is https.
+/// Binds every address. An error names the address that failed. If a host and port are given with both http and https,
+/// one socket serves both. `acceptor` must be set if any address uses TLS.
 pub fn claim_all(
     addresses: &[Address],
     acceptor: Option<&Arc<TlsAcceptor>>,
@@ -141,13 +139,13 @@ fn cannot_listen(address: &Address) -> String {
     format!("cannot listen on {address}")
 }
 
-/// From here on clients are let in, or wait to be.
+/// Starts to listen on the claimed addresses. Connections then queue until they are accepted.
 pub fn listen_all(claims: Vec<Claim>) -> anyhow::Result<Vec<Listener>> {
     claims.into_iter().map(Claim::listen).collect()
 }
 
 impl Claim {
-    /// Fails if another claim that was tried out has the address. The claim is of no other use then.
+    /// Listens as a test, which fails if another socket listens on the address. The claim must be dropped afterwards.
     pub fn try_out(&self) -> anyhow::Result<()> {
         let ClaimedPlace::Tcp(socket) = &self.place else { return Ok(()) };
         SockRef::from(socket).listen(1).with_context(|| cannot_listen(&self.address))
@@ -171,7 +169,7 @@ impl Claim {
     }
 }
 
-/// Listens on one address, as a member would.
+/// Listens on one TCP address with the socket options of a member.
 pub fn listen_tcp(host: &str, port: u16) -> anyhow::Result<tokio::net::TcpListener> {
     let address = Address { scheme: "http".to_owned(), host: host.to_owned(), port };
     Ok(claim_tcp(&address, ReusePort::No, true)?.listen(LISTEN_BACKLOG)?)
@@ -231,7 +229,8 @@ fn is_used(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::AddrInUse
 }
 
-/// Accepts connections until the server stops, and has each that is let in served in a task of its own on one of `threads`.
+/// Accepts connections until the server stops, and serves each in its own task on one of `threads`. Each connection
+/// holds a permit of `room`.
 pub async fn accept_all<F>(
     listener: Listener,
     room: Arc<Semaphore>,

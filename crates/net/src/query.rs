@@ -1,6 +1,7 @@
 //! Reads the parameters in a URL's query.
 
-/// The values of a query's parameter. Percent-encoding is not undone: no value that anybody looks for needs it.
+/// Returns all values of the parameter `name`. They are not percent-decoded, because callers expect only plain words
+/// and numbers.
 pub fn parameters<'a>(query: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
     query.split('&').filter_map(move |pair| {
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));

@@ -1,4 +1,4 @@
-//! Answers of plain HTTP, whoever gives them.
+//! Builds the plain HTTP responses that several ports and programs have in common.
 
 use crate::grpc::body::ReplyBody;
 use crate::version;
@@ -12,7 +12,7 @@ pub const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-
 pub const HTML: HeaderValue = HeaderValue::from_static("text/html; charset=utf-8");
 pub const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
-/// `/version`, of clients and of peers.
+/// Returns the body of `/version`, which is the same on the client port and the peer port.
 pub fn version_text(cluster_version: &str) -> String {
     let decided = if cluster_version.is_empty() { "not_decided" } else { cluster_version };
     // Written by hand: the order of the fields is part of the answer.
@@ -24,21 +24,21 @@ pub fn version_text(cluster_version: &str) -> String {
     )
 }
 
-/// An answer that went well.
+/// Returns a response with the status 200.
 pub fn content(content_type: HeaderValue, text: impl Into<Bytes>) -> Response<ReplyBody> {
     let mut response = Response::new(ReplyBody::Content(text.into()));
     response.headers_mut().insert(CONTENT_TYPE, content_type);
     response
 }
 
-/// A JSON document with any status.
+/// Returns a JSON response with the given status.
 pub fn json(status: StatusCode, text: impl Into<Bytes>) -> Response<ReplyBody> {
     let mut response = content(JSON, text);
     *response.status_mut() = status;
     response
 }
 
-/// A failure in words.
+/// Returns an error response with a plain-text body.
 pub fn refusal(status: StatusCode, text: impl Into<Bytes>) -> Response<ReplyBody> {
     let mut response = content(TEXT, text);
     *response.status_mut() = status;
@@ -46,19 +46,19 @@ pub fn refusal(status: StatusCode, text: impl Into<Bytes>) -> Response<ReplyBody
     response
 }
 
-/// The answer to an unknown path.
+/// Returns the response for an unknown path.
 pub fn not_found() -> Response<ReplyBody> {
     refusal(StatusCode::NOT_FOUND, "404 page not found\n")
 }
 
-/// The answer to a wrong method, with the `Allow` header if etcd sends one there.
+/// Returns the response for a wrong method. Pass `allowed` where etcd sends an `Allow` header.
 pub fn method_not_allowed(allowed: Option<&'static str>) -> Response<ReplyBody> {
     let mut response = refusal(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     response.headers_mut().extend(allowed.map(|methods| (ALLOW, HeaderValue::from_static(methods))));
     response
 }
 
-/// Sends the client to an escaped path with the same query, as Go's server does.
+/// Returns a redirect to `path` and `query`, as Go's server writes it. The path must be escaped already.
 pub fn redirect(status: StatusCode, method: &Method, path: &str, query: &str) -> Response<ReplyBody> {
     let location = if query.is_empty() { path.to_owned() } else { format!("{path}?{query}") };
     let mut response = Response::new(ReplyBody::Empty);

@@ -1,4 +1,5 @@
-//! What a path of the JSON gateway means. The table in [`quorate_proto::method`] names the routes of each method.
+//! Maps the paths of the JSON gateway to gRPC methods. The table in [`quorate_proto::method`] lists each method's
+//! routes.
 
 use quorate_go_compat::percent::percent_decode;
 use quorate_proto::method::{Method, Property};
@@ -7,15 +8,15 @@ use std::borrow::Cow;
 /// What etcd's older clients put in front of the paths instead of [`ROOT`].
 const ROOT_BETA: &str = "/v3beta/";
 
-/// Where all paths begin.
+/// The prefix of all paths of the gateway.
 pub const ROOT: &str = "/v3/";
 
-/// The method of a path; all are asked by POST.
+/// Returns the gRPC method that a POST to `path` calls.
 pub fn find(path: &str) -> Option<Method> {
     Method::find_route(path.strip_prefix(ROOT)?)
 }
 
-/// A request's path as it is meant.
+/// Normalizes a request's path: decodes percent escapes, and replaces `/v3beta/` with `/v3/`.
 pub fn asked_path(path: &str) -> Cow<'_, str> {
     let path = decoded(path);
     match path.strip_prefix(ROOT_BETA) {
@@ -29,7 +30,7 @@ fn decoded(path: &str) -> Cow<'_, str> {
     percent_decode(path.as_bytes()).decode_utf8().unwrap_or(Cow::Borrowed(path))
 }
 
-/// Whether the answer to a request for `path` depends on what other clients give up.
+/// Returns whether a request for `path` may wait for another client, as a lock does.
 pub fn waits_for_others(path: &str) -> bool {
     find(&asked_path(path)).is_some_and(|method| method.has(Property::Waits))
 }

@@ -1,7 +1,6 @@
-//! What bytes go through: TCP, or a unix socket of this machine.
+//! Common types for TCP and Unix sockets and their addresses, below TLS.
 //!
-//! Owns addresses of listeners and of who connects, and the file of a unix socket. Knows no TLS. The invariant: the file of
-//! a unix socket is gone when its listener is.
+//! Invariant: the file of a Unix socket is removed when its listener is dropped.
 
 use rustix::net::RecvFlags;
 use std::fmt;
@@ -14,18 +13,18 @@ use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::runtime::Handle;
 
-/// A connection.
+/// A connected socket.
 #[derive(Debug)]
 pub enum Socket {
     Tcp(TcpStream),
     Unix(UnixStream),
 }
 
-/// Who is at the other end.
+/// The address of a connection's other end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Remote {
     Ip(SocketAddr),
-    /// Somebody on this machine: whoever connects to a unix socket has no address.
+    /// A local process. The client of a Unix socket has no address.
     Unix,
 }
 
@@ -55,7 +54,7 @@ impl fmt::Display for Bound {
     }
 }
 
-/// A bound socket that connections come from.
+/// A socket that accepts connections.
 #[derive(Debug)]
 pub enum ListeningSocket {
     Tcp(TcpListener),
@@ -70,7 +69,7 @@ pub struct UnixSocketFile {
 }
 
 impl UnixSocketFile {
-    /// Makes the file anew: the one of a process that was killed is still there.
+    /// Listens at `path`. Replaces an existing file, which a killed process may have left.
     pub fn bind(path: &Path) -> io::Result<Self> {
         match std::fs::remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -88,7 +87,7 @@ impl Drop for UnixSocketFile {
 }
 
 impl ListeningSocket {
-    /// The next connection.
+    /// Waits for the next connection.
     pub async fn accept(&self) -> io::Result<(Socket, Remote)> {
         match self {
             Self::Tcp(listener) => {
@@ -106,7 +105,7 @@ impl ListeningSocket {
 }
 
 impl Socket {
-    /// The same connection, looked after by another runtime.
+    /// Moves the socket to another tokio runtime.
     pub fn moved_to(self, runtime: &Handle) -> io::Result<Self> {
         let _inside = runtime.enter();
         match self {
@@ -115,7 +114,7 @@ impl Socket {
         }
     }
 
-    /// Has small pieces sent at once.
+    /// Turns off Nagle's algorithm, so that small writes are sent at once.
     pub fn set_nodelay(&self) -> io::Result<()> {
         match self {
             Self::Tcp(stream) => stream.set_nodelay(true),
@@ -123,7 +122,7 @@ impl Socket {
         }
     }
 
-    /// The first byte, which stays to be read; `None`: the other side closed the connection.
+    /// Waits for the next byte without consuming it. Returns `None` if the other side has closed the connection.
     pub async fn peek(&self) -> io::Result<Option<u8>> {
         let mut first = [0; 1];
         let count = match self {
@@ -137,7 +136,7 @@ impl Socket {
     }
 }
 
-/// Lets a type write as the stream in it. Each form of the type has an arm that names its stream, as in a `match`.
+/// Implements `AsyncWrite` for a type by forwarding to its inner stream. The arms select that stream, as in a `match`.
 macro_rules! forward_writes {
     ($name:ident $(<$inner:ident>)?: $($form:pat => $stream:ident),*) => {
         impl$(<$inner: AsyncWrite + Unpin>)? AsyncWrite for $name$(<$inner>)? {
@@ -172,7 +171,7 @@ macro_rules! forward_writes {
 }
 pub(crate) use forward_writes;
 
-/// Lets an enumeration of streams read and write as the stream in it.
+/// Implements `AsyncRead` and `AsyncWrite` for an enum whose variants are streams.
 macro_rules! stream_of_variants {
     ($name:ident: $($variant:ident),*) => {
         impl AsyncRead for $name {

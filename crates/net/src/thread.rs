@@ -1,12 +1,13 @@
-//! Threads with names, and those that give way to the others.
+//! Starts named threads, with normal or low priority, and decides what a panic does.
 
 use std::panic::PanicHookInfo;
 use tokio::sync::oneshot;
 
-/// The name of the threads on which a library works with an operator's text or another server's answers. Their panics are errors.
+/// The name of the threads whose panics become errors. Libraries that may panic on outside input run on them.
 pub const CONTAINED: &str = "contained";
 
-/// Has every panic outside the [`CONTAINED`] threads end the process, after `report`. No thread may go on beside one that has failed.
+/// Makes a panic call `report` and abort the process, so that no thread continues with broken state. Threads named
+/// [`CONTAINED`] are exempt.
 pub fn abort_on_panic(report: impl Fn(&PanicHookInfo<'_>) + Send + Sync + 'static) {
     std::panic::set_hook(Box::new(move |panic| {
         if std::thread::current().name() != Some(CONTAINED) {
@@ -16,7 +17,7 @@ pub fn abort_on_panic(report: impl Fn(&PanicHookInfo<'_>) + Send + Sync + 'stati
     }));
 }
 
-/// Starts a named thread; the process cannot run without it.
+/// Starts a named thread.
 pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> std::io::Result<std::thread::JoinHandle<()>> {
     std::thread::Builder::new().name(name.to_owned()).spawn(body)
 }
@@ -25,8 +26,8 @@ pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> std::io::Resul
 #[cfg(target_os = "linux")]
 const GIVES_WAY: i32 = 5;
 
-/// Does long work on a thread of its own, which gives way to calls where processors are short; the threads that it starts do,
-/// too. The answer is an error when the work panicked.
+/// Runs long work on a new thread with a low CPU priority, which the threads that it starts inherit. The receiver gets
+/// the result, or an error if the work panicked.
 pub fn spawn_low_priority<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// The etcd release that this server equals, on every surface that etcd has.
+/// The etcd release whose behaviour this server matches.
 pub const ETCD: &str = "3.7.5";
 /// The release after it. It has the same API and data, so a member differs only in the version that it reports.
 const ETCD_NEXT: &str = "3.8.0";
@@ -22,15 +22,15 @@ pub fn reported() -> &'static str {
     if REPORTS_NEXT.load(Relaxed) { ETCD_NEXT } else { ETCD }
 }
 
-/// Quorate's own.
+/// Quorate's own version.
 pub const QUORATE: &str = env!("CARGO_PKG_VERSION");
 
-/// The version of the stored data: the cluster's, once it has one (empty: not decided).
+/// Returns the storage version: the cluster's version, or [`STORAGE`] while that is empty.
 pub fn storage(cluster_version: &str) -> &str {
     if cluster_version.is_empty() { STORAGE } else { cluster_version }
 }
 
-/// The cluster's version as answers and metrics have it: without the patch.
+/// Strips the patch number from a version, as responses and metrics show it.
 pub fn major_minor(text: &str) -> String {
     text.rsplit_once('.').map_or(text, |(major_minor, _)| major_minor).to_owned()
 }

@@ -36,7 +36,7 @@ pub enum ConnectError {
     NoAddress,
 }
 
-/// Settings that every connection between members has.
+/// Turns off Nagle's algorithm, and makes TCP detect a dead peer. Does nothing for a Unix socket.
 pub fn settle(socket: &Socket) -> io::Result<()> {
     let Socket::Tcp(stream) = socket else { return Ok(()) };
     stream.set_nodelay(true)?;
@@ -45,7 +45,7 @@ pub fn settle(socket: &Socket) -> io::Result<()> {
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))
 }
 
-/// A connection to the first address that accepts one, and that address.
+/// Tries the addresses in order. Returns the first connection that opens, and its address.
 pub async fn connect(addresses: &[Address]) -> Result<(Socket, &Address), ConnectError> {
     let mut result = Err(ConnectError::NoAddress);
     for address in addresses {
@@ -60,13 +60,13 @@ pub async fn connect(addresses: &[Address]) -> Result<(Socket, &Address), Connec
     result
 }
 
-/// The same, encrypted where the address says so.
+/// Works like [`connect`], and adds TLS if the address's scheme asks for it.
 pub async fn open<'a>(addresses: &'a [Address], dialer: &TlsDialer) -> Result<(Stream, &'a Address), ConnectError> {
     let (socket, address) = connect(addresses).await?;
     Ok((protect(socket, address, dialer).await?, address))
 }
 
-/// A connection to a server that is no member of this cluster: over the proxy that the environment names.
+/// Connects to a server outside this cluster, through the proxy that the environment names, if any.
 pub async fn open_outside(address: &Address, dialer: &TlsDialer) -> Result<Stream, ConnectError> {
     if address.is_unix() {
         return open(std::slice::from_ref(address), dialer).await.map(|(stream, _)| stream);
@@ -92,7 +92,7 @@ async fn connect_to(address: &Address) -> io::Result<Socket> {
     quorate_dns::connect((address.host.as_str(), address.port)).await.map(Socket::Tcp)
 }
 
-/// Waits for a connection, and tells whether nobody listens: of a unix socket, the file may be gone with who did.
+/// Waits for a connection until the timeout. A missing Unix socket counts as refused, since a server removes its file.
 async fn reach<S>(address: &Address, connecting: impl Future<Output = io::Result<S>>) -> Result<S, ConnectError> {
     timeout(CONNECT_TIMEOUT, connecting).await.map_err(|_| timed_out())?.map_err(|error| match error.kind() {
         io::ErrorKind::ConnectionRefused => ConnectError::Refused,
@@ -101,7 +101,7 @@ async fn reach<S>(address: &Address, connecting: impl Future<Output = io::Result
     })
 }
 
-/// The name in an address that a certificate must be valid for, and that a request is addressed to.
+/// Returns the host name for the check of the server's certificate and for the `Host` header.
 pub fn host_name(address: &Address) -> &str {
     if !address.is_unix() {
         return &address.host;
@@ -114,7 +114,7 @@ fn timed_out() -> ConnectError {
     io::Error::from(io::ErrorKind::TimedOut).into()
 }
 
-/// Tells what TLS found wrong from what is wrong with the connection.
+/// Separates TLS errors from other I/O errors.
 pub fn classify(error: io::Error) -> ConnectError {
     match error.kind() {
         io::ErrorKind::InvalidData | io::ErrorKind::Other => ConnectError::Handshake(handshake_text(&error)),

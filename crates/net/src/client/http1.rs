@@ -10,10 +10,10 @@ use quorate_go_compat::urls::Address;
 use std::time::Duration;
 use thiserror::Error;
 
-/// Bytes of an answer at the most.
+/// Maximum size of a response body that [`exchange`] reads.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
-/// Why there is no answer.
+/// Why a request got no complete response.
 #[derive(Debug, Error)]
 pub enum FetchError {
     #[error("{0}")]
@@ -32,14 +32,14 @@ fn http_text(error: &hyper::Error) -> String {
     cause.map_or_else(|| error.to_string(), crate::tls::handshake_text)
 }
 
-/// An answer.
+/// A response with its whole body.
 pub struct Fetched {
     pub status: StatusCode,
     pub headers: HeaderMap,
     pub body: Bytes,
 }
 
-/// GETs a path of a member.
+/// Connects to a server and GETs `path`, which must be a valid URI path.
 pub async fn fetch(
     address: &Address,
     path: &str,
@@ -50,7 +50,7 @@ pub async fn fetch(
     ask(address, request, dialer, timeout).await
 }
 
-/// Sends a request whose URI is a path to a server.
+/// Connects to a server, sends a request whose URI is a path, and reads the whole response.
 pub async fn ask(
     address: &Address,
     mut request: Request<Full<Bytes>>,

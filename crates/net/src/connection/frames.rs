@@ -1,6 +1,6 @@
-//! HTTP/2 frames as they pass by, for [`super::guard`]: where each begins and what its head says.
+//! Finds the boundaries and headers of HTTP/2 frames in a byte stream, for [`super::guard`].
 //!
-//! Keeps nothing of a frame but what is left of it.
+//! It buffers no payload.
 
 /// Bytes of a frame's head.
 pub(super) const HEAD_BYTES: usize = 9;
@@ -47,7 +47,7 @@ impl Head {
     }
 }
 
-/// Follows frames that are sent: each head is told when it is complete.
+/// Tracks the outgoing frames, and reports each frame header as soon as it is complete.
 #[derive(Default)]
 pub(super) struct Follower {
     head: [u8; HEAD_BYTES],

@@ -1,12 +1,12 @@
-//! Between a client's socket and the HTTP/2 library: what the library does not judge, and what it judges too hard.
+//! A filter between a client's socket and the HTTP/2 library. It makes the library treat clients as gRPC-Go does.
 //!
 //! - A client that pings more often than it may is told GOAWAY, as by gRPC-Go: ENHANCE_YOUR_CALM, `too_many_pings`.
 //! - An invalid authority is replaced before the library refuses it ([`super::authority`]).
 //! - Small messages that come one behind the other on a stream are joined into one frame, and the connection's reader gives
 //!   way to theirs now and then: for the library, tens of thousands of small frames that wait are an attack.
 //!
-//! Bytes pass in place; only a HEADERS frame that arrives in pieces, and a frame's head that does, are held until they are
-//! complete. At most one frame of the size that the library accepts is held.
+//! Frames are edited in place. The filter buffers an incomplete frame header or HEADERS frame until the rest arrives,
+//! and never waits for a frame that is larger than the library accepts.
 
 use super::PREFACE;
 use super::authority::Authorities;

@@ -1,8 +1,8 @@
-//! A client that closed its sending side while it waits for an HTTP/1 answer.
+//! Lets an HTTP/1 client that has closed its sending side still receive its response.
 //!
-//! Most often it is gone altogether, and a call that waits for long, or a stream, must end with it; but a client may also
-//! have said all it had to say. So the end of the stream is told a little late while a request is being answered, and not before
-//! the client took what there is to write: hyper gives up the rest of an answer when it hears of the end.
+//! hyper abandons a response when it reads the end of the stream. That is right if the client is gone, but some clients
+//! only half-close after their request. So this module delays the end briefly while a response is due, and for as long
+//! as a write is blocked.
 
 use crate::grpc::body::ReplyBody;
 use http::Response;
@@ -22,18 +22,18 @@ const ANSWER_WAIT: Duration = Duration::from_millis(500);
 /// Pieces that are joined before they are sent, bytes.
 const JOINED_BYTES_MAX: usize = 2_048;
 
-/// What the service, the stream below hyper and the connection's task know of the request in hand.
+/// The state of the current request, which the service, the stream and the connection's task share.
 #[derive(Default)]
 pub(super) struct Exchange {
-    /// Whether an answer is awaited that has not begun, and may come to a client that sends nothing more.
+    /// Whether a response is due that a half-closed client should still receive.
     pub(super) is_awaited: AtomicBool,
-    /// Whether the client took less than there was to write.
+    /// Whether a write waits for the client to read.
     pub(super) is_write_blocked: AtomicBool,
-    /// An answer that is not hyper's to send, and whether the connection ends with it.
+    /// A response that is sent without hyper, and whether the connection closes after it.
     pub(super) lasting: Mutex<Option<(Response<ReplyBody>, bool)>>,
 }
 
-/// A stream whose end comes late while an answer is awaited.
+/// A stream that delays its end of file while a response is due.
 pub(super) struct HalfClose<S> {
     stream: S,
     exchange: Arc<Exchange>,

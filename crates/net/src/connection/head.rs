@@ -1,9 +1,9 @@
-//! The head of an answer over HTTP/1, where it is written here and not by hyper: the same bytes.
+//! Writes the head of an HTTP/1 response that bypasses hyper. The bytes equal those that hyper would write.
 
 use http::response::Parts;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// An answer's status and headers, as they are sent; further ones may follow.
+/// Returns the status line and the headers. The caller may add headers, and must add the final empty line.
 pub(super) fn begin_head(parts: &Parts) -> Vec<u8> {
     let mut head = Vec::with_capacity(512);
     let reason = parts.status.canonical_reason().unwrap_or("");
@@ -32,7 +32,7 @@ fn put_title_case(head: &mut Vec<u8>, name: &str) {
     }
 }
 
-/// Writes the time into heads, and its text once a second.
+/// Caches the text of the `Date` header for a second.
 #[derive(Default)]
 pub(super) struct Clock {
     second: u64,

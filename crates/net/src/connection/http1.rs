@@ -1,9 +1,8 @@
-//! An HTTP/1 connection: hyper's, but for answers that come in pieces over a long time, and for another protocol.
+//! Serves an HTTP/1 connection with hyper, and takes it from hyper for long-lived responses and protocol upgrades.
 //!
-//! While such an answer waits for its next piece, the connection is taken from hyper, with whose buffers each of many
-//! thousand waiting clients would cost 30 KB, and is written here ([`Lasting`]). Invariant: hyper has nothing left to write
-//! when it is taken from it, and goes on with the next request where the answer ended. Where the answer says that another
-//! protocol follows, hyper is done.
+//! hyper's buffers would cost 30 KB for each of many thousand waiting watchers, so [`Lasting`] writes such responses.
+//! Afterwards hyper continues with the next request. Invariant: hyper has no unwritten bytes when it loses the
+//! connection.
 
 use super::half_close::{Exchange, HalfClose};
 use super::head::begin_head;
@@ -34,8 +33,8 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::task::coop::unconstrained;
 
-/// Serves a connection until it ends, or until the request in hand is answered after `shutdown` turned true. Requests that
-/// came whole go to `answer_whole`, if there is one. What waits for the client is counted for `connection`.
+/// Serves a connection until it closes, or until the current request is answered after `shutdown` turned true. Simple
+/// v2 requests go to `answer_whole`, if it is set. Unsent bytes count against the limits of `connection`.
 pub(super) async fn serve<S, A, F>(
     mut stream: Rewound<S>,
     answer: A,

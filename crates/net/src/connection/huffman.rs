@@ -26,7 +26,7 @@ static BYTES_BY_LENGTH: LazyLock<[Vec<u8>; LENGTH_MAX + 1]> = LazyLock::new(|| {
     })
 });
 
-/// The text of a coded string; `None` if it is malformed.
+/// Decodes a string. Returns `None` if it is malformed.
 pub(super) fn decode(coded: &[u8]) -> Option<Vec<u8>> {
     let bytes_by_length = &*BYTES_BY_LENGTH;
     let mut text = Vec::new();
@@ -48,7 +48,7 @@ pub(super) fn decode(coded: &[u8]) -> Option<Vec<u8>> {
     is_padding.then_some(text)
 }
 
-/// The code of so many zeros as digits. No text of that length has a shorter one.
+/// Encodes a string of `count` times the digit 0. No string of that length has a shorter code.
 pub(super) fn zeros(count: usize) -> Vec<u8> {
     let bits = count * usize::from(LENGTHS[usize::from(b'0')]);
     let mut coded = vec![0; bits.div_ceil(8)];

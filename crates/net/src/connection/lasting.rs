@@ -1,6 +1,6 @@
-//! An answer over HTTP/1 that comes in pieces, for as long as there are any: a watch.
+//! Writes a long-lived HTTP/1 response, such as a watch, in chunked encoding.
 //!
-//! Owns its bytes on the wire: the head, and each piece as a chunk. Invariant: between two pieces it holds no buffer.
+//! Invariant: no write buffer is held while the response waits for its next chunk.
 
 use super::Rewound;
 use super::head::{Clock, begin_head};
@@ -22,7 +22,7 @@ const AHEAD_BYTES_MAX: usize = 8 << 10;
 /// Read at once, bytes.
 const LOOK_BYTES: usize = 512;
 
-/// An answer, and the connection that it goes to.
+/// A long-lived response and its connection.
 pub(super) struct Lasting<S> {
     stream: Rewound<S>,
     /// What the client said beyond its request.
@@ -40,16 +40,17 @@ pub(super) struct Lasting<S> {
     is_broken_off: bool,
 }
 
-/// What becomes of the connection.
+/// The state of the connection after the response.
 pub(super) enum Ended<S> {
     /// The next request may come.
     KeepsAlive(Rewound<S>),
-    /// It is over.
+    /// The connection is closed or must be dropped.
     Closed,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Lasting<S> {
-    /// `ahead`: what was read behind the request. `closes`: whether the client wants the connection to end with the answer.
+    /// Prepares the response. `ahead` holds the bytes that were read after the request. `closes` says whether the
+    /// client asked to close the connection afterwards.
     pub(super) fn new(
         stream: Rewound<S>,
         ahead: Bytes,
@@ -71,7 +72,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Lasting<S> {
         Self { stream, ahead, body, closes, waiting, connection, held: None, is_whole: false, is_broken_off: false }
     }
 
-    /// Sends the answer to its end, or until the client goes, or it breaks off.
+    /// Sends the response until it ends or fails, or until the client disconnects.
     pub(super) async fn send(mut self) -> io::Result<Ended<S>> {
         if poll_fn(|cx| self.poll_send(cx)).await? == Client::Gone {
             return Ok(Ended::Closed);

@@ -1,7 +1,7 @@
-//! What a client sends with its request: read by whoever answers, and to its end when nobody wants it any more.
+//! The body of a plain HTTP request. If the handler does not read all of it, the rest is drained, as Go's server does.
 //!
-//! Invariant: what is not wanted is read all the same, beside the answer, as by Go. Otherwise the connection (over HTTP/2 the
-//! stream) would be closed on a client that is still writing, which then may never see its answer.
+//! Otherwise the server would close the connection (in HTTP/2, the stream) while the client is still writing, and the
+//! client might never see the response.
 
 use bytes::Bytes;
 use http::header::EXPECT;
@@ -15,26 +15,26 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-/// Bytes that are read for nothing at the most: the largest form that etcd takes.
+/// The most bytes that are drained. This is the size of the largest form that etcd accepts.
 const BYTES_MAX: usize = 10 << 20;
-/// How long they are waited for.
+/// The longest time that draining may take.
 const TIME_MAX: Duration = Duration::from_secs(5);
 
-/// A request's body; what is left of it is read when it is dropped.
+/// A request's body. Dropping it drains the unread rest in the background.
 pub enum Sent {
-    /// All of it is here, and was not taken yet.
+    /// The whole body is in memory.
     Whole(Bytes),
-    /// It comes by the connection.
+    /// The body is still arriving.
     Arriving {
-        /// `None` behind its drop alone.
+        /// It is `None` only during the drop.
         body: Option<Incoming>,
-        /// Whether the client sends the rest without being asked to.
+        /// Whether the client sends the body without waiting for `100 Continue`.
         comes: bool,
     },
 }
 
 impl Sent {
-    /// The body of a request that is still to be read from its connection.
+    /// Wraps the body of a request that hyper has parsed.
     pub fn arriving(request: Request<Incoming>) -> Request<Self> {
         let comes = request.version() == Version::HTTP_2 || !request.headers().contains_key(EXPECT);
         request.map(|body| match body.is_end_stream() {

@@ -1,12 +1,12 @@
-//! How the task of an HTTP/1 connection learns that the server stops.
+//! Tells the task of an HTTP/1 connection that the server stops.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::sync::watch;
 use tokio::task::coop::Unconstrained;
 
-/// The server's stop, for a connection's task: who waits for it is looked at again only when something changed, since a request
-/// polls this several times.
+/// The stop signal, made cheap to poll: each request polls it several times, so the future is polled only after a
+/// change.
 pub(super) struct Stop<'a, F> {
     changes: &'a watch::Receiver<bool>,
     /// Not bound by the task's budget: once that is used up, nothing would wake the task when the stop comes.
@@ -15,12 +15,12 @@ pub(super) struct Stop<'a, F> {
 }
 
 impl<'a, F: Future> Stop<'a, F> {
-    /// `coming` waits for what `changes` tells of.
+    /// Wraps `coming`, a future that waits on the same channel as `changes`.
     pub(super) fn new(changes: &'a watch::Receiver<bool>, coming: Pin<&'a mut Unconstrained<F>>) -> Self {
         Self { changes, coming, is_awaited: false }
     }
 
-    /// Not to be asked again once it has come.
+    /// Returns `Ready` once the server stops. It must not be called again after that.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.is_awaited && !self.changes.has_changed().unwrap_or(true) {
             return Poll::Pending;

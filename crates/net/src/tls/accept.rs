@@ -1,4 +1,4 @@
-//! The listening side: from a TCP connection to one that may be served.
+//! The server's side of TLS: performs the handshake, and checks the client's certificate.
 
 use super::certificate::CertificateNames;
 use super::chain::Shown;
@@ -31,7 +31,7 @@ const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a self-made certificate's age is looked at.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Which kind of listener.
+/// The kind of port that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Endpoint {
     Client,
@@ -63,23 +63,23 @@ impl Endpoint {
     }
 }
 
-/// What a listener asks of its connections.
+/// Whether a listener requires TLS.
 #[derive(Clone)]
 pub enum Security {
-    /// Nothing.
+    /// Plaintext only.
     Plain,
-    /// TLS.
+    /// TLS only.
     Tls(Arc<TlsAcceptor>),
-    /// The same address was given with http and with https: the first byte tells.
+    /// Both, because the address was given with http and with https. A connection's first byte decides.
     Either(Arc<TlsAcceptor>),
 }
 
-/// A connection that was let in.
+/// A connection that has passed all checks of its listener.
 pub struct Accepted {
     pub stream: Stream,
-    /// The common name of a certificate that was asked for by `--client-cert-auth` and verified.
+    /// The common name of the client's verified certificate. It is set only with `--client-cert-auth`.
     pub common_name: Option<Arc<str>>,
-    /// Where it comes from.
+    /// The client's address.
     pub remote: Remote,
 }
 
@@ -89,7 +89,7 @@ impl Accepted {
     }
 }
 
-/// All that handshakes of one kind of listener need.
+/// Performs the TLS handshakes for one kind of listener, with certificates that follow their files.
 pub struct TlsAcceptor {
     sources: Sources<Made>,
     has_names: bool,
@@ -136,7 +136,7 @@ struct Made {
 }
 
 impl TlsAcceptor {
-    /// Reads everything; makes the certificate if the server makes its own.
+    /// Reads the TLS files. Generates the certificate first if the settings ask for that.
     pub fn new(endpoint: Endpoint, settings: &TlsSettings) -> Result<Self, TlsError> {
         if let Some(own) = &settings.generated {
             generated::ensure(own, SystemTime::now())?;
@@ -162,7 +162,7 @@ impl TlsAcceptor {
         })
     }
 
-    /// When the server's certificate ends, seconds since 1970.
+    /// Returns when the server's certificate expires, in seconds since 1970.
     pub fn not_after(&self) -> i64 {
         self.sources.config().not_after
     }
@@ -193,7 +193,8 @@ impl TlsAcceptor {
         made.authorities.as_ref().is_some_and(|authorities| are_related(&authorities.signers, others))
     }
 
-    /// Shakes hands. Whoever is not let in is written into the log, and its connection closed.
+    /// Performs the handshake and checks the client. On failure it logs the reason, closes the connection and returns
+    /// `None`.
     pub async fn accept(&self, socket: Socket, remote: Remote) -> Option<Accepted> {
         let cut = |reason: &str| Rejected { reason: reason.to_owned(), ..Rejected::default() };
         let rejected = match self.handshakes.run(self.handshake(socket, remote)).await {
@@ -300,7 +301,7 @@ fn make(
 }
 
 impl Security {
-    /// Does what the listener asks for; `None`: the connection was not let in, and the log says why.
+    /// Performs the TLS handshake if the listener needs one. Returns `None` if the connection was rejected.
     pub async fn accept(&self, socket: Socket, remote: Remote) -> Option<Accepted> {
         match self {
             Self::Plain => Some(Accepted::plain(socket, remote)),
@@ -309,7 +310,7 @@ impl Security {
         }
     }
 
-    /// Whether letting a connection in takes time that the other side may draw out.
+    /// Returns whether the listener has no TLS, so that [`Self::accept`] never waits for the client.
     pub fn is_plain(&self) -> bool {
         matches!(self, Self::Plain)
     }

@@ -1,4 +1,4 @@
-//! What a certificate says: whose it is, which names it is valid for, and its serial number.
+//! Reads a certificate's names, serial number and validity, and matches host names by Go's rules.
 
 use rustls::pki_types::CertificateDer;
 use std::net::IpAddr;
@@ -9,19 +9,19 @@ use x509_parser::prelude::{AttributeTypeAndValue, FromDer, GeneralName, X509Cert
 /// The parts of a certificate that decide who may connect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CertificateNames {
-    /// Empty when there is none.
+    /// The subject's common name, or an empty string.
     pub common_name: String,
     pub dns_names: Vec<String>,
     pub ip_addresses: Vec<IpAddr>,
-    /// Big-endian, without leading zeros.
+    /// The serial number, big-endian and without leading zeros.
     pub serial: Vec<u8>,
     pub not_before: i64,
-    /// Seconds since 1970.
+    /// The end of the validity, in seconds since 1970.
     pub not_after: i64,
 }
 
 impl CertificateNames {
-    /// Takes a certificate apart; `None` when it is none.
+    /// Parses a certificate. Returns `None` if it is malformed.
     pub fn read(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         let validity = parsed.validity();
@@ -45,18 +45,18 @@ impl CertificateNames {
         Some(names)
     }
 
-    /// Whether it is valid at a time.
+    /// Returns whether `now` lies within the certificate's validity.
     pub fn is_valid_at(&self, now: SystemTime) -> bool {
         let now = now.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_secs();
         i64::try_from(now).is_ok_and(|now| (self.not_before..=self.not_after).contains(&now))
     }
 
-    /// Whether it is valid for a host name or an address, by Go's rules; its words if not.
+    /// Checks that the certificate is valid for a host name or IP address. The rules and the error text are Go's.
     pub fn verify_hostname(&self, host: &str) -> Result<(), String> {
         self.check_host(host).map_err(|valid| name_text(host, &valid))
     }
 
-    /// The same. The error has the names of the host's kind for which it is valid.
+    /// Works like [`Self::verify_hostname`], but the error lists the certificate's DNS names or IP addresses.
     pub(super) fn check_host(&self, host: &str) -> Result<(), Vec<String>> {
         match address_in(host) {
             Some(address) if self.ip_addresses.contains(&address) => Ok(()),
@@ -86,7 +86,7 @@ fn address_in(host: &str) -> Option<IpAddr> {
     bare.parse().ok().map(|address: IpAddr| address.to_canonical())
 }
 
-/// Go's words for a certificate that is valid for other names than a host's.
+/// Returns Go's error text for a certificate that is valid for `valid`, but not for `host`.
 pub(super) fn name_text(host: &str, valid: &[String]) -> String {
     match (valid, address_in(host)) {
         ([], Some(_)) => format!("x509: cannot validate certificate for {host} because it doesn't contain any IP SANs"),

@@ -1,5 +1,5 @@
-//! Whether a chain of certificates leads to a trusted authority. webpki decides, with Go's rule for key usages, on the copies that
-//! [`super::relaxed`] makes. It takes a root for a name and a key, and reads no key usage, so those checks of Go's are made here.
+//! Verifies that a certificate chain leads to a trusted authority, by Go's rules. webpki does most of the work, on the
+//! copies that [`super::relaxed`] makes. It ignores key usages and most fields of a root, so this module checks those.
 
 use super::files::Authorities;
 use super::relaxed::{Change, Place, relax};
@@ -75,7 +75,7 @@ pub(super) fn verify(
     })
 }
 
-/// Checks a certificate that lies in the file of authorities, and is shown itself.
+/// Checks the validity and usage of a certificate that is trusted directly, and so needs no chain.
 pub(super) fn verify_trusted(
     certificate: &CertificateDer<'_>,
     now: UnixTime,

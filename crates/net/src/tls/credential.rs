@@ -19,7 +19,7 @@ impl Credential {
         Some(Self { leaf: leaf.clone(), intermediates: intermediates.to_vec() })
     }
 
-    /// Returns whether a server at `host` could show it.
+    /// Returns whether the certificate's names, validity and usage fit a server at `host`.
     pub fn serves(&self, host: &str) -> bool {
         CertificateNames::read(&self.leaf).is_some_and(|names| names.check_host(host).is_ok())
             && chain::verify_trusted(&self.leaf, UnixTime::now(), Shown::ByServer).is_ok()

@@ -1,4 +1,4 @@
-//! The connecting side: TLS with the own certificate, if there is one, and the checks of the other's.
+//! The client's side of TLS: presents this side's certificate, if it has one, and verifies the server's.
 
 use super::certificate::CertificateNames;
 use super::credential::Credential;
@@ -20,16 +20,16 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime};
 use tokio_rustls::{TlsConnector, TlsStream};
 
-/// What is spoken over a connection, as both sides agree on it while hands are shaken.
+/// The application protocol that the handshake negotiates (ALPN).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
-    /// HTTP/1.1 and what a connection is upgraded to: nothing is agreed on.
+    /// HTTP/1.1, including upgrades. No protocol is announced.
     Http1,
-    /// HTTP/2, on which servers of gRPC insist.
+    /// HTTP/2, which gRPC servers require.
     Http2,
 }
 
-/// Connects with TLS.
+/// Performs the TLS handshakes of outgoing connections, with certificates that follow their files.
 pub struct TlsDialer {
     settings: TlsSettings,
     protocol: Protocol,
@@ -37,8 +37,7 @@ pub struct TlsDialer {
 }
 
 impl TlsDialer {
-    /// Reads everything that is given. Without a certificate and without an authority, members are judged by the
-    /// authorities of the system, which are read when the first https URL is connected to.
+    /// Reads the configured files. If there are none, the system's authorities are read at the first TLS connection.
     pub fn new(settings: &TlsSettings, protocol: Protocol) -> Result<Self, TlsError> {
         let dialer = Self { settings: settings.clone(), protocol, made: OnceLock::new() };
         if !settings.is_empty() || settings.trusted_ca_file.is_some() {
@@ -51,7 +50,7 @@ impl TlsDialer {
         self.made.get_or_init(|| load(&self.settings, self.protocol)).as_ref()
     }
 
-    /// Shakes hands with who listens at `host`. [`super::handshake_text`] has words for the error.
+    /// Performs the handshake with the server `host`. [`super::handshake_text`] formats the error.
     pub async fn connect(&self, socket: Socket, host: &str) -> io::Result<Stream> {
         let host = self.settings.server_name.as_deref().unwrap_or(host);
         let name = ServerName::try_from(host.to_owned())
@@ -67,8 +66,8 @@ impl TlsDialer {
         Credential::of_chain(&Option::as_ref(&self.made().ok()?.own())?.cert)
     }
 
-    /// Whether the certificate of who was connected to is on the list of revocations. A listener turns away who shows such a one;
-    /// who connects has to ask before it does more than send.
+    /// Returns whether the server's certificate is revoked. [`Self::connect`] does not check this, so a caller must ask
+    /// before it trusts data from the server.
     pub fn is_revoked(&self, stream: &Stream) -> bool {
         let (Stream::Tls(stream), Ok(made)) = (stream, self.made()) else { return false };
         let revoked = made.revoked();

@@ -1,5 +1,4 @@
-//! Handshakes that failed, in Go's words, since operators search their logs for those; and not more lines than a log
-//! bears.
+//! Logs failed handshakes at a limited rate. The texts are Go's, because operators search their logs for those.
 
 use super::certificate::{CertificateNames, name_text};
 use crate::socket::Remote;
@@ -13,15 +12,15 @@ use std::time::{Duration, Instant};
 /// Lines about failed handshakes in a second at the most, for one kind of listener.
 const LINES_PER_SECOND_MAX: u32 = 10;
 
-/// A connection that was not let in.
+/// A rejected connection.
 #[derive(Debug, Default)]
 pub(super) struct Rejected {
     /// The name that the client asked for.
     pub server_name: String,
-    /// What it showed.
+    /// The certificate that the client presented.
     pub certificate: Option<CertificateNames>,
     pub reason: String,
-    /// The client only went away: nothing that anybody wants to read about.
+    /// Whether the client merely disconnected. That is logged only at the debug level.
     pub is_end: bool,
 }
 
@@ -36,7 +35,7 @@ impl Rejected {
     }
 }
 
-/// Why a handshake failed, as Go says it.
+/// Returns Go's text for the error of a handshake.
 pub fn handshake_text(error: &io::Error) -> String {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
         Some(error) => tls_text(error),
@@ -92,7 +91,7 @@ fn certificate_text(error: &CertificateError) -> String {
     format!("tls: failed to verify certificate: {reason}")
 }
 
-/// Writes failures into the log, so many a second at the most.
+/// Logs at most [`LINES_PER_SECOND_MAX`] failures per second.
 #[derive(Debug)]
 pub(super) struct FailureLog {
     /// Begins every line.

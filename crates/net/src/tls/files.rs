@@ -1,4 +1,4 @@
-//! Reading certificates, keys, authorities and revocations from files. Every error names its file.
+//! Reads certificates, keys, authorities and revocation lists from files. Every error names its file.
 
 use super::relaxed::{Place, relax};
 use quorate_go_compat::io_text;
@@ -15,7 +15,7 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer};
 /// Files longer than this are refused, bytes.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
-/// Why there is no TLS: a file or a setting, in words.
+/// An error in a TLS file or setting.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{place}{text}")]
 pub struct TlsError {
@@ -57,7 +57,7 @@ fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>,
         .map_err(|error| TlsError::of_file(path, format!("is no PEM: a section is cut off or has headers ({error})")))
 }
 
-/// A certificate with its chain and its key, which belong together.
+/// Reads a certificate chain and its private key, and checks that they match.
 pub(super) fn key_pair(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKey>, TlsError> {
     let (certificate_bytes, key_bytes) = (read(certificate)?, read(key)?);
     let chain = certificates(certificate, &certificate_bytes)?;
@@ -99,17 +99,17 @@ pub(super) fn key_pair(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKe
     }
 }
 
-/// Who is trusted to sign certificates.
+/// The trusted certificate authorities.
 #[derive(Clone, Debug)]
 pub struct Authorities {
     pub roots: Arc<RootCertStore>,
-    /// The same, byte for byte: a certificate that is itself among them is trusted as it is.
+    /// The certificates in the file of authorities. If a peer presents one of these itself, it needs no chain.
     pub certificates: HashSet<CertificateDer<'static>>,
     /// The certificate of each root, in their order. A root itself has only a name, a key and name constraints.
     pub(super) signers: Arc<[CertificateDer<'static>]>,
 }
 
-/// The authorities of a file, or the system's.
+/// Reads the authorities from a file, or takes the system's if `path` is `None`.
 pub(super) fn authorities(path: Option<&Path>) -> Result<Authorities, TlsError> {
     let Some(path) = path else {
         let mut roots = RootCertStore::empty();
@@ -134,7 +134,8 @@ impl Authorities {
         Ok(Self { roots: Arc::new(roots), certificates: list.iter().cloned().collect(), signers: list.into() })
     }
 
-    /// Reads them as etcdctl does: every section counts as a certificate, and a file without any trusts no server.
+    /// Reads the authorities as etcdctl does: every PEM section counts as a certificate, and an empty file trusts no
+    /// server.
     pub fn of_tool(path: Option<&Path>) -> Result<Self, TlsError> {
         let Some(path) = path else { return authorities(None) };
         let list = sections(&read(path)?).into_iter().map(|(_, content)| content.into()).collect();
@@ -145,7 +146,7 @@ impl Authorities {
 /// Serial numbers of a revocation list, as big-endian bytes without leading zeros.
 pub(super) type RevokedSerials = HashSet<Vec<u8>>;
 
-/// Leading zeros are no part of a serial number.
+/// Strips the leading zeros from a serial number.
 pub(super) fn serial_bytes(serial: &[u8]) -> &[u8] {
     &serial[serial.iter().take_while(|&&byte| byte == 0).count()..]
 }

@@ -1,5 +1,5 @@
-//! Certificates that a server makes for itself (`--auto-tls`, `--peer-auto-tls`): kept in its data folder, used again at
-//! the next start, renewed when they are about to expire.
+//! Generates the self-signed certificates of `--auto-tls` and `--peer-auto-tls`. They are kept in the data folder, and
+//! renewed shortly before they expire.
 
 use super::certificate::CertificateNames;
 use super::files::TlsError;

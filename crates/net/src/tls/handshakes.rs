@@ -1,6 +1,7 @@
-//! The handshakes that are in progress, of TLS or of members: so many at the most, and for a newcomer the oldest makes room.
+//! Limits the number and the duration of handshakes in progress, both of TLS and between members.
 //!
-//! So whoever opens connections and says nothing takes the place of others that say nothing, not of a client that is quick.
+//! At the limit, a new handshake cancels the oldest. So silent connections displace each other, and a quick client gets
+//! through.
 
 use parking_lot::Mutex;
 use rustix::process::{Resource, getrlimit};
@@ -14,21 +15,21 @@ const HANDSHAKES_MAX: u64 = 1024;
 /// A handshake takes no longer than this, as in etcd.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Handshakes in progress where so many files may be open: a quarter of them at the most.
+/// Returns the limit on concurrent handshakes for a process that may open `files` files.
 pub fn handshakes_max(files: u64) -> u64 {
     HANDSHAKES_MAX.min(files / 4)
 }
 
-/// Why a handshake did not come to its end.
+/// Why a handshake was cancelled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cut {
-    /// It took too long.
+    /// The handshake timed out.
     TooSlow,
-    /// Too many began after it.
+    /// Newer handshakes needed its place.
     Crowded,
 }
 
-/// All that are in progress.
+/// The handshakes in progress.
 #[derive(Debug)]
 pub struct Handshakes {
     max: usize,
@@ -44,7 +45,7 @@ struct InProgress {
 }
 
 impl Handshakes {
-    /// As many as the files that this process may open allow.
+    /// Derives the limit from the number of files that this process may open.
     pub fn of_process() -> Self {
         let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         let max = usize::try_from(handshakes_max(files)).expect("bounded");

@@ -1,8 +1,6 @@
-//! TLS for clients and members: certificates in files that may change, who may connect, and handshakes that starve
-//! nobody.
+//! TLS for clients and members: reloads certificates, verifies the other side, and bounds handshakes.
 //!
-//! Knows nothing of what is served over a connection. The invariant: whoever is handed a [`Stream`] that came through
-//! [`Security`] has passed every check that the settings ask for.
+//! Invariant: a [`Stream`] that [`Security`] returns has passed every check that the settings require.
 
 mod accept;
 mod certificate;

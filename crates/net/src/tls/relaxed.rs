@@ -1,5 +1,5 @@
-//! A certificate as webpki can take it. webpki follows the rules of the public web, and Go takes more: a leaf that says `CA:TRUE`,
-//! a leaf of version 1, and policies that are marked critical.
+//! Makes a copy of a certificate that Go accepts but webpki would refuse: a leaf with `CA:TRUE`, a leaf of version 1,
+//! or a certificate whose policies are marked critical.
 //!
 //! The copy differs from the certificate in these marks only. Its signature is that of the original, and [`super::chain`] checks it
 //! against the original's bytes.

@@ -1,7 +1,7 @@
-//! What was made of files, made anew when they change.
+//! Reloads a value when the files from which it was built change.
 //!
-//! Looked at when it is used, at most every [`CHECK_INTERVAL`]: one `stat` per file, no watcher and no thread. The
-//! invariant: what was good stays in use until something good replaces it.
+//! Each use checks the files with `stat`, at most once per [`CHECK_INTERVAL`], so no watcher thread is needed.
+//! Invariant: the last good value stays in use until a reload succeeds.
 
 use super::files::TlsError;
 use parking_lot::Mutex;
@@ -44,7 +44,7 @@ fn are_settled(stamps: &[Option<Stamp>]) -> bool {
 
 type Load<T> = Box<dyn Fn() -> Result<T, TlsError> + Send + Sync>;
 
-/// A value that is made of files.
+/// A value that follows its files.
 pub(super) struct Reloading<T> {
     files: Vec<PathBuf>,
     load: Load<T>,
@@ -73,7 +73,7 @@ impl<T> Reloading<T> {
         Ok(Self { files, load: Box::new(load), state: Mutex::new(state) })
     }
 
-    /// The value of the newest files that make one.
+    /// Returns the value, after a reload if the files have changed.
     pub(super) fn current(&self, now: Instant) -> Arc<T> {
         let mut state = self.state.lock();
         if now.saturating_duration_since(state.checked) < CHECK_INTERVAL {

@@ -1,18 +1,18 @@
-//! Whether a member's certificate belongs to the address that it connects from: etcd's check of the alternative names.
+//! Checks that a peer's certificate names the address from which the peer connects, as etcd does.
 
 use super::certificate::CertificateNames;
 use crate::socket::Remote;
 use std::net::IpAddr;
 
-/// Names and addresses, as the system's resolver knows them.
+/// The DNS lookups that the check needs.
 pub(super) trait Resolver {
-    /// Names of an address.
+    /// Returns the names of an address, by a reverse lookup.
     async fn names_of(&self, address: IpAddr) -> Vec<String>;
-    /// Addresses of a name; the error is in words.
+    /// Returns the addresses of a name.
     async fn addresses_of(&self, name: &str) -> Result<Vec<IpAddr>, String>;
 }
 
-/// The system's.
+/// The operating system's resolver.
 pub(super) struct SystemResolver;
 
 impl Resolver for SystemResolver {
@@ -33,8 +33,8 @@ impl Resolver for SystemResolver {
     }
 }
 
-/// Whether one of the certificate's alternative names leads to the address; etcd's words if not. A certificate without
-/// such names may come from anywhere.
+/// Checks that one of the certificate's alternative names matches `remote`. The error text is etcd's. A certificate
+/// without alternative names passes.
 pub(super) async fn check(names: &CertificateNames, remote: Remote, resolver: &impl Resolver) -> Result<(), String> {
     if names.ip_addresses.is_empty() && names.dns_names.is_empty() {
         return Ok(());

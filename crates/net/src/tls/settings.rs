@@ -1,4 +1,4 @@
-//! What is asked of one side's TLS: files, checks, versions.
+//! The TLS settings of one port or client: files, checks and protocol versions.
 
 use super::files::TlsError;
 use std::fmt;
@@ -7,33 +7,33 @@ use std::path::PathBuf;
 /// Settings of the listeners for clients, or of the listeners for members and the connections to them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsSettings {
-    /// Certificate shown by the listener, and to members unless there is an own one for that.
+    /// The listener's certificate. Outgoing connections present it too, unless `client_cert_file` is set.
     pub cert_file: Option<PathBuf>,
-    /// Its key.
+    /// The private key for `cert_file`.
     pub key_file: Option<PathBuf>,
-    /// Certificate shown when this side connects.
+    /// The certificate that outgoing connections present.
     pub client_cert_file: Option<PathBuf>,
-    /// Its key.
+    /// The private key for `client_cert_file`.
     pub client_key_file: Option<PathBuf>,
-    /// Whoever connects must show a certificate, and its common name may be a user's.
+    /// Whether clients must present a certificate. Its common name may then serve as a user name.
     pub client_cert_auth: bool,
-    /// Authorities of the others' certificates; naming one demands a certificate as well. None: the system's.
+    /// The trusted authorities, or `None` for the system's. If it is set, clients must present a certificate.
     pub trusted_ca_file: Option<PathBuf>,
-    /// Serial numbers that are not let in.
+    /// The certificate revocation list.
     pub crl_file: Option<PathBuf>,
-    /// One of these is the common name of who may connect; empty: anybody.
+    /// The other side's certificate must have one of these common names. An empty list allows all.
     pub allowed_common_names: Vec<String>,
-    /// The certificate of who may connect is valid for one of these; empty: anybody.
+    /// The other side's certificate must be valid for one of these hosts. An empty list allows all.
     pub allowed_hostnames: Vec<String>,
-    /// Names in a certificate need not lead to the address that it comes from.
+    /// Whether to skip the check that a peer's certificate names the address from which it connects.
     pub skip_client_san_verification: bool,
-    /// The certificate of who is connected to must be valid for this name; none: for the one in the address.
+    /// The name that a server's certificate must have, or `None` for the host in the address.
     pub server_name: Option<String>,
-    /// Whoever is connected to is trusted, whatever its certificate says.
+    /// Whether outgoing connections skip the verification of the server's certificate.
     pub trusts_everybody: bool,
     /// A certificate that the server makes for itself instead of one in files.
     pub generated: Option<GeneratedCertificate>,
-    /// Go's names of the cipher suites to offer for TLS 1.2; empty: all that there are.
+    /// Go's names of the cipher suites to offer for TLS 1.2. An empty list offers all supported suites.
     pub cipher_suites: Vec<String>,
     /// Oldest version.
     pub version_min: TlsVersion,
@@ -41,14 +41,14 @@ pub struct TlsSettings {
     pub version_max: Option<TlsVersion>,
 }
 
-/// Where a self-made certificate is kept and what it says.
+/// The location and contents of a self-signed certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GeneratedCertificate {
     /// Holds `cert.pem` and `key.pem`.
     pub folder: PathBuf,
-    /// Names and addresses it is valid for.
+    /// The host names and IP addresses for which the certificate is valid.
     pub hosts: Vec<String>,
-    /// How long it is valid, years of 365 days.
+    /// The validity, in years of 365 days.
     pub validity_years: u64,
 }
 
@@ -63,7 +63,7 @@ pub enum TlsVersion {
 }
 
 impl TlsVersion {
-    /// Reads a flag; `None` if it is empty.
+    /// Parses a flag's value. Returns `None` if it is empty.
     pub fn parse(text: &str) -> Result<Option<Self>, String> {
         match text {
             "" => Ok(None),
@@ -75,7 +75,7 @@ impl TlsVersion {
 }
 
 impl GeneratedCertificate {
-    /// The certificate and its key.
+    /// Returns the paths of the certificate and its key.
     pub fn files(&self) -> (PathBuf, PathBuf) {
         (self.folder.join("cert.pem"), self.folder.join("key.pem"))
     }
@@ -86,7 +86,7 @@ fn text(path: &Option<PathBuf>) -> String {
 }
 
 impl TlsSettings {
-    /// Versions and cipher suites from the texts of their flags, with etcd's words for wrong ones. An empty text sets no limit.
+    /// Parses the flags for versions and cipher suites. An empty text sets no limit. The error texts are etcd's.
     pub fn of_protocol(min: &str, max: &str, suites: &str) -> Result<Self, String> {
         let (version_min, version_max) = (TlsVersion::parse(min)?.unwrap_or_default(), TlsVersion::parse(max)?);
         if version_max.is_some_and(|version_max| version_min > version_max) {
@@ -99,12 +99,12 @@ impl TlsSettings {
         Ok(Self { cipher_suites, version_min, version_max, ..Self::default() })
     }
 
-    /// Neither certificate nor key is given, in etcd's sense: one alone is an error.
+    /// Returns whether the settings have neither a certificate nor a key.
     pub fn is_empty(&self) -> bool {
         self.cert_file.is_none() && self.key_file.is_none() && self.generated.is_none()
     }
 
-    /// The certificate of the listener and its key.
+    /// Returns the paths of the listener's certificate and key. Fails unless both are set.
     pub fn server_files(&self) -> Result<(PathBuf, PathBuf), TlsError> {
         if let Some(generated) = &self.generated {
             return Ok(generated.files());
@@ -119,8 +119,8 @@ impl TlsSettings {
         }
     }
 
-    /// The certificate that is shown when this side connects, and its key: an own one, or the listener's; none when there
-    /// is no certificate at all.
+    /// Returns the paths of the certificate and key for outgoing connections, which default to the listener's. Returns
+    /// `None` if the listener has no certificate.
     pub fn client_files(&self) -> Result<Option<(PathBuf, PathBuf)>, TlsError> {
         if self.is_empty() {
             return Ok(None);
@@ -138,7 +138,7 @@ impl TlsSettings {
         }
     }
 
-    /// Whether somebody set who is trusted when this side connects.
+    /// Returns whether TLS is configured, and outgoing connections verify the server's certificate.
     pub fn verifies_others(&self) -> bool {
         let has_rules = !self.is_empty() || self.trusted_ca_file.is_some();
         has_rules && self.generated.is_none() && !self.trusts_everybody

@@ -10,7 +10,7 @@ use rustls::sign::CertifiedKey;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The own certificate with its key, if there is one.
+/// This side's certificate and key, if it has any.
 pub(super) type Own = Option<Arc<CertifiedKey>>;
 
 type Build<C> = Box<dyn Fn(Own, Option<Authorities>) -> Result<C, TlsError> + Send + Sync>;
@@ -32,7 +32,7 @@ struct Built<C> {
 }
 
 impl<C> Sources<C> {
-    /// Reads the other files. `verifies`: whether the other side's certificate is checked against authorities.
+    /// Reads the authorities and the revocations. The authorities are skipped unless `verifies` is set.
     pub(super) fn new(
         settings: &TlsSettings,
         own: Reloading<Own>,

@@ -1,4 +1,4 @@
-//! A connection, encrypted or not: an enumeration, so that plain connections pay no more than a branch.
+//! A connection with or without TLS. It is an enum, so that a plaintext connection pays only for a branch.
 
 use super::credential::Credential;
 use crate::socket::{Socket, stream_of_variants};
@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
-/// What is read from and written to. An encrypted one holds back what it was given until it is flushed.
+/// A connection's byte stream. With TLS, written bytes may stay in a buffer until the stream is flushed.
 #[derive(Debug)]
 pub enum Stream {
     Plain(Socket),
@@ -16,7 +16,7 @@ pub enum Stream {
 }
 
 impl Stream {
-    /// The certificate that the other side showed; it was verified then.
+    /// Returns the certificate that the other side presented in the handshake.
     pub fn credential(&self) -> Option<Credential> {
         let Self::Tls(stream) = self else { return None };
         Credential::of_chain(stream.get_ref().1.peer_certificates()?)

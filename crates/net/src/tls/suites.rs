@@ -1,4 +1,4 @@
-//! Cipher suites by the names that Go gives them, which is what etcd's flag takes.
+//! Selects cipher suites and TLS versions. Suites have Go's names, as in etcd's flag.
 
 use super::files::TlsError;
 use super::settings::{TlsSettings, TlsVersion};
@@ -45,8 +45,8 @@ fn find(name: &str) -> Option<SupportedCipherSuite> {
     SUPPORTED.iter().find(|(known, _)| *known == name).map(|&(_, suite)| suite)
 }
 
-/// Checks a list of names: those of it that are not offered here while others are. An error, in etcd's words for a name that
-/// nobody knows, if there is nothing to offer.
+/// Returns the suites in `names` that Go knows but Quorate does not offer. Fails if a name is unknown, or if no listed
+/// suite is offered.
 pub fn check_names(names: &[String]) -> Result<Vec<&str>, String> {
     let unserved: Vec<&str> = names.iter().map(String::as_str).filter(|name| find(name).is_none()).collect();
     if let Some(unknown) = unserved.iter().find(|name| !KNOWN_TO_GO_ONLY.contains(name)) {

@@ -1,4 +1,4 @@
-//! Certificates for tests: an authority, what it signs, what it revokes, and a folder to keep them in.
+//! Generates authorities, certificates and revocation lists for tests.
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DistinguishedName, DnType,
@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 const DAY: Duration = Duration::from_secs(24 * 3600);
 static NUMBERS: AtomicU64 = AtomicU64::new(1);
 
-/// A folder that goes away with its test.
+/// A temporary folder that is removed when it is dropped.
 pub struct Folder(PathBuf);
 
 impl Folder {
@@ -54,17 +54,17 @@ pub struct Leaf {
     pub serial: SerialNumber,
 }
 
-/// What a certificate is to say.
+/// The contents of a certificate to generate.
 pub struct Wanted<'a> {
     pub common_name: &'a str,
     pub hosts: &'a [&'a str],
     pub usages: Vec<ExtendedKeyUsagePurpose>,
-    /// Valid until then.
+    /// The end of the validity.
     pub not_after: SystemTime,
 }
 
 impl<'a> Wanted<'a> {
-    /// Good for everything, for a day.
+    /// Describes a certificate for both clients and servers that expires in a day.
     pub fn new(common_name: &'a str, hosts: &'a [&'a str]) -> Self {
         Self {
             common_name,
@@ -86,7 +86,7 @@ impl<'a> Wanted<'a> {
         parameters
     }
 
-    /// Signed by nobody but itself, and calling itself an authority, as `openssl req -x509` makes them.
+    /// Returns a self-signed certificate with `CA:TRUE`, as `openssl req -x509` makes it.
     pub fn self_signed(&self) -> Leaf {
         let key = KeyPair::generate().expect("key");
         let mut parameters = self.parameters();

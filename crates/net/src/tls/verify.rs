@@ -1,7 +1,7 @@
-//! Who is on the other side: the checks of a certificate while hands are shaken.
+//! Verifies the other side's certificate during a handshake.
 //!
-//! [`super::chain`] judges the chain. The rules for names are Go's, and two rules are etcd's own: a certificate that lies in the
-//! file of authorities is trusted as it is, and the allowed common names or host names.
+//! [`super::chain`] verifies the chain, and host names match by Go's rules. As in etcd, a certificate that is itself in
+//! the file of authorities is trusted, and the operator may restrict common names or host names.
 
 use super::certificate::CertificateNames;
 use super::chain::{self, Shown};
@@ -108,7 +108,7 @@ macro_rules! signatures_by_provider {
     };
 }
 
-/// Judges the certificates of those who connect.
+/// Verifies the certificates of incoming connections.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
     /// The names of the authorities, by which a client chooses its certificate.
@@ -147,7 +147,7 @@ impl ClientCertVerifier for ClientVerifier {
     signatures_by_provider!();
 }
 
-/// Judges the certificate of a member that this one connects to.
+/// Verifies the server's certificate on outgoing connections.
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
     /// `None`: members that make their own certificates cannot know each other's. As in etcd, traffic is only encrypted.
@@ -157,7 +157,7 @@ pub(super) struct ServerVerifier {
 }
 
 impl ServerVerifier {
-    /// `authorities`: none for members that trust everybody.
+    /// Creates a verifier. Without `authorities`, it checks only the allowed names.
     pub(super) fn new(
         settings: &TlsSettings,
         authorities: Option<Authorities>,

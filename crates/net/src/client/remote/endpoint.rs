@@ -1,6 +1,6 @@
-//! One server: its address, and the connection to it, made when it is needed.
+//! The connection to one gRPC server, which is opened on first use.
 //!
-//! The invariant: one caller connects at a time, and those who waited for it share what came of it.
+//! Only one caller connects at a time. The callers that waited meanwhile share its result.
 
 use crate::client::connect::{ConnectError, open_outside};
 use crate::grpc::request::framed;
@@ -20,7 +20,7 @@ use std::convert::Infallible;
 use std::error::Error;
 use std::time::{Duration, Instant};
 
-/// Bytes that a server may send on one stream ahead of being read.
+/// The flow-control window of a stream: the bytes that a server may send before they are read.
 pub const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// Bytes that it may send on all streams: as many as HTTP/2 knows, so that one slow reader never holds up another.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
@@ -34,16 +34,16 @@ const REST: Duration = Duration::from_secs(1);
 /// The body of a request.
 pub type RequestBody = UnsyncBoxBody<Bytes, Box<dyn Error + Send + Sync>>;
 
-/// The body of a call with one framed message.
+/// Returns the request body for a call with one framed message.
 pub fn message_body(framed: Bytes) -> RequestBody {
     Full::new(framed).map_err(|never: Infallible| match never {}).boxed_unsync()
 }
 
-/// Why there is no connection.
+/// Why an endpoint could not be reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unreachable {
     pub reason: String,
-    /// One side does not take the other's certificate, or speaks no TLS: time does not heal that.
+    /// Whether the TLS handshake failed, so that a retry will not help.
     pub is_refusal: bool,
 }
 
@@ -52,13 +52,13 @@ pub struct RemoteSettings {
     pub dialer: TlsDialer,
     /// Longest wait for a connection.
     pub dial_timeout: Duration,
-    /// Interval of pings, and the longest wait for an answer; `None`: no pings.
+    /// The interval and the timeout of keepalive pings, or `None` for no pings.
     pub keep_alive: Option<(Duration, Duration)>,
-    /// Whether connections without a call are asked, too.
+    /// Whether a connection without calls is pinged, too.
     pub pings_idle: bool,
 }
 
-/// A server.
+/// A server's address, its connection and its latest failure.
 pub(super) struct Endpoint {
     pub(super) address: Address,
     state: Mutex<State>,
@@ -77,7 +77,7 @@ impl Endpoint {
         Self { address, state: Mutex::default(), connecting: tokio::sync::Mutex::default() }
     }
 
-    /// A request to it. `metadata`: everything but what HTTP/2 and gRPC demand.
+    /// Builds a request for this server. Adds the headers that gRPC requires to `metadata`.
     pub(super) fn request(&self, method: Method, metadata: HeaderMap, body: RequestBody) -> Request<RequestBody> {
         let mut request = Request::new(body);
         *request.method_mut() = http::Method::POST;
@@ -105,18 +105,18 @@ impl Endpoint {
         self.state.lock().sender.as_ref().filter(|sender| !sender.is_closed()).cloned()
     }
 
-    /// Whether it failed a moment ago.
+    /// Returns whether the server failed within the last [`REST`].
     pub(super) fn rests(&self) -> bool {
         self.state.lock().failed.as_ref().is_some_and(|(at, _)| at.elapsed() < REST)
     }
 
-    /// Notes that it cannot do its work now.
+    /// Records a failure, so that other servers are preferred for a while.
     pub(super) fn failed(&self, reason: &str) {
         let unreachable = Unreachable { reason: reason.to_owned(), is_refusal: false };
         self.state.lock().failed = Some((Instant::now(), unreachable));
     }
 
-    /// The connection, made if there is none; the error says why not.
+    /// Returns the open connection, or opens one.
     pub(super) async fn connect(&self, settings: &RemoteSettings) -> Result<SendRequest<RequestBody>, Unreachable> {
         let asked = Instant::now();
         let _one = self.connecting.lock().await;

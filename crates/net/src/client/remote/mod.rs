@@ -1,7 +1,7 @@
-//! gRPC asked of other servers: of a cluster that this process is no member of.
+//! A gRPC client for a cluster of which this process is not a member. It balances calls over the endpoints, and fails
+//! over.
 //!
-//! Owns endpoints, the connections to them and whose turn it is, and what an answer says. Knows no service. The invariant:
-//! a request is heard twice only where its caller says that this does no harm.
+//! Invariant: a request that a server may have received is sent again only if its caller declares that harmless.
 
 mod endpoint;
 mod pool;

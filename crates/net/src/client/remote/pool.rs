@@ -1,4 +1,4 @@
-//! The endpoints of one cluster: which of them gets the next request, and who is asked instead when it is gone.
+//! Chooses the endpoint for each call by round robin, and tries the next endpoint after a failure.
 
 use super::endpoint::{Endpoint, RemoteSettings, RequestBody, Unreachable, message_body};
 use crate::grpc::request::framed;
@@ -26,9 +26,9 @@ fn stream_body(framed: impl Stream<Item = Bytes> + Send + 'static) -> RequestBod
     StreamBody::new(frames).map_err(|never: Infallible| match never {}).boxed_unsync()
 }
 
-/// A call with messages both ways, which stays open until it is dropped.
+/// A bidirectional streaming call. It stays open until it is dropped.
 pub struct Conversation {
-    /// Takes framed messages.
+    /// Sends framed messages to the server.
     pub requests: mpsc::Sender<Bytes>,
     pub answers: Messages,
 }
@@ -36,11 +36,11 @@ pub struct Conversation {
 /// Messages of a conversation that wait to be sent.
 const REQUESTS_MAX: usize = 16;
 
-/// Whether a request may be asked of another server when the first one may have heard it.
+/// Whether a request may be sent to another server although the first server may have received it.
 #[derive(Clone, Debug)]
 pub enum Repeat {
     Never,
-    /// It changes nothing: this is its framed message.
+    /// The request changes nothing. Holds its framed message for the retry.
     Harmless(Bytes),
 }
 
@@ -68,7 +68,7 @@ pub struct Remote {
 }
 
 impl Remote {
-    /// Connects to nobody yet.
+    /// Creates the client without connecting. `answer_bytes_max` limits the size of each response message.
     pub fn new(settings: RemoteSettings, endpoints: Vec<Address>, answer_bytes_max: usize) -> Self {
         let endpoints = endpoints.into_iter().map(Server::new).collect();
         Self {
@@ -84,7 +84,8 @@ impl Remote {
         self.endpoints.lock().iter().map(|server| server.calls.address.to_string()).collect()
     }
 
-    /// Takes these endpoints instead; connections to those that stay are kept. Whether anything changed.
+    /// Replaces the list of endpoints, and keeps the connections to those that remain. Returns whether the list
+    /// changed.
     pub fn set_endpoints(&self, addresses: Vec<Address>) -> bool {
         let mut endpoints = self.endpoints.lock();
         let is_known = |address: &Address| endpoints.iter().any(|server| server.calls.address == *address);
@@ -100,8 +101,8 @@ impl Remote {
         true
     }
 
-    /// Everybody in the order to ask: connected ones first, in turns; those that failed a moment ago last. Connections that
-    /// are missing are made meanwhile.
+    /// Returns the endpoints in the order in which to try them: connected ones first, and recently failed ones last.
+    /// Opens missing connections in the background.
     fn in_turn(&self, is_stream: bool) -> Vec<Arc<Endpoint>> {
         let chosen = |server: &Server| if is_stream { server.streams.clone() } else { server.calls.clone() };
         let mut endpoints: Vec<Arc<Endpoint>> = self.endpoints.lock().iter().map(chosen).collect();
@@ -118,7 +119,7 @@ impl Remote {
         endpoints
     }
 
-    /// Waits until somebody is connected; the error is the last endpoint's.
+    /// Connects to any endpoint. If all fail, returns the last error, which is a refusal only if all endpoints refused.
     pub async fn reach(&self) -> Result<(), Unreachable> {
         let mut last = Unreachable { reason: "there is no endpoint".to_owned(), is_refusal: true };
         let mut is_refusal = true;
@@ -132,7 +133,7 @@ impl Remote {
         Err(Unreachable { is_refusal, ..last })
     }
 
-    /// Sends a request to the first endpoint that takes it. `metadata`: everything but what HTTP/2 and gRPC demand.
+    /// Sends a request to the first endpoint that accepts it. Adds the headers that gRPC requires to `metadata`.
     pub async fn send(
         &self,
         method: Method,
@@ -191,7 +192,7 @@ impl Remote {
         Err(Status::new(Code::Unavailable, format!("no endpoint can be reached: {last}")))
     }
 
-    /// Begins a call with messages both ways by a first, framed one.
+    /// Starts a bidirectional streaming call, and sends the framed message `first`.
     pub async fn converse(&self, method: Method, metadata: &HeaderMap, first: Bytes) -> Result<Conversation, Status> {
         let (requests, mut sent) = mpsc::channel(REQUESTS_MAX);
         requests.try_send(first).expect("there is room for one");
@@ -200,7 +201,7 @@ impl Remote {
         Ok(Conversation { requests, answers: answer.messages(self.answer_bytes_max) })
     }
 
-    /// A unary call of this process, which fails after `timeout`.
+    /// Makes a unary call and decodes its response. Fails after `timeout`.
     pub async fn call<Q: Message, A: Message + Default>(
         &self,
         method: Method,
