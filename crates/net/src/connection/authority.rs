@@ -59,6 +59,8 @@ impl Authorities {
 
         let Some(Replacement { place, bytes }) = replacement else { return content.len() };
         let end = place.start + bytes.len();
+        // No text has a shorter code than as many zeros, and an empty field takes at least two bytes.
+        assert!(end <= place.end, "a replacement does not overwrite the next header field");
         content[place.start..end].copy_from_slice(&bytes);
         content.copy_within(place.end.., end);
         content.len() - (place.end - end)

@@ -64,6 +64,7 @@ impl Follower {
 
     pub(super) fn follow(&mut self, mut bytes: &[u8], mut on_head: impl FnMut(Head)) {
         while !bytes.is_empty() {
+            debug_assert!(self.head_bytes == 0 || self.left == 0, "a frame begins after the previous payload");
             let content = self.left.min(bytes.len());
             self.left -= content;
             bytes = &bytes[content..];

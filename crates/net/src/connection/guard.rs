@@ -231,12 +231,14 @@ impl Inbound {
 }
 
 fn set_length(frame: &mut [u8], length: usize) {
+    assert!(length <= FRAME_BYTES_MAX, "an edited frame is one that the library accepts");
     frame[..3].copy_from_slice(&(length as u32).to_be_bytes()[1..]);
 }
 
 /// Moves bytes to where they go, if that is elsewhere.
 fn shift(bytes: &mut [u8], from: &mut usize, to: &mut usize, count: usize) {
     if from != to {
+        assert!(*to < *from, "frames only shrink, so no unread byte is overwritten");
         bytes.copy_within(*from..*from + count, *to);
     }
     *from += count;

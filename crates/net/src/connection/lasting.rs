@@ -77,6 +77,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Lasting<S> {
         if poll_fn(|cx| self.poll_send(cx)).await? == Client::Gone {
             return Ok(Ended::Closed);
         }
+        assert!(self.is_whole && self.waiting.is_empty(), "the next response begins after the last chunk");
+
         if self.closes {
             self.stream.shutdown().await?;
             return Ok(Ended::Closed);
