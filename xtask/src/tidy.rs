@@ -69,15 +69,7 @@ const EDGES: [(&str, &[&str]); 24] = [
     // A running member without its client port.
     (
         "quorate-member",
-        &[
-            "quorate-go-compat",
-            "quorate-net",
-            "quorate-proto",
-            "quorate-store",
-            "quorate-node",
-            "quorate-telemetry",
-            "quorate-dns",
-        ],
+        &["quorate-go-compat", "quorate-net", "quorate-proto", "quorate-store", "quorate-node", "quorate-telemetry"],
     ),
     (
         "quorate-server",

@@ -7,12 +7,11 @@ use crate::ctl::transport::{Tls, dial_for_http1};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1;
+use http_body_util::Full;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, LOCATION};
 use hyper::{Request, StatusCode};
-use hyper_util::rt::TokioIo;
 use quorate_go_compat::alert_text;
+use quorate_net::client::http1;
 use rand::seq::SliceRandom;
 use serde_json::Value;
 use std::error::Error;
@@ -269,9 +268,6 @@ impl Client {
                 is_connection: !error.is_incomplete_message(),
             }
         };
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(read)?;
-        // It ends when the answer has been read.
-        tokio::spawn(connection);
         let mut request = Request::builder().method(asked.method).uri(path).header(HOST, &target.name);
         if let Some((name, password)) = &self.credentials {
             request = request.header(AUTHORIZATION, format!("Basic {}", STANDARD.encode(format!("{name}:{password}"))));
@@ -282,18 +278,18 @@ impl Client {
             body = text.clone().into();
         }
         let request = request.body(Full::new(body)).map_err(|error| other(error.to_string()))?;
-        let reply = sender.send_request(request).await.map_err(read)?;
-        if reply.status().is_redirection() {
-            let location = reply.headers().get(LOCATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
+        let reply = http1::send(stream, request).await.map_err(read)?;
+        if reply.head.status.is_redirection() {
+            let location = reply.head.headers.get(LOCATION).and_then(|value| value.to_str().ok()).unwrap_or_default();
             if !location.starts_with('/') {
                 return Err(other("location header not set".to_owned()));
             }
             return Ok(Err(location.to_owned()));
         }
-        let status = reply.status().as_u16();
-        let index = reply.headers().get("x-etcd-index").and_then(|value| value.to_str().ok()?.parse().ok());
-        let body = Limited::new(reply.into_body(), ANSWER_BYTES_MAX).collect().await;
-        let body = body.map_err(|error| other(error.to_string()))?.to_bytes();
+        let status = reply.head.status.as_u16();
+        let index = reply.head.headers.get("x-etcd-index").and_then(|value| value.to_str().ok()?.parse().ok());
+        let body = reply.body.read(ANSWER_BYTES_MAX).await;
+        let body = body.map_err(|error| other(error.to_string()))?;
         Ok(Ok(HttpResponse { status, index: index.unwrap_or(0), body }))
     }
 }

@@ -1,14 +1,19 @@
 //! The HTTP/1 client. Each request has a connection of its own.
 
 use super::connect::{ConnectError, open};
+use crate::grpc::body::Duplex;
 use crate::tls::{Stream, TlsDialer};
 use bytes::Bytes;
+use http::response::Parts;
 use http::{HeaderMap, HeaderValue, Request, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
+use hyper::body::Incoming;
+use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use quorate_go_compat::urls::Address;
 use std::time::Duration;
 use thiserror::Error;
+use tokio::task::JoinSet;
 
 /// Maximum size of a response body that [`exchange`] reads.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
@@ -69,13 +74,39 @@ pub async fn ask(
 
 /// Sends a request over an open connection, and reads the whole response.
 pub async fn exchange(stream: Stream, request: Request<Full<Bytes>>) -> Result<Fetched, FetchError> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    // It ends with the answer, or with this future, which drops the sender.
-    let running = tokio::spawn(connection);
-    let response = sender.send_request(request).await?;
-    let (status, headers) = (response.status(), response.headers().clone());
-    let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await.map_err(FetchError::Body)?;
-    drop(sender);
-    running.abort();
-    Ok(Fetched { status, headers, body: body.to_bytes() })
+    let Response { head, body } = send(stream, request).await?;
+    Ok(Fetched { status: head.status, headers: head.headers, body: body.read(ANSWER_BYTES_MAX).await? })
+}
+
+/// A response whose body has not been read.
+pub struct Response {
+    pub head: Parts,
+    pub body: UnreadBody,
+}
+
+/// The body of a response. Dropping it closes the connection.
+pub struct UnreadBody {
+    incoming: Incoming,
+    _sender: SendRequest<Full<Bytes>>,
+    /// The task that drives the connection. A `JoinSet` aborts it when it is dropped.
+    _connection: JoinSet<hyper::Result<()>>,
+}
+
+impl UnreadBody {
+    /// Reads the whole body. Fails if it is longer than `bytes_max`.
+    pub async fn read(mut self, bytes_max: usize) -> Result<Bytes, FetchError> {
+        let collected = Limited::new(&mut self.incoming, bytes_max).collect().await;
+        Ok(collected.map_err(FetchError::Body)?.to_bytes())
+    }
+}
+
+/// Sends a request over an open connection, and waits for the head of the response. Dropping the future closes the
+/// connection.
+pub async fn send(stream: impl Duplex + 'static, request: Request<Full<Bytes>>) -> hyper::Result<Response> {
+    let (mut sender, connection) = handshake(TokioIo::new(stream)).await?;
+    let mut task = JoinSet::new();
+    task.spawn(connection);
+
+    let (head, incoming) = sender.send_request(request).await?.into_parts();
+    Ok(Response { head, body: UnreadBody { incoming, _sender: sender, _connection: task } })
 }

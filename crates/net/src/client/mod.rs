@@ -2,4 +2,5 @@
 
 pub mod connect;
 pub mod http1;
+pub mod http2;
 pub mod remote;

@@ -10,9 +10,7 @@ use anyhow::Context;
 use bytes::Bytes;
 use http::Request;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, TE};
-use http_body_util::Full;
-use hyper::client::conn::http2::{SendRequest, handshake};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use quorate_net::client::http2::{self, Sender, message_body};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::response::CallResponse;
 use quorate_net::grpc::status::{Status, percent_decoded};
@@ -96,7 +94,7 @@ struct Exporter {
     config: TracingConfig,
     headers: HeaderMap,
     metrics: Arc<Metrics>,
-    connection: Option<SendRequest<Full<Bytes>>>,
+    connection: Option<Sender>,
     /// What is told once, not with each request.
     last_error: String,
 }
@@ -141,7 +139,7 @@ impl Exporter {
         let mut request = Request::post(format!("http://{}{}", self.config.address, otlp::PATH))
             .header(CONTENT_TYPE, HeaderValue::from_static("application/grpc"))
             .header(TE, HeaderValue::from_static("trailers"))
-            .body(Full::new(body))
+            .body(message_body(body))
             .context("the address makes no URL")?;
         request.headers_mut().extend(self.headers.clone());
         let response = connection.send_request(request).await.context("the request broke")?;
@@ -154,15 +152,9 @@ impl Exporter {
     }
 }
 
-async fn connect(address: &str) -> anyhow::Result<SendRequest<Full<Bytes>>> {
+async fn connect(address: &str) -> anyhow::Result<Sender> {
     let stream = quorate_dns::connect(address).await.with_context(|| format!("cannot connect to {address}"))?;
-    let (sender, connection) =
-        handshake(TokioExecutor::new(), TokioIo::new(stream)).await.context("it does not speak HTTP/2")?;
-    // Ends with the sender, or when it breaks, which the next request meets.
-    tokio::spawn(async move {
-        let _ = connection.await;
-    });
-    Ok(sender)
+    http2::start(stream, address.to_owned(), None).await.context("it does not speak HTTP/2")
 }
 
 #[cfg(test)]

@@ -4,11 +4,9 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::client::conn::http1;
+use http_body_util::Full;
 use hyper::{Request, header};
-use hyper_util::rt::TokioIo;
+use quorate_net::client::http1;
 
 use super::connect::Route;
 use crate::ctl::settings::Settings;
@@ -35,13 +33,10 @@ async fn page(settings: &Settings, endpoint: &str) -> Result<String, String> {
     let target = route.targets.first().expect("one endpoint was read");
     let tls = route.tls.as_ref().map(|tls| tls.for_http1());
     let stream = dial_for_http1(target, tls.as_ref()).await.map_err(|error| error.to_string())?;
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
-    // It ends when the answer has been read.
-    tokio::spawn(connection);
-    let request = Request::get("/metrics").header(header::HOST, &target.name).body(Empty::<Bytes>::new());
+    let request = Request::get("/metrics").header(header::HOST, &target.name).body(Full::default());
     let request = request.map_err(|error| error.to_string())?;
-    let reply = sender.send_request(request).await.map_err(|error| error.to_string())?;
-    let body = Limited::new(reply.into_body(), PAGE_BYTES_MAX).collect().await;
+    let reply = http1::send(stream, request).await.map_err(|error| error.to_string())?;
+    let body = reply.body.read(PAGE_BYTES_MAX).await;
     let body = body.map_err(|error| format!("reading {endpoint}/metrics: {error}"))?;
-    Ok(String::from_utf8_lossy(&body.to_bytes()).into_owned())
+    Ok(String::from_utf8_lossy(&body).into_owned())
 }

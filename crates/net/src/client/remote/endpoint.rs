@@ -3,41 +3,19 @@
 //! Only one caller connects at a time. The callers that waited meanwhile share its result.
 
 use crate::client::connect::{ConnectError, open_outside};
+use crate::client::http2::{self, Pings, RequestBody, Sender, message_body};
 use crate::grpc::request::framed;
 use crate::tls::TlsDialer;
-use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue, TE};
 use http::uri::{Authority, Scheme, Uri};
 use http::{Request, Version};
-use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Full};
-use hyper::client::conn::http2::{self, SendRequest};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
 use quorate_go_compat::urls::Address;
 use quorate_proto::method::Method;
-use std::convert::Infallible;
-use std::error::Error;
 use std::time::{Duration, Instant};
 
-/// The flow-control window of a stream: the bytes that a server may send before they are read.
-pub const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// Bytes that it may send on all streams: as many as HTTP/2 knows, so that one slow reader never holds up another.
-const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
-/// Bytes of a request that wait for the server to take them.
-const SEND_BUFFER_BYTES_MAX: usize = 1 << 20;
-/// Streams ended early whose last frames may still arrive.
-const RESET_STREAMS_MAX: usize = 4_096;
 /// How long a server that failed is asked last.
 const REST: Duration = Duration::from_secs(1);
-
-/// The body of a request.
-pub type RequestBody = UnsyncBoxBody<Bytes, Box<dyn Error + Send + Sync>>;
-
-/// Returns the request body for a call with one framed message.
-pub fn message_body(framed: Bytes) -> RequestBody {
-    Full::new(framed).map_err(|never: Infallible| match never {}).boxed_unsync()
-}
 
 /// Why an endpoint could not be reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,7 +45,7 @@ pub(super) struct Endpoint {
 
 #[derive(Default)]
 struct State {
-    sender: Option<SendRequest<RequestBody>>,
+    sender: Option<Sender>,
     /// Its last failure, and why.
     failed: Option<(Instant, Unreachable)>,
 }
@@ -101,7 +79,7 @@ impl Endpoint {
     }
 
     /// The connection, if there is one.
-    pub(super) fn connected(&self) -> Option<SendRequest<RequestBody>> {
+    pub(super) fn connected(&self) -> Option<Sender> {
         self.state.lock().sender.as_ref().filter(|sender| !sender.is_closed()).cloned()
     }
 
@@ -117,7 +95,7 @@ impl Endpoint {
     }
 
     /// Returns the open connection, or opens one.
-    pub(super) async fn connect(&self, settings: &RemoteSettings) -> Result<SendRequest<RequestBody>, Unreachable> {
+    pub(super) async fn connect(&self, settings: &RemoteSettings) -> Result<Sender, Unreachable> {
         let asked = Instant::now();
         let _one = self.connecting.lock().await;
         if let Some(sender) = self.connected() {
@@ -154,34 +132,16 @@ impl Endpoint {
         Unreachable { reason: format!("dial {}: {reason}", self.address), is_refusal }
     }
 
-    async fn dial(&self, settings: &RemoteSettings) -> Result<SendRequest<RequestBody>, Unreachable> {
+    async fn dial(&self, settings: &RemoteSettings) -> Result<Sender, Unreachable> {
         let stream = open_outside(&self.address, &settings.dialer)
             .await
             .map_err(|error| self.unreachable(&error.to_string(), matches!(error, ConnectError::Handshake(_))))?;
-        let mut builder = http2::Builder::new(TokioExecutor::new());
-        builder
-            .timer(TokioTimer::new())
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .max_concurrent_reset_streams(RESET_STREAMS_MAX)
-            .max_send_buf_size(SEND_BUFFER_BYTES_MAX);
-        if let Some((interval, timeout)) = settings.keep_alive {
-            builder
-                .keep_alive_interval(interval)
-                .keep_alive_timeout(timeout)
-                .keep_alive_while_idle(settings.pings_idle);
-        }
-        let (mut sender, connection) = builder
-            .handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| self.unreachable(&error.to_string(), false))?;
-        let address = self.address.to_string();
-        tokio::spawn(async move {
-            if let Err(error) = connection.await {
-                tracing::debug!(endpoint = address, error = error.to_string(), "the connection to an endpoint ended");
-            }
-        });
-        // Whoever takes a connection may be paused, or pass it on to nobody: only an answer, whatever it is, shows a server.
+        let pings =
+            settings.keep_alive.map(|(interval, timeout)| Pings { interval, timeout, while_idle: settings.pings_idle });
+        let started = http2::start(stream, self.address.to_string(), pings).await;
+        let mut sender = started.map_err(|error| self.unreachable(&error.to_string(), false))?;
+
+        // A paused process, or a proxy without a backend, also accepts connections. Only a response proves a server.
         let probe = self.request(Method::HealthCheck, HeaderMap::new(), message_body(framed(&())));
         match sender.send_request(probe).await {
             Ok(_) => Ok(sender),

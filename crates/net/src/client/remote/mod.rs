@@ -6,5 +6,6 @@
 mod endpoint;
 mod pool;
 
-pub use endpoint::{RemoteSettings, RequestBody, STREAM_WINDOW_BYTES, Unreachable, message_body};
+pub use super::http2::{RequestBody, STREAM_WINDOW_BYTES, message_body};
+pub use endpoint::{RemoteSettings, Unreachable};
 pub use pool::{Conversation, Remote, Repeat};

@@ -1,6 +1,7 @@
 //! Chooses the endpoint for each call by round robin, and tries the next endpoint after a failure.
 
-use super::endpoint::{Endpoint, RemoteSettings, RequestBody, Unreachable, message_body};
+use super::endpoint::{Endpoint, RemoteSettings, Unreachable};
+use crate::client::http2::{RequestBody, message_body};
 use crate::grpc::request::framed;
 use crate::grpc::response::{CallResponse, Messages};
 use crate::grpc::status::{Code, Status};

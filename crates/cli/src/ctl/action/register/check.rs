@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::Empty;
-use hyper::client::conn::http1;
+use http_body_util::Full;
 use hyper::{Request, Uri, header};
-use hyper_util::rt::TokioIo;
 use quorate_dns::authority;
 use quorate_dns::instance::parse_address;
 use quorate_go_compat::{duration_text, io_text};
+use quorate_net::client::http1;
 
 use crate::child::{self, LastLine};
 use crate::ctl::failure::Failure;
@@ -118,19 +116,9 @@ async fn get(url: &Uri, host: &str, port: u16, tls: Option<&Tls>) -> Result<(), 
             .header(header::HOST, url.authority().map_or(host, |authority| authority.as_str()))
             .header(header::USER_AGENT, "quorate-check")
             .header(header::CONNECTION, "close")
-            .body(Empty::<Bytes>::new())
+            .body(Full::default())
             .map_err(|error| error.to_string())?;
 
-    // The connection is driven here, not in a task, so that it ends with the check.
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
-    let driven = async {
-        let _ = connection.await;
-        std::future::pending().await
-    };
-    let status = tokio::select! {
-        response = sender.send_request(request) => response.map_err(|error| error.to_string())?.status(),
-        never = driven => never,
-    };
-
+    let status = http1::send(stream, request).await.map_err(|error| error.to_string())?.head.status;
     if status.is_success() || status.is_redirection() { Ok(()) } else { Err(format!("status {status}")) }
 }

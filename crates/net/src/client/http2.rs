@@ -1,0 +1,63 @@
+//! The HTTP/2 client, for gRPC calls. All calls to a server share one connection.
+
+use crate::grpc::body::Duplex;
+use bytes::Bytes;
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full};
+use hyper::client::conn::http2::{Builder, SendRequest};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use std::convert::Infallible;
+use std::error::Error;
+use std::time::Duration;
+
+/// The flow-control window of a stream: the bytes that a server may send before they are read.
+pub const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// Bytes that it may send on all streams: as many as HTTP/2 knows, so that one slow reader never holds up another.
+const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
+/// Bytes of a request that wait for the server to take them.
+const SEND_BUFFER_BYTES_MAX: usize = 1 << 20;
+/// Streams ended early whose last frames may still arrive.
+const RESET_STREAMS_MAX: usize = 4_096;
+
+/// The body of a request.
+pub type RequestBody = UnsyncBoxBody<Bytes, Box<dyn Error + Send + Sync>>;
+
+/// A handle that sends requests over a connection.
+pub type Sender = SendRequest<RequestBody>;
+
+/// Returns the request body for a call with one framed message.
+pub fn message_body(framed: Bytes) -> RequestBody {
+    Full::new(framed).map_err(|never: Infallible| match never {}).boxed_unsync()
+}
+
+/// The settings of keepalive pings.
+pub struct Pings {
+    pub interval: Duration,
+    /// How long the server may take to answer.
+    pub timeout: Duration,
+    /// Whether a connection without calls is pinged, too.
+    pub while_idle: bool,
+}
+
+/// Starts HTTP/2 on an open connection, which lasts until it breaks or has no sender and no call left. `endpoint` names
+/// the server in the log.
+pub async fn start(stream: impl Duplex + 'static, endpoint: String, pings: Option<Pings>) -> hyper::Result<Sender> {
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder
+        .timer(TokioTimer::new())
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_concurrent_reset_streams(RESET_STREAMS_MAX)
+        .max_send_buf_size(SEND_BUFFER_BYTES_MAX);
+    if let Some(Pings { interval, timeout, while_idle }) = pings {
+        builder.keep_alive_interval(interval).keep_alive_timeout(timeout).keep_alive_while_idle(while_idle);
+    }
+
+    let (sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
+    tokio::spawn(async move {
+        if let Err(error) = connection.await {
+            tracing::debug!(endpoint, error = error.to_string(), "the connection to an endpoint ended");
+        }
+    });
+    Ok(sender)
+}
