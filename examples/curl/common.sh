@@ -99,13 +99,13 @@ with_lease() {
   return 1
 }
 
-# Sends the job SIGTERM, and SIGKILL if it still runs a second later.
+# Sends the job SIGTERM, and SIGKILL if it still runs after 5% of the TTL. It must be gone before the lease is.
 stop_job() {
   [[ -n $job ]] || return 0
   kill -- "-$job"
-  for _ in {1..10}; do
-    kill -0 -- "-$job" || break
-    sleep 0.1
+  local latest=$(($(now) + ttl * 5))
+  while kill -0 -- "-$job" && (($(now) < latest)); do
+    sleep 0.05
   done
   kill -KILL -- "-$job"
   job=''
