@@ -3,6 +3,7 @@
 //! The first rule whose conditions all hold decides. If none does, everything is recorded except reads that succeeded.
 
 use super::{Event, KeyUse, Kind};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// The rules of `--quorate-audit-rules`, in their order.
@@ -12,13 +13,14 @@ pub(crate) struct Rules(Vec<Rule>);
 #[derive(Clone, Debug)]
 struct Rule {
     records: bool,
-    conditions: Vec<Condition>,
+    /// The conditions by their names. One of each name must hold.
+    conditions: BTreeMap<String, Vec<Condition>>,
 }
 
 #[derive(Clone, Debug)]
 enum Condition {
-    /// The call is of one of these kinds. `None` stands for a call of any kind that was refused.
-    Kinds(Vec<Option<Kind>>),
+    /// `None` stands for a call of any kind that was refused.
+    Kind(Option<Kind>),
     User(String),
     Address(IpAddr),
     Prefix(String),
@@ -27,7 +29,8 @@ enum Condition {
 impl Rules {
     /// Reads the text of a file. The error names the line.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
+        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+        let lines = (1..).zip(text.split(['\n', '\r']).map(str::trim));
         let rules = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
         let parsed = rules.map(|(number, line)| Rule::parse(line).map_err(|reason| format!("line {number}: {reason}")));
         parsed.collect::<Result<_, _>>().map(Self)
@@ -39,7 +42,9 @@ impl Rules {
     }
 
     pub(super) fn record(&self, event: &Event<'_>) -> bool {
-        let holds = |rule: &&Rule| rule.conditions.iter().all(|condition| condition.holds(event, rule.records));
+        let holds = |rule: &&Rule| {
+            rule.conditions.values().all(|choices| choices.iter().any(|choice| choice.holds(event, rule.records)))
+        };
         self.0.iter().find(holds).map_or(event.kind != Kind::Read || event.is_refused(), |rule| rule.records)
     }
 }
@@ -52,13 +57,45 @@ impl Rule {
             Some("skip") => false,
             _ => return Err("a rule begins with \"record\" or \"skip\"".to_owned()),
         };
-        let conditions = words.take_while(|word| !word.starts_with('#')).map(Condition::parse);
-        Ok(Self { records, conditions: conditions.collect::<Result<_, _>>()? })
+
+        let mut conditions = BTreeMap::<_, Vec<_>>::new();
+        for word in words.take_while(|word| !word.starts_with('#')) {
+            let (name, values) = word.split_once('=').unwrap_or((word, ""));
+            for value in split_values(values, name == "prefix").map_err(|reason| format!("{word} {reason}"))? {
+                conditions.entry(name.to_owned()).or_default().push(Condition::parse(name, value)?);
+            }
+        }
+        Ok(Self { records, conditions })
+    }
+}
+
+/// Splits a list at its commas. A prefix may end with a `*`, which says nothing. `\,` and `\*` stand for the characters.
+fn split_values(text: &str, are_prefixes: bool) -> Result<Vec<String>, &'static str> {
+    let (mut values, mut value, mut has_star) = (Vec::new(), String::new(), false);
+    let mut characters = text.chars().peekable();
+    loop {
+        match characters.next() {
+            None | Some(',') if value.is_empty() && !has_star => return Err("lacks a value, as in prefix=a/,b/"),
+            None => return Ok([values, vec![value]].concat()),
+            Some(',') => {
+                values.push(std::mem::take(&mut value));
+                has_star = false;
+            }
+            Some('*') if are_prefixes => has_star = true,
+            Some(character) if has_star || character == '*' => {
+                return Err("has a pattern, which rules do not use; write \\* for the character itself");
+            }
+            Some('"' | '\'' | '`' | '\u{2018}'..='\u{201e}') if value.is_empty() => {
+                return Err("has quotes, which rules do not use");
+            }
+            Some('\\') => value.push(characters.next_if(|next| matches!(next, ',' | '*')).unwrap_or('\\')),
+            Some(character) => value.push(character),
+        }
     }
 }
 
 impl Condition {
-    fn parse(word: &str) -> Result<Self, String> {
+    fn parse(name: &str, value: String) -> Result<Self, String> {
         let kind = |name: &str| match [Kind::Read, Kind::Write, Kind::Admin, Kind::Login]
             .into_iter()
             .find(|kind| kind.name() == name)
@@ -67,18 +104,15 @@ impl Condition {
             kind => Ok(kind),
         };
 
-        match word.split_once('=').filter(|(_, value)| !value.is_empty()) {
-            Some((_, value)) if value.starts_with(['"', '\'']) => {
-                Err(format!("{word} has quotes, which rules do not use"))
-            }
-            Some(("kind", names)) => names.split(',').map(kind).collect::<Result<_, _>>().map(Self::Kinds),
-            Some(("user", name)) => Ok(Self::User(name.to_owned())),
-            Some(("prefix", prefix)) => Ok(Self::Prefix(prefix.to_owned())),
-            Some(("address", ip)) => match ip.parse::<IpAddr>() {
+        match name {
+            "kind" => kind(&value).map(Self::Kind),
+            "user" => Ok(Self::User(value)),
+            "prefix" => Ok(Self::Prefix(value)),
+            "address" => match value.parse::<IpAddr>() {
                 Ok(ip) => Ok(Self::Address(ip.to_canonical())),
-                Err(_) => Err(format!("{ip:?} is not an IP address")),
+                Err(_) => Err(format!("{value:?} is not an IP address")),
             },
-            _ => Err(format!("{word:?} is none of kind=KIND, user=NAME, address=IP and prefix=PREFIX")),
+            _ => Err(format!("{name:?} is none of kind=KIND, user=NAME, address=IP and prefix=PREFIX")),
         }
     }
 
@@ -87,12 +121,8 @@ impl Condition {
     fn holds(&self, event: &Event<'_>, records: bool) -> bool {
         match self {
             // A transaction that may write is of the kind `write`, and must not hide what it reads from a rule that records reads.
-            Self::Kinds(kinds)
-                if records && kinds.contains(&Some(Kind::Read)) && event.keys.iter().any(KeyUse::is_read) =>
-            {
-                true
-            }
-            Self::Kinds(kinds) => kinds.iter().any(|kind| kind.map_or(event.is_refused(), |kind| kind == event.kind)),
+            Self::Kind(Some(Kind::Read)) if records && event.keys.iter().any(KeyUse::is_read) => true,
+            Self::Kind(kind) => kind.map_or(event.is_refused(), |kind| kind == event.kind),
             Self::User(name) => event.user == Some(name),
             Self::Address(ip) => event.ip == Some(*ip),
             Self::Prefix(prefix) => {
@@ -141,8 +171,33 @@ mod tests {
     }
 
     #[test]
+    fn a_rule_means_what_its_writer_meant() {
+        for (text, key) in [
+            ("record prefix=a/*", "a/k"),
+            ("record prefix=b/**,a/", "a/k"),
+            ("record prefix=a/ kind=read prefix=b/", "a/k"),
+            ("# secrets\rskip user=bot\rrecord user=x,me prefix=a/\r", "a/k"),
+            (r"record prefix=a\,\*", "a,*k"),
+        ] {
+            let rules = Rules::parse(text).unwrap();
+            let recorded = [key, "ax"].map(|key| rules.record(&event(Kind::Read, "me", &[(key, "")])));
+            assert_eq!(recorded, [true, false], "{text}");
+        }
+    }
+
+    #[test]
     fn a_wrong_rule_is_refused_with_its_line() {
-        for wrong in ["log", "skip kind=reads", "skip prefix=", "skip address=host", "skip usr=a", "skip user=\"a\""] {
+        for wrong in [
+            "log",
+            "record prefix=a/*/b",
+            "record user=*",
+            "record prefix=a/, b/",
+            "skip kind=reads",
+            "skip prefix=",
+            "skip address=host",
+            "skip usr=a",
+            "skip user=\"a\"",
+        ] {
             assert!(Rules::parse(&format!("\n{wrong}")).unwrap_err().starts_with("line 2: "), "{wrong}");
         }
     }
