@@ -51,7 +51,6 @@ fn lines<'a>(look: &'a Look, before: Option<&Look>) -> Vec<Line<'a>> {
     let line = |member: &'a MemberLook| {
         let role = match &member.status {
             Err(reason) => reason.clone(),
-            Ok(status) if !status.errors.is_empty() => status.errors.join("; "),
             Ok(status) if status.is_learner => "learner".to_owned(),
             Ok(_) if leader == Some(member.member.id) => "leader".to_owned(),
             Ok(_) => "follower".to_owned(),
@@ -137,6 +136,13 @@ pub(super) fn text(look: &Look, before: Option<&Look>, width: Option<usize>, in_
     for alarm in alarm_texts(look) {
         let _ = writeln!(text, "{}", painted(&format!("ALARM {alarm}"), BAD, in_colour));
     }
+    for MemberLook { member, status, .. } in &look.members {
+        // A member repeats the cluster's alarms among its errors.
+        let is_told = |error: &&String| error.contains("alarm:") && look.alarms.iter().flatten().next().is_some();
+        for error in status.iter().flat_map(|status| &status.errors).filter(|error| !is_told(error)) {
+            let _ = writeln!(text, "{}", painted(&format!("{}: {error}", member.name), BAD, in_colour));
+        }
+    }
     text.push('\n');
     let head = [
         "MEMBER", "ROLE", "TERM", "APPLIED", "LAG", "DISK", "IN USE", "REQ/S", "FAILED/S", "P99", "SYNC P99",
@@ -213,6 +219,7 @@ pub(super) fn json(look: &Look, before: Option<&Look>) -> String {
             });
             match &line.look.status {
                 Ok(status) => {
+                    shown["errors"] = json!(status.errors);
                     shown["term"] = json!(status.raft_term);
                     shown["applied_index"] = json!(status.raft_applied_index);
                     shown["lag"] = json!(line.lag);
