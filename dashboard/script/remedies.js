@@ -106,7 +106,7 @@ function askLimit(targets) {
  */
 function askDisconnect(targets, id) {
   const hint = "Clients connect again at once. A block refuses all their calls except administration, and never applies to root.";
-  const texts = { title: "Disconnect and block", hint, button: "Disconnect", endless: id ? "no block: close this connection only" : "no block" };
+  const texts = { title: "Disconnect", hint, button: "Disconnect", endless: id ? "no block: close this connection only" : "no block" };
 
   openRemedy(texts, targets, () => [], async (target, seconds) => {
     const isBlocked = seconds !== "0";
@@ -119,6 +119,8 @@ function askDisconnect(targets, id) {
     const closed = replies.reduce((sum, reply) => sum + Number(reply.closed || 0), 0);
     return [`Closed ${counted(closed, "connection")}.`, ...(isBlocked ? [`${targetText(target)} is blocked.`] : []), ...missing].join(" ");
   });
+  // A block ends the leases of all of a user's clients, so the operator has to choose it.
+  $("remedy-time").value = "0";
 }
 
 /** @param {Target} target */

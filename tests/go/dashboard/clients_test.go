@@ -49,9 +49,10 @@ func TestAClientIsFoundLimitedAndDisconnected(t *testing.T) {
 	put(t, client, folder+"more", "v")
 
 	p.awaitTrue("(row => (row?.querySelector('button:last-child').click(), !!row))([...$('connections').rows].find(row => /grpc-go.*m2/s.test(row.innerText)))")
-	p.submit("#remedy-form", map[string]string{"#remedy-time": "0"})
+	p.submit("#remedy-form", map[string]string{})
 	p.await("#remedy-result", "Closed 1 connection")
 	p.await("#connections", "an operator killed it")
+	p.await("#limits", "no limits")
 	p.awaitTrue("document.images.length === 0")
 }
 
