@@ -22,7 +22,7 @@ const (
 	readsMax = workMax / (requestBytes + 4096 + 128 + 16)
 	// sortFactor is how many times as much a sorted value costs.
 	sortFactor = 4
-	// beyondSorting is a number of the largest values that exceeds the 256 MiB that a range may sort.
+	// beyondSorting is a number of the largest values that a range cannot sort in one pass, and a proxy cannot hold.
 	beyondSorting = 256<<20/requestBytes + 1
 )
 

@@ -378,21 +378,19 @@ func TestAnswersDiscloseNothing(t *testing.T) {
 	sorted := sortedByValue("secret")
 	txns := []proto.Message{
 		tree(append(visits, putOp([]byte("app/written"), 1))), comparingWrite("secret", 3), keepingPuts("secret", beyondSorting),
-		tree([]*pb.RequestOp{rangeOp(sorted)}),
+		tree([]*pb.RequestOp{rangeOp(sorted), putOp([]byte("app/written"), 1)}),
 	}
-	same(t, large, small, append(probesOf(txn, callerNames, txns...), probesOf(ranges, callerNames, sorted)...), func(what, answer string) {
+	reading := tree([]*pb.RequestOp{rangeOp(sorted)})
+	same(t, large, small, append(probesOf(txn, callerNames, append(txns, reading)...), probesOf(ranges, callerNames, sorted)...), func(what, answer string) {
 		if !deniedText.MatchString(answer) {
 			t.Errorf("%s\nis not denied: %.400s", what, answer)
 		}
 	})
 
-	// Root's refusals show that the requests do exceed the limits.
-	for _, request := range append(txns, sorted) {
-		path := txnPath
-		if request == sorted {
-			path = rangePath
-		}
-		if err := ask(t, large.root, large.s.Conn(), path, encode(t, request)).RecvMsg(nil); status.Code(err) != codes.ResourceExhausted {
+	// Root's refusals show that the writes do exceed the limits. A read may sort any amount.
+	must(t, ask(t, large.root, large.s.Conn(), rangePath, encode(t, sorted)).RecvMsg(nil))
+	for _, request := range txns {
+		if err := ask(t, large.root, large.s.Conn(), txnPath, encode(t, request)).RecvMsg(nil); status.Code(err) != codes.ResourceExhausted {
 			t.Errorf("root: %.150s\n%v instead of ResourceExhausted", Render(request, nil), err)
 		}
 	}

@@ -11,8 +11,9 @@
 
 use crate::apply::txn::ends_comparison;
 use crate::kv::range::KeyRange;
+use crate::meta::feature_level::FeatureLevel;
 use crate::meta::quota::{CHANGE_BYTES, put_bytes};
-use crate::mvcc::scan::Plan;
+use crate::mvcc::scan::{Plan, SORT_WORK};
 use crate::mvcc::state::{Core, READ_WORK, Source, State, TURN_WORK, key_work, read_work, visible};
 use crate::storage::key_index::{Version, Versions};
 use bytes::Bytes;
@@ -99,6 +100,16 @@ pub fn allowance(cost: Cost, attempt: u32) -> Cost {
         work: (cost.work + cost.work / 4 + (SPARE_WORK << (2 * attempt))).min(WORK_MAX),
         stored: cost.stored + spare_stored,
     }
+}
+
+/// Returns the work that a write will probably cause: its bytes, and its operations or what was measured for it.
+pub fn expected_work(operation: &Operation, allowance: Option<Cost>) -> u64 {
+    let applying = match (operation, allowance) {
+        (_, Some(allowance)) => allowance.work.saturating_sub(SPARE_WORK),
+        (Operation::Txn(txn), None) => OPERATION_WORK * plain_operations(txn).unwrap_or(0) as u64,
+        _ => 0,
+    };
+    operation.encoded_len() as u64 + applying
 }
 
 /// Measures an operation in the apply loop, and returns whether its cost is at most `allowance`, the upper bound that
@@ -229,15 +240,22 @@ impl<'a> Meter<'a> {
 
         let plan = Plan::new(range);
         let factor = if plan.is_sorted { SORT_FACTOR } else { 1 };
-        let price =
-            |key: &[u8], value_work: u64| factor * (key_work(key) + if plan.sorts_values() { value_work } else { 0 });
+        // All members must come to the same cost, also for old entries. So the lower prices wait for the feature level.
+        let is_refined = self.source.with(|state| state.feature_level >= FeatureLevel::V0_4);
+        let sorts_numbers = is_refined && plan.is_sorted && !plan.sorts_values() && !range.keys_only;
+        let price = |key: &[u8], value_work: u64| match sorts_numbers {
+            true => key_work(key) + SORT_WORK as u64,
+            false => factor * (key_work(key) + if plan.sorts_values() { value_work } else { 0 }),
+        };
+        let may_skip = is_refined && !is_historic && !self.has_deleted;
+        let tail = may_skip.then(|| self.source.with(|state| plan.tail(state, state.revision))).flatten();
 
         // A read with a `limit` normally stops after that many keys. But an earlier deletion in this transaction may
         // remove those keys, and the read then continues with later ones. So after a deletion, count the whole range.
         let is_limited = plan.gather_max > 0 && !is_historic && !self.has_deleted;
         let keys_max = if is_limited { plan.gather_max.saturating_add(1) } else { usize::MAX };
         let mut visited = 0;
-        self.walk(plan.keys.clone(), is_historic, &mut |state, key, versions| {
+        self.walk(tail.unwrap_or_else(|| plan.keys.clone()), is_historic, &mut |state, key, versions| {
             let seen = visible(versions, if is_historic { range.revision } else { state.revision });
             visited += 1;
             KeyPrice { work: price(key, seen.as_ref().map_or(0, read_work)), is_last: visited >= keys_max }

@@ -6,6 +6,7 @@
 //! request named a revision.
 
 mod items;
+mod value_order;
 
 pub use items::{KeptFiles, RangeItems};
 
@@ -29,14 +30,14 @@ pub(crate) const RESTARTS_MAX: usize = 8;
 
 /// Maximum memory in bytes that one read may hold for record locations and for the keys of a keys-only reply.
 pub const HELD_BYTES_MAX: usize = 384 << 20;
-/// Maximum memory in bytes that one read may use to sort by value.
-const SORTED_BYTES_MAX: u64 = 256 << 20;
+/// Maximum bytes of values that a sort holds at a time.
+const SORTED_BYTES_MAX: usize = 128 << 20;
 /// Estimated memory overhead in bytes for each key in a sort by value, not counting the key's record. The number is
 /// also used to estimate the sort's CPU time.
 const VALUED_HIT_BYTES: usize = 128;
 /// Estimated CPU time that a sort spends on each key, in units of the time to process one byte (see
 /// [`crate::apply::cost`]).
-const SORT_WORK: usize = 384;
+pub(crate) const SORT_WORK: usize = 384;
 /// Maximum work that a range request may do on a thread that also serves other requests: about 2 ms of CPU time. One
 /// unit of work is the time to process one byte. A request that needs more becomes a [`LongRange`].
 pub const SHORT_WORK_MAX: u64 = 8 << 20;
@@ -123,11 +124,13 @@ pub(crate) struct Plan<'a> {
     /// - The request asks for an order other than ascending by key.
     /// - The request filters by revision. Its `limit` must then be applied after the filters, and `sort` does that.
     pub(crate) is_sorted: bool,
+    /// Whether the request asks for a limited number of the last keys.
+    takes_last: bool,
 }
 
 /// A key that passed the filters and waits to be sorted.
 struct Hit {
-    /// The sort key in a sort by version or revision; otherwise 0.
+    /// The sort key in a sort by version, revision or value; otherwise 0.
     rank: i64,
     /// Index in [`Gathered::views`] of the set of segment files in which `location` is valid. The scan releases the
     /// store's lock from time to time, and compaction may then move records to new files. So the hits of one scan can
@@ -191,7 +194,18 @@ impl<'a> Plan<'a> {
         };
 
         let keys = KeyRange::new(request.key.clone(), request.range_end.clone());
-        Self { request, keys, gather_max, is_sorted: !key_order || filtered }
+        let takes_last = by_key && request.sort_order == SortOrder::Descend as i32 && !filtered && limit > 0;
+        Self { request, keys, gather_max, is_sorted: !key_order || filtered, takes_last }
+    }
+
+    /// Returns the end of the range if the reply needs no earlier key. It has one key more than the limit, which shows
+    /// that there are more. The index counts only the keys of the newest revision.
+    pub(crate) fn tail(&self, state: &State, revision: i64) -> Option<KeyRange> {
+        if !self.takes_last || revision < state.revision {
+            return None;
+        }
+        let start = state.index.start_of_last(&self.keys, self.request.limit.unsigned_abs() + 1)?;
+        Some(KeyRange { start: start.into(), ..self.keys.clone() })
     }
 
     pub(crate) fn sorts_values(&self) -> bool {
@@ -279,14 +293,14 @@ impl<'a> Plan<'a> {
                 tie_order::sort_by(&mut hits, descending, &|left, right| left.rank.cmp(&right.rank));
             }
             Ok(SortTarget::Value) if hits.len() > 1 => {
-                let mut valued = Vec::with_capacity(hits.len());
-                for hit in hits {
-                    let record = gathered.views[hit.view as usize].read(hit.location);
-                    let record = record.map_err(|error| gathered.items.core.broken(&error))?;
-                    valued.push((decode_key_value(record.key_value)?.value, hit));
-                }
-                tie_order::sort_by(&mut valued, descending, &|left, right| left.0.cmp(&right.0));
-                hits = valued.into_iter().map(|(_, hit)| hit).collect();
+                let lengths: Vec<u32> = hits.iter().map(|hit| hit.location.length).collect();
+                let ranks = value_order::ranks(&lengths, SORTED_BYTES_MAX, |position| {
+                    let Hit { view, location, .. } = hits[position];
+                    let record = gathered.views[view as usize].read(location);
+                    Ok(decode_key_value(record.map_err(|error| gathered.items.core.broken(&error))?.key_value)?.value)
+                })?;
+                hits.iter_mut().zip(ranks).for_each(|(hit, rank)| hit.rank = rank);
+                tie_order::sort_by(&mut hits, descending, &|left, right| left.rank.cmp(&right.rank));
             }
             _ => {}
         }
@@ -318,13 +332,14 @@ pub(crate) fn range_in(
     let plan = Plan::new(request);
     let mut gathered = Gathered::new(core);
 
+    let tail = plan.tail(state, revision);
     if !request.count_only {
-        let mut resume = plan.gather(state, &plan.keys, revision, &mut gathered);
+        let mut resume = plan.gather(state, tail.as_ref().unwrap_or(&plan.keys), revision, &mut gathered);
         while let Some(start) = resume {
             resume = plan.gather(state, &KeyRange { start, ..plan.keys.clone() }, revision, &mut gathered);
         }
     }
-    let count = (request.count_only || gathered.more).then(|| state.count(&plan.keys, revision));
+    let count = (request.count_only || gathered.more || tail.is_some()).then(|| state.count(&plan.keys, revision));
 
     if plan.is_sorted {
         plan.sort(&mut gathered)?;
@@ -371,7 +386,9 @@ fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work
     let revision = state.read_revision(request.revision, current)?;
     let plan = Plan::new(request);
     let mut gathered = Gathered::new(core);
-    let mut keys = plan.keys.clone();
+    let tail = plan.tail(&state, revision);
+    let count_with_tail = tail.is_some().then(|| state.count(&plan.keys, revision));
+    let mut keys = tail.unwrap_or_else(|| plan.keys.clone());
     // The number of keys counted so far, or `None` while the walk still gathers keys for the reply. A `count_only`
     // request counts from the start. Other requests start counting if the range has more keys than their limit.
     let mut counting = request.count_only.then_some(0i64);
@@ -414,7 +431,7 @@ fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work
     if plan.is_sorted && !request.count_only {
         let sorted_bytes = plan.sorted_bytes(&gathered);
         let valued_bytes = if sorted_bytes > 0 { gathered.hits.len() * VALUED_HIT_BYTES } else { 0 };
-        if sorted_bytes + valued_bytes as u64 > SORTED_BYTES_MAX {
+        if gathered.held_bytes() + valued_bytes + SORTED_BYTES_MAX.min(sorted_bytes as usize) > HELD_BYTES_MAX {
             return Err(Error::AnswerTooLarge.into());
         }
         gathered.work += sorted_bytes + 8 * valued_bytes as u64 + (gathered.hits.len() * SORT_WORK) as u64;
@@ -423,5 +440,5 @@ fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work
         }
         plan.sort(&mut gathered)?;
     }
-    Ok(gathered.into_reply(current, counting))
+    Ok(gathered.into_reply(current, count_with_tail.or(counting)))
 }

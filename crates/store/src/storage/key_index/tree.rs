@@ -108,6 +108,13 @@ impl KeyIndex {
         }
     }
 
+    /// Returns the key at which the last `count` existing keys of a range begin, in O(log n). Returns `None` if the range
+    /// has no more than these.
+    pub(crate) fn start_of_last(&self, range: &KeyRange, count: u64) -> Option<Vec<u8>> {
+        let skipped = self.count_live(range).checked_sub(count).filter(|&skipped| skipped > 0)?;
+        self.root.live_key(self.root.live_below(&range.start) + skipped)
+    }
+
     /// Calls `visit` with each key in the range and its versions, in key order, until `visit` breaks. To resume later,
     /// start a range at the last key followed by a zero byte.
     pub fn walk(&self, range: &KeyRange, visit: &mut Visit<'_>) {
@@ -368,6 +375,25 @@ impl Node {
         inner.live[last] += live;
         let split = inner.children[last].push_leaf(leaf, live)?;
         inner.adopt(last, split, Edge::Right)
+    }
+
+    /// Returns the live key that has `rank` live keys before it.
+    fn live_key(&self, mut rank: u64) -> Option<Vec<u8>> {
+        match self {
+            Self::Leaf(leaf) => {
+                let mut live = (0..leaf.len()).filter(|&position| Wanted::Live.includes(leaf.versions(position)));
+                live.nth(rank as usize).map(|position| leaf.keys.get(position))
+            }
+            Self::Inner(inner) => {
+                for (child, &live) in iter::zip(&inner.children, &inner.live) {
+                    if rank < live {
+                        return child.live_key(rank);
+                    }
+                    rank -= live;
+                }
+                None
+            }
+        }
     }
 
     /// Counts the live keys that are less than `key`.
