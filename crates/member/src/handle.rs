@@ -8,16 +8,15 @@
 use crate::board::{CallError, Clock, StatusBoard};
 use crate::cluster_clock::ClusterClock;
 use crate::mailbox::Mailbox;
+use crate::permit::WritePermit;
 use crate::tasks::queue::Sender;
 use crate::tasks::{ApplyTask, Defragmented, StoreWork};
 use crate::timeline::Stages;
-use crate::waiting::Waiting;
+use crate::waiting::{Progress, Waiting};
 use parking_lot::Mutex;
 use quorate_go_compat::duration_text;
 use quorate_net::client_threads::PerThread;
-use quorate_net::shares::{NO_CONNECTION, Priority};
 use quorate_node::api::{Input, NodeStatus, Refusal};
-use quorate_proto::Message;
 use quorate_proto::etcdserverpb::AlarmRequest;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Caller, Command, LeaseRequest};
@@ -68,17 +67,6 @@ fn call_ms(election_timeout_ms: u64) -> u64 {
 /// timeout, but at least [`LEADERLESS_MS_MIN`].
 pub(crate) fn leaderless_ms(election_timeout_ms: u64) -> u64 {
     LEADERLESS_MS_MIN.max(call_ms(election_timeout_ms) - LEADERLESS_MARGIN_MS)
-}
-
-/// Returns the priority of a command. The table of waiting commands is bounded, and a part of it is reserved for
-/// `Vital` commands. Writes of keys are `Ordinary`, so a flood of them cannot lock out lease or admin commands.
-pub fn priority(operation: &Operation) -> Priority {
-    match operation {
-        Operation::Put(_) | Operation::DeleteRange(_) | Operation::Txn(_) | Operation::V2Change(_) => {
-            Priority::Ordinary
-        }
-        _ => Priority::Vital,
-    }
 }
 
 /// The ids and the name of this member.
@@ -170,7 +158,7 @@ struct Awaited<'a> {
 impl Drop for Awaited<'_> {
     fn drop(&mut self) {
         if !self.is_answered {
-            self.handle.waiting.forget_command(self.id);
+            self.handle.waiting.abandon_command(self.id);
             self.handle.mailbox.give_up(self.id);
             self.handle.metrics.counts.proposals_failed.increment();
         }
@@ -244,17 +232,29 @@ impl MemberHandle {
         self.inner.parts.waiting.run_delivery().await;
     }
 
-    /// Fails callers whose deadline has passed. Runs forever.
+    /// Fails callers whose deadline has passed, and ends the permits of lost commands. Runs forever.
     ///
     /// New calls do not have to wake this task. It sleeps for at most one call timeout, so a call that begins during
     /// the sleep cannot reach its deadline before the sleep ends.
     pub async fn run_expiry(self) {
+        let waiting = &self.inner.parts.waiting;
         loop {
-            let now_ms = self.inner.parts.clock.now_ms();
-            let next_ms = self.inner.parts.waiting.expire(now_ms).min(now_ms + self.inner.call_ms);
-            let pause_ms = (next_ms - now_ms).max(EXPIRY_INTERVAL_MS);
-            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+            let now_ms = self.now_ms();
+            let next_ms = waiting.expire(now_ms).min(now_ms + self.inner.call_ms);
+            let are_fates_open = waiting.release_lost(now_ms, self.progress());
+
+            tokio::time::sleep(Duration::from_millis(EXPIRY_INTERVAL_MS)).await;
+            if !are_fates_open {
+                let pause = Duration::from_millis(next_ms.saturating_sub(self.now_ms()));
+                let _ = tokio::time::timeout(pause, waiting.abandonment()).await;
+            }
         }
+    }
+
+    fn progress(&self) -> Progress {
+        let NodeStatus { leader, term, last_index, .. } = self.status();
+        let (applied_term, applied_index) = (self.reader().applied_term(), self.reader().applied_index());
+        Progress { has_leader: leader != 0, term, last_index, applied_term, applied_index }
     }
 
     /// Returns the clocks that all members share, such as the cluster's time of day (the median of their wall clocks).
@@ -335,25 +335,21 @@ impl MemberHandle {
         caller: Option<Caller>,
         operation: Operation,
     ) -> impl Future<Output = Result<Reply, CallError>> + Send + '_ {
-        self.propose_noted(
-            NO_CONNECTION,
-            None,
-            Command { id: 0, operation: Some(operation), caller, ..Command::default() },
-        )
+        self.propose_noted(None, None, Command { id: 0, operation: Some(operation), caller, ..Command::default() })
     }
 
-    /// Like [`Self::propose`], but on behalf of a client connection.
+    /// Like [`Self::propose`], but on behalf of a client. The command owns `permit` until its fate is known.
     ///
     /// If `noted` is given, this method stores the command's id in it at once, before the future is polled. Pass that
     /// id to [`Self::stages`] to get the command's timing.
     pub fn propose_noted<'a>(
         &'a self,
-        connection: u32,
+        permit: Option<WritePermit>,
         noted: Option<&AtomicU64>,
         command: Command,
     ) -> impl Future<Output = Result<Reply, CallError>> + Send + use<'a> {
         // Submit the command outside the `async` block. The future then does not hold the command, and stays small.
-        let mut submitted = self.submit(connection, noted, command);
+        let mut submitted = self.submit(permit, noted, command);
         async move {
             // Match by reference, because moving the value would make the future larger.
             let outcome = match &mut submitted {
@@ -378,7 +374,7 @@ impl MemberHandle {
     /// This is a separate function so that its local variables do not enlarge the future of [`Self::propose_noted`].
     fn submit(
         &self,
-        connection: u32,
+        permit: Option<WritePermit>,
         noted: Option<&AtomicU64>,
         mut command: Command,
     ) -> Result<Awaited<'_>, CallError> {
@@ -397,9 +393,7 @@ impl MemberHandle {
             command.author.clear();
         }
 
-        let priority = priority(operation);
-        let (id, answer) =
-            parts.waiting.enter_command(connection, priority, command.encoded_len(), self.deadline_ms())?;
+        let (id, answer) = parts.waiting.enter_command(permit, self.deadline_ms())?;
         command.id = id;
         if let Some(noted) = noted {
             noted.store(id, Ordering::Relaxed);
@@ -424,11 +418,6 @@ impl MemberHandle {
     /// `started` is the time at which its call began.
     pub fn stages(&self, id: u64, started: Instant) -> Stages {
         self.inner.parts.waiting.timeline().stages(id, started)
-    }
-
-    /// Returns how long this member's recent commands took to be replicated.
-    pub fn replication_time(&self) -> Duration {
-        self.inner.parts.waiting.timeline().replication_time()
     }
 
     /// Waits until a read from [`Self::reader`] is linearizable, using Raft's read index.
@@ -474,20 +463,13 @@ impl MemberHandle {
         let probing = async {
             let mut probed = self.inner.write_probed.lock().await;
             if probed.is_none_or(|probed| probed.elapsed() >= WRITE_PROBE_INTERVAL) {
-                self.probe_log().await?;
+                // This command only lists the alarms. Every release understands it, and etcd's health checks use it too.
+                self.propose(Some(cluster_caller()), Operation::Alarm(AlarmRequest::default())).await?;
                 *probed = Some(Instant::now());
             }
             Ok(())
         };
         tokio::time::timeout(self.call_timeout(), probing).await.unwrap_or(Err(CallError::TimedOut))
-    }
-
-    /// Replicates a no-op command. Success proves that the outcome of every earlier command of this member is final:
-    /// the command has been applied, or it never will be.
-    pub async fn probe_log(&self) -> Result<(), CallError> {
-        // The no-op is a default `AlarmRequest`, which only lists the alarms. Every release understands that command,
-        // and etcd's health checks use it too.
-        self.propose(Some(cluster_caller()), Operation::Alarm(AlarmRequest::default())).await.map(drop)
     }
 
     /// Asks the leader for the remaining time of a lease, in ms. Returns `None` if the lease does not exist.

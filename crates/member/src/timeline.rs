@@ -5,15 +5,12 @@
 
 use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 /// Events within this time of a mark's start are merged into that mark.
 const GRAIN: Duration = Duration::from_millis(2);
 /// The most marks kept for each stage. They cover more time than a call may take.
 const MARKS_MAX: usize = 5_000;
-/// A longer replication counts as this long. A command that was lost is timed until a later one is applied.
-const REPLICATION_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
 struct Mark {
@@ -28,10 +25,6 @@ struct Mark {
 pub struct Timeline {
     taken: Mutex<VecDeque<Mark>>,
     applied: Mutex<VecDeque<Mark>>,
-    /// The id of the command whose replication is being timed exactly, and when consensus took it up.
-    timed: Mutex<Option<(u64, Instant)>>,
-    /// A moving average of the times that were measured in this way.
-    replication_microseconds: AtomicU64,
 }
 
 /// The time that a command spent in each stage. `None` means that the command has not completed the stage.
@@ -73,23 +66,11 @@ impl Timeline {
     /// Records that consensus has taken up all commands up to `last_id`.
     pub fn taken(&self, last_id: u64, now: Instant) {
         mark(&self.taken, last_id, now, now);
-        self.timed.lock().get_or_insert((last_id, now));
     }
 
     /// Records that an entry was applied whose last command is `last_id`.
     pub fn applied(&self, last_id: u64, began: Instant, ended: Instant) {
         mark(&self.applied, last_id, began, ended);
-
-        if let Some((_, taken)) = self.timed.lock().take_if(|(id, _)| *id <= last_id) {
-            let measured = began.saturating_duration_since(taken).min(REPLICATION_MAX).as_micros() as u64;
-            let average = self.replication_microseconds.load(Relaxed);
-            self.replication_microseconds.store((7 * average + measured) / 8, Relaxed);
-        }
-    }
-
-    /// Returns how long recent commands took from being taken up by consensus until they began to be applied.
-    pub fn replication_time(&self) -> Duration {
-        Duration::from_micros(self.replication_microseconds.load(Relaxed))
     }
 
     /// Returns the time per stage of command `id`, whose call began at `started`. The id 0 means no command.
@@ -120,19 +101,6 @@ mod tests {
         assert_eq!(timeline.stages(6, at(50)), Stages { queue: spent(50), log: None, apply: None });
         assert_eq!(timeline.stages(10, start), Stages::default());
         assert_eq!(timeline.stages(0, start), Stages::default());
-    }
-
-    #[test]
-    fn the_time_of_replication_follows_recent_commands() {
-        let (timeline, start) = (Timeline::default(), Instant::now());
-        for (first_id, milliseconds) in [(0, 20), (100, 1)] {
-            let took = Duration::from_millis(milliseconds);
-            for id in first_id..first_id + 100 {
-                timeline.taken(id, start);
-                timeline.applied(id, start + took, start + 2 * took);
-            }
-            assert!(timeline.replication_time().abs_diff(took) < took / 50, "{:?}", timeline.replication_time());
-        }
     }
 
     #[test]

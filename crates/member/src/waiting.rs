@@ -3,16 +3,17 @@
 //!
 //! No caller waits forever. A caller leaves its table when it is answered or refused, when it gives up, when its
 //! deadline passes, or when the member stops. Each table is bounded, and a full table refuses new callers at once.
+//! A command that outlives its caller keeps its [`WritePermit`] here until its fate is known.
 //!
 //! [`Waiting::run_delivery`] delivers results in batches, on each caller's own client thread. This saves system calls
 //! in two ways. The thread is woken once per batch, not once per caller. And all callers of a batch produce their
 //! replies before any connection writes to its socket, so one write carries many replies.
 
 use crate::board::CallError;
+use crate::permit::WritePermit;
 use crate::timeline::Timeline;
 use parking_lot::Mutex;
 use quorate_net::client_threads::{PerThread, own_number};
-use quorate_net::shares::{Priority, Shares};
 use quorate_node::api::Refusal;
 use quorate_store::apply::outcome::Reply;
 use quorate_telemetry::spans::FollowedCommands;
@@ -24,8 +25,6 @@ use tokio::sync::{Notify, oneshot};
 
 /// Maximum number of commands that wait for their outcome at one member.
 pub(crate) const COMMANDS_MAX: usize = 65_536;
-/// Maximum total size of the commands that wait at one member, in bytes.
-pub(crate) const COMMAND_BYTES_MAX: usize = 512 << 20;
 /// Maximum number of reads and lease requests that wait at one member. These requests need no separate limit per
 /// connection, because `quorate_net::load` already limits the open calls of each connection.
 pub(crate) const READS_MAX: usize = 524_288;
@@ -76,56 +75,55 @@ impl<A> Awaiting<A> {
 /// A caller that waits for the outcome of a command.
 struct Waiter {
     answer: Awaiting<CommandAnswer>,
-    /// Identifies the client connection on which the command arrived.
-    connection: u32,
-    bytes: usize,
+    permit: Option<WritePermit>,
     deadline_ms: u64,
+}
+
+/// A command whose caller has left, and which may still be applied.
+struct Abandoned {
+    _permit: WritePermit,
+    deadline_ms: u64,
+    /// The node did not send the command in any later term. `None` until the first look.
+    term: Option<u64>,
+    /// The end of the log at the first look after the deadline.
+    last_index: Option<u64>,
+}
+
+/// How far this member's log and store are.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Progress {
+    pub has_leader: bool,
+    pub term: u64,
+    pub last_index: u64,
+    pub applied_term: u64,
+    pub applied_index: u64,
+}
+
+impl Abandoned {
+    /// Returns whether the command would have been applied by now. That is certain once an entry of a later term is. A
+    /// command can also be lost on its way to the leader: then it is missing from the log long after it was sent.
+    fn is_lost(&mut self, now_ms: u64, progress: Progress) -> bool {
+        let is_overdue = progress.has_leader && self.deadline_ms <= now_ms;
+        progress.applied_term > *self.term.get_or_insert(progress.term)
+            || is_overdue && progress.applied_index >= *self.last_index.get_or_insert(progress.last_index)
+    }
 }
 
 #[derive(Default)]
 struct Commands {
     waiters: Map<Waiter>,
-    room: CommandRoom,
+    /// The windows of writes bound this table, because each of its commands has a permit.
+    abandoned: Map<Abandoned>,
     is_stopped: bool,
 }
 
 impl Commands {
-    fn remove(&mut self, id: u64) -> Option<Waiter> {
-        let waiter = self.waiters.remove(&id)?;
-        self.room.give_back(&waiter);
-        Some(waiter)
-    }
-}
-
-/// The count and the total size of the waiting commands, per connection.
-struct CommandRoom {
-    counts: Shares,
-    bytes: Shares,
-}
-
-impl Default for CommandRoom {
-    fn default() -> Self {
-        Self { counts: Shares::new(COMMANDS_MAX), bytes: Shares::new(COMMAND_BYTES_MAX) }
-    }
-}
-
-impl CommandRoom {
-    /// Reserves room for a command. Returns false if the connection would then exceed its fair share of
-    /// [`COMMANDS_MAX`] or [`COMMAND_BYTES_MAX`].
-    fn take(&mut self, connection: u32, priority: Priority, bytes: usize) -> bool {
-        if !self.counts.take(connection, 1, priority) {
-            return false;
-        }
-        let has_room = self.bytes.take(connection, bytes, priority);
-        if !has_room {
-            self.counts.give_back(connection, 1);
-        }
-        has_room
-    }
-
-    fn give_back(&mut self, waiter: &Waiter) {
-        self.counts.give_back(waiter.connection, 1);
-        self.bytes.give_back(waiter.connection, waiter.bytes);
+    /// Takes a command's caller out, and keeps its permit.
+    fn abandon(&mut self, id: u64) -> Option<Awaiting<CommandAnswer>> {
+        let Waiter { answer, permit, deadline_ms } = self.waiters.remove(&id)?;
+        self.abandoned
+            .extend(permit.map(|_permit| (id, Abandoned { _permit, deadline_ms, term: None, last_index: None })));
+        Some(answer)
     }
 }
 
@@ -155,7 +153,8 @@ struct Reads {
 
 /// An answer on its way to its caller.
 enum Delivery {
-    Command(Awaiting<CommandAnswer>, CommandAnswer),
+    /// The permit ends on the caller's thread, where the next writes probably wait.
+    Command(Waiter, CommandAnswer),
     Read(Awaiting<ReadAnswer>, ReadAnswer),
     Lease(Awaiting<LeaseAnswer>, LeaseAnswer),
 }
@@ -164,7 +163,7 @@ impl Delivery {
     /// Returns the index of the caller's client thread.
     fn thread(&self) -> usize {
         match self {
-            Self::Command(Awaiting { thread, .. }, _)
+            Self::Command(Waiter { answer: Awaiting { thread, .. }, .. }, _)
             | Self::Read(Awaiting { thread, .. }, _)
             | Self::Lease(Awaiting { thread, .. }, _) => *thread,
         }
@@ -183,6 +182,7 @@ pub struct Waiting {
     first_id: u64,
     next_id: AtomicU64,
     commands: Mutex<Commands>,
+    abandonment: Notify,
     reads: Mutex<Reads>,
     /// Results that wait for delivery, in one queue per client thread. The queues need no size limit: each result
     /// belongs to a caller from `commands` or `reads`, and those tables limit the number of callers.
@@ -202,6 +202,7 @@ impl Waiting {
             first_id,
             next_id: AtomicU64::new(first_id),
             commands: Mutex::default(),
+            abandonment: Notify::new(),
             reads: Mutex::default(),
             deliveries: PerThread::new(threads),
             followed: Arc::default(),
@@ -220,13 +221,10 @@ impl Waiting {
         &self.timeline
     }
 
-    /// Registers a command that arrived on `connection`. `bytes` is the command's encoded size. Returns the command's
-    /// id and the receiver for its outcome.
+    /// Registers a command. Returns its id and the receiver for its outcome.
     pub fn enter_command(
         &self,
-        connection: u32,
-        priority: Priority,
-        bytes: usize,
+        permit: Option<WritePermit>,
         deadline_ms: u64,
     ) -> Result<(u64, oneshot::Receiver<CommandAnswer>), CallError> {
         let (answer, receiver) = Awaiting::new();
@@ -234,18 +232,31 @@ impl Waiting {
         if commands.is_stopped {
             return Err(CallError::Refused(Refusal::Stopped));
         }
-        if !commands.room.take(connection, priority, bytes) {
+        if commands.waiters.len() >= COMMANDS_MAX {
             return Err(CallError::Refused(Refusal::TooManyRequests));
         }
 
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        commands.waiters.insert(id, Waiter { answer, connection, bytes, deadline_ms });
+        commands.waiters.insert(id, Waiter { answer, permit, deadline_ms });
         Ok((id, receiver))
     }
 
-    /// Removes a command whose caller has stopped waiting.
-    pub fn forget_command(&self, id: u64) {
-        self.commands.lock().remove(id);
+    /// Notes that the caller of a command has stopped waiting.
+    pub fn abandon_command(&self, id: u64) {
+        self.commands.lock().abandon(id);
+        self.abandonment.notify_one();
+    }
+
+    /// Waits until a command has been abandoned.
+    pub async fn abandonment(&self) {
+        self.abandonment.notified().await;
+    }
+
+    /// Ends the permits of the abandoned commands that are lost. Returns whether the fate of others is still open.
+    pub fn release_lost(&self, now_ms: u64, progress: Progress) -> bool {
+        let abandoned = &mut self.commands.lock().abandoned;
+        abandoned.retain(|_, command| !command.is_lost(now_ms, progress));
+        !abandoned.is_empty()
     }
 
     /// Returns whether this process assigned the command id `id`. Only such a command can have a caller waiting here.
@@ -264,8 +275,9 @@ impl Waiting {
         {
             let mut commands = self.commands.lock();
             for (id, answer) in answers {
-                if let Some(waiter) = commands.remove(id) {
-                    ready.push(Delivery::Command(waiter.answer, answer));
+                match commands.waiters.remove(&id) {
+                    Some(waiter) => ready.push(Delivery::Command(waiter, answer)),
+                    None => drop(commands.abandoned.remove(&id)),
                 }
             }
         }
@@ -302,7 +314,7 @@ impl Waiting {
         for delivery in ready.drain(..) {
             // A send fails if the caller has stopped waiting, which is harmless.
             match delivery {
-                Delivery::Command(caller, answer) => drop(caller.sender.send(answer)),
+                Delivery::Command(waiter, answer) => drop(waiter.answer.sender.send(answer)),
                 Delivery::Read(caller, answer) => drop(caller.sender.send(answer)),
                 Delivery::Lease(caller, answer) => drop(caller.sender.send(answer)),
             }
@@ -393,11 +405,9 @@ impl Waiting {
         let mut late = Vec::new();
         {
             let mut commands = self.commands.lock();
-            let Commands { waiters, room, .. } = &mut *commands;
-            late.extend(waiters.extract_if(|_, waiter| is_late(waiter.deadline_ms)).map(|(_, waiter)| {
-                room.give_back(&waiter);
-                waiter.answer
-            }));
+            let overdue = commands.waiters.iter().filter(|(_, waiter)| is_late(waiter.deadline_ms));
+            let ids: Vec<u64> = overdue.map(|(&id, _)| id).collect();
+            late.extend(ids.into_iter().filter_map(|id| commands.abandon(id)));
         }
         for caller in late {
             let _ = caller.sender.send(Err(CallError::TimedOut));

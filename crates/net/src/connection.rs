@@ -11,13 +11,14 @@ mod half_close;
 mod head;
 mod http1;
 mod huffman;
+mod intake;
 mod lasting;
 mod sent;
 mod stop;
 mod whole;
 
 use crate::grpc::body::ReplyBody;
-use crate::load::{Loads, MemoryPermit, OpenLoad, Opened, Resource};
+use crate::load::{CALL_BYTES, Loads, MemoryPermit, OpenLoad, Opened, Resource};
 use crate::socket::forward_writes;
 use crate::tls::{Accepted, Stream};
 use bytes::{Buf, Bytes, BytesMut};
@@ -49,7 +50,7 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// How long a connection may stay silent before its first bytes.
 const FIRST_BYTES_SECONDS_MAX: u64 = 60;
 
-/// HTTP/2 flow-control window of a stream: the bytes that a client may send before the server reads them.
+/// HTTP/2 flow-control window of a stream that [`intake`] has widened.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 
 /// HTTP/2 flow-control window of a whole connection, if few clients are connected.
@@ -69,12 +70,12 @@ const WINDOWS_BYTES: u32 = 256 << 20;
 const GIVEN_UP_MAX: usize = 4_096;
 
 /// Maximum number of bytes of a reply that are buffered until the client reads them.
-const SEND_BUFFER_BYTES_MAX: usize = 1 << 20;
+const SEND_BUFFER_BYTES_MAX: usize = 64 << 10;
 
 /// Maximum size of a request's headers, in bytes.
 const HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// Headers up to this size are not counted. The bound on calls limits their total.
+/// Headers up to this size count as a part of their call.
 const SMALL_HEAD_BYTES: usize = 2 << 10;
 
 /// The stream limit and keepalive settings of client connections.
@@ -284,7 +285,8 @@ where
         .keep_alive_timeout(settings.keep_alive_timeout)
         .auto_date_header(false);
 
-    let io = TokioIo::new(Guard::new(stream, settings.ping_interval_min));
+    let intake = intake::Intake::new(load.connection().clone());
+    let io = TokioIo::new(Guard::new(stream, settings.ping_interval_min).with_intake(intake));
     let answering = load.connection().clone();
     let service = service_fn(move |request: Request<Incoming>| {
         let wants_head = request.method() == Method::HEAD;
@@ -309,7 +311,7 @@ where
 
 /// Returns the permits for a call and, if they are large, for its headers. Returns `None` if there is no room.
 fn reserve_call(connection: &Opened, request: &Request<Incoming>) -> Option<(MemoryPermit, Option<Box<MemoryPermit>>)> {
-    let call = connection.take(Resource::Calls, 1, || busy::priority(request))?;
+    let call = connection.take(Resource::Calls, CALL_BYTES, || busy::priority(request))?;
     match busy::head_bytes(request) {
         ..=SMALL_HEAD_BYTES => Some((call, None)),
         bytes => Some((call, Some(Box::new(connection.take(Resource::Requests, bytes, || busy::priority(request))?)))),

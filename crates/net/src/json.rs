@@ -31,6 +31,8 @@ pub struct Printer {
     /// The beginning of a field whose end did not come yet. At most one string, number or head of a message.
     rest: BytesMut,
     levels: Vec<Level>,
+    /// The length of what is still to come of a field of bytes. Such a field is printed as it arrives.
+    bytes_left: usize,
 }
 
 struct Level {
@@ -46,8 +48,14 @@ impl Printer {
     pub fn new(message: &'static MessageDescriptor, length: u64, escapes: Escapes, out: &mut Vec<u8>) -> Self {
         out.push(b'{');
         let outermost = Level { message, end: length, last: None };
-        let mut printer =
-            Self { escapes, numbers: Numbers::Gateway, position: 0, rest: BytesMut::new(), levels: vec![outermost] };
+        let mut printer = Self {
+            escapes,
+            numbers: Numbers::Gateway,
+            position: 0,
+            rest: BytesMut::new(),
+            levels: vec![outermost],
+            bytes_left: 0,
+        };
         printer.close_levels(out);
         printer
     }
@@ -77,6 +85,14 @@ impl Printer {
         let mut taken = 0;
         while let Some(level) = self.levels.last_mut() {
             let mut rest = &bytes[taken..];
+            if self.bytes_left > 0 {
+                match self.continue_bytes(rest, out) {
+                    0 => break,
+                    length => taken += length,
+                }
+                continue;
+            }
+
             let before = rest.len();
             let Some(tag) = varint(&mut rest)? else { break };
             let Some(value) = varint_or_zero(&mut rest, tag)? else { break };
@@ -94,6 +110,15 @@ impl Printer {
                     let end = self.position.checked_add(value).filter(|&end| end <= level.end).ok_or(Malformed)?;
                     self.levels.push(Level { message: inner, end, last: None });
                     self.close_levels(out);
+                    continue;
+                }
+                (2, Some(FieldKind::Bytes)) if value > rest.len() as u64 => {
+                    begin_value(level, field.expect("it has a kind"), out);
+                    out.push(b'"');
+                    taken += before - rest.len();
+                    self.position += (before - rest.len()) as u64;
+                    self.position.checked_add(value).filter(|&end| end <= level.end).ok_or(Malformed)?;
+                    self.bytes_left = value as usize;
                     continue;
                 }
                 (wire, _) => {
@@ -123,6 +148,19 @@ impl Printer {
             self.close_levels(out);
         }
         Ok(taken)
+    }
+
+    /// Prints more of a field of bytes, and returns how much of `bytes` it took. Base64 needs groups of three.
+    fn continue_bytes(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> usize {
+        let length = if bytes.len() >= self.bytes_left { self.bytes_left } else { bytes.len() / 3 * 3 };
+        put_base64(&bytes[..length], out);
+        self.position += length as u64;
+        self.bytes_left -= length;
+        if self.bytes_left == 0 {
+            out.push(b'"');
+            self.close_levels(out);
+        }
+        length
     }
 
     /// Ends the messages that end here.
@@ -176,6 +214,12 @@ fn begin_value(level: &mut Level, field: &'static FieldDescriptor, out: &mut Vec
     level.last = Some(field);
 }
 
+fn put_base64(content: &[u8], out: &mut Vec<u8>) {
+    let start = out.len();
+    out.resize(start + content.len().div_ceil(3) * 4, 0);
+    STANDARD.encode_slice(content, &mut out[start..]).expect("there is room for it");
+}
+
 fn put_scalar(
     field: &FieldDescriptor,
     value: u64,
@@ -205,9 +249,7 @@ fn put_scalar(
         FieldKind::String => put_string(out, std::str::from_utf8(content).map_err(|_| Malformed)?.as_bytes(), escapes),
         FieldKind::Bytes => {
             out.push(b'"');
-            let start = out.len();
-            out.resize(start + content.len().div_ceil(3) * 4, 0);
-            STANDARD.encode_slice(content, &mut out[start..]).expect("there is room for it");
+            put_base64(content, out);
             out.push(b'"');
         }
         FieldKind::Message(_) => return Err(Malformed),

@@ -7,7 +7,7 @@ pub mod beat;
 pub mod client;
 pub mod client_threads;
 pub mod connection;
-pub mod floods;
+pub mod fair;
 #[cfg(test)]
 #[path = "../../../fuzz/mutate.rs"]
 mod fuzz_mutate;
@@ -18,7 +18,6 @@ pub mod load;
 pub mod query;
 pub mod reply;
 pub mod routes;
-pub mod shares;
 pub mod socket;
 pub mod thread;
 pub mod tls;

@@ -1,88 +1,122 @@
-//! Bounds the memory that clients can make a member or proxy hold for calls, requests, watchers and unread replies.
+//! The memory budget: one bound on all that clients can make a member or proxy hold.
 //!
-//! A [`MemoryPermit`] is a permit for a part of a bound. It travels with the bytes that it counts, and is released when the
-//! last of them is dropped.
+//! A [`MemoryPermit`] travels with the bytes that it counts, and ends when the last of them is dropped. As the budget
+//! fills, a connection meets three steps:
 //!
-//! Each kind of memory has one bound for all connections together. A connection may take at most as much of a bound as
-//! it leaves free ([`crate::shares`]). Many connections together can still fill a bound. Then the connection that holds
-//! the most is closed, to make room for a connection that holds little. Replies cannot be refused, since they already
-//! exist. So when unread replies exceed their bound, the connections that hold the most are closed, too.
+//! 1. It is slowed down. Its large requests wait in the client, and its answers are made only as fast as it reads.
+//! 2. It is refused, once it would hold more than it leaves free ([`may_hold`]).
+//! 3. It is closed, if it holds the most while the budget is full.
 
-use crate::shares::{NO_CONNECTION, Priority, may_hold};
-use bytes::Bytes;
-use http_body::{Body, Frame, SizeHint};
+mod counted;
+
+pub use counted::CountedBody;
+
 use parking_lot::Mutex;
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll, ready};
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, Weak};
+use std::task::Poll;
+use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::coop::unconstrained;
+use tokio::time::Instant;
 
-/// The kinds of resources that have a bound.
+const BUDGET_BYTES: usize = 1 << 30;
+
+/// The memory of an open HTTP/2 call. It includes small headers, a small request and a small reply.
+pub(crate) const CALL_BYTES: usize = 4 << 10;
+/// A smaller piece of a reply needs no permit of its own.
+const SMALL_BYTES: usize = 4 << 10;
+/// A part of a request up to this size needs no permit of its own.
+const SMALL_REQUEST_BYTES: usize = 1 << 10;
+
+/// A connection is closed to make room for another only if it holds this many times as much.
+const FAR_MORE: usize = 4;
+/// A connection that holds no more than this is not held back for the sake of others.
+const LITTLE_BYTES: usize = 256 << 10;
+/// A client that takes nothing of its answers for so long is no longer waited for.
+const READER_PATIENCE: Duration = Duration::from_secs(3);
+
+/// The connection number for work that a process does on its own.
+pub const NO_CONNECTION: u32 = 0;
+
+/// What memory is held for. All kinds draw on the same budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource {
-    /// Number of HTTP/2 calls in progress.
+    /// Open HTTP/2 calls.
     Calls,
-    /// Bytes of requests, from when they are read or decompressed until the request is answered.
+    /// Requests, from their first byte to their outcome.
     Requests,
-    /// Bytes of replies that clients have not read yet.
+    /// What handlers keep in order to answer.
     Answers,
-    /// Bytes of watchers and their keys.
+    /// Pieces of answers that were handed to the connection. They leave as soon as the client reads.
+    Buffers,
+    /// Watchers and their keys.
     Watchers,
 }
 
 impl Resource {
-    /// Returns the reason for closing a connection that holds too much of this resource.
+    const ALL: [Self; 5] = [Self::Calls, Self::Requests, Self::Answers, Self::Buffers, Self::Watchers];
+
+    /// Returns the reason for closing a connection that holds mostly this.
     fn excess(self) -> &'static str {
         match self {
             Self::Calls => "its calls leave no room for those of others",
             Self::Requests => "requests that it began and did not finish leave no room for others",
             Self::Watchers => "its watchers leave no room for those of others",
-            Self::Answers => "its client does not take its answers",
+            Self::Answers | Self::Buffers => "its client does not take its answers",
         }
     }
 }
 
-const KINDS: usize = 4;
-
-/// The bound for each kind of resource, indexed by [`Resource`].
-const BOUNDS: [usize; KINDS] = [262_144, 512 << 20, 640 << 20, 384 << 20];
-
-/// Pieces of a reply below this size are not counted. The bound on calls limits their total.
-const SMALL_BYTES: usize = 4 << 10;
-/// Parts of a request up to this size are not counted. The bound on calls limits their total.
-const SMALL_REQUEST_BYTES: usize = 1 << 10;
-/// A message up to this size is copied, because it may be a slice that would keep a larger buffer of the connection
-/// alive.
-const FRAME_BYTES: usize = 16 << 10;
-
-/// A connection is closed to make room for another only if it holds this many times as much. Indexed by [`Resource`]. The
-/// factor for requests is lower, so that puts of ordinary size still get through when half-sent requests of the maximum
-/// size fill the bound.
-const FAR_MORE: [usize; KINDS] = [16, 4, 16, 16];
-
-/// The bounds and the usage of all connections.
-#[derive(Debug)]
-pub struct Loads {
-    bounds: [Bound; KINDS],
-    connections: Mutex<Connections>,
+/// The priority of a request when the budget is nearly used up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Priority {
+    /// A client's reads and writes.
+    Ordinary,
+    /// Administration, leases and membership, for which the last sixteenth is reserved.
+    Vital,
 }
 
+/// Returns whether a connection may hold `own` of a bound, if all together then hold `taken`. It may hold as much as
+/// remains free. So one connection can take half of the bound, and two greedy ones converge to a third each.
+pub fn may_hold(own: usize, taken: usize, bound: usize, priority: Priority) -> bool {
+    let reserved = if priority == Priority::Vital { 0 } else { bound / 16 };
+    own + taken <= bound - reserved
+}
+
+/// Bytes for each [`Resource`].
+#[derive(Debug, Default)]
+struct Usage([AtomicUsize; Resource::ALL.len()]);
+
+impl Usage {
+    fn of(&self, what: Resource) -> usize {
+        self.0[what as usize].load(Relaxed)
+    }
+
+    fn total(&self) -> usize {
+        self.0.iter().map(|bytes| bytes.load(Relaxed)).sum()
+    }
+}
+
+/// The budget, and what all connections hold of it.
 #[derive(Debug)]
-struct Bound {
-    max: usize,
-    taken: AtomicUsize,
-    /// An upper limit on the amount that any one connection holds. It saves a scan of all connections for each refusal.
+pub struct Loads {
+    budget: usize,
+    taken: Usage,
+    /// No connection holds more than this. It saves a scan of all connections for each refusal.
     heaviest: AtomicUsize,
+    connections: Mutex<Connections>,
 }
 
 #[derive(Debug, Default)]
 struct Connections {
     open: BTreeMap<u32, Arc<Load>>,
+    /// The connections that were closed to make room. Their calls release the memory a moment later.
+    leaving: Vec<Weak<Load>>,
     /// Numbers of closed connections, for reuse.
     free: Vec<u32>,
 }
@@ -93,7 +127,11 @@ struct Load {
     loads: Arc<Loads>,
     number: u32,
     remote: Option<Arc<String>>,
-    own: [AtomicUsize; KINDS],
+    own: Usage,
+    /// Whether the client has taken a large frame since [`Opened::awaits_reader`] last looked.
+    has_read: AtomicBool,
+    /// The time from which the client's patience is counted, while it is behind.
+    awaited_since: Mutex<Option<Instant>>,
     /// The reason why the connection must be closed. Unset while the connection may stay open.
     cut_for: OnceLock<&'static str>,
     cut: Notify,
@@ -101,22 +139,13 @@ struct Load {
     attachment: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
-/// The usage of one bound after an addition.
-struct Usage {
-    /// The amount that the connection holds.
-    own: usize,
-    /// The amount that all connections hold together.
-    taken: usize,
-}
-
 impl Loads {
     pub fn new() -> Arc<Self> {
-        Self::with_bounds(BOUNDS)
+        Self::with_budget(BUDGET_BYTES)
     }
 
-    fn with_bounds(bounds: [usize; KINDS]) -> Arc<Self> {
-        let bound = |max| Bound { max, taken: AtomicUsize::new(0), heaviest: AtomicUsize::new(0) };
-        Arc::new(Self { bounds: bounds.map(bound), connections: Mutex::default() })
+    fn with_budget(budget: usize) -> Arc<Self> {
+        Arc::new(Self { budget, taken: Usage::default(), heaviest: AtomicUsize::new(0), connections: Mutex::default() })
     }
 
     /// Registers a new connection from the address `remote`.
@@ -135,14 +164,16 @@ impl Loads {
             loads: self.clone(),
             number,
             remote,
-            own: Default::default(),
+            own: Usage::default(),
+            has_read: AtomicBool::new(false),
+            awaited_since: Mutex::new(None),
             cut_for: OnceLock::new(),
             cut: Notify::new(),
             attachment: OnceLock::new(),
         })
     }
 
-    /// Returns a pseudo-connection for the process's own work. Its bytes count against the bounds, but it is never
+    /// Returns a pseudo-connection for the process's own work. Its bytes count against the budget, but it is never
     /// closed.
     pub fn unattributed(self: &Arc<Self>) -> Opened {
         Opened(self.load(NO_CONNECTION, None))
@@ -155,31 +186,33 @@ impl Loads {
 
     /// Returns how much of a resource all connections hold together.
     pub fn taken(&self, what: Resource) -> usize {
-        self.bound(what).taken.load(Relaxed)
+        self.taken.of(what)
     }
 
-    fn bound(&self, what: Resource) -> &Bound {
-        &self.bounds[what as usize]
-    }
+    /// Closes connections, the heaviest first, until another one may hold `own`. Only connections that hold far more
+    /// than that are closed. Returns whether there is enough room once they are gone.
+    fn make_room(&self, own: usize) -> bool {
+        let least = FAR_MORE * own;
+        if self.heaviest.load(Relaxed) <= least {
+            return false;
+        }
 
-    /// Closes connections, largest holder first, until `is_enough` accepts the total that the remaining connections
-    /// hold. Only connections that hold more than `least` are closed. Returns whether the goal was reached.
-    fn cut_heaviest(&self, what: Resource, least: usize, is_enough: impl Fn(usize) -> bool) -> bool {
-        let connections = self.connections.lock();
-        let held = |load: &Load| load.own(what).load(Relaxed);
-        let is_cut = |load: &Load| load.cut_for.get().is_some();
+        let Connections { open, leaving, .. } = &mut *self.connections.lock();
+        leaving.retain(|load| load.strong_count() > 0);
+        let freed: usize = leaving.iter().filter_map(Weak::upgrade).map(|load| load.own.total()).sum();
+        let mut staying = self.taken.total().saturating_sub(freed);
 
-        // Connections that are already being closed will release their memory soon.
-        let leaving: usize = connections.open.values().filter(|load| is_cut(load)).map(|load| held(load)).sum();
-        let mut staying = self.bound(what).taken.load(Relaxed).saturating_sub(leaving);
-
-        while !is_enough(staying) {
-            let heaviest = connections.open.values().filter(|load| !is_cut(load)).max_by_key(|load| held(load));
-            let most = heaviest.map_or(0, |load| held(load));
-            self.bound(what).heaviest.store(most, Relaxed);
+        while !may_hold(own, staying, self.budget, Priority::Ordinary) {
+            let candidates = open.values().filter(|load| load.cut_for.get().is_none());
+            let heaviest = candidates.max_by_key(|load| load.own.total());
+            let most = heaviest.map_or(0, |load| load.own.total());
+            self.heaviest.store(most, Relaxed);
             let Some(heaviest) = heaviest.filter(|_| most > least) else { return false };
+
+            let mostly = Resource::ALL.into_iter().max_by_key(|&what| heaviest.own.of(what));
+            heaviest.close(mostly.expect("there are kinds").excess());
+            leaving.push(Arc::downgrade(heaviest));
             staying = staying.saturating_sub(most);
-            heaviest.close(what.excess());
         }
         true
     }
@@ -192,46 +225,34 @@ impl Load {
         }
     }
 
-    fn own(&self, what: Resource) -> &AtomicUsize {
-        &self.own[what as usize]
-    }
+    /// Adds `amount` without checking the budget. Returns what this connection holds then, and what all do.
+    fn add(&self, what: Resource, amount: usize) -> (usize, usize) {
+        self.own.0[what as usize].fetch_add(amount, Relaxed);
+        self.loads.taken.0[what as usize].fetch_add(amount, Relaxed);
 
-    /// Adds `amount` to the usage without checking the bound, and returns the new usage.
-    fn add(&self, what: Resource, amount: usize) -> Usage {
-        let own = self.own(what).fetch_add(amount, Relaxed) + amount;
-        let bound = self.loads.bound(what);
-        if own > bound.heaviest.load(Relaxed) {
-            bound.heaviest.fetch_max(own, Relaxed);
+        let own = self.own.total();
+        if own > self.loads.heaviest.load(Relaxed) {
+            self.loads.heaviest.fetch_max(own, Relaxed);
         }
-        Usage { own, taken: bound.taken.fetch_add(amount, Relaxed) + amount }
+        (own, self.loads.taken.total())
     }
 
     fn give_back(&self, what: Resource, amount: usize) {
-        self.own(what).fetch_sub(amount, Relaxed);
-        self.loads.bound(what).taken.fetch_sub(amount, Relaxed);
+        self.own.0[what as usize].fetch_sub(amount, Relaxed);
+        self.loads.taken.0[what as usize].fetch_sub(amount, Relaxed);
     }
 
-    /// Takes `amount` more of a bound, and returns whether that was allowed. `priority` is called only if the ordinary
-    /// share is exceeded.
+    /// Takes `amount` more, and returns whether that was allowed. `priority` is called only beyond the ordinary share.
     fn take(&self, what: Resource, amount: usize, priority: impl FnOnce() -> Priority) -> bool {
-        let Usage { own, taken } = self.add(what, amount);
-        let max = self.loads.bound(what).max;
-        let may = may_hold(own, taken, max, Priority::Ordinary)
-            || may_hold(own, taken, max, priority())
-            || taken <= max && self.displace(what, own);
+        let ((own, taken), budget) = (self.add(what, amount), self.loads.budget);
+        // Until the closed connections are gone, this one borrows from the reserve.
+        let may = may_hold(own, taken, budget, Priority::Ordinary)
+            || may_hold(own, taken, budget, priority())
+            || (taken <= budget || own <= CALL_BYTES) && self.loads.make_room(own);
         if !may {
             self.give_back(what, amount);
         }
         may
-    }
-
-    /// Closes connections that hold far more than this connection, and returns whether that makes enough room. Until
-    /// they are gone, this connection borrows from the reserved part of the bound.
-    fn displace(&self, what: Resource, own: usize) -> bool {
-        let bound = self.loads.bound(what);
-        let least = own.saturating_mul(FAR_MORE[what as usize]);
-        let is_enough = |staying| may_hold(own, staying, bound.max, Priority::Ordinary);
-        bound.heaviest.load(Relaxed) > least && self.loads.cut_heaviest(what, least, is_enough)
     }
 }
 
@@ -269,14 +290,53 @@ impl Opened {
         self.0.number
     }
 
-    /// Returns a permit for `amount` of a bound, or `None` if this connection may not take that much.
+    /// Returns a permit for `amount` of the budget, or `None` if this connection may not take that much.
     pub fn take(&self, what: Resource, amount: usize, priority: impl FnOnce() -> Priority) -> Option<MemoryPermit> {
         self.0.take(what, amount, priority).then(|| MemoryPermit { connection: self.clone(), what, amount })
     }
 
     /// Returns how much of a resource this connection holds.
     pub fn held(&self, what: Resource) -> usize {
-        self.0.own(what).load(Relaxed)
+        self.0.own.of(what)
+    }
+
+    /// Returns the memory of the answers that the client has not read.
+    pub fn unread(&self) -> usize {
+        self.held(Resource::Answers) + self.held(Resource::Buffers)
+    }
+
+    /// Returns a permit for `bytes` that the client may send, as long as requests take only a small part of the budget.
+    /// They can grow to twice their size and more while they are served.
+    pub(crate) fn invite(&self, bytes: usize) -> Option<MemoryPermit> {
+        let Load { loads, own, .. } = &*self.0;
+        let is_roomy =
+            own.of(Resource::Requests) < loads.budget / 16 && loads.taken(Resource::Requests) < loads.budget / 4;
+        is_roomy.then(|| self.hold_request(bytes)).flatten()
+    }
+
+    /// Notes that the client has taken a large frame.
+    pub(crate) fn note_read(&self) {
+        self.0.has_read.store(true, Relaxed);
+    }
+
+    /// Returns whether further answers should wait, because the client is still reading those that fill its share.
+    /// A client that has stopped is not waited for: it may need one of the further answers before it reads the others.
+    pub(crate) fn awaits_reader(&self) -> bool {
+        let Load { loads, own, has_read, awaited_since, .. } = &*self.0;
+        let free = (loads.budget / 4 * 3).saturating_sub(loads.taken.total());
+        let mut awaited_since = awaited_since.lock();
+        if own.of(Resource::Buffers) <= free.max(LITTLE_BYTES) {
+            *awaited_since = None;
+            return false;
+        }
+
+        let now = Instant::now();
+        let since = awaited_since.get_or_insert(now);
+        let is_awaited = now < *since + READER_PATIENCE;
+        if is_awaited && has_read.swap(false, Relaxed) {
+            *since = now;
+        }
+        is_awaited
     }
 
     /// Keeps a value with the connection. Only the first call has an effect.
@@ -310,25 +370,6 @@ impl Opened {
             return Some(self.nothing(Resource::Requests));
         }
         self.take(Resource::Requests, bytes, || Priority::Ordinary)
-    }
-
-    /// Attaches a permit to the bytes of a request, so that they are counted until the last slice of them is dropped.
-    /// Returns `None` if there is no room.
-    pub fn keep_request(&self, bytes: Bytes) -> Option<Bytes> {
-        if bytes.len() <= SMALL_REQUEST_BYTES {
-            return Some(copy_small(&bytes));
-        }
-        let _held = Some(self.hold_request(bytes.len())?);
-        let bytes = if bytes.len() <= FRAME_BYTES { Bytes::copy_from_slice(&bytes) } else { bytes };
-        Some(Bytes::from_owner(Waiting { bytes, _held }))
-    }
-
-    /// Like [`Self::keep_request`], but for bytes of a reply. They already exist, so they are never refused.
-    pub fn keep_answer(&self, bytes: Bytes) -> Bytes {
-        match self.waits(bytes.len()) {
-            None => bytes,
-            _held => Bytes::from_owner(Waiting { bytes, _held }),
-        }
     }
 
     /// Returns an empty permit, which can grow later.
@@ -370,21 +411,24 @@ impl Opened {
         .await
     }
 
-    /// Counts `bytes` of a reply that wait for the client to read them. If the bound is exceeded, the connections that
-    /// hold the most are closed. Returns `None` for a small reply, which is not counted.
+    /// Counts `bytes` of a reply. They exist already, so they are never refused, but may get the heaviest connections
+    /// closed. Returns `None` for a small reply, which is not counted.
     pub fn waits(&self, bytes: usize) -> Option<MemoryPermit> {
+        self.count(Resource::Answers, bytes)
+    }
+
+    fn count(&self, what: Resource, bytes: usize) -> Option<MemoryPermit> {
         (bytes >= SMALL_BYTES).then(|| {
-            let Usage { taken, .. } = self.0.add(Resource::Answers, bytes);
-            let max = self.0.loads.bound(Resource::Answers).max;
-            if taken > max {
-                self.0.loads.cut_heaviest(Resource::Answers, 0, |staying| staying <= max);
+            let (_, taken) = self.0.add(what, bytes);
+            if !may_hold(SMALL_BYTES, taken, self.0.loads.budget, Priority::Ordinary) {
+                self.0.loads.make_room(SMALL_BYTES);
             }
-            MemoryPermit { connection: self.clone(), what: Resource::Answers, amount: bytes }
+            MemoryPermit { connection: self.clone(), what, amount: bytes }
         })
     }
 }
 
-/// A permit for a part of a bound. Dropping it releases that part.
+/// A permit for a part of the budget. Dropping it releases that part.
 #[derive(Debug)]
 pub struct MemoryPermit {
     connection: Opened,
@@ -415,13 +459,6 @@ impl MemoryPermit {
         self.amount -= less;
         self.connection.0.give_back(self.what, less);
     }
-
-    /// Attaches this call's permit to its response body. The body's bytes are counted until they are sent to the
-    /// client. `head` is the permit for the request's headers, and is held as long as the body.
-    pub fn answer<B: Body>(self, body: B, head: Option<Box<Self>>) -> CountedBody<B> {
-        let bytes = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-        CountedBody { body, made: self.connection.waits(bytes), call: self, _head: head }
-    }
 }
 
 impl Drop for MemoryPermit {
@@ -429,83 +466,6 @@ impl Drop for MemoryPermit {
         if self.amount > 0 {
             self.connection.0.give_back(self.what, self.amount);
         }
-    }
-}
-
-/// Copies a small slice. The smallest sizes take a single allocation, however often the copy is split. A plain `Bytes`
-/// copy takes a second allocation when it is first shared.
-fn copy_small(bytes: &[u8]) -> Bytes {
-    match bytes.len() {
-        ..=64 => Inline::<64>::copy(bytes),
-        65..=384 => Inline::<384>::copy(bytes),
-        _ => Bytes::copy_from_slice(bytes),
-    }
-}
-
-/// Up to `N` bytes that are stored in the same allocation as their reference count.
-struct Inline<const N: usize> {
-    length: usize,
-    bytes: [u8; N],
-}
-
-impl<const N: usize> Inline<N> {
-    fn copy(source: &[u8]) -> Bytes {
-        let mut inline = Self { length: source.len(), bytes: [0; N] };
-        inline.bytes[..source.len()].copy_from_slice(source);
-        Bytes::from_owner(inline)
-    }
-}
-
-impl<const N: usize> AsRef<[u8]> for Inline<N> {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes[..self.length]
-    }
-}
-
-/// Bytes together with the permit that counts them.
-struct Waiting {
-    bytes: Bytes,
-    _held: Option<MemoryPermit>,
-}
-
-impl AsRef<[u8]> for Waiting {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
-/// A response body whose bytes are counted against the connection. See [`MemoryPermit::answer`].
-pub struct CountedBody<B> {
-    body: B,
-    /// The permit for the bytes that the body already held when it was created.
-    made: Option<MemoryPermit>,
-    call: MemoryPermit,
-    _head: Option<Box<MemoryPermit>>,
-}
-
-impl<B: Body<Data = Bytes> + Unpin> Body for CountedBody<B> {
-    type Data = Bytes;
-    type Error = B::Error;
-
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        let made = self.made.take();
-        let count = |bytes: Bytes| {
-            if bytes.len() < SMALL_BYTES {
-                return bytes;
-            }
-            let _held = made.or_else(|| self.call.connection.waits(bytes.len()));
-            Bytes::from_owner(Waiting { bytes, _held })
-        };
-        Poll::Ready(frame.map(|frame| frame.map(|frame| frame.map_data(count))))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }
 

@@ -95,7 +95,7 @@ pub enum Input {
     /// Local callers want these commands replicated. Each command has a unique id.
     Propose(Vec<Command>),
     /// The callers of the commands with these ids have stopped waiting. The node will not send or retry these commands.
-    /// A command that is already in the log, or on its way to the leader, may still take effect.
+    /// A command that is already in the log, or on its way to the leader, may still take effect. The others are refused.
     GivenUp(Vec<u64>),
     /// A local caller wants a linearizable read. The node answers with [`Effect::ReadReady`] or [`Effect::ReadFailed`].
     Read {
@@ -327,7 +327,7 @@ pub enum Refusal {
     TooManyRequests,
     /// The leader changed, or did not answer, while the request was in progress.
     LeaderChanged,
-    /// The member is stopping.
+    /// The member is stopping, or the caller has stopped waiting.
     Stopped,
     /// A learner cannot be promoted, because its log is too far behind the leader's.
     LearnerNotReady,

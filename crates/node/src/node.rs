@@ -258,7 +258,10 @@ impl Node {
                 let ids = self.proposals.add(now_ms, &self.config, commands);
                 self.refuse(ids, Refusal::TooManyRequests);
             }
-            Input::GivenUp(ids) => self.proposals.give_up(&ids.into_iter().collect()),
+            Input::GivenUp(ids) => {
+                let dropped = self.proposals.give_up(&ids.into_iter().collect());
+                self.refuse(dropped, crate::api::Refusal::Stopped);
+            }
             Input::Read { ticket } => {
                 if !self.reads.add(now_ms, ticket, self.config.reads_max) {
                     let reason = Refusal::TooManyRequests;

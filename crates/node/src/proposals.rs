@@ -248,9 +248,12 @@ impl Proposals {
     }
 
     /// Forgets the local commands with these ids, because their callers have given up. Commands that are still queued
-    /// are dropped. Commands that were already forwarded or appended may still be committed, but are not retried.
-    pub(crate) fn give_up(&mut self, ids: &BTreeSet<u64>) {
+    /// are dropped, and their ids are returned. The others may still be committed, but are not retried.
+    pub(crate) fn give_up(&mut self, ids: &BTreeSet<u64>) -> Vec<u64> {
         let is_wanted = |waiting: &Waiting| waiting.origin != Origin::Here || !ids.contains(&waiting.command.id);
+        let queued = self.waiting.iter().chain(&self.changes);
+        let dropped = queued.filter(|waiting| !is_wanted(waiting)).map(|waiting| waiting.command.id).collect();
+
         self.waiting.retain(is_wanted);
         self.changes.retain(is_wanted);
         for written in &mut self.written {
@@ -259,6 +262,7 @@ impl Proposals {
         for id in ids {
             self.take_forwarded(*id);
         }
+        dropped
     }
 
     /// Returns whether no command waits for a batch. Membership changes do not count.

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// heldMax is the bound for held requests or for watchers, and room for the process itself. One connection gets half of the bound.
+	// heldMax is one connection's half of the budget, and room for the process itself.
 	heldMax = (512 + 128) << 20
 	// beyondHeld is a number of the largest messages that exceeds heldMax.
 	beyondHeld = 520

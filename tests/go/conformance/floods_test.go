@@ -175,11 +175,10 @@ func TestAFloodOfAnswersHoldsNobodyUp(t *testing.T) {
 	beside(t, s, "floods of answers")
 }
 
-// Requests that arrive half and stay so: what does not fit is refused, or its connection closed, and the others' requests pass.
+// Requests that arrive half and stay so: the member lets in ever fewer of them, and the others' requests pass.
 func TestRequestsThatStayIncomplete(t *testing.T) {
 	s := bounded(t)
 	ctx, cancel := context.WithCancel(t.Context())
-	var refused atomic.Int32
 	var wait sync.WaitGroup
 	defer wait.Wait()
 	defer cancel()
@@ -192,23 +191,16 @@ func TestRequestsThatStayIncomplete(t *testing.T) {
 				request, err := http.NewRequestWithContext(ctx, "POST", s.Server.ClientURL+"/etcdserverpb.KV/Put", io.MultiReader(bytes.NewReader(half), until(ctx.Done())))
 				Must(t, err)
 				request.Header.Set("Content-Type", "application/grpc")
-				reply, err := client.Do(request)
-				if err != nil {
-					if ctx.Err() == nil {
-						refused.Add(1)
-					}
-					return
-				}
-				defer reply.Body.Close()
-				if reply.Header.Get("Grpc-Status") == fmt.Sprint(int(codes.ResourceExhausted)) {
-					refused.Add(1)
+				if reply, err := client.Do(request); err == nil {
+					reply.Body.Close()
 				}
 			})
 		}
 	}
-	Eventually(t, ReadyLimit, "refusals", func() error {
-		if count := refused.Load(); count < 10 {
-			return Wanted("some, there are %d", count)
+	Eventually(t, 2*ReadyLimit, "half requests that fill the budget", func() error {
+		held, err := strconv.ParseFloat(samples(t, s)[`quorate_client_memory_bytes{kind="requests"}`], 64)
+		if Must(t, err); held < 600<<20 {
+			return Wanted("600 MiB, they hold %.0f bytes", held)
 		}
 		return nil
 	})
@@ -230,7 +222,7 @@ type readerFunc func([]byte) (int, error)
 
 func (f readerFunc) Read(into []byte) (int, error) { return f(into) }
 
-// Large requests that come at once are done or refused; none is lost on the way.
+// Large requests that come at once are all done.
 func TestLargeRequestsAtOnce(t *testing.T) {
 	s := bounded(t)
 	var done, refused atomic.Int32
@@ -257,8 +249,8 @@ func TestLargeRequestsAtOnce(t *testing.T) {
 	}
 	wait.Wait()
 	t.Logf("%d done, %d refused", done.Load(), refused.Load())
-	if done.Load() == 0 {
-		t.Error("none was done")
+	if refused.Load() > 0 {
+		t.Error("they were refused instead of slowed down")
 	}
 	beside(t, s, "large requests")
 }

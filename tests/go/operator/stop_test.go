@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"regexp"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -60,48 +58,46 @@ func TestARateDelaysAFlood(t *testing.T) {
 	d.ends(1, "limit remove user:batch", "has no limit")
 }
 
-func TestWithoutALimitOnlyTheFloodsWritesOfKeysGiveWay(t *testing.T) {
+// A call that could not finish in time gets no turn, and is told that it was not made.
+func TestARateRefusesCallsBeforeTheyExpire(t *testing.T) {
 	d := single(t)
-	flood, neighbour := connect(t, d.server, "", "127.0.0.2"), connect(t, d.server, "", "127.0.0.3")
-	put(t, flood, "large", strings.Repeat("x", 150_000))
+	client := connect(t, d.server, "", "127.0.0.2")
+	d.run("limit set prefix:events/ --requests=50")
 
-	var isOver atomic.Bool
+	var done, refused atomic.Int64
 	var callers sync.WaitGroup
-	defer callers.Wait()
-	defer isOver.Store(true)
-	repeat := func(count int, call func() error) {
-		for range count {
-			callers.Go(func() {
-				for !isOver.Load() {
-					if err := call(); err != nil {
-						t.Error(err)
-						return
-					}
-				}
-			})
-		}
+	for number := range 600 {
+		callers.Go(func() {
+			if _, err := client.Put(within(t, 5*time.Second), fmt.Sprint("events/", number), "v"); err == nil {
+				done.Add(1)
+			} else if strings.Contains(err.Error(), "too many requests") {
+				refused.Add(1)
+			}
+		})
 	}
+	callers.Wait()
 
-	// The flood grants several times as many leases as it puts keys.
-	var puts atomic.Int64
-	repeat(16, func() error { _, err := flood.Get(t.Context(), "large"); return err })
-	repeat(8, func() error { _, err := flood.Grant(t.Context(), 600); return err })
-	repeat(1, func() error { puts.Add(1); _, err := flood.Put(t.Context(), "k", "v"); return err })
+	stored, err := client.Get(t.Context(), "events/", clientv3.WithPrefix(), clientv3.WithCountOnly())
+	Must(t, err)
+	if done.Load() == 0 || refused.Load() == 0 || stored.Count > 600-refused.Load() {
+		t.Errorf("%d were done, %d refused and %d stored", done.Load(), refused.Load(), stored.Count)
+	}
+	d.run("slow", `^slow .* Put +\S+ +\d\d+ .* a limit delayed it`)
+}
 
-	series := regexp.MustCompile(`(?m)^quorate_flood_writes_total (\d+)$`)
-	Eventually(t, ReadyLimit, "writes that gave way", func() error {
-		put(t, neighbour, "modest", "v")
-		_, page := Page(t, d.server.ClientURL+"/metrics")
-		gaveWay, err := strconv.ParseInt(series.FindStringSubmatch(page)[1], 10, 64)
-		Must(t, err)
-		if gaveWay > puts.Load() {
-			t.Fatalf("%d writes gave way, but the flood made only %d puts", gaveWay, puts.Load())
-		}
-		if gaveWay < 100 {
-			return Wanted("100, have %d", gaveWay)
-		}
-		return nil
-	})
+func TestABlockBehindTheProxySparesOtherUsers(t *testing.T) {
+	d := single(t)
+	d.addUsers("v2/root", "web")
+	proxy := d.server.StartProxy()
+	blocked, web := connect(t, proxy, "v2/root", "127.0.0.2"), connect(t, proxy, "web", "127.0.0.3")
+	put(t, web, "app/k", "v")
+	put(t, blocked, "app/k", "v")
+
+	d.run("clients kill user:v2/root --for=1h", "Closed 0 connections")
+	if _, err := blocked.Put(within(t, ReadyLimit), "app/k", "v"); err == nil || !strings.Contains(err.Error(), "blocked") {
+		t.Errorf("a put of the blocked user: %v", err)
+	}
+	put(t, web, "app/k", "v")
 }
 
 func TestLocksAreReleasedAndHealthIsCheckedBesideAFlood(t *testing.T) {

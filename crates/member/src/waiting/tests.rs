@@ -1,17 +1,9 @@
 //! Tests that each caller gets its own result and is then removed from its table.
 
 use super::*;
-use quorate_net::shares::NO_CONNECTION;
+use crate::permit::PendingBytes;
+use quorate_net::fair::Window;
 use quorate_store::apply::outcome::ReplyBody;
-
-/// Registers an ordinary command from connection 1.
-fn enter(
-    waiting: &Waiting,
-    bytes: usize,
-    deadline_ms: u64,
-) -> Result<(u64, oneshot::Receiver<CommandAnswer>), CallError> {
-    waiting.enter_command(1, Priority::Ordinary, bytes, deadline_ms)
-}
 
 fn reply(revision: i64) -> CommandAnswer {
     Ok(Reply { revision, body: ReplyBody::Done })
@@ -20,8 +12,8 @@ fn reply(revision: i64) -> CommandAnswer {
 #[test]
 fn each_command_gets_its_own_answer() {
     let waiting = Waiting::new(u64::MAX, 1);
-    let (first, mut first_answer) = enter(&waiting, 10, 5).expect("room");
-    let (second, mut second_answer) = enter(&waiting, 10, 5).expect("room");
+    let (first, mut first_answer) = waiting.enter_command(None, 5).expect("room");
+    let (second, mut second_answer) = waiting.enter_command(None, 5).expect("room");
     assert!(first != 0 && second == first + 1);
     assert!(waiting.is_local(first) && waiting.is_local(second) && !waiting.is_local(second + 1));
     assert!(!waiting.is_local(0));
@@ -31,14 +23,14 @@ fn each_command_gets_its_own_answer() {
     waiting.deliver(&mut Vec::new());
     assert_eq!(first_answer.try_recv().expect("answered").expect("reply").revision, 1);
     assert_eq!(second_answer.try_recv().expect("answered").expect("reply").revision, 2);
-    assert_eq!(waiting.commands.lock().room.bytes.taken(), 0);
+    assert_eq!(waiting.commands(), 0);
 }
 
 #[test]
 fn what_is_late_leaves_the_table() {
     let waiting = Waiting::new(1, 1);
-    let (_, mut late) = enter(&waiting, 10, 5).expect("room");
-    let (id, mut early) = enter(&waiting, 10, 6).expect("room");
+    let (_, mut late) = waiting.enter_command(None, 5).expect("room");
+    let (id, mut early) = waiting.enter_command(None, 6).expect("room");
     let (_, mut late_read) = waiting.enter_read(5).expect("room");
     let (_, mut late_lease) = waiting.enter_lease(5).expect("room");
 
@@ -47,7 +39,7 @@ fn what_is_late_leaves_the_table() {
     assert_eq!(late_read.try_recv().expect("told"), Err(CallError::TimedOut));
     assert_eq!(late_lease.try_recv(), Err(oneshot::error::TryRecvError::Closed));
     assert_eq!(early.try_recv().err(), Some(oneshot::error::TryRecvError::Empty));
-    assert_eq!(waiting.commands.lock().room.bytes.taken(), 10);
+    assert_eq!(waiting.commands(), 1);
     assert_eq!(waiting.reads.lock().waiting(), 0);
 
     waiting.answer_commands([(id, reply(1))]);
@@ -80,7 +72,7 @@ fn a_sleeping_caller_is_woken_by_the_delivery() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("runtime");
     runtime.block_on(async {
         let waiting = std::sync::Arc::new(Waiting::new(1, 1));
-        let (id, answer) = enter(&waiting, 1, 9).expect("room");
+        let (id, answer) = waiting.enter_command(None, 9).expect("room");
         let (ticket, read) = waiting.enter_read(9).expect("room");
         let delivering = tokio::spawn({
             let waiting = waiting.clone();
@@ -99,47 +91,53 @@ fn a_sleeping_caller_is_woken_by_the_delivery() {
 #[test]
 fn full_means_refuse() {
     let waiting = Waiting::new(1, 1);
-    let own = |bytes, deadline_ms| waiting.enter_command(NO_CONNECTION, Priority::Vital, bytes, deadline_ms);
-    assert!(own(COMMAND_BYTES_MAX, 5).is_ok());
-    let refused = Err(CallError::Refused(Refusal::TooManyRequests));
-    assert_eq!(own(1, 5).map(|_| ()), refused);
-
-    waiting.expire(5);
-    let kept: Vec<_> = (0..COMMANDS_MAX).map(|_| own(1, 9).expect("room")).collect();
-    assert_eq!(own(1, 9).map(|_| ()), refused);
-    assert_eq!(kept.len(), COMMANDS_MAX);
+    assert!((0..COMMANDS_MAX).all(|_| waiting.enter_command(None, 9).is_ok()));
+    assert_eq!(waiting.enter_command(None, 9).map(drop), Err(CallError::Refused(Refusal::TooManyRequests)));
 }
 
-/// A connection that floods the table, by count or by bytes, is refused. Commands from other connections are still
-/// accepted, above all vital commands such as those for leases.
+/// Abandons a command in term 1, and returns whether it still has its permit after `then`.
+fn keeps_permit(then: impl FnOnce(&Waiting, u64)) -> bool {
+    let (waiting, window, pending) = (Waiting::new(1, 1), Window::new(1), Arc::default());
+    let permit = WritePermit { work: window.try_enter(1).unwrap(), stored: PendingBytes::add(&pending, 7).0 };
+    let (id, _) = waiting.enter_command(Some(permit), 100).expect("room");
+    waiting.abandon_command(id);
+    assert!(waiting.release_lost(0, BEHIND));
+
+    then(&waiting, id);
+    let is_kept = window.try_enter(1).is_none();
+    assert_eq!(pending.load(Ordering::SeqCst), if is_kept { 7 } else { 0 });
+    is_kept
+}
+
+const BEHIND: Progress = Progress { has_leader: true, term: 1, last_index: 9, applied_term: 1, applied_index: 8 };
+
 #[test]
-fn one_connection_leaves_room_for_others() {
-    for bytes in [1, 1 << 20] {
-        let waiting = Waiting::new(1, 1);
-        let flood: Vec<_> = std::iter::from_fn(|| enter(&waiting, bytes, 9).ok()).collect();
-        let half = (COMMANDS_MAX / 2).min(COMMAND_BYTES_MAX / 2 / bytes);
-        assert!((half * 9 / 10..=half).contains(&flood.len()), "{} of {bytes} bytes", flood.len());
+fn a_permit_lasts_until_the_fate_of_its_command_is_known() {
+    assert!(!keeps_permit(|waiting, id| waiting.answer_commands([(id, reply(1))])));
+    assert!(!keeps_permit(|waiting, id| waiting.answer_commands([(id, Err(CallError::Refused(Refusal::Stopped)))])));
 
-        for connection in 2..6 {
-            assert!(waiting.enter_command(connection, Priority::Ordinary, bytes, 9).is_ok());
-            assert!(waiting.enter_command(connection, Priority::Vital, 10, 9).is_ok());
-        }
-
-        for (id, _) in flood {
-            waiting.forget_command(id);
-        }
-        assert!(enter(&waiting, bytes, 9).is_ok(), "what is over counts no more");
+    let caught_up = Progress { applied_index: 9, ..BEHIND };
+    for (now_ms, progress, is_open) in [
+        (900, BEHIND, true),
+        (99, caught_up, true),
+        (900, Progress { has_leader: false, ..caught_up }, true),
+        (1, Progress { term: 2, ..BEHIND }, true),
+        (1, Progress { term: 2, applied_term: 2, ..BEHIND }, false),
+        (100, caught_up, false),
+    ] {
+        let is_kept = keeps_permit(|waiting, _| assert_eq!(waiting.release_lost(now_ms, progress), is_open));
+        assert_eq!(is_kept, is_open, "{progress:?} at {now_ms}");
     }
 }
 
 #[test]
 fn a_stop_fails_all_callers() {
     let waiting = Waiting::new(1, 1);
-    let (_, mut command) = enter(&waiting, 1, 5).expect("room");
+    let (_, mut command) = waiting.enter_command(None, 5).expect("room");
     let (_, mut read) = waiting.enter_read(5).expect("room");
     waiting.stop();
     waiting.deliver(&mut Vec::new());
     assert_eq!(command.try_recv().expect("told").expect_err("stopped"), CallError::TimedOut);
     assert_eq!(read.try_recv().expect("told"), Err(CallError::Refused(Refusal::Stopped)));
-    assert!(enter(&waiting, 1, 5).is_err());
+    assert!(waiting.enter_command(None, 5).is_err());
 }

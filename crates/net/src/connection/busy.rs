@@ -3,8 +3,8 @@
 use crate::grpc::body::{ReplyBody, refused};
 use crate::grpc::head::{content_type, full_path, is_grpc};
 use crate::grpc::room::NO_ROOM;
+use crate::load::Priority;
 use crate::reply::refusal;
-use crate::shares::Priority;
 use http::{Request, Response, StatusCode};
 use quorate_proto::method::Method;
 

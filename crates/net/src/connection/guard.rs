@@ -1,6 +1,7 @@
 //! Between a client's socket and the HTTP/2 library: what the library does not judge, and what it judges too hard.
 //!
 //! - A client that pings more often than it may is told GOAWAY, as by gRPC-Go: ENHANCE_YOUR_CALM, `too_many_pings`.
+//! - Large requests wait in the client while memory is scarce ([`super::intake`]).
 //! - An invalid authority is replaced before the library refuses it ([`super::authority`]).
 //! - Small messages that come one behind the other on a stream are joined into one frame, and the connection's reader gives
 //!   way to theirs now and then: for the library, tens of thousands of small frames that wait are an attack.
@@ -11,6 +12,7 @@
 use super::PREFACE;
 use super::authority::Authorities;
 use super::frames::{ACK, DATA, END_STREAM, Follower, GOAWAY, HEAD_BYTES, HEADERS, Head, PADDED, PING, RST_STREAM};
+use super::intake::Intake;
 use bytes::{Buf, BytesMut};
 use std::collections::VecDeque;
 use std::io;
@@ -48,6 +50,8 @@ pub(super) struct Guard<S> {
     stream: S,
     inbound: Inbound,
     outbound: Follower,
+    /// Frames of the intake that must be written before any more of the library's.
+    inserted: BytesMut,
     /// Read, and not given on: at first what is complete, then the beginning of a frame.
     held: BytesMut,
     /// How much of `held` is complete.
@@ -74,6 +78,7 @@ struct Inbound {
     skip: usize,
     pings: PingPolicy,
     authorities: Authorities,
+    intake: Option<Intake>,
     /// Small frames given on since the last turn of others.
     small_frames: usize,
     /// Heads of calls given on since then.
@@ -158,7 +163,14 @@ impl PingPolicy {
 
 impl Inbound {
     fn new(pings: PingPolicy) -> Self {
-        Self { skip: PREFACE.len(), pings, authorities: Authorities::default(), small_frames: 0, calls: 0 }
+        Self {
+            skip: PREFACE.len(),
+            pings,
+            authorities: Authorities::default(),
+            intake: None,
+            small_frames: 0,
+            calls: 0,
+        }
     }
 
     /// Looks at bytes, mends and joins what needs it. `None`: the client pings too much.
@@ -186,6 +198,9 @@ impl Inbound {
                 return Some(looked);
             }
             self.pings.received(head);
+            if let Some(intake) = &mut self.intake {
+                intake.received(head, || self.pings.streams.binary_search(&head.stream).is_ok());
+            }
             self.calls += usize::from(head.kind == HEADERS);
             if is_block {
                 let length = self.authorities.mend(head, &mut bytes[content..whole]);
@@ -250,12 +265,19 @@ impl<S> Guard<S> {
             stream,
             inbound: Inbound::new(PingPolicy::new(ping_interval_min)),
             outbound: Follower::default(),
+            inserted: BytesMut::new(),
             held: BytesMut::new(),
             complete: 0,
             is_more: false,
             pause: None,
             refusal: None,
         }
+    }
+
+    /// Lets `intake` control the windows of the client's streams.
+    pub(super) fn with_intake(mut self, intake: Intake) -> Self {
+        self.inbound.intake = Some(intake);
+        self
     }
 
     fn refuse(&mut self) {
@@ -280,8 +302,11 @@ impl<S> Guard<S> {
 
     /// Notes what was written; wakes the reader who waits for a frame's end.
     fn wrote(&mut self, bytes: &[u8]) {
-        let pings = &mut self.inbound.pings;
-        self.outbound.follow(bytes, |head| pings.was_sent(head));
+        let Inbound { pings, intake, .. } = &mut self.inbound;
+        self.outbound.follow(bytes, |head| {
+            pings.was_sent(head);
+            intake.iter_mut().for_each(|intake| intake.sent(head));
+        });
         if self.outbound.is_between_frames()
             && let Some(waiting) = self.refusal.as_mut().and_then(|refusal| refusal.waiting.take())
         {
@@ -296,8 +321,19 @@ impl<S> Guard<S> {
 }
 
 impl<S: AsyncWrite + Unpin> Guard<S> {
+    fn poll_inserted(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.inserted.is_empty() {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.inserted))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => self.inserted.advance(written),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
     /// Writes the GOAWAY once the frame before it is complete.
     fn poll_refusal(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.poll_inserted(cx))?;
         let refusal = self.refusal.as_mut().expect("asked for while there is one");
         while !refusal.goaway.is_empty() {
             if !self.outbound.is_between_frames() {
@@ -386,13 +422,26 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Guard<S> {
         if guard.is_over() {
             return Poll::Ready(Ok(bytes.len()));
         }
+        if let Some(settings) = guard.inbound.intake.as_mut().and_then(|intake| intake.announce(bytes)) {
+            guard.inserted = settings;
+            return Poll::Ready(Ok(guard.inserted.len()));
+        }
+
+        ready!(guard.poll_inserted(cx))?;
         let written = ready!(Pin::new(&mut guard.stream).poll_write(cx, bytes))?;
         guard.wrote(&bytes[..written]);
         Poll::Ready(Ok(written))
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_flush(cx)
+        // The library flushes whenever it has been polled, and only behind a whole frame or block of headers.
+        let guard = self.get_mut();
+        if let Some(intake) = guard.inbound.intake.as_mut().filter(|_| guard.refusal.is_none()) {
+            debug_assert!(guard.outbound.is_between_frames(), "a frame is not split");
+            intake.widen(cx, &mut guard.inserted);
+        }
+        ready!(guard.poll_inserted(cx))?;
+        Pin::new(&mut guard.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

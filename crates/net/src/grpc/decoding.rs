@@ -31,7 +31,7 @@ pub async fn reserve_decoding(connection: &Opened, bytes: usize) -> Result<Memor
     // of this thread take turns at expensive work. Reserve the memory after that wait, because it is not needed
     // until decoding starts.
     if bytes as u64 >= LARGE_BYTES {
-        turns::next(connection.number()).await;
+        turns::next(connection).await;
         turns::made(bytes as u64);
     }
     connection.hold_request(bytes).ok_or(NO_ROOM)

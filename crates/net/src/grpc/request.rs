@@ -280,7 +280,7 @@ impl<B: Body<Data = Bytes> + Unpin> MessageReader<B> {
         }
 
         if is_packed {
-            self.packed = Some(Box::new(Packed { message, turn: Box::pin(turns::next(connection.number())) }));
+            self.packed = Some(Box::new(Packed { message, turn: Box::pin(turns::next(connection)) }));
             return Ok(None);
         }
         Ok(Some(message))
@@ -308,7 +308,7 @@ fn broken_off(is_unary: bool, left: &[u8]) -> Status {
 }
 
 /// Returns the length in the frame header at the start of `bytes`, or `None` if the header is incomplete.
-fn announced(bytes: &[u8]) -> Option<usize> {
+pub fn announced(bytes: &[u8]) -> Option<usize> {
     let head = bytes.get(..FRAME_HEAD_BYTES)?;
     Some(u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize)
 }

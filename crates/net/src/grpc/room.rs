@@ -6,8 +6,7 @@
 
 use crate::grpc::failure::{TOO_MANY_REQUESTS, fixed};
 use crate::grpc::status::{Code, Status};
-use crate::load::{MemoryPermit, Opened, Resource};
-use crate::shares::Priority;
+use crate::load::{MemoryPermit, Opened, Priority, Resource};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;

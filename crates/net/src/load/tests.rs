@@ -1,17 +1,9 @@
-//! What connections hold, and which of them is closed for the others. Counts only, no clock.
+//! What connections hold, and which of them is closed for the others.
 
 use super::*;
+use bytes::Bytes;
 use futures::FutureExt;
 use http_body_util::{BodyExt, Full};
-
-const UNBOUNDED: usize = usize::MAX;
-
-/// A bound on one thing alone.
-fn bounded(what: Resource, max: usize) -> Arc<Loads> {
-    let mut bounds = [UNBOUNDED; KINDS];
-    bounds[what as usize] = max;
-    Loads::with_bounds(bounds)
-}
 
 fn call(open: &OpenLoad) -> Option<MemoryPermit> {
     open.connection().take(Resource::Calls, 1, || Priority::Ordinary)
@@ -23,7 +15,7 @@ fn is_cut(open: &OpenLoad) -> bool {
 
 #[tokio::test]
 async fn the_connection_that_leaves_the_most_waiting_is_closed() {
-    let loads = bounded(Resource::Answers, 100_000);
+    let loads = Loads::with_budget(110_000);
     let connections = [(); 3].map(|()| loads.open(None));
     let answer = |number: usize, bytes: usize| {
         let call = call(&connections[number]).expect("room");
@@ -32,36 +24,36 @@ async fn the_connection_that_leaves_the_most_waiting_is_closed() {
     let waiting = [answer(0, 30_000), answer(1, 20_000), answer(1, 20_000), answer(2, 25_000)];
     assert!(!connections.iter().any(is_cut), "within the bound");
     let small: Vec<_> = (0..100).map(|_| answer(0, SMALL_BYTES - 1)).collect();
-    assert_eq!(loads.taken(Resource::Answers), 95_000, "small ones are not counted");
+    assert_eq!(loads.taken(Resource::Buffers), 95_000, "small ones are not counted");
     let further = answer(2, 10_000);
     assert_eq!(connections.each_ref().map(is_cut), [false, true, false]);
     let last = answer(2, 5_000);
     assert!(!is_cut(&connections[0]), "the one that is closed makes room");
     drop((waiting, small, further, last));
-    assert_eq!((loads.taken(Resource::Answers), loads.taken(Resource::Calls)), (0, 0));
+    assert_eq!((loads.taken(Resource::Buffers), loads.taken(Resource::Calls)), (0, 0));
     drop(connections);
     assert!(loads.connections.lock().open.is_empty());
 }
 
 #[tokio::test]
 async fn a_piece_is_counted_until_it_is_dropped() {
-    let loads = bounded(Resource::Calls, 2);
+    let loads = Loads::with_budget(100_000);
     let open = loads.open(None);
     let place = call(&open).expect("a place");
-    assert!(call(&open).is_none());
+    assert_eq!(loads.taken(Resource::Calls), 1);
     let mut answer = place.answer(Full::new(Bytes::from(vec![7; 5_000])), None);
     let piece = answer.frame().await.expect("a frame").expect("no error").into_data().expect("data");
     drop(answer);
-    assert!(call(&open).is_some());
-    assert_eq!((piece.len(), loads.taken(Resource::Answers)), (5_000, 5_000));
+    assert_eq!(loads.taken(Resource::Calls), 0);
+    assert_eq!((piece.len(), loads.taken(Resource::Buffers)), (5_000, 5_000));
     drop(piece);
-    assert_eq!(loads.taken(Resource::Answers), 0);
+    assert_eq!(loads.taken(Resource::Buffers), 0);
 }
 
 /// One connection with calls without end is refused at half of the bound, and nobody is closed for it.
 #[test]
 fn one_connection_leaves_room_for_others() {
-    let loads = bounded(Resource::Calls, 16_000);
+    let loads = Loads::with_budget(16_000);
     let (greedy, other) = (loads.open(None), loads.open(None));
     let held: Vec<MemoryPermit> = std::iter::from_fn(|| call(&greedy)).collect();
     assert_eq!(held.len(), 7_500);
@@ -73,7 +65,7 @@ fn one_connection_leaves_room_for_others() {
 /// However many connections take as much as they get and never end, another one gets its calls.
 #[test]
 fn many_greedy_connections_leave_room_for_others() {
-    let loads = bounded(Resource::Calls, 16_000);
+    let loads = Loads::with_budget(16_000);
     let mut greedy: Vec<(OpenLoad, Vec<MemoryPermit>)> = Vec::new();
     let mut closed = 0;
     for number in 0..100 {
@@ -96,7 +88,7 @@ fn half_requests_leave_room_for_others() {
     const PIECE: usize = 16 << 10;
     const PIECES: usize = 64;
     for begin in (0..4 * PIECES).step_by(3) {
-        let loads = bounded(Resource::Requests, PIECES * PIECES * PIECE);
+        let loads = Loads::with_budget(PIECES * PIECES * PIECE);
         let begun = || {
             let open = loads.open(None);
             let held = open.connection().take(Resource::Requests, 0, || Priority::Ordinary).expect("room for nothing");
@@ -120,7 +112,7 @@ fn half_requests_leave_room_for_others() {
 /// A refusal among equals closes nobody, and looks at all connections only once.
 #[test]
 fn equals_are_refused() {
-    let loads = bounded(Resource::Calls, 160);
+    let loads = Loads::with_budget(160);
     let crowd: Vec<(OpenLoad, MemoryPermit)> = (0..149)
         .map(|_| {
             let open = loads.open(None);
@@ -130,7 +122,7 @@ fn equals_are_refused() {
         .collect();
     let further = loads.open(None);
     assert!(call(&further).is_none() && !crowd.iter().any(|(open, _)| is_cut(open)));
-    assert_eq!(loads.bound(Resource::Calls).heaviest.load(Relaxed), 1);
+    assert_eq!(loads.heaviest.load(Relaxed), 1);
     let vital = further.connection().take(Resource::Calls, 1, || Priority::Vital);
     assert!(vital.is_some(), "the last part is for administration, leases and members");
 }
@@ -150,7 +142,7 @@ fn numbers_are_given_again() {
 
 #[tokio::test]
 async fn a_connection_is_served_until_it_must_be_closed() {
-    let loads = bounded(Resource::Answers, 10_000);
+    let loads = Loads::with_budget(10_000);
     let open = loads.open(None);
     assert_eq!(open.connection().unless_cut(async { 7 }).await, Some(7));
     let serving = async {
@@ -163,7 +155,7 @@ async fn a_connection_is_served_until_it_must_be_closed() {
 
 #[test]
 fn a_request_is_counted_until_its_last_part_is_dropped() {
-    let loads = bounded(Resource::Requests, 1 << 20);
+    let loads = Loads::with_budget(1 << 20);
     let open = loads.open(None);
     let request = open.connection().keep_request(vec![7; 300_000].into()).expect("room");
     let key = request.slice(..3);
@@ -174,4 +166,30 @@ fn a_request_is_counted_until_its_last_part_is_dropped() {
 
     drop(key);
     assert_eq!(loads.taken(Resource::Requests), 0);
+}
+
+#[test]
+fn all_kinds_draw_on_one_budget() {
+    let open = Loads::with_budget(1 << 20).open(None);
+    let watchers = open.connection().take(Resource::Watchers, 400_000, || Priority::Ordinary).expect("room");
+    assert!(open.connection().hold_request(400_000).is_none());
+    drop(watchers);
+    assert!(open.connection().hold_request(400_000).is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_is_waited_for_as_long_as_it_reads() {
+    let open = Loads::new().open(None);
+    let connection = open.connection();
+    let _some = connection.count(Resource::Buffers, BUDGET_BYTES / 4);
+    assert!(!connection.awaits_reader());
+
+    let _more = connection.count(Resource::Buffers, BUDGET_BYTES / 4);
+    for _ in 0..10 {
+        connection.note_read();
+        assert!(connection.awaits_reader());
+        tokio::time::advance(READER_PATIENCE / 2).await;
+    }
+    tokio::time::advance(READER_PATIENCE).await;
+    assert!(!connection.awaits_reader());
 }

@@ -30,6 +30,10 @@ impl Namespace {
         Self { prefix: Bytes::copy_from_slice(prefix.as_bytes()) }
     }
 
+    pub(super) fn prefix(&self) -> &[u8] {
+        &self.prefix
+    }
+
     /// Whether answers to a method hold keys.
     pub(super) fn concerns(method: Method) -> bool {
         matches!(

@@ -59,7 +59,7 @@ pub(super) async fn whole(
     message: Bytes,
 ) -> Result<Bytes, Status> {
     let answer = messages(proxy, connection, send(proxy, method, &metadata, &message).await?).only().await?;
-    turns::next(connection.number()).await;
+    turns::next(connection).await;
     turns::made(answer.len() as u64);
 
     if let Some(newest) = &proxy.newest_revision {

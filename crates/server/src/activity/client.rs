@@ -6,7 +6,6 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http::header::USER_AGENT;
 use parking_lot::Mutex;
-use quorate_net::floods::Meter;
 use quorate_net::load::Opened;
 use quorate_proto::Message;
 use quorate_proto::quoratepb::activity_request::By;
@@ -22,9 +21,6 @@ const USER_BYTES_MAX: usize = 128;
 /// A connection that closes with fewer calls than this, and before its first ranking, is ranked without its port. A program that
 /// connects again for each call would otherwise be thousands of small clients.
 const BRIEF_CALLS: u64 = 1_000;
-/// A connection's load is measured in bytes. These constants convert a call, and a key or event, to that unit.
-const CALL_LOAD_BYTES: u64 = 4 << 10;
-const WORK_LOAD_BYTES: u64 = 1 << 10;
 
 /// Returns a user's name as lists and authors hold it.
 pub(crate) fn short_name(user: &str) -> &str {
@@ -85,7 +81,10 @@ struct State {
     marks: [(Instant, Counts); 2],
     /// See [`BRIEF_CALLS`].
     is_brief: bool,
-    meter: Meter,
+    /// Whether the connection has named more than one user.
+    is_shared: bool,
+    /// Whether the last user that used data is one of the v2 API.
+    is_v2: bool,
 }
 
 impl Client {
@@ -96,7 +95,8 @@ impl Client {
 
         let (none, now) = (Counts::default(), Instant::now());
         let marks = [(now, none); 2];
-        let state = State { user: None, total: none, unranked: none, marks, is_brief: false, meter: Meter::default() };
+        let state =
+            State { user: None, total: none, unranked: none, marks, is_brief: false, is_shared: false, is_v2: false };
         Self {
             id,
             socket,
@@ -152,22 +152,38 @@ impl Client {
     /// Adds counts. They usually reach the rankings at the next tick, so `tables` is rarely locked.
     pub(crate) fn count(&self, user: Option<&Arc<str>>, counts: &Counts) {
         let mut state = self.state.lock();
+        self.name_user(&mut state, user);
+        add(&mut state.total, counts);
+        add(&mut state.unranked, counts);
+    }
+
+    /// Notes that a call begins to use data. It may last long, and operators need to know its user before it ends.
+    pub(crate) fn note_use(&self, user: Option<&Arc<str>>, is_v2: bool) {
+        self.uses_data.store(true, Relaxed);
+        if user.is_some() {
+            let mut state = self.state.lock();
+            self.name_user(&mut state, user);
+            state.is_v2 = is_v2;
+        }
+    }
+
+    fn name_user(&self, state: &mut State, user: Option<&Arc<str>>) {
         if user.is_some() && user != state.user.as_ref() {
             if state.user.is_some() {
-                self.rank(&mut state);
+                state.is_shared = true;
+                self.rank(state);
             }
             state.user = user.cloned();
         }
-
-        add(&mut state.total, counts);
-        add(&mut state.unranked, counts);
-        let Counts { calls, bytes_in, bytes_out, work } = *counts;
-        state.meter.add(CALL_LOAD_BYTES * calls + WORK_LOAD_BYTES * work + bytes_in + bytes_out);
     }
 
-    /// Returns whether this connection has kept the member busy for the last moments.
-    pub(crate) fn is_flooding(&self) -> bool {
-        self.state.lock().meter.is_flooding()
+    /// Returns whether several users have called through this connection, as they do through a proxy.
+    pub(crate) fn is_shared(&self) -> bool {
+        self.state.lock().is_shared
+    }
+
+    pub(crate) fn is_v2(&self) -> bool {
+        self.state.lock().is_v2
     }
 
     /// Moves the new counts to the rankings. A `tick` also begins a new interval for the rates.

@@ -41,6 +41,8 @@ const SHORT_VISIT_CALLS: u64 = 10;
 const LISTED_MAX: usize = 1_024;
 /// The most leases whose connection is known.
 const LEASES_MAX: usize = 100_000;
+/// The cause of a slow call begins like this if it waited for a rate limit.
+pub(crate) const DELAYED: &str = "a limit delayed it";
 /// A longer cause is cut.
 const CAUSE_BYTES_MAX: usize = 200;
 
@@ -142,7 +144,8 @@ impl Activity {
         }
     }
 
-    /// Keeps a call that stood out. A client's refusals for one cause share an entry, so that a flood of them displaces no others.
+    /// Keeps a call that stood out. A client's refusals for one cause share an entry, and so do its delays by a limit.
+    /// A flood of either therefore displaces no others.
     pub(crate) fn note_call(&self, call: NotableCall) {
         let key = call.key[..call.key.len().min(NAME_BYTES_MAX)].to_vec().into();
         let mut call = NotableCall { key, cause: cut(&call.cause).to_owned(), unix_s: self.unix_s(), count: 1, ..call };
@@ -152,10 +155,13 @@ impl Activity {
         }
         let ring = &mut self.notable.lock()[call.kind() as usize];
         let is_like = |known: &NotableCall| {
-            (&known.cause, &known.user, &known.method, host(known))
-                == (&call.cause, &call.user, &call.method, host(&call))
+            let has_same_cause = match call.kind() {
+                Kind::Refused => known.cause == call.cause,
+                _ => known.cause.starts_with(DELAYED) && call.cause.starts_with(DELAYED),
+            };
+            has_same_cause && (&known.user, &known.method, host(known)) == (&call.user, &call.method, host(&call))
         };
-        let earlier = ring.iter().rposition(is_like).filter(|_| call.kind() == Kind::Refused);
+        let earlier = ring.iter().rposition(is_like);
         call.count += earlier.and_then(|position| ring.remove(position)).map_or(0, |earlier| earlier.count);
         push(ring, call, NOTABLE_MAX);
     }
@@ -178,8 +184,7 @@ impl Activity {
 
         // A connection that only holds much must not drop out of a short list.
         let weight = |connection: &Opened, client: &Client| {
-            client.rate(now)
-                + (connection.held(Resource::Answers) + connection.held(Resource::Watchers)) as f64 / 65_536.0
+            client.rate(now) + (connection.unread() + connection.held(Resource::Watchers)) as f64 / 65_536.0
         };
         let open = connections.iter().filter_map(|connection| Some((connection, Client::of(connection)?)));
         let mut open: Vec<_> =
@@ -188,7 +193,7 @@ impl Activity {
 
         let described = open.into_iter().take(count).map(|(_, connection, client)| Connection {
             leases: leases.get(&client.id).copied().unwrap_or(0),
-            unread_bytes: connection.held(Resource::Answers) as u64,
+            unread_bytes: connection.unread() as u64,
             ..client.describe(now)
         });
         let mut listed: Vec<Connection> = described.collect();

@@ -50,7 +50,12 @@ where
     let stream = match method {
         Method::Watch => watch::watch(request.clone(), reader),
         Method::LeaseKeepAlive => lease::keep_alive(request.clone(), reader),
-        _ => return Opened::Call(UnaryCall { record, reader, deadline }),
+        _ => {
+            if let Some((deadline, timeout)) = deadline.zip(head.timeout) {
+                request.note_deadline(deadline, timeout);
+            }
+            return Opened::Call(UnaryCall { record, reader, deadline });
+        }
     };
     Opened::Done(record.finish(Ok(stream), deadline))
 }

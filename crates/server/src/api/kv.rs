@@ -1,6 +1,6 @@
 //! The handlers of the KV service: Range, RangeStream, Put, DeleteRange, Txn and Compact.
 //!
-//! Many connections share one thread, and a round-robin scheduler (`turns`) divides its time among them. Before
+//! Many connections share one thread, and a fair scheduler (`turns`) divides its time among them. Before
 //! expensive work, a handler waits until the scheduler picks its connection (`turns::next`). Afterwards it tells the
 //! scheduler how much work it did (`turns::made`).
 
@@ -36,9 +36,6 @@ const TRIED_WORK_MAX: u64 = 1 << 20;
 /// Maximum number of attempts to run a read-only transaction. An attempt fails if compaction removes the revision at
 /// which the transaction reads.
 const READINGS_MAX: usize = 8;
-/// Divisor that converts the store's estimates of CPU time into the unit of the thread's scheduler (`turns::made`). The
-/// store counts bytes visited (see its `apply::cost`), and the scheduler counts bytes of replies encoded.
-const WORK_PART: u64 = 2;
 
 pub(super) async fn range(call: &Authorized, request: &RangeRequest) -> Result<Reply, Status> {
     match answer_range(call, request).await {
@@ -97,23 +94,23 @@ async fn finish_key(call: &Authorized, ranged: Ranged) -> Result<RangeReply, Err
         Ranged::Long(long) => read_long(call, long).await?.ok_or(Error::Compacted)?,
     };
 
-    // Encoding a large value takes long, so wait until the thread's round-robin scheduler picks this connection.
-    turns::next(call.connection().number()).await;
+    // Encoding a large value takes long, so wait until the thread's scheduler picks this connection.
+    turns::next(call.connection()).await;
     turns::made(reply.items.encoded_bytes());
     Ok(reply)
 }
 
 /// Reads a range of keys. A long scan runs on another thread, so that it does not block this thread's connections.
 async fn read_many(call: &Authorized, request: &RangeRequest) -> Result<RangeReply, Error> {
-    turns::next(call.connection().number()).await;
+    turns::next(call.connection()).await;
     let started = Instant::now();
     let reply = match call.reader().begin_range(request) {
         Ok(Ranged::Done(reply)) => {
-            turns::made(reply.items.encoded_bytes().max(reply.work / WORK_PART));
+            turns::made(reply.items.encoded_bytes().max(reply.work));
             Ok(reply)
         }
         Ok(Ranged::Long(long)) => {
-            turns::made(SHORT_WORK_MAX / WORK_PART);
+            turns::made(SHORT_WORK_MAX);
             read_long(call, long).await.and_then(|reply| reply.ok_or(Error::Compacted))
         }
         Err(error) => Err(error),
@@ -213,7 +210,7 @@ async fn txn_left_to_read(call: &Authorized, operation: &Operation) -> Result<Op
         cost.is_some()
     };
     if needs_allowance(operation) {
-        turns::next(call.connection().number()).await;
+        turns::next(call.connection()).await;
     }
     if !is_cheap() || !call.reader().txn_only_reads(request) {
         return Ok(None);
@@ -242,12 +239,12 @@ async fn read_txn<'a>(
 ) -> Result<Option<TxnAnswer>, Error> {
     let (reader, connection) = (call.reader(), call.connection());
     for _ in 0..READINGS_MAX {
-        turns::next(connection.number()).await;
+        turns::next(connection).await;
         let Some(mut reading) = begin(reader) else { return Ok(None) };
         loop {
             let turn = reading.turn(reader)?;
             let work = reading.take_work();
-            turns::made(work / WORK_PART);
+            turns::made(work);
             call.request().note_txn_work(work);
             if reading.held_bytes() > HELD_BYTES_MAX {
                 return Err(Error::AnswerTooLarge);
@@ -266,7 +263,7 @@ async fn read_txn<'a>(
                 },
                 Turn::GoesOn => {}
             }
-            turns::next_piece(connection.number(), true).await;
+            turns::next_piece(connection, true).await;
         }
     }
     Err(Error::Compacted)

@@ -233,7 +233,7 @@ pub(super) async fn time_to_live(call: &Authorized, request: LeaseTimeToLiveRequ
     let remaining_ms =
         call.member().lease_remaining(id).await?.filter(|_| id == PAUSE_LEASE || !reader.is_lease_frozen(id));
     if request.keys {
-        turns::next(call.connection().number()).await;
+        turns::next(call.connection()).await;
     }
 
     let header = Some(call.header(reader.revision()));
@@ -259,7 +259,7 @@ pub(super) async fn time_to_live(call: &Authorized, request: LeaseTimeToLiveRequ
 }
 
 pub(super) async fn leases(call: &Authorized, _: LeaseLeasesRequest) -> Result<Bytes, Status> {
-    turns::next(call.connection().number()).await;
+    turns::next(call.connection()).await;
     let (revision, mut leases) =
         call.confirmed(Act::LeaseLeases, Ok((call.reader().revision(), call.reader().leases())))?;
     turns::made((LISTING_WORK * leases.len()) as u64);

@@ -19,6 +19,7 @@ mod header;
 mod health;
 mod inspect;
 mod kv;
+mod large_events;
 mod lease;
 mod lock;
 pub(crate) mod maintenance;

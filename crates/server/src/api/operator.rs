@@ -59,7 +59,8 @@ pub(super) fn activity(call: &Authorized, request: ActivityRequest) -> Bytes {
     framed(&response)
 }
 
-/// Closes the connections that the request names, except for the caller's own.
+/// Closes the connections that the request names, except for the caller's own. A user does not name a connection that it
+/// shares with others, such as a proxy's.
 pub(super) fn kill(call: &Authorized, request: &KillRequest) -> Result<Bytes, Status> {
     if [request.id != 0, !request.user.is_empty(), !request.address.is_empty()].iter().filter(|&&is_set| is_set).count()
         != 1
@@ -70,7 +71,7 @@ pub(super) fn kill(call: &Authorized, request: &KillRequest) -> Result<Bytes, St
     let is_named = |client: &&Client| {
         client.id == request.id
             || (ip.is_some() && client.ip() == ip)
-            || (!request.user.is_empty() && client.user().as_deref() == Some(&request.user))
+            || (!request.user.is_empty() && client.user().as_deref() == Some(&request.user) && !client.is_shared())
     };
 
     let mut response = KillResponse { header: Some(call.gate().newest_header()), ..KillResponse::default() };
@@ -142,7 +143,9 @@ fn with_target_checked(limit: Limit) -> Result<Limit, Status> {
 }
 
 fn check_restriction(call: &Authorized, limit: &Limit) -> Result<(), Status> {
-    let is_root = || str::from_utf8(&limit.name).is_ok_and(|name| name == "root" || call.gate().is_root(name));
+    let names_root =
+        |name: &str| name == "root" || call.gate().is_root(name, call.reader().auth().user(name).is_none());
+    let is_root = || str::from_utf8(&limit.name).is_ok_and(names_root);
     let refusal = match (Kind::try_from(limit.kind), limit.scope()) {
         (Err(_), _) => "the kind of a limit is unknown",
         (Ok(Kind::Requests), _) if limit.amount == 0 => {

@@ -10,7 +10,6 @@ use crate::request::Authorized;
 use bytes::Bytes;
 use prost::Message;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::shares::NO_CONNECTION;
 use quorate_net::turns;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
@@ -110,7 +109,7 @@ impl Changes for KeyEvents {
 
     async fn next(&mut self) -> Result<Option<(ResponseHeader, Vec<Event>)>, Status> {
         loop {
-            turns::next(self.call.connection().number()).await;
+            turns::next(self.call.connection()).await;
             let mut reached = 0;
             let mut decoded = Vec::new();
             for delivery in self.stream.next(WATCH_BYTES) {
@@ -170,7 +169,7 @@ impl Drop for CallPlace<'_> {
         // Nobody waits for the outcome; should it fail, the lease ends the place. It is the server that tidies up: the
         // client may have lost its right to the key while it waited.
         runtime.spawn(async move {
-            let _ = member.propose_noted(NO_CONNECTION, None, command).await;
+            let _ = member.propose_noted(None, None, command).await;
         });
     }
 }

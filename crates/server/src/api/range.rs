@@ -27,7 +27,7 @@ use quorate_store::reader::{RangeItems, RangeReply};
 const WHOLE_BYTES_MAX: u64 = 256 << 10;
 
 /// Bytes of records that are read and passed to the connection in one step. Other calls can run between steps.
-const PIECE_BYTES: usize = 64 << 10;
+pub(super) const PIECE_BYTES: usize = 64 << 10;
 
 /// Bytes of records in one message of a RangeStream reply.
 const MESSAGE_BYTES: usize = 1 << 20;
@@ -173,9 +173,13 @@ pub(super) async fn answer_fields(
     Ok(Reply::Message(Bytes::from(out)))
 }
 
-/// Returns the size of a response with `records_bytes` of records, or gRPC-Go's error if it is too large to send.
+/// Returns the size of a response with `records_bytes` of records.
 fn total_bytes(header: &ResponseHeader, records_bytes: u64, tail: Tail) -> Result<usize, Status> {
-    let total = header_bytes(header) as u64 + records_bytes + tail.bytes() as u64;
+    sendable(header_bytes(header) as u64 + records_bytes + tail.bytes() as u64)
+}
+
+/// Returns `total`, or gRPC-Go's error if a message of that size is too large to send.
+pub(super) fn sendable(total: u64) -> Result<usize, Status> {
     if total > ANSWER_BYTES_MAX {
         return Err(Status::new(
             Code::ResourceExhausted,
@@ -236,9 +240,9 @@ fn in_pieces<R: Records>(
     put_frame_head(&mut head, total);
     put_header(&mut head, header);
 
-    let number = connection.number();
-    futures::stream::try_unfold(Some((records, head)), move |state| async move {
-        let Some((mut records, mut out)) = state else {
+    let connection = connection.clone();
+    futures::stream::try_unfold(Some((records, head, connection)), move |state| async move {
+        let Some((mut records, mut out, connection)) = state else {
             return Ok(None);
         };
 
@@ -246,7 +250,7 @@ fn in_pieces<R: Records>(
             // Let other calls run between two pieces.
             tokio::task::yield_now().await;
         }
-        turns::next(number).await;
+        turns::next(&connection).await;
 
         out.reserve(PIECE_BYTES);
         records.take_awaiting_repair(&mut out, PIECE_BYTES).await?;
@@ -256,7 +260,7 @@ fn in_pieces<R: Records>(
         if done {
             tail.put(&mut out);
         }
-        let next = (!done).then(|| (records, Vec::new()));
+        let next = (!done).then(|| (records, Vec::new(), connection));
         Ok(Some((Chunk { bytes: Bytes::from(out), messages: u64::from(done) }, next)))
     })
     .boxed()
@@ -271,16 +275,16 @@ pub(super) fn answer_in_messages(header: ResponseHeader, reply: RangeReply, conn
 
 /// Streams the records as `RangeStreamResponse` messages of about [`MESSAGE_BYTES`] each.
 fn in_messages<R: Records>(header: ResponseHeader, records: R, tail: Tail, connection: &Opened) -> ChunkStream {
-    let number = connection.number();
-    futures::stream::try_unfold(Some(Unsent::new(records, connection)), move |state| async move {
-        let Some(mut records) = state else {
+    let connection = connection.clone();
+    futures::stream::try_unfold(Some((Unsent::new(records, &connection), connection)), move |state| async move {
+        let Some((mut records, connection)) = state else {
             return Ok(None);
         };
 
         // Read the records of one message piece by piece, so that other calls can run in between.
         let mut fields = Vec::new();
         while records.bytes > 0 && fields.len() < MESSAGE_BYTES {
-            turns::next_piece(number, !fields.is_empty()).await;
+            turns::next_piece(&connection, !fields.is_empty()).await;
             let before = fields.len();
             records.take_awaiting_repair(&mut fields, (before + PIECE_BYTES).min(MESSAGE_BYTES)).await?;
             turns::made((fields.len() - before) as u64);
@@ -303,7 +307,7 @@ fn in_messages<R: Records>(header: ResponseHeader, records: R, tail: Tail, conne
             tail.put(&mut out);
         }
 
-        let next = more.then_some(records);
+        let next = more.then_some((records, connection));
         Ok(Some((Chunk { bytes: Bytes::from(out), messages: 1 }, next)))
     })
     .boxed()

@@ -9,6 +9,7 @@
 use crate::activity::Client;
 use crate::api::eager_progress::{EagerProgress, Recipients};
 use crate::api::errors::decode_streamed;
+use crate::api::large_events::{self, Batch};
 use crate::api::watch_response::{Fields, put_response};
 use crate::request::{Admission, Authorized, Ending, Reply, Request, every};
 use bytes::Bytes;
@@ -16,7 +17,8 @@ use futures::future::BoxFuture;
 use futures::task::AtomicWaker;
 use futures::{FutureExt, Stream};
 use http_body::Body;
-use quorate_net::grpc::body::Chunk;
+use quorate_net::fair::CALL_WORK;
+use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::request::MessageReader;
 use quorate_net::grpc::status::Status;
 use quorate_net::load::{MemoryPermit, Resource};
@@ -59,12 +61,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Handling this many takes well under a millisecond.
 const REQUESTS_PER_CHUNK: usize = 256;
 
-/// CPU cost of handling one request, as reported to the thread's scheduler (`turns::made`). The unit is the time to
-/// encode one byte of a reply.
-const REQUEST_WORK: usize = 4 << 10;
-
-/// Fixed CPU cost of sending one event, as reported to the thread's scheduler (`turns::made`). It excludes the event's
-/// contents. The unit is the time to encode one byte of a reply.
+/// The work of sending an event, apart from its bytes.
 const EVENT_WORK: u64 = 3 << 10;
 
 /// The watch id of responses that belong to no single watcher.
@@ -107,16 +104,11 @@ struct WatchCall<B> {
     /// Events and notifications that were taken from the watch hub, but did not fit into the previous chunk of
     /// responses. This happens when one revision has events for many watchers.
     unsent: VecDeque<Delivery>,
-    /// Batches of events that are too large to encode at once, at most one for each watcher. They are sent one fragment
-    /// at a time, before the deliveries in `unsent`.
-    large: VecDeque<LargeEvents>,
-    /// Events that are already encoded for the next fragments of a large response, but not sent yet. They come from the
-    /// first entry of `large`.
-    read_ahead: Vec<Bytes>,
-    /// Counts the events that wait to be sent (`unsent`, `large` and `read_ahead`) against the connection's memory
-    /// limit.
+    /// The responses for events that are too large to encode at once. Nothing else is sent until they have ended.
+    large: Option<ChunkStream>,
+    /// Counts `unsent` against the memory budget.
     unsent_held: Option<MemoryPermit>,
-    /// Set while the stream waits for the thread's round-robin scheduler (`turns::next`) to pick this connection.
+    /// Set while the stream waits for the thread's scheduler (`turns::next`) to pick this connection.
     turn: Option<BoxFuture<'static, ()>>,
     ending: Ending,
 }
@@ -172,8 +164,7 @@ where
         authorized: BTreeMap::new(),
         deferred: None,
         unsent: VecDeque::new(),
-        large: VecDeque::new(),
-        read_ahead: Vec::new(),
+        large: None,
         unsent_held: None,
         turn: None,
         ending: Ending::of_events(&request),
@@ -189,38 +180,19 @@ impl<B: Body<Data = Bytes> + Unpin + Send> Stream for WatchCall<B> {
         if let Poll::Ready(status) = call.ending.poll(cx) {
             return Poll::Ready(Some(Err(status)));
         }
-        ready!(call.poll_turn(cx));
 
-        // Handle new requests only when all pending events are sent. A request may cancel a watcher, and the client
-        // must get no event of that watcher after the cancellation.
-        let mut chunk = Gathered::default();
-        if call.unsent.is_empty() && call.large.is_empty() {
-            call.take_requests(cx, &mut chunk)?;
-        } else {
-            call.send_pending(&mut chunk, Instant::now())?;
-        }
-
-        if let (Some(progress), Some(stream)) = (&mut call.progress, &call.stream) {
-            while progress.poll_tick(cx).is_ready() {
-                stream.interval_passed();
+        loop {
+            if let Some(large) = &mut call.large {
+                match ready!(large.as_mut().poll_next(cx)) {
+                    None => call.large = None,
+                    piece => return Poll::Ready(piece),
+                }
+            }
+            let chunk = ready!(call.poll_chunk(cx))?;
+            if !chunk.is_empty() {
+                return Poll::Ready(Some(Ok(Chunk { bytes: Bytes::from(chunk.bytes), messages: chunk.messages })));
             }
         }
-
-        // Ask the watch hub for a progress notification only if no events wait in `unsent` or `large`. The notification
-        // tells the client that it has received all events up to some revision. But the hub counts the waiting events
-        // as delivered, so it could name too high a revision.
-        if call.unsent.is_empty() && call.large.is_empty() && call.eager.poll_check(cx, call.sizes.len()) {
-            call.request_progress(&mut chunk, Instant::now());
-        }
-
-        while chunk.is_empty() {
-            ready!(call.poll_events(cx, &mut chunk))?;
-        }
-
-        if chunk.bytes.len() as u64 >= LARGE_BYTES {
-            turns::made(chunk.bytes.len() as u64);
-        }
-        Poll::Ready(Some(Ok(Chunk { bytes: Bytes::from(chunk.bytes), messages: chunk.messages })))
     }
 }
 
@@ -250,12 +222,48 @@ impl Gathered {
 }
 
 impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
+    /// Gathers the next responses. The result is empty only if large events come first.
+    fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<Gathered, Status>> {
+        ready!(self.poll_turn(cx));
+
+        // Handle new requests only when all pending events are sent. A request may cancel a watcher, and the client
+        // must get no event of that watcher after the cancellation.
+        let mut chunk = Gathered::default();
+        if self.unsent.is_empty() {
+            self.take_requests(cx, &mut chunk)?;
+        } else {
+            self.deliver(&mut chunk, Instant::now());
+        }
+
+        if let (Some(progress), Some(stream)) = (&mut self.progress, &self.stream) {
+            while progress.poll_tick(cx).is_ready() {
+                stream.interval_passed();
+            }
+        }
+
+        // Ask the watch hub for a progress notification only if no events wait in `unsent`. The notification
+        // tells the client that it has received all events up to some revision. But the hub counts the waiting events
+        // as delivered, so it could name too high a revision.
+        if self.unsent.is_empty() && self.eager.poll_check(cx, self.sizes.len()) {
+            self.request_progress(&mut chunk, Instant::now());
+        }
+
+        while chunk.is_empty() && self.large.is_none() {
+            ready!(self.poll_events(cx, &mut chunk))?;
+        }
+
+        if chunk.bytes.len() as u64 >= LARGE_BYTES {
+            turns::made(chunk.bytes.len() as u64);
+        }
+        Poll::Ready(Ok(chunk))
+    }
+
     /// Keeps a busy stream from starving the thread's other connections. If the thread has done much expensive work
-    /// recently, waits until its round-robin scheduler (`turns`) picks this connection. Otherwise returns `Ready` at
+    /// recently, waits until its scheduler (`turns`) picks this connection. Otherwise returns `Ready` at
     /// once.
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.turn.is_none() && turns::are_taken() {
-            self.turn = Some(Box::pin(turns::next(self.request.connection().number())));
+            self.turn = Some(Box::pin(turns::next(self.request.connection())));
         }
         if let Some(turn) = &mut self.turn {
             ready!(turn.as_mut().poll(cx));
@@ -267,7 +275,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     /// Takes the stream's deliveries (events and notifications) from the store's watch hub, and appends responses for
     /// them to `chunk`. Deliveries that do not fit are kept in `unsent` and `large` for a later poll.
     fn poll_events(&mut self, cx: &mut Context<'_>, chunk: &mut Gathered) -> Poll<Result<(), Status>> {
-        debug_assert!(self.unsent.is_empty() && self.large.is_empty(), "pending deliveries must be sent first");
+        debug_assert!(self.unsent.is_empty() && self.large.is_none(), "pending deliveries must be sent first");
 
         // Register the waker before reading the flag, so that a signal between the two steps is not lost.
         self.wakeup.waker.register(cx.waker());
@@ -277,66 +285,28 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         };
 
         let started = Instant::now();
-        let (large, unsent) = stream.next_with_large(CHUNK_BYTES, &|watch_id| self.fragmented.contains(&watch_id));
+        let (mut large, unsent) = stream.next_with_large(CHUNK_BYTES);
         if large.is_empty() && unsent.is_empty() {
             return Poll::Ready(Ok(()));
         }
-        self.large = large.into();
         self.unsent = unsent.into();
 
         // One call of `next_with_large` takes only about `CHUNK_BYTES` of events, so the watch hub may have more. Set
         // `is_signaled` again, so that the next poll asks for them.
         self.wakeup.is_signaled.store(true, Ordering::Release);
-        self.reauthorize(chunk);
-        self.send_pending(chunk, started)?;
+        self.reauthorize(&mut large, chunk)?;
+        if large.is_empty() {
+            self.deliver(chunk, started);
+        } else {
+            let batch =
+                |events: LargeEvents| Batch { takes_fragments: self.fragmented.contains(&events.watch_id), events };
+            self.large = Some(large_events::responses(self.request.clone(), large.into_iter().map(batch).collect()));
+        }
 
-        // Some events may have to wait for a later poll. Count them against the connection's memory limit.
-        if !self.unsent.is_empty() || !self.large.is_empty() {
-            // Count only the largest batch in `large`. Watchers of the same keys share their events, so the sum of all
-            // batches could count the same memory many times. Add the buffer `read_ahead`, which can grow to about
-            // twice the message size limit.
-            let unread = self.large.iter().map(LargeEvents::held_bytes).max();
-            let large_bytes = unread.map_or(0, |bytes| bytes + 2 * self.request.gate().message_bytes_max());
-            self.unsent_held = self.request.connection().waits(shared_bytes(&self.unsent) + large_bytes);
+        if !self.unsent.is_empty() {
+            self.unsent_held = self.request.connection().waits(shared_bytes(&self.unsent));
         }
         Poll::Ready(Ok(()))
-    }
-
-    /// Appends responses to `chunk` for deliveries that were already taken from the watch hub. If `large` holds a batch
-    /// of events that is too large to encode at once, appends only the next fragment of that batch. Otherwise appends
-    /// the deliveries in `unsent`, as far as they fit.
-    fn send_pending(&mut self, chunk: &mut Gathered, started: Instant) -> Result<(), Status> {
-        let Some(large) = self.large.front_mut() else {
-            self.deliver(chunk, started);
-            return Ok(());
-        };
-
-        // Encode events of the batch until there are enough for one response of maximum size, or none is left.
-        let gate = self.request.gate();
-        let mut bytes: usize = self.read_ahead.iter().map(Bytes::len).sum();
-        while bytes <= gate.message_bytes_max()
-            && let Some(event) = large.next_encoded()?
-        {
-            bytes += event.len();
-            self.read_ahead.push(event);
-        }
-
-        let header = gate.header(large.revision);
-        let fields = Fields::new(&header, large.watch_id);
-        let length = fields.part_length(&self.read_ahead, gate.message_bytes_max());
-        let part: Vec<Bytes> = self.read_ahead.drain(..length).collect();
-        let fragment = !self.read_ahead.is_empty() || !large.is_empty();
-        chunk.put(&Fields { fragment, ..fields }, &part);
-        gate.metrics.counts.events_sent.add(length as u64);
-
-        if !fragment {
-            self.large.pop_front();
-        }
-        if self.large.is_empty() && self.unsent.is_empty() {
-            self.read_ahead = Vec::new();
-            self.unsent_held = None;
-        }
-        Ok(())
     }
 
     /// Handles the client's requests, and appends their responses to `chunk`. Stops when no request is ready, when
@@ -382,7 +352,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     /// and is then passed to this method again. `stage` tells which waits are already over.
     fn take_request(&mut self, bytes: Bytes, stage: Stage, chunk: &mut Gathered) -> Result<(), Status> {
         let started = Instant::now();
-        turns::made((REQUEST_WORK + bytes.len()) as u64);
+        turns::made(CALL_WORK + bytes.len() as u64);
         let request: WatchRequest = decode_streamed(Method::Watch, bytes.clone())?;
 
         match request.request_union {
@@ -509,13 +479,13 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
     /// Call this after taking events from the watch hub, and before sending them. The check then sees every change of
     /// permissions that preceded those events. So a watcher gets no event that was written after its user lost the
     /// permission.
-    fn reauthorize(&mut self, chunk: &mut Gathered) {
-        if self.authorized.is_empty() {
-            return;
-        }
+    fn reauthorize(&mut self, large: &mut Vec<LargeEvents>, chunk: &mut Gathered) -> Result<(), Status> {
+        // A block does not close a connection that its user shares with others, so it ends the stream here.
+        let Some(any) = self.authorized.values().next() else { return Ok(()) };
+        any.call.check_unblocked()?;
 
         let mut ended = BTreeMap::new();
-        for watch_id in self.unsent.iter().filter_map(watcher_of).chain(self.large.iter().map(|large| large.watch_id)) {
+        for watch_id in self.unsent.iter().filter_map(watcher_of).chain(large.iter().map(|large| large.watch_id)) {
             let Some(watcher) = self.authorized.get_mut(&watch_id) else { continue };
             let revision = watcher.call.reader().auth_revision();
             if std::mem::replace(&mut watcher.checked_revision, revision) != revision
@@ -527,10 +497,11 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
         }
 
         self.unsent.retain(|delivery| watcher_of(delivery).is_none_or(|watch_id| !ended.contains_key(&watch_id)));
-        self.large.retain(|large| !ended.contains_key(&large.watch_id));
+        large.retain(|large| !ended.contains_key(&large.watch_id));
         for (watch_id, reason) in ended {
             self.cancel(watch_id, &reason, chunk);
         }
+        Ok(())
     }
 
     /// Cancels a watcher and notifies the client. An unknown watch id is ignored.
@@ -565,7 +536,7 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
                 Delivery::Events { watch_id, revision, events } => {
                     header.revision = revision;
                     events_sent += events.len() as u64;
-                    self.put_events(Fields::new(&header, watch_id), &events, chunk);
+                    chunk.put(&Fields::new(&header, watch_id), &events);
                 }
                 Delivery::Progress { revision } => {
                     header.revision = revision;
@@ -613,21 +584,6 @@ impl<B: Body<Data = Bytes> + Unpin> WatchCall<B> {
             self.request.count(&Counts { work: events_sent, ..Counts::default() });
             counts.watch_send_seconds.observe(seconds);
             counts.watch_send_event_seconds.observe(seconds / events_sent as f64);
-        }
-    }
-
-    /// Appends a watcher's events to `chunk` as one response. If that response would exceed the message size limit and
-    /// the watcher accepts fragments, splits it into fragments.
-    fn put_events(&self, fields: Fields<'_>, events: &[Bytes], chunk: &mut Gathered) {
-        if !self.fragmented.contains(&fields.watch_id) {
-            return chunk.put(&fields, events);
-        }
-
-        let mut rest = events;
-        while !rest.is_empty() {
-            let (part, left) = rest.split_at(fields.part_length(rest, self.request.gate().message_bytes_max()));
-            chunk.put(&Fields { fragment: !left.is_empty(), ..fields }, part);
-            rest = left;
         }
     }
 }

@@ -36,24 +36,11 @@ impl<'a> Fields<'a> {
     }
 
     /// Returns the encoded size of these fields.
-    fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         let numbers =
             [self.watch_id, self.created.into(), self.canceled.into(), self.compact_revision, self.fragment.into()];
         let reason = if self.reason.is_empty() { 0 } else { delimited_bytes(self.reason.len()) };
         header_bytes(self.header) + numbers.into_iter().map(number_bytes).sum::<usize>() + reason
-    }
-
-    /// Returns how many of `events` go into the next fragment of a response: as many as keep the fragment below
-    /// `bytes_max`, but at least one, because an event is never split.
-    pub(super) fn part_length(&self, events: &[Bytes], bytes_max: usize) -> usize {
-        let mut bytes = Self { fragment: true, ..*self }.bytes();
-        for (number, event) in events.iter().enumerate() {
-            bytes += event_bytes(event);
-            if bytes >= bytes_max && number > 0 {
-                return number;
-            }
-        }
-        events.len()
     }
 }
 
@@ -62,6 +49,15 @@ pub(super) fn put_response(out: &mut Vec<u8>, fields: &Fields<'_>, events: &[Byt
     let length = fields.bytes() + events.iter().map(event_bytes).sum::<usize>();
     out.reserve(FRAME_HEAD_BYTES + length);
 
+    begin_response(out, fields, length);
+    for event in events {
+        begin_delimited(out, TAG_EVENTS, event.len());
+        out.extend_from_slice(event);
+    }
+}
+
+/// Appends the beginning of a framed `WatchResponse` of `length` bytes. Its events must follow.
+pub(super) fn begin_response(out: &mut Vec<u8>, fields: &Fields<'_>, length: usize) {
     put_frame_head(out, length);
     put_header(out, fields.header);
     put_number(out, TAG_WATCH_ID, fields.watch_id);
@@ -73,10 +69,6 @@ pub(super) fn put_response(out: &mut Vec<u8>, fields: &Fields<'_>, events: &[Byt
         out.extend_from_slice(fields.reason.as_bytes());
     }
     put_number(out, TAG_FRAGMENT, fields.fragment.into());
-    for event in events {
-        begin_delimited(out, TAG_EVENTS, event.len());
-        out.extend_from_slice(event);
-    }
 }
 
 #[cfg(test)]
@@ -127,19 +119,5 @@ mod tests {
             });
             assert_eq!(&out[6..], expected);
         }
-    }
-
-    #[test]
-    fn parts_stay_below_their_bound_where_they_can() {
-        let header = ResponseHeader::default();
-        let fields = Fields::new(&header, 1);
-        let events: Vec<Bytes> = (0..10).map(|_| event(100).encode_to_vec().into()).collect();
-        let one = event_bytes(&events[0]);
-        let frame = Fields { fragment: true, ..fields }.bytes();
-        assert_eq!(fields.part_length(&events, frame + 10 * one + 1), 10);
-        assert_eq!(fields.part_length(&events, frame + 10 * one), 9);
-        assert_eq!(fields.part_length(&events, frame + 3 * one + 1), 3);
-        assert_eq!(fields.part_length(&events, 1), 1, "an event is never split");
-        assert_eq!(fields.part_length(&events[..1], 1), 1);
     }
 }

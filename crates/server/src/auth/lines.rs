@@ -1,11 +1,10 @@
-//! The order in which passwords are hashed and checked: users take turns, and the connections that name one do.
+//! The order in which passwords are hashed and checked: users take turns, and so do the connections that name one user.
 //!
-//! Owns who is next and what counts as too much. Invariants: whoever waits is passed by no more than one other for each user,
-//! and for each connection that names its own user, per turn; all names that no user has are one user; a full table refuses the
-//! newest of the longest line, so that a crowd refuses itself.
+//! All names that no user has count as one user. A full queue refuses the newest check of the longest line, so that a
+//! crowd refuses itself.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound::{Excluded, Unbounded};
+use quorate_net::fair::{CALL_WORK, FairQueue};
+use std::collections::BTreeMap;
 
 /// Whose turn something is.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,69 +18,45 @@ pub(crate) struct Asker {
 /// One line for each connection of each user.
 #[derive(Debug)]
 pub(crate) struct Lines<T> {
-    users: BTreeMap<Option<Box<str>>, User<T>>,
-    /// The user that had the last turn.
-    last: Option<Box<str>>,
-    waiting: usize,
+    /// One turn for each item that waits.
+    turns: FairQueue<Option<Box<str>>, ()>,
+    users: BTreeMap<Option<Box<str>>, FairQueue<u32, T>>,
     waiting_max: usize,
-}
-
-#[derive(Debug)]
-struct User<T> {
-    connections: BTreeMap<u32, VecDeque<T>>,
-    last: u32,
-    waiting: usize,
 }
 
 impl<T> Lines<T> {
     pub(crate) fn new(waiting_max: usize) -> Self {
-        Self { users: BTreeMap::new(), last: None, waiting: 0, waiting_max }
+        Self { turns: FairQueue::default(), users: BTreeMap::new(), waiting_max }
     }
 
-    /// Lines up. Answers what is refused for it, if too many wait: the newest of the longest line, which may be this one.
+    /// Queues an item. If too many wait then, returns the one that is refused, which may be this one.
     pub(crate) fn push(&mut self, asker: Asker, item: T) -> Option<T> {
-        let user =
-            self.users.entry(asker.user).or_insert_with(|| User { connections: BTreeMap::new(), last: 0, waiting: 0 });
-        user.connections.entry(asker.connection).or_default().push_back(item);
-        user.waiting += 1;
-        self.waiting += 1;
-        if self.waiting > self.waiting_max { self.take_newest_of_longest() } else { None }
+        self.turns.push(&asker.user, CALL_WORK, ());
+        self.users.entry(asker.user).or_default().push(&asker.connection, CALL_WORK, item);
+        if self.turns.len() <= self.waiting_max {
+            return None;
+        }
+        let (user, ()) = self.turns.shed()?;
+        self.take(user, FairQueue::shed)
     }
 
-    fn take_newest_of_longest(&mut self) -> Option<T> {
-        let (name, user) = self.users.iter_mut().max_by_key(|(_, user)| user.waiting)?;
-        let (&connection, line) = user.connections.iter_mut().max_by_key(|(_, line)| line.len())?;
-        let newest = line.pop_back();
-        let name = name.clone();
-        self.left(&name, connection);
-        newest
-    }
-
-    /// The next in turn.
+    /// Takes the item whose turn it is.
     pub(crate) fn pop(&mut self) -> Option<T> {
-        let behind = self.users.range((Excluded(self.last.clone()), Unbounded)).next();
-        let name = behind.or_else(|| self.users.first_key_value())?.0.clone();
-        let user = self.users.get_mut(&name)?;
-        let behind = user.connections.range((Excluded(user.last), Unbounded)).next();
-        let connection = *behind.or_else(|| user.connections.first_key_value())?.0;
-        user.last = connection;
-        let next = user.connections.get_mut(&connection)?.pop_front();
-        self.left(&name, connection);
-        self.last = name;
-        next
+        let (user, ()) = self.turns.pop()?;
+        self.take(user, FairQueue::pop)
     }
 
-    /// Somebody left a line: none is kept empty.
-    fn left(&mut self, name: &Option<Box<str>>, connection: u32) {
-        self.waiting -= 1;
-        let Some(user) = self.users.get_mut(name) else { return };
-        user.waiting -= 1;
-        if user.connections.get(&connection).is_some_and(VecDeque::is_empty) {
-            user.connections.remove(&connection);
+    fn take(
+        &mut self,
+        user: Option<Box<str>>,
+        choose: impl FnOnce(&mut FairQueue<u32, T>) -> Option<(u32, T)>,
+    ) -> Option<T> {
+        let connections = self.users.get_mut(&user)?;
+        let (_, item) = choose(connections)?;
+        if connections.is_empty() {
+            self.users.remove(&user);
         }
-        if user.waiting == 0 {
-            self.users.remove(name);
-        }
+        Some(item)
     }
 }
 
@@ -111,9 +86,9 @@ mod tests {
         ] {
             assert_eq!(lines.push(asker(user, connection), item), None);
         }
-        let order = ["a by 1", "b", "nobody 1", "a by 2", "nobody 2", "a by 1 again", "nobody 3"];
+        let order = ["nobody 1", "a by 1", "b", "nobody 2", "a by 2", "nobody 3", "a by 1 again"];
         assert_eq!(all(&mut lines), order);
-        assert!(lines.users.is_empty() && lines.waiting == 0);
+        assert!(lines.users.is_empty() && lines.turns.is_empty());
     }
 
     #[test]
@@ -126,6 +101,6 @@ mod tests {
         assert_eq!(lines.push(asker("b", 2), 4), Some(2));
         assert_eq!(lines.push(asker("a", 2), 5), Some(1));
         assert_eq!(all(&mut lines), [0, 4, 5]);
-        assert!(lines.users.is_empty() && lines.waiting == 0);
+        assert!(lines.users.is_empty() && lines.turns.is_empty());
     }
 }

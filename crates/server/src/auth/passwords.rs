@@ -8,7 +8,7 @@ use crate::auth::checks::{Checks, Joined};
 use crate::auth::lines::{Asker, Lines};
 use crate::auth::logins::Logins;
 use parking_lot::{Condvar, Mutex};
-use quorate_net::shares::NO_CONNECTION;
+use quorate_net::load::NO_CONNECTION;
 use std::fmt;
 use std::io;
 use std::sync::Arc;

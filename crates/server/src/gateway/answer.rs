@@ -104,7 +104,7 @@ impl Exchange<'_> {
             Taken::Value(json) => {
                 let work = (READING_FACTOR * json.len()) as u64;
                 if work >= LARGE_BYTES {
-                    turns::next(self.origin.connection.number()).await;
+                    turns::next(&self.origin.connection).await;
                     turns::made(work);
                 }
                 decode::decode(&json, input).map_err(invalid)?

@@ -108,7 +108,7 @@ async fn route(server: &Arc<ServerState>, origin: Origin, request: Request<Sent>
     }
 
     // The metrics take a millisecond, and anybody may ask for them.
-    turns::next(origin.connection.number()).await;
+    turns::next(&origin.connection).await;
     let connection = origin.connection.clone();
     let response = match dashboard::history(server, origin, &request, &path) {
         Some(history) => history.await,

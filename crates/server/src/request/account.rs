@@ -2,7 +2,7 @@
 //! of clients and keys (`activity`) and to the audit log.
 
 use super::{Request, keys};
-use crate::activity::{Client, encode_author, short_name};
+use crate::activity::{Client, DELAYED, encode_author, short_name};
 use crate::audit::{AuditLog, Event, Kind as AuditKind, Outcome};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -235,7 +235,7 @@ impl Request {
         let delay = Duration::from_micros(self.notes.delay_microseconds.load(Relaxed));
         let rest = call.took.unwrap_or_default().saturating_sub(delay);
         if delay > rest {
-            return format!("a limit delayed it for {}", rounded(delay));
+            return format!("{DELAYED} for {}", rounded(delay));
         }
 
         let command = self.command.load(Relaxed);

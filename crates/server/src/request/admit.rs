@@ -5,15 +5,16 @@
 //! blocks.
 
 use super::throttle::Throttle;
-use super::{Authorized, Gate, keys};
+use super::{Authorized, ClientProtocol, Gate, keys};
 use crate::activity::Client;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use quorate_net::beat;
+use quorate_net::grpc::failure::TOO_MANY_REQUESTS;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::limit::{Kind, Scope};
-use quorate_proto::quoratepb::{Counts, LimitChange, LimitStatus};
+use quorate_proto::quoratepb::{LimitChange, LimitStatus};
 use quorate_store::auth::{Act, cluster_caller};
 use quorate_store::meta::limits::{has_ended, is_same_limit};
 use std::borrow::Cow;
@@ -88,12 +89,8 @@ impl Authorized {
     /// matched against rate limits on prefixes.
     pub(crate) fn admit_demand(&self, demand: Demand, act: Act<'_>) -> Option<Admission> {
         let (gate, client) = (self.gate(), self.request.client());
-        if let Some(client) = client.filter(|client| !client.uses_data.load(Relaxed)) {
-            // This is the connection's first call that accesses data. Record its user in the connection's statistics
-            // now, by calling `count` with zero traffic. Otherwise operators would see the user only when the call
-            // ends, which can take long.
-            client.uses_data.store(true, Relaxed);
-            client.count(self.request.user(), &Counts::default());
+        if let Some(client) = client {
+            client.note_use(self.request.user(), self.is_v2());
         }
 
         if gate.handle.reader().limits_mark() == 0 { self.refusal(demand) } else { self.admit_limited(demand, act) }
@@ -149,7 +146,9 @@ impl Authorized {
         let passing = async {
             for throttle in throttles.iter().filter(|throttle| !throttle.try_pass()) {
                 throttle.hits.fetch_add(1, Relaxed);
-                throttle.pass(self.connection().number(), refresh).await;
+                let names_deadline = self.request.latest_start.get().is_some();
+                let turn = throttle.pass(self.connection().number().into(), names_deadline, refresh);
+                self.request.in_time(turn).await.ok_or(TOO_MANY_REQUESTS)?;
             }
             Ok(())
         };
@@ -162,12 +161,23 @@ impl Authorized {
         }
     }
 
+    fn is_v2(&self) -> bool {
+        self.request.origin.protocol == ClientProtocol::V2
+    }
+
+    /// Fails if the operator has blocked the call's user or address since it was admitted.
+    pub(crate) fn check_unblocked(&self) -> Result<(), Status> {
+        if self.reader().limits_mark() != 0 && self.is_blocked() { Err(BLOCKED) } else { Ok(()) }
+    }
+
     /// Returns whether the operator has blocked the call's user or address. If so, increments that block's `hits`, its
     /// count of refused calls.
     fn is_blocked(&self) -> bool {
         let gate = self.gate();
-        let block =
-            self.request.client().and_then(|client| gate.block_of(self.request.user().map(|user| &**user), client));
+        let block = self
+            .request
+            .client()
+            .and_then(|client| gate.block_of(self.request.user().map(|user| &**user), self.is_v2(), client));
         block.is_some_and(|block| {
             block.hits.fetch_add(1, Relaxed);
             gate.metrics.counts.calls_limited.increment();
@@ -177,16 +187,21 @@ impl Authorized {
 }
 
 impl Gate {
-    /// Returns whether `user` is a v3 user with the role root, or the v2 user named root.
-    pub(crate) fn is_root(&self, user: &str) -> bool {
-        user == "v2/root" || self.handle.reader().auth().user(user).is_some_and(|user| user.is_root())
+    /// Returns whether `user` is the v2 API's root, or a v3 user with the role root. A v3 user can have any name, so the
+    /// name alone does not tell the API.
+    pub(crate) fn is_root(&self, user: &str, is_v2: bool) -> bool {
+        if is_v2 {
+            user == "v2/root"
+        } else {
+            self.handle.reader().auth().user(user).is_some_and(|user| user.is_root())
+        }
     }
 
-    fn block_of(&self, user: Option<&str>, client: &Client) -> Option<Arc<Throttle>> {
+    fn block_of(&self, user: Option<&str>, is_v2: bool, client: &Client) -> Option<Arc<Throttle>> {
         let throttles = self.throttles.current(self.handle.reader());
         let mut blocks = throttles.iter().filter(|throttle| throttle.limit.kind() == Kind::Block);
         let block = blocks.find(|block| block.names(user, client.ip()) && block.is_in_force(self.activity.unix_s()))?;
-        (!user.is_some_and(|user| self.is_root(user))).then(|| block.clone())
+        (!user.is_some_and(|user| self.is_root(user, is_v2))).then(|| block.clone())
     }
 
     /// Returns the operator's limits that are in force. The `hits` of a limit count the calls that it has delayed or
@@ -235,12 +250,14 @@ impl Gate {
     ///
     /// A connection stays open if it is newer than the last change of the limits. It was blocked from the start, so it
     /// has no calls to end. And its client needs the connection to receive the error that explains the block.
+    /// A connection that several users share is not closed for one of them.
     fn close_blocked(&self) {
         for connection in self.activity.connections() {
             let Some(client) = Client::of(&connection).filter(|client| client.uses_data.load(Relaxed)) else {
                 continue;
             };
-            if self.block_of(client.user().as_deref(), client).is_some()
+            let block = self.block_of(client.user().as_deref(), client.is_v2(), client);
+            if block.is_some_and(|block| block.limit.scope() == Scope::Address || !client.is_shared())
                 && self.throttles.have_changed_since(client.opened)
             {
                 connection.close("an operator has blocked its user or address");

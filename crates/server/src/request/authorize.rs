@@ -51,7 +51,7 @@ impl Request {
             // Authorizing a request to list the leases checks the keys of every lease. That can take long, even if the
             // request is refused. So first wait in `turns::next`, which lets the connections of this thread take turns
             // at expensive work. `turns::made` reports the amount of work to that scheduler.
-            Box::pin(turns::next(self.connection().number())).await;
+            Box::pin(turns::next(self.connection())).await;
             turns::made(LEASE_WORK * self.gate.handle.reader().stats().leases);
         }
         match self.try_authorize(act) {

@@ -11,6 +11,7 @@ use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::quoratepb::{Caller, LimitStatus};
 use quorate_store::auth::Act;
 use quorate_store::error::Error;
+use quorate_store::mvcc::scan::SHORT_WORK_MAX;
 use quorate_store::reader::StoreReader;
 use std::sync::Arc;
 
@@ -148,7 +149,9 @@ impl Authorized {
         read: impl FnOnce() -> T + Send + 'static,
     ) -> T {
         let threads = if is_large { self.gate().settings.client_threads as u64 } else { 1 };
-        let permit = self.gate().long_reads.acquire(self.connection().number(), threads).await;
+        let turn = self.gate().long_reads.enter(self.connection().number().into(), threads * SHORT_WORK_MAX);
+        // A call that gets no turn in time ends at its deadline.
+        let Some(permit) = self.request.in_time(turn).await else { return std::future::pending().await };
 
         // Move the permit to the blocking thread. If the client cancels the call, the read keeps running there, and
         // must still count against the limit on long reads.

@@ -14,7 +14,6 @@ mod audited;
 mod authorize;
 mod authorized;
 mod ending;
-mod fair_queue;
 mod keys;
 mod obstacle;
 mod origin;
@@ -26,7 +25,6 @@ mod throttle;
 mod v2;
 mod v2_record;
 mod write;
-mod write_window;
 
 pub(crate) use admit::{Admission, Demand};
 pub(crate) use authorize::Freshness;
@@ -44,35 +42,29 @@ use crate::activity::Activity;
 use crate::audit::AuditLog;
 use crate::auth::{Authenticator, Credentials, Identity};
 use crate::backup::Backup;
-use fair_queue::FairQueue;
 use http::HeaderMap;
 use http::header::HeaderValue;
 use parking_lot::Mutex;
 use quorate_member::peer::Transport;
 use quorate_member::{Limits, MemberHandle};
+use quorate_net::fair::Window;
 use quorate_net::grpc::failure::{NO_LEADER, NOT_FOR_LEARNERS};
 use quorate_net::grpc::status::Status;
 use quorate_net::load::{MemoryPermit, Opened};
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::method::{Method, Property};
-use quorate_store::apply::cost::WORK_MAX;
 use quorate_store::error::Error;
+use quorate_store::mvcc::scan::SHORT_WORK_MAX;
 use quorate_telemetry::metrics::Metrics;
 use quorate_telemetry::spans::Tracer;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio::sync::watch::Receiver;
 
 /// Bytes by which a gRPC message may exceed the request size limit. etcd allows the same overhead.
 const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
-/// Capacity of `Gate::costly_writes`, the queue for writes whose cost depends on the stored data. It limits the total
-/// work (estimated CPU time to apply) of such writes in flight.
-///
-/// The capacity exceeds `WORK_MAX`, the limit for a single write, so that light writes can proceed beside the heaviest
-/// possible write.
-const WRITES_WORK_MAX: u64 = WORK_MAX + WORK_MAX / 8;
 /// Maximum memory of all snapshots that are being sent, in KiB.
 pub(crate) const SNAPSHOTS_KIB_MAX: usize = 64 << 10;
 /// Maximum number of lease renewals in flight on all keep-alive streams together. Each stream may have one renewal in
@@ -116,12 +108,9 @@ pub(crate) struct Gate {
     audit: Option<Arc<AuditLog>>,
     throttles: throttle::Throttles,
     space: space::Space,
-    write_window: write_window::WriteWindow,
-    /// Fair queue for writes whose cost depends on the stored data. It limits their total estimated work in flight.
-    costly_writes: Arc<FairQueue>,
-    /// Fair queue for long reads, which run on blocking threads. The number of such reads that run at the same time is
-    /// limited to `Settings::client_threads`.
-    long_reads: Arc<FairQueue>,
+    writes: write::Windows,
+    /// Admits as many long reads to the blocking threads as there are client threads. Each counts `SHORT_WORK_MAX`.
+    long_reads: Window,
     pub(crate) settings: Settings,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) activity: Arc<Activity>,
@@ -155,9 +144,8 @@ impl Gate {
             activity,
             throttles: throttle::Throttles::default(),
             space: space::Space::default(),
-            write_window: write_window::WriteWindow::new(),
-            costly_writes: FairQueue::new(WRITES_WORK_MAX),
-            long_reads: FairQueue::new(settings.client_threads as u64),
+            writes: write::Windows::new(),
+            long_reads: Window::new(settings.client_threads as u64 * SHORT_WORK_MAX),
             settings,
             metrics,
             snapshots: Arc::new(Semaphore::new(SNAPSHOTS_KIB_MAX)),
@@ -219,6 +207,8 @@ pub(crate) struct Request {
     proven: OnceLock<Box<Identity>>,
     /// Whether the request must fail if this member knows no leader.
     require_leader: bool,
+    /// The time after which no queue lets the call begin, if its client has named a deadline.
+    latest_start: OnceLock<Instant>,
     /// Id of the last command that the request proposed, or 0 if it proposed none.
     command: AtomicU64,
     /// Whether the request is a transaction without puts and deletions.
@@ -246,6 +236,7 @@ impl Request {
             credentials,
             proven: OnceLock::new(),
             require_leader,
+            latest_start: OnceLock::new(),
             command: AtomicU64::new(0),
             reads_only: AtomicBool::new(false),
             decoded: Mutex::new(None),
@@ -275,6 +266,20 @@ impl Request {
         *self.decoded.lock() = Some(decoded);
     }
 
+    /// Notes that the client gives up at `deadline`, which is `timeout` after the call began.
+    pub(crate) fn note_deadline(&self, deadline: Instant, timeout: Duration) {
+        let _ = self.latest_start.set(deadline - time_to_finish(timeout));
+    }
+
+    /// Waits for a turn in a queue. Returns `None` once the call could no longer finish in time. Under overload, every
+    /// turn would otherwise go to a call that is about to expire.
+    async fn in_time<T>(&self, turn: impl Future<Output = T>) -> Option<T> {
+        match self.latest_start.get() {
+            Some(&latest) => tokio::time::timeout_at(latest.into(), turn).await.ok(),
+            None => Some(turn.await),
+        }
+    }
+
     /// Marks the request as a read-only transaction. The metrics have separate histograms for these.
     pub(crate) fn note_reads_only(&self) {
         self.reads_only.store(true, Relaxed);
@@ -298,4 +303,9 @@ impl Request {
         }
         Ok(())
     }
+}
+
+/// Returns how much of its client's `timeout` a call must have left when it leaves a queue.
+fn time_to_finish(timeout: Duration) -> Duration {
+    (timeout / 5).min(Duration::from_secs(1))
 }

@@ -5,8 +5,7 @@
 //! [`quorate_store::meta::quota`] decides whether a write fits. Some small writes, such as heartbeats, may exceed the
 //! quota by a fixed margin. [`quorate_store::reader::upkeep`] recognizes them.
 
-use quorate_member::CallError;
-use quorate_member::MemberHandle;
+use quorate_member::{CallError, MemberHandle, PendingBytes};
 use quorate_node::api::Refusal;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
@@ -16,7 +15,8 @@ use quorate_store::error::Error;
 use quorate_store::meta::quota::{Admission, Quota, SHORTAGE};
 use quorate_store::reader::upkeep::Ceiling;
 use std::cell::LazyCell;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
@@ -32,47 +32,16 @@ const SMALL_BYTES: u64 = 4 << 10;
 #[derive(Default)]
 pub(super) struct Space {
     /// Bytes reserved by writes that are not yet known to be applied or lost.
-    pending: AtomicU64,
-    /// The part of `pending` that was reserved by writes that timed out or were cancelled. These writes may still be
-    /// applied, so their bytes stay reserved. When another write needs the room, `wait_in_line` first makes sure that
-    /// they are no longer in flight, and then releases the bytes.
-    abandoned: AtomicU64,
+    pending: Arc<AtomicU64>,
     /// The queue of writes that wait for room. The first write in the queue holds the lock.
     line: Mutex<()>,
 }
 
-/// The room that one write has reserved. Dropping it releases the room if the write's outcome is known. Otherwise the
-/// room stays reserved, and is added to `Space::abandoned`.
-pub(super) struct Reserved<'a> {
-    space: &'a Space,
-    bytes: u64,
-    /// Whether the write has been applied or is known never to be applied.
-    is_settled: bool,
-}
-
-impl Reserved<'_> {
-    /// Marks the write's outcome as known, unless the write may still be applied later (`may_be_applied`). `drop`
-    /// releases the reserved bytes only if the outcome is known.
-    pub(super) fn settle_unless(&mut self, may_be_applied: bool) {
-        self.is_settled = !may_be_applied;
-    }
-}
-
-impl Drop for Reserved<'_> {
-    fn drop(&mut self) {
-        if self.is_settled {
-            self.space.pending.fetch_sub(self.bytes, SeqCst);
-        } else {
-            self.space.abandoned.fetch_add(self.bytes, SeqCst);
-        }
-    }
-}
-
 impl Space {
     /// Reserves room without waiting, if the store is far from its quota. A write that stores nothing always gets room.
-    pub(super) fn try_reserve(&self, member: &MemberHandle, bytes: u64) -> Option<Reserved<'_>> {
+    pub(super) fn try_reserve(&self, member: &MemberHandle, bytes: u64) -> Option<PendingBytes> {
         if bytes == 0 {
-            return Some(Reserved { space: self, bytes, is_settled: true });
+            return Some(PendingBytes::add(&self.pending, 0).0);
         }
 
         let (quota, reader) = (member.limits().quota, member.reader());
@@ -88,7 +57,7 @@ impl Space {
         member: &MemberHandle,
         bytes: u64,
         ceiling: impl FnOnce() -> Ceiling,
-    ) -> Result<Reserved<'_>, CallError> {
+    ) -> Result<PendingBytes, CallError> {
         // Slow down writes near the quota, so that compaction has time to free space.
         let (limits, live_bytes) = (member.limits(), member.reader().live_bytes());
         if may_grow(member, bytes) && limits.quota.delay_ms(live_bytes + bytes) > 0 {
@@ -107,39 +76,29 @@ impl Space {
             }
         };
 
-        match timeout(member.call_timeout(), self.wait_in_line(member, bytes, attempt)).await {
-            Ok(Ok(Some(reserved))) => Ok(reserved),
-            Ok(Ok(None)) => Err(raise_alarm(member).await.into()),
-            Ok(Err(error)) => Err(error),
+        match timeout(member.call_timeout(), self.wait_in_line(bytes, attempt)).await {
+            Ok(Some(reserved)) => Ok(reserved),
+            Ok(None) => Err(raise_alarm(member).await.into()),
             Err(_) => Err(CallError::Refused(Refusal::TooManyRequests)),
         }
     }
 
     /// Calls `attempt` repeatedly until it has reserved `bytes` of the quota. Returns `None` if waiting cannot help:
     /// the write would not fit even with no other write in flight, or a space alarm forbids it.
-    async fn wait_in_line<'a>(
-        &'a self,
-        member: &MemberHandle,
+    async fn wait_in_line(
+        &self,
         bytes: u64,
-        mut attempt: impl FnMut() -> Result<Reserved<'a>, Admission>,
-    ) -> Result<Option<Reserved<'a>>, CallError> {
+        mut attempt: impl FnMut() -> Result<PendingBytes, Admission>,
+    ) -> Option<PendingBytes> {
         let mut first_in_line = if self.may_skip_line(bytes) { None } else { Some(self.line.lock().await) };
         loop {
             match attempt() {
                 Err(Admission::Later) => {}
-                outcome => return Ok(outcome.ok()),
+                outcome => return outcome.ok(),
             }
 
-            let abandoned = self.abandoned.load(SeqCst);
             if first_in_line.is_none() {
                 first_in_line = Some(self.line.lock().await);
-            } else if abandoned > 0 {
-                // `abandoned` is the room of writes that timed out or were cancelled. `probe_log` replicates a no-op
-                // command. Once the no-op is applied, each of those writes has been applied or never will be, so their
-                // room can be released.
-                member.probe_log().await?;
-                self.abandoned.fetch_sub(abandoned, SeqCst);
-                self.pending.fetch_sub(abandoned, SeqCst);
             } else {
                 sleep(CHECK_INTERVAL).await;
             }
@@ -152,17 +111,14 @@ impl Space {
     }
 
     /// Reserves `bytes` if `quota` admits them in addition to the stored data and the writes in flight.
-    fn take(&self, member: &MemberHandle, quota: Quota, bytes: u64) -> Result<Reserved<'_>, Admission> {
+    fn take(&self, member: &MemberHandle, quota: Quota, bytes: u64) -> Result<PendingBytes, Admission> {
         // When a write is applied, its bytes are first added to the store's size (`live_bytes`), and then subtracted
         // from `pending`. So read `pending` first and `live_bytes` second. A concurrent write may be counted twice this
         // way, but is never missed.
-        let pending_bytes = self.pending.fetch_add(bytes, SeqCst);
+        let (reserved, pending_bytes) = PendingBytes::add(&self.pending, bytes);
         match quota.admits(member.reader().live_bytes(), pending_bytes, bytes) {
-            Admission::Now => Ok(Reserved { space: self, bytes, is_settled: false }),
-            not_now => {
-                self.pending.fetch_sub(bytes, SeqCst);
-                Err(not_now)
-            }
+            Admission::Now => Ok(reserved),
+            not_now => Err(not_now),
         }
     }
 }

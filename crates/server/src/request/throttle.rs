@@ -5,27 +5,25 @@
 //! Waiting calls are served fairly across connections, so a client with few calls waits little even if another client
 //! sends many calls under the same limit. A call that is cancelled while it waits does not count against the rate.
 
-use super::fair_queue::FairQueue;
+use super::time_to_finish;
 use parking_lot::{Mutex, RwLock};
+use quorate_net::fair::{CALL_WORK, Window};
 use quorate_proto::quoratepb::Limit;
 use quorate_proto::quoratepb::limit::{Kind, Scope};
 use quorate_store::meta::limits::{has_ended, is_same_limit};
 use quorate_store::reader::StoreReader;
+use scopeguard::ScopeGuard;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// The size of the burst that a rate limit allows after an idle period, expressed as a time. For example, with a limit of
 /// 1,000 calls per second, 100 ms allow a burst of 100 calls.
 const BURST: Duration = Duration::from_millis(100);
 /// Maximum time that the first waiting call sleeps before it checks whether its rate limit was changed or removed.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
-/// The capacity of the `FairQueue` (a fair semaphore) in which delayed calls wait. Each call acquires the whole
-/// capacity, so the queue acts as a lock. The call that holds the lock sleeps until the rate lets it pass.
-///
-/// The value is large to keep rounding errors small, because the queue divides it by the number of connections.
-const TURN: u64 = 1 << 16;
 
 /// This member's `Throttle` for each rate limit and each block that the operator has set.
 #[derive(Default)]
@@ -48,8 +46,8 @@ pub(super) struct Throttle {
     pub(super) limit: Limit,
     ip: Option<IpAddr>,
     pace: Mutex<Pace>,
-    queue: Arc<FairQueue>,
-    waiting: AtomicUsize,
+    /// It admits one call at a time, which then sleeps until the rate lets it pass.
+    queue: Window,
     pub(super) hits: AtomicU64,
 }
 
@@ -60,6 +58,8 @@ struct Pace {
     is_removed: bool,
     /// The earliest time at which the rate lets the next call pass.
     next: Instant,
+    /// How long the call had waited that gave up last.
+    patience: Duration,
 }
 
 impl Throttles {
@@ -92,24 +92,22 @@ impl Throttles {
     }
 
     /// Returns whether [`Self::current`] has noticed a change of the operator's limits at or after `time`.
-    pub(super) fn have_changed_since(&self, time: Instant) -> bool {
-        self.0.read().since.is_some_and(|since| since >= time)
+    pub(super) fn have_changed_since(&self, time: std::time::Instant) -> bool {
+        self.0.read().since.is_some_and(|since| since.into_std() >= time)
     }
 }
 
 impl Throttle {
     fn new(limit: Limit) -> Self {
         let ip = str::from_utf8(&limit.name).ok().and_then(|name| name.parse().ok());
-        let pace =
-            Pace { rate: limit.amount, until_unix_s: limit.until_unix_s, is_removed: false, next: Instant::now() };
-        Self {
-            limit,
-            ip,
-            pace: Mutex::new(pace),
-            queue: FairQueue::new(TURN),
-            waiting: AtomicUsize::new(0),
-            hits: AtomicU64::new(0),
-        }
+        let pace = Pace {
+            rate: limit.amount,
+            until_unix_s: limit.until_unix_s,
+            is_removed: false,
+            next: Instant::now(),
+            patience: Duration::ZERO,
+        };
+        Self { limit, ip, pace: Mutex::new(pace), queue: Window::new(CALL_WORK), hits: AtomicU64::new(0) }
     }
 
     /// Returns whether the limit names this user or this address.
@@ -128,22 +126,35 @@ impl Throttle {
 
     /// Returns true and counts a call against the rate, if the rate allows one more call now and no other call waits.
     pub(super) fn try_pass(&self) -> bool {
-        self.waiting.load(Relaxed) == 0 && self.pace.lock().take(Instant::now()).is_ok()
+        // The lock comes first, so that two calls that only try do not take each other for waiting ones.
+        let mut pace = self.pace.lock();
+        self.queue.try_enter(CALL_WORK).is_some() && pace.take(Instant::now()).is_ok()
     }
 
-    /// Waits until the rate allows this call, or until the limit expires or is removed. `refresh` must update the
-    /// throttles from the store, and return the current Unix time in seconds.
-    pub(super) async fn pass(&self, connection: u32, refresh: impl Fn() -> i64) {
-        self.waiting.fetch_add(1, Relaxed);
-        let _waiting = scopeguard::guard((), |()| {
-            self.waiting.fetch_sub(1, Relaxed);
-        });
+    /// Waits in `line` until the rate allows this call, or until the limit expires or is removed. `refresh` must update
+    /// the throttles from the store, and return the current Unix time in seconds.
+    ///
+    /// Many clients hang up after a time that they do not name. So a call that has waited almost as long as the last one
+    /// that gave up goes to the end of its line, once. If it is still there then, it was worth its turn.
+    pub(super) async fn pass(&self, line: u64, names_deadline: bool, refresh: impl Fn() -> i64) {
+        let began = Instant::now();
+        let giving_up =
+            (!names_deadline).then(|| scopeguard::guard((), |()| self.pace.lock().patience = began.elapsed()));
 
-        let _turn = self.queue.acquire(connection, TURN).await;
+        let mut may_be_passed_over = !names_deadline;
+        let mut turn = self.queue.enter(line, CALL_WORK).await;
         while self.is_in_force(refresh()) {
-            let Err(wait) = self.pace.lock().take(Instant::now()) else { return };
+            let patience = self.pace.lock().patience;
+            if may_be_passed_over && began.elapsed().abs_diff(patience) < time_to_finish(patience) {
+                may_be_passed_over = false;
+                drop(turn);
+                turn = self.queue.enter(line, CALL_WORK).await;
+                continue;
+            }
+            let Err(wait) = self.pace.lock().take(Instant::now()) else { break };
             tokio::time::sleep(wait.min(SLEEP_MAX)).await;
         }
+        giving_up.map(ScopeGuard::into_inner);
     }
 }
 
@@ -163,10 +174,28 @@ impl Pace {
 mod tests {
     use super::*;
 
+    #[tokio::test(start_paused = true)]
+    async fn clients_that_hang_up_unannounced_still_get_the_rate() {
+        for (offered, lines) in [(1_000, 1), (1_000, u64::MAX), (125, 1)] {
+            let throttle = Arc::new(Throttle::new(Limit { amount: 100, ..Limit::default() }));
+            let mut calls = tokio::task::JoinSet::new();
+            for number in 0..20 * offered {
+                let throttle = throttle.clone();
+                calls.spawn(tokio::time::timeout(Duration::from_secs(1), async move {
+                    throttle.pass(number % lines, false, || 0).await;
+                    tokio::time::sleep(Duration::from_millis(30)).await;
+                }));
+                tokio::time::advance(Duration::from_millis(1_000 / offered)).await;
+            }
+            let done = calls.join_all().await.into_iter().flatten().count();
+            assert!((1_900..2_200).contains(&done), "{done} of {offered} a second");
+        }
+    }
+
     #[test]
     fn a_rate_holds_with_coarse_timers_and_saves_up_little() {
         let began = Instant::now();
-        let mut pace = Pace { rate: 5_000, until_unix_s: 0, is_removed: false, next: began };
+        let mut pace = Pace { rate: 5_000, until_unix_s: 0, is_removed: false, next: began, patience: Duration::ZERO };
         let mut passed_at = |ms| std::iter::from_fn(|| pace.take(began + Duration::from_millis(ms)).ok()).count();
 
         assert_eq!((0..=1_000).step_by(10).map(&mut passed_at).sum::<usize>(), 5_001);

@@ -1,19 +1,14 @@
-//! Admission control for writes. Before the member proposes a write, it limits the write's cost and reserves space for
-//! it within the storage quota.
+//! Admits writes. A write waits until it has a [`WritePermit`]: a part of the work in progress, and room below the quota.
 //!
-//! If the cost of a write depends on the stored data, the member measures the cost first, and adds a margin. The result
-//! is the write's allowance: the most that it may cost when it is applied. The write then waits in a fair queue until
-//! it gets a permit for that much work. Its log entry includes the allowance, so that the apply loop can enforce it.
-//! This bounds the work that waits for the apply loop, no matter how many such writes clients send.
+//! If the cost of a write depends on the stored data, the member measures it first, and adds a margin. The result is the
+//! write's allowance. It goes into the log with the write, so that the apply loop can enforce it.
 
-use super::fair_queue::Permit;
-use super::space::Reserved;
 use super::{Authorized, RepairWait};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::Either;
-use quorate_member::CallError;
-use quorate_member::MemberHandle;
+use quorate_member::{CallError, WritePermit};
+use quorate_net::fair::{CALL_WORK, Permit, Window};
 use quorate_net::turns;
 use quorate_node::api::Refusal;
 use quorate_proto::etcdserverpb::RangeRequest;
@@ -27,16 +22,42 @@ use quorate_store::meta::quota::stored_bytes;
 use quorate_store::mvcc::scan::SHORT_WORK_MAX;
 use quorate_store::reader::NeededValues;
 use quorate_store::reader::upkeep::Ceiling;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use tokio::runtime::Handle;
 use tokio::time::timeout;
 
-/// Approximate ratio of the time to apply a write to the time to measure its cost. `await_turn` uses it to tell the
-/// thread's scheduler (`turns`) how much work the measuring took.
-const MEASURING_PART: u64 = 4;
+/// The work in progress that each window allows: about 2,000 small puts. That fills the batches of a slow disk, and is
+/// what a write of another connection has to wait for at most.
+const WINDOW_WORK: u64 = 8 << 20;
+/// A write with more work than this is heavy.
+const LIGHT_WORK_MAX: u64 = 64 << 10;
 /// The most work of reading the values for a write on the thread of its connection.
 const READ_AT_ONCE_WORK: u64 = 256 << 10;
+
+/// The windows through which writes enter the log. With one for all, a light write would wait behind the heavy ones of
+/// its own connection, which for a proxy are those of other clients.
+pub(super) struct Windows {
+    light: Window,
+    heavy: Window,
+    /// Leases and administration.
+    vital: Window,
+}
+
+impl Windows {
+    pub(super) fn new() -> Self {
+        let [light, heavy, vital] = [WINDOW_WORK; 3].map(Window::new);
+        Self { light, heavy, vital }
+    }
+
+    fn of(&self, operation: &Operation, work: u64) -> &Window {
+        match operation {
+            _ if work > LIGHT_WORK_MAX => &self.heavy,
+            Operation::Put(_) | Operation::DeleteRange(_) | Operation::Txn(_) | Operation::V2Change(_) => &self.light,
+            _ => &self.vital,
+        }
+    }
+}
 
 impl Authorized {
     /// Proposes an operation on the client's behalf, and waits for its result. The apply loop authorizes the operation
@@ -73,7 +94,9 @@ impl Authorized {
     async fn ensure_readable(&self, needed: NeededValues) -> Result<(), Error> {
         let mut repair = RepairWait::default();
         loop {
+            turns::next(self.connection()).await;
             let mut read = needed.read(self.reader(), READ_AT_ONCE_WORK);
+            turns::made(if read == Ok(false) { READ_AT_ONCE_WORK } else { CALL_WORK });
             if read == Ok(false) {
                 let (reader, needed) = (self.reader().clone(), needed.clone());
                 read = self.read_on_blocking_thread(false, move || needed.read(&reader, WORK_MAX)).await;
@@ -90,16 +113,8 @@ impl Authorized {
     /// again, up to `ATTEMPTS_MAX` attempts in all.
     async fn propose_measured(&self, operation: Arc<Operation>) -> Result<Reply, CallError> {
         for attempt in 0..ATTEMPTS_MAX {
-            let admitted = timeout(self.member().call_timeout(), self.await_turn(&operation, attempt)).await;
-            let (allowance, permit) = admitted.map_err(|_| CallError::Refused(Refusal::TooManyRequests))??;
-
-            let mut work = WorkUnderWay { member: self.member(), permit: Some(permit) };
+            let allowance = cost::allowance(self.measure(&operation).await?, attempt);
             let outcome = self.send(Operation::clone(&operation), Some(allowance)).await;
-            // Release the permit now, except after a timeout. A write that timed out may still be applied, so its
-            // permit stays in `work`. `WorkUnderWay::drop` releases it later, when the write is no longer in flight.
-            if !matches!(outcome, Err(CallError::TimedOut)) {
-                work.permit = None;
-            }
             if !matches!(outcome, Err(CallError::Store(Error::OverAllowance))) {
                 return outcome;
             }
@@ -107,15 +122,12 @@ impl Authorized {
         Err(Error::OverAllowance.into())
     }
 
-    /// Computes a write's allowance, and waits until the `costly_writes` queue grants a permit for that much work. The
-    /// allowance is the measured cost plus a margin. The apply loop refuses the write if it costs more than that.
-    async fn await_turn(&self, operation: &Arc<Operation>, attempt: u32) -> Result<(Cost, Permit), Error> {
+    async fn measure(&self, operation: &Arc<Operation>) -> Result<Cost, Error> {
         // While this thread measures the cost, its other connections have to wait. So it measures only in this
         // connection's turn, and only up to `SHORT_WORK_MAX`. A more costly write is measured on a blocking thread.
-        let connection = self.connection().number();
-        turns::next(connection).await;
+        turns::next(self.connection()).await;
         let short = self.cost(operation, SHORT_WORK_MAX);
-        turns::made(short.map_or(SHORT_WORK_MAX, |cost| cost.work) / MEASURING_PART);
+        turns::made(short.map_or(SHORT_WORK_MAX, |cost| cost.work));
 
         let measured = match short {
             Some(cost) => Some(cost),
@@ -126,12 +138,7 @@ impl Authorized {
         };
 
         self.request.note_txn_work(measured.map_or(WORK_MAX, |cost| cost.work));
-        let allowance = cost::allowance(measured.ok_or(Error::TooCostly)?, attempt);
-        // The `costly_writes` queue shares its capacity fairly between connections. Queue a connection's light writes
-        // and its heavy writes as if they came from two connections, so that light writes do not wait behind heavy
-        // ones. This matters for a proxy, whose one connection carries the writes of many clients.
-        let line = 2 * connection + u32::from(allowance.work > SHORT_WORK_MAX);
-        Ok((allowance, self.gate().costly_writes.acquire(line, allowance.work).await))
+        measured.ok_or(Error::TooCostly)
     }
 
     /// Estimates the cost of a write, or returns `None` if the estimated work exceeds `work_max`. If the user may not
@@ -141,36 +148,48 @@ impl Authorized {
         self.reader().cost(operation, work_max, &|key| (!self.may_read(key)).then_some(largest))
     }
 
-    /// Reserves room below the storage quota for the bytes that the operation stores, and then proposes the operation.
-    /// Waits for that room if necessary.
-    ///
-    /// If the connection floods the member with calls, the write may also have to wait for a place in `write_window`.
-    /// That window limits how many writes of such connections are in flight.
+    /// Proposes the operation as soon as it has its permit.
     fn send(&self, operation: Operation, allowance: Option<Cost>) -> impl Future<Output = Result<Reply, CallError>> {
         let (member, gate) = (self.member(), self.gate());
         let bytes = allowance.map_or_else(|| stored_bytes(&operation), |allowance| allowance.stored);
-        let gives_way = self.gives_way(&operation);
-        let room = match gate.space.try_reserve(member, bytes) {
-            Some(room) if !gives_way => return Either::Left(self.send_within(room, operation, allowance)),
-            room => room,
+        let work = CALL_WORK + cost::expected_work(&operation, allowance);
+        let window = gate.writes.of(&operation, work);
+        let entered = match (window.try_enter(work), gate.space.try_reserve(member, bytes)) {
+            (Some(work), Some(stored)) => {
+                return Either::Left(self.send_within(WritePermit { work, stored }, operation, allowance));
+            }
+            (entered, _) => entered,
         };
 
         Either::Right(Box::pin(async move {
-            let room = match room {
-                Some(room) => room,
-                None => gate.space.reserve(member, bytes, || self.ceiling(&operation)).await?,
+            let work = match entered {
+                Some(permit) => permit,
+                None => self.enter(window, work).await?,
             };
-            // Enter the write window only after the space is reserved. Otherwise a write that waits for space would
-            // occupy a place in the window, and keep other writes out.
-            let _place = if gives_way { self.enter_window(bytes).await } else { None };
-            self.send_within(room, operation, allowance).await
+            let stored = gate.space.reserve(member, bytes, || self.ceiling(&operation)).await?;
+            self.send_within(WritePermit { work, stored }, operation, allowance).await
         }))
     }
 
-    /// Proposes the operation. `room` is its reservation in the storage quota, and is kept until the outcome is known.
-    fn send_within<'a>(
-        &'a self,
-        mut room: Reserved<'a>,
+    /// Waits for a part of the window, for as long as the client has time and the member makes progress.
+    async fn enter(&self, window: &Window, work: u64) -> Result<Permit, CallError> {
+        self.gate().metrics.counts.flood_writes.increment();
+        let mut turn = pin!(self.request.in_time(window.enter(self.connection().number().into(), work)));
+        let refusal = loop {
+            let applied = self.reader().applied_index();
+            match timeout(self.member().call_timeout(), &mut turn).await {
+                Ok(Some(permit)) => return Ok(permit),
+                Ok(None) => break CallError::Refused(Refusal::TooManyRequests),
+                Err(_) if self.reader().applied_index() == applied => break CallError::TimedOut,
+                Err(_) => {}
+            }
+        };
+        Err(if self.member().status().leader == 0 { CallError::Refused(Refusal::NoLeader) } else { refusal })
+    }
+
+    fn send_within(
+        &self,
+        permit: WritePermit,
         operation: Operation,
         allowance: Option<Cost>,
     ) -> impl Future<Output = Result<Reply, CallError>> {
@@ -183,9 +202,8 @@ impl Authorized {
         let command =
             Command { id: 0, operation: Some(operation), caller: self.who.caller(member.reader()), allowance, author };
 
-        let proposed = member.propose_noted(self.connection().number(), Some(&self.request.command), command);
+        let proposed = member.propose_noted(Some(permit), Some(&self.request.command), command);
         proposed.inspect(move |outcome| {
-            room.settle_unless(matches!(outcome, Err(CallError::TimedOut)));
             if let Ok(reply) = outcome {
                 let revision =
                     if let ReplyBody::V2(change) = &reply.body { change.index.cast_signed() } else { reply.revision };
@@ -201,32 +219,5 @@ impl Authorized {
     fn may_read(&self, key: &[u8]) -> bool {
         let range = RangeRequest { key: Bytes::copy_from_slice(key), ..RangeRequest::default() };
         self.check(Act::Range(&range)).is_ok()
-    }
-}
-
-/// Holds a proposed write's permit from `Gate::costly_writes`, the queue that limits how much work waits for the apply
-/// loop.
-///
-/// A write that timed out or was cancelled may still be applied, so it must keep its permit. `drop` therefore proposes
-/// a no-op command, and releases the permit afterwards. Once the no-op is applied, the earlier write has been applied
-/// or never will be.
-struct WorkUnderWay<'a> {
-    member: &'a MemberHandle,
-    permit: Option<Permit>,
-}
-
-impl Drop for WorkUnderWay<'_> {
-    fn drop(&mut self) {
-        let (Some(permit), Ok(runtime)) = (self.permit.take(), Handle::try_current()) else { return };
-        let member = self.member.clone();
-        runtime.spawn(async move {
-            // The write timed out or was cancelled, but may still be applied. `probe_log` replicates a no-op command.
-            // Once the no-op is applied, the write has been applied or never will be, so its permit can be released.
-            //
-            // If the no-op fails, release the permit anyway. Such a failure means that the cluster is not replicating
-            // commands, so new writes cannot overload the apply loop.
-            let _ = member.probe_log().await;
-            drop(permit);
-        });
     }
 }

@@ -101,7 +101,7 @@ fn event(event: &Event, with_nodes: bool) -> Vec<u8> {
 /// The same, once it is the connection's turn if the event is large. Many watchers may wait for one event.
 pub(super) async fn event_in_turn(event: &Event, with_nodes: bool, connection: &Opened) -> Vec<u8> {
     if (room(&event.node) + event.prev_node.as_ref().map_or(0, room)) as u64 >= LARGE_BYTES / WRITING_FACTOR {
-        turns::next(connection.number()).await;
+        turns::next(connection).await;
     }
     let text = self::event(event, with_nodes);
     note_made(&text);

@@ -125,7 +125,7 @@ async fn read(asker: &V2Request, head: &Parts, body: Sent, path: &[u8]) -> Resul
     let query = head.uri.query().unwrap_or("");
     let sent_bytes = bytes.len() + query.len() + 2 * path.len();
     if sent_bytes as u64 >= LARGE_BYTES {
-        turns::next(connection.number()).await;
+        turns::next(connection).await;
         turns::made(READING_FACTOR * sent_bytes as u64);
     }
     request.keep(connection.hold_request(sent_bytes).ok_or_else(|| invalid_form(NO_ROOM.message.into_owned()))?);
@@ -219,7 +219,7 @@ async fn answer_read(
     if quorum && let Err(error) = call.member().read_barrier().await {
         return call_failure(error);
     }
-    turns::next(call.connection().number()).await;
+    turns::next(call.connection()).await;
     let (index, found) = call.reader().v2_get(path, recursive, now_ns(call.member()));
     let mut image = match found {
         Ok(image) => image,

@@ -53,6 +53,24 @@ pub(crate) fn key_of(key_value: &[u8]) -> &[u8] {
     length.and_then(|length| rest.get(..length)).unwrap_or_default()
 }
 
+/// Returns the length of a field whose content has `length` bytes.
+pub(crate) fn field_length(length: usize) -> usize {
+    1 + varint_length(length as u64) + length
+}
+
+/// Returns the length of what [`event`] encodes, given the length of the previous key-value.
+pub(crate) fn event_length(key_value: &[u8], deletion: Option<i64>, previous: Option<usize>) -> usize {
+    let change = match deletion {
+        Some(main) => 2 + field_length(deleted_length(key_of(key_value), main)),
+        None => field_length(key_value.len()),
+    };
+    change + previous.map_or(0, field_length)
+}
+
+fn deleted_length(key: &[u8], main: i64) -> usize {
+    field_length(key.len()) + 1 + varint_length(main as u64)
+}
+
 /// Encodes an `mvccpb.Event`. A put event contains the stored key-value. A delete event contains only the key and the
 /// revision given in `deletion`.
 pub(crate) fn event(key_value: &[u8], deletion: Option<i64>, previous: Option<&[u8]>) -> Bytes {
@@ -61,7 +79,7 @@ pub(crate) fn event(key_value: &[u8], deletion: Option<i64>, previous: Option<&[
         let key = key_of(key_value);
         // `type = DELETE`, followed by the tag of `kv`.
         out.put_slice(&[0x08, 0x01, 0x12]);
-        put_varint(&mut out, (1 + varint_length(key.len() as u64) + key.len() + 1 + varint_length(main as u64)) as u64);
+        put_varint(&mut out, deleted_length(key, main) as u64);
         put_bytes(&mut out, TAG_KEY, key);
         put_int(&mut out, 0x18, main);
     } else {

@@ -3,10 +3,12 @@
 use crate::error::DiskError;
 use crate::kv::encode;
 use crate::kv::revision::Revision;
-use crate::mvcc::state::{Core, Source, decode_key_value};
+use crate::mvcc::state::{Core, Source, decode_key_value, visible};
+use crate::storage::revlog::{Location, SegmentSet};
 use bytes::Bytes;
-use std::sync::OnceLock;
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock, Weak};
 
 /// A change and its two encoded forms, with and without the previous value. Each form is encoded on first use and then
 /// cached.
@@ -25,6 +27,8 @@ pub(crate) struct EventRecord {
     was_queued: AtomicBool,
     plain: OnceLock<Bytes>,
     with_previous: OnceLock<Bytes>,
+    /// The place of the previous record. It cannot change while anybody holds the files; see [`Self::pin_previous`].
+    pinned: Mutex<Option<(Weak<SegmentSet>, Location)>>,
 }
 
 impl EventRecord {
@@ -39,6 +43,7 @@ impl EventRecord {
             was_queued: AtomicBool::new(false),
             plain: OnceLock::new(),
             with_previous: OnceLock::new(),
+            pinned: Mutex::new(None),
         }
     }
 
@@ -81,7 +86,7 @@ impl EventRecord {
     }
 
     /// Reads a change whose record was broken, and may have been repaired since.
-    fn read_again(&self, sub: u32, core: &Core) -> Result<Self, DiskError> {
+    pub(super) fn read_again(&self, sub: u32, core: &Core) -> Result<Self, DiskError> {
         let revision = Revision { main: self.main, sub: sub.into() };
         let read = Source::Shared(core).read(|state| Some(state.index.get(&self.key()).find(revision)?.1))?;
         let key_value =
@@ -89,8 +94,41 @@ impl EventRecord {
         Ok(Self::new(self.main, self.deletion, key_value, self.previous_bytes))
     }
 
-    /// Encodes the event like [`Self::encoded`], but does not cache the result for other watchers.
-    pub(super) fn encode(&self, previous: bool, core: &Core) -> Result<Bytes, DiskError> {
+    /// Returns whether [`Self::encoded`] would need no more memory.
+    pub(super) fn is_encoded(&self, previous: bool) -> bool {
+        if previous { &self.with_previous } else { &self.plain }.get().is_some()
+    }
+
+    /// Finds the previous record, and returns the files that hold it. As long as the caller keeps them, no compaction
+    /// changes [`Self::pinned_length`] or [`Self::encode_pinned`].
+    pub(super) fn pin_previous(&self, core: &Core) -> Option<Arc<SegmentSet>> {
+        let mut pinned = self.pinned.lock();
+        if let Some(view) = pinned.as_ref().and_then(|(view, _)| view.upgrade()) {
+            return Some(view);
+        }
+
+        let state = core.state.read();
+        let has_previous = self.main > state.compact_revision && !self.is_creation();
+        let version = visible(state.index.get(&self.key()), self.main - 1).filter(|_| has_previous);
+        *pinned = version.map(|version| (Arc::downgrade(&state.view), version.location));
+        version.map(|_| state.view.clone())
+    }
+
+    /// Returns the length of the encoded event, without reading anything.
+    pub(super) fn pinned_length(&self, previous: bool) -> usize {
+        let before = self.pinned.lock().as_ref().filter(|_| previous).map(|(_, location)| location.key_value_bytes());
+        encode::event_length(&self.key_value, self.deletion.then_some(self.main), before)
+    }
+
+    /// Encodes the event without keeping the result.
+    pub(super) fn encode_pinned(&self, previous: bool) -> Result<Bytes, DiskError> {
+        let pinned = self.pinned.lock().clone().filter(|_| previous);
+        let before = pinned.and_then(|(view, location)| Some(view.upgrade()?.read(location))).transpose()?;
+        let before = before.as_ref().map(|record| &record.key_value[..]);
+        Ok(encode::event(&self.key_value, self.deletion.then_some(self.main), before))
+    }
+
+    fn encode(&self, previous: bool, core: &Core) -> Result<Bytes, DiskError> {
         if let Some(sub) = self.unread_sub {
             return self.read_again(sub, core)?.encode(previous, core);
         }

@@ -1,59 +1,231 @@
-//! Incremental encoding for revisions that are too large to encode in memory at once. For example, one revision may
-//! delete many large values. A watcher that asked for previous values (`prev_kv`) must get all of those values.
+//! Events that are encoded while the client reads them. One revision can delete gigabytes, and a watcher with `prev_kv`
+//! must get all of those values in one message.
+//!
+//! A message begins with its length, so the events are first measured by the key index. After that a watcher holds no
+//! value between two pieces. An event that is larger than a piece waits in a cache that all watchers share.
 
+use super::WatchHub;
 use super::event::EventRecord;
-use crate::error::Error;
-use crate::mvcc::state::Core;
+use super::interests::Address;
+use crate::error::{DiskError, Error};
+use crate::kv::encode::{field_length, put_varint};
+use crate::mvcc::scan::KeptFiles;
+use crate::mvcc::state::{READ_WORK, TURN_WORK};
+use crate::storage::revlog::SegmentSet;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
-/// Minimum size of a batch of events that may be sent as `LargeEvents`, one event at a time. The size includes previous
-/// values if the watcher asked for them.
-const LARGE_BYTES: usize = 8 << 20;
+/// Tag of `WatchResponse.events`.
+const TAG_EVENTS: u8 = 0x5a;
+/// The work of finding an event's previous record in the index.
+const LOOKUP_WORK: u64 = 1 << 10;
+/// A larger event is sent in several pieces.
+const WHOLE_BYTES_MAX: usize = 32 << 10;
+const CACHE_BYTES_MAX: usize = 32 << 20;
 
-/// A large batch of events for one watcher, which are encoded one at a time as they are sent. The encoded bytes are not
-/// cached for other watchers.
+/// One watcher's events of whole revisions.
 pub struct LargeEvents {
     /// The watcher.
     pub watch_id: i64,
     /// After these events are sent, the watcher has all its events up to this revision.
     pub revision: i64,
+    stream: u64,
     with_previous: bool,
-    events: VecDeque<Arc<EventRecord>>,
-    core: Arc<Core>,
+    events: Arc<Vec<Arc<EventRecord>>>,
+    /// How many events are measured, and the length of those among them that are not sent.
+    measured: usize,
+    unsent_bytes: usize,
+    /// The next event to send, and how much of it is sent.
+    next: usize,
+    offset: usize,
+    /// The files that hold the previous values.
+    views: Vec<Arc<SegmentSet>>,
+    cache: Arc<Mutex<EventCache>>,
+    hub: WatchHub,
+}
+
+/// The events that make up one message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Portion {
+    /// Their number.
+    pub events: usize,
+    /// Their length as fields of a `WatchResponse`.
+    pub bytes: usize,
+    /// Whether further events follow.
+    pub is_fragment: bool,
+}
+
+/// Tells what a [`LargeEvents`] holds, without keeping any of it.
+pub struct Holding {
+    events: Weak<Vec<Arc<EventRecord>>>,
+    /// The files that it keeps open.
+    pub files: KeptFiles,
+}
+
+impl Holding {
+    /// Returns this watcher's part of the memory of its events. The part grows when other watchers are done with them.
+    pub fn bytes(&self) -> usize {
+        let part = |event: &Arc<EventRecord>| {
+            size_of::<usize>() + (size_of::<EventRecord>() + event.bytes()) / Arc::strong_count(event)
+        };
+        self.events.upgrade().map_or(0, |events| events.iter().map(part).sum())
+    }
 }
 
 impl LargeEvents {
-    pub(super) fn are_large(events: &[Arc<EventRecord>], with_previous: bool) -> bool {
-        let bytes =
-            |event: &Arc<EventRecord>| event.bytes() + if with_previous { event.previous_bytes as usize } else { 0 };
-        events.iter().map(bytes).sum::<usize>() >= LARGE_BYTES
-    }
-
     pub(super) fn new(
-        watch_id: i64,
+        hub: &WatchHub,
+        Address { stream, watch_id }: Address,
         revision: i64,
         with_previous: bool,
         events: Vec<Arc<EventRecord>>,
-        core: Arc<Core>,
     ) -> Self {
-        Self { watch_id, revision, with_previous, events: events.into(), core }
+        let mut shared = hub.shared.event_cache.lock();
+        let cache = shared.upgrade().unwrap_or_default();
+        *shared = Arc::downgrade(&cache);
+
+        let (events, views, hub) = (Arc::new(events), Vec::new(), hub.clone());
+        Self {
+            watch_id,
+            revision,
+            stream,
+            with_previous,
+            events,
+            measured: 0,
+            unsent_bytes: 0,
+            next: 0,
+            offset: 0,
+            views,
+            cache,
+            hub,
+        }
     }
 
-    /// Returns the memory that the remaining events occupy before they are encoded, in bytes.
-    pub fn held_bytes(&self) -> usize {
-        self.events.iter().map(|event| event.bytes()).sum()
+    /// Returns whether the events can be sent.
+    pub fn is_measured(&self) -> bool {
+        self.measured == self.events.len()
     }
 
-    /// Returns whether all events have been taken.
-    pub fn is_empty(&self) -> bool {
-        self.events.is_empty()
+    /// Measures more events, and returns the work that it took. If one is broken, all are given back to the hub, which
+    /// repeats them after the repair or ends the watcher.
+    pub fn measure(&mut self) -> u64 {
+        let mut work = 0;
+        while work < TURN_WORK && !self.is_measured() {
+            match self.measure_next() {
+                Ok(more) => work += more,
+                Err(error) => {
+                    let address = Address { stream: self.stream, watch_id: self.watch_id };
+                    self.hub.stop_at(address, self.events[0].main, &error);
+                    (self.events, self.measured, self.unsent_bytes) = (Arc::default(), 0, 0);
+                }
+            }
+        }
+        work
     }
 
-    /// Takes the next event and returns it as an encoded `mvccpb.Event`.
-    pub fn next_encoded(&mut self) -> Result<Option<Bytes>, Error> {
-        let encoded = self.events.pop_front().map(|event| event.encode(self.with_previous, &self.core));
-        encoded.transpose().map_err(|error| self.core.broken(&error))
+    fn measure_next(&mut self) -> Result<u64, DiskError> {
+        let core = &self.hub.core;
+        let event = &mut Arc::make_mut(&mut self.events)[self.measured];
+        if let Some(sub) = event.unread_sub {
+            *event = Arc::new(event.read_again(sub, core)?);
+        }
+        let view = self.with_previous.then(|| event.pin_previous(core)).flatten();
+        self.views.extend(view.filter(|view| !self.views.iter().any(|known| Arc::ptr_eq(known, view))));
+
+        // A message that has begun cannot report an error. So once damage is known, the values are read beforehand.
+        let mut work = LOOKUP_WORK;
+        if !core.health.is_sound() {
+            work += READ_WORK + event.encode_pinned(self.with_previous)?.len() as u64;
+        }
+        self.unsent_bytes += field_length(event.pinned_length(self.with_previous));
+        self.measured += 1;
+        Ok(work)
+    }
+
+    /// Returns what the measured events hold.
+    pub fn holding(&self) -> Holding {
+        Holding { events: Arc::downgrade(&self.events), files: KeptFiles::of(&self.views) }
+    }
+
+    /// Returns the next events that stay below `bytes_max`, but at least one. Returns `None` when all are sent.
+    pub fn next_portion(&self, bytes_max: usize) -> Option<Portion> {
+        let unsent = &self.events[self.next..];
+        let (mut events, mut bytes) = (unsent.len(), self.unsent_bytes);
+        if bytes >= bytes_max {
+            (events, bytes) = (0, 0);
+            for length in unsent.iter().map(|event| field_length(event.pinned_length(self.with_previous))) {
+                if bytes + length >= bytes_max && events > 0 {
+                    break;
+                }
+                (events, bytes) = (events + 1, bytes + length);
+            }
+        }
+        (events > 0).then_some(Portion { events, bytes, is_fragment: events < unsent.len() })
+    }
+
+    /// Appends the next event, or the next part of a large one, as a field of a `WatchResponse`. Returns the work that
+    /// it took. After an error nothing is appended, and the call can be repeated.
+    pub fn put_next(&mut self, out: &mut Vec<u8>) -> Result<u64, Error> {
+        let event = &self.events[self.next];
+        let length = event.pinned_length(self.with_previous);
+        let cached = (length > WHOLE_BYTES_MAX).then(|| self.cache.lock().get(event, length)).flatten();
+        let work = if cached.is_some() { WHOLE_BYTES_MAX as u64 } else { READ_WORK + length as u64 };
+        let encoded = cached.map_or_else(|| self.encode(event, length), Ok)?;
+
+        let before = out.len();
+        if self.offset == 0 {
+            out.push(TAG_EVENTS);
+            put_varint(out, length as u64);
+        }
+        let end = length.min(self.offset + WHOLE_BYTES_MAX);
+        out.extend_from_slice(&encoded[self.offset..end]);
+
+        self.unsent_bytes -= out.len() - before;
+        (self.next, self.offset) = if end == length { (self.next + 1, 0) } else { (self.next, end) };
+        Ok(work)
+    }
+
+    fn encode(&self, event: &Arc<EventRecord>, length: usize) -> Result<Bytes, Error> {
+        let encoded = event.encode_pinned(self.with_previous).map_err(|error| self.hub.core.broken(&error))?;
+        if encoded.len() != length {
+            return Err(Error::Corrupt);
+        }
+        if length > WHOLE_BYTES_MAX {
+            self.cache.lock().insert(event, encoded.clone());
+        }
+        Ok(encoded)
+    }
+
+    /// Returns whether the record at which [`Self::put_next`] failed may still be repaired.
+    pub fn awaits_repair(&self) -> bool {
+        self.hub.core.awaits_repair()
+    }
+}
+
+/// The large events that were encoded last, the oldest first. The two forms of an event differ in their length.
+#[derive(Default)]
+pub(super) struct EventCache {
+    events: VecDeque<(Weak<EventRecord>, Bytes)>,
+    bytes: usize,
+}
+
+impl EventCache {
+    fn get(&self, event: &Arc<EventRecord>, length: usize) -> Option<Bytes> {
+        let mut newest_first = self.events.iter().rev();
+        let found =
+            newest_first.find(|(known, encoded)| known.as_ptr() == Arc::as_ptr(event) && encoded.len() == length);
+        found.map(|(_, encoded)| encoded.clone())
+    }
+
+    fn insert(&mut self, event: &Arc<EventRecord>, encoded: Bytes) {
+        self.bytes += encoded.len();
+        while self.bytes > CACHE_BYTES_MAX
+            && let Some((_, oldest)) = self.events.pop_front()
+        {
+            self.bytes -= oldest.len();
+        }
+        self.events.push_back((Arc::downgrade(event), encoded));
     }
 }

@@ -35,7 +35,7 @@ pub(crate) use event::EventRecord;
 use crate::kv::range::KeyRange;
 use crate::mvcc::state::Core;
 use bytes::Bytes;
-pub use large::LargeEvents;
+pub use large::{Holding, LargeEvents, Portion};
 use parking_lot::Mutex;
 use recent::Recent;
 use registry::Registry;
@@ -57,6 +57,8 @@ struct Shared {
     /// Cache of recently read history. `WatchHub::work` holds this lock throughout, so only one thread at a time reads
     /// history for watchers.
     working: Mutex<Recent>,
+    /// This cache exists only while large events are being sent.
+    event_cache: Mutex<Weak<Mutex<large::EventCache>>>,
 }
 
 /// The limits of one watch stream.
@@ -162,7 +164,11 @@ impl HistoryReader {
 
 impl WatchHub {
     pub(crate) fn new(core: Arc<Core>, revision: i64) -> Self {
-        let shared = Shared { registry: Mutex::new(Registry::new(revision)), working: Mutex::default() };
+        let shared = Shared {
+            registry: Mutex::new(Registry::new(revision)),
+            working: Mutex::default(),
+            event_cache: Mutex::default(),
+        };
         Self { core, shared: Arc::new(shared) }
     }
 

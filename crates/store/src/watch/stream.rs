@@ -10,6 +10,11 @@ use crate::error::DiskError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// A watcher's events of this size are encoded while the client reads them. Smaller ones always fit into one message.
+const LARGE_BYTES: usize = 128 << 10;
+/// The most bytes that one call encodes for all watchers together.
+const ENCODED_BYTES_MAX: usize = 1 << 20;
+
 /// The watchers of one client stream. Dropping the stream ends all of them.
 pub struct WatchStream {
     hub: WatchHub,
@@ -89,8 +94,7 @@ impl WatchStream {
                 return Some(Delivery::Progress { revision });
             }
 
-            stream.progress_asked = true;
-            stream.wake_once(&mut registry.woken);
+            registry.defer_progress(self.id);
             None
         })
     }
@@ -113,32 +117,54 @@ impl WatchStream {
     /// This call may read from disk. It reads the previous values of keys for watchers that set `prev_kv`. It also
     /// reads history if no dedicated thread does so ([`WatchHub::keep`]).
     pub fn next(&self, bytes_max: usize) -> Vec<Delivery> {
-        self.next_with_large(bytes_max, &|_| false).1
+        self.take(bytes_max, |_| Vec::new()).1
     }
 
-    /// Works like [`Self::next`], but returns large batches of events separately, as `LargeEvents` that are not yet
-    /// encoded. The caller must send them before the deliveries.
-    ///
-    /// `takes_parts` tells whether the watcher with a given id accepts fragmented responses. Only such watchers get
-    /// `LargeEvents`.
-    pub fn next_with_large(
+    /// Works like [`Self::next`], but returns large batches of events separately and not yet encoded. The caller must
+    /// send them before the deliveries, and before it uses the stream again.
+    pub fn next_with_large(&self, bytes_max: usize) -> (Vec<LargeEvents>, Vec<Delivery>) {
+        self.take(bytes_max, |taking| self.split_off_large(taking))
+    }
+
+    fn split_off_large(&self, taking: &mut Taking) -> Vec<LargeEvents> {
+        let (mut large, mut encoded_bytes) = (Vec::new(), 0);
+        for (&watch_id, Taken { with_previous, events, revision, progress, .. }) in &mut taking.watchers {
+            let previous = *with_previous;
+            let bytes =
+                |event: &Arc<EventRecord>| event.bytes() + usize::from(previous) * event.previous_bytes as usize;
+            let new_bytes: usize = events.iter().filter(|event| !event.is_encoded(previous)).map(bytes).sum();
+
+            if events.iter().map(bytes).sum::<usize>() >= LARGE_BYTES || encoded_bytes + new_bytes > ENCODED_BYTES_MAX {
+                let address = Address { stream: self.id, watch_id };
+                large.push(LargeEvents::new(&self.hub, address, *revision, previous, std::mem::take(events)));
+                *progress = None;
+            } else if new_bytes > 0 {
+                // Further watchers of these events then find them encoded. `deliver` meets any error again.
+                encoded_bytes += new_bytes;
+                let _ = events.iter().try_for_each(|event| event.encoded(previous, &self.hub.core).map(drop));
+            }
+        }
+
+        // Large events may turn out to be broken, so no progress is told before they are sent.
+        if !large.is_empty() && taking.progress.take().is_some() {
+            self.hub.with(|registry| registry.defer_progress(self.id));
+        }
+        large
+    }
+
+    fn take(
         &self,
         bytes_max: usize,
-        takes_parts: &dyn Fn(i64) -> bool,
+        split_off: impl Fn(&mut Taking) -> Vec<LargeEvents>,
     ) -> (Vec<LargeEvents>, Vec<Delivery>) {
         loop {
             let mut taking = self.hub.with(|registry| registry.take(self.id, bytes_max));
-            let mut large = Vec::new();
-            for (&watch_id, Taken { with_previous, events, revision, .. }) in &mut taking.watchers {
-                if takes_parts(watch_id) && LargeEvents::are_large(events, *with_previous) {
-                    let (events, core) = (std::mem::take(events), self.hub.core.clone());
-                    large.push(LargeEvents::new(watch_id, *revision, *with_previous, events, core));
-                }
-            }
+            let large = split_off(&mut taking);
 
-            let must_work = taking.must_work;
+            // If something was taken and nothing comes of it, a watcher was stopped. Its end may be in the queue now.
+            let (must_work, has_taken) = (taking.must_work, !taking.watchers.is_empty());
             let deliveries = self.deliver(taking);
-            if !large.is_empty() || !deliveries.is_empty() || !must_work || !self.hub.work() {
+            if !large.is_empty() || !deliveries.is_empty() || !(has_taken || must_work && self.hub.work()) {
                 return (large, deliveries);
             }
         }
@@ -156,14 +182,9 @@ impl WatchStream {
                     Ok(events) => deliveries.push(Delivery::Events { watch_id, revision: taken.revision, events }),
                     Err(error) => {
                         has_everything = false;
-                        // These events cannot be read, so the watcher must stop. There are two cases:
-                        //
-                        // - The watcher is still registered. `stop_at` lets it wait for a repair, or cancels it and
-                        //   returns `Broken`.
-                        // - `Registry::take` has just removed the watcher (`taken.end` is set). `stop_at` then returns
-                        //   `None`. The client does not know yet that the watcher is gone, so send `Broken`.
-                        let stopped = self.stop_at(watch_id, first.main, &error);
-                        deliveries.extend(stopped.or(taken.end.map(|_| Delivery::Broken { watch_id })));
+                        // A watcher that has ended is no longer registered, but its client does not know that yet.
+                        self.hub.stop_at(Address { stream: self.id, watch_id }, first.main, &error);
+                        deliveries.extend(taken.end.map(|_| Delivery::Broken { watch_id }));
                         continue;
                     }
                 }
@@ -178,26 +199,27 @@ impl WatchStream {
         match taking.progress {
             Some(revision) if has_everything => deliveries.push(Delivery::Progress { revision }),
             // One watcher's events could not be read, so a progress reply would wrongly claim that all watchers are up
-            // to date. Drop the reply and repeat the progress request. If that watcher was cancelled, the new request
-            // may be answered at once.
-            Some(_) => deliveries.extend(self.request_progress()),
+            // to date.
+            Some(_) => self.hub.with(|registry| registry.defer_progress(self.id)),
             None => {}
         }
         deliveries
     }
+}
 
+impl WatchHub {
     /// Stops a watcher whose events from `revision` on cannot be read. If the broken record may still be repaired, the
-    /// watcher waits for the repair. Otherwise the watcher is cancelled, and the result is the message for its client.
-    fn stop_at(&self, watch_id: i64, revision: i64, error: &DiskError) -> Option<Delivery> {
-        let core = &self.hub.core;
+    /// watcher waits for the repair. Otherwise it ends.
+    pub(super) fn stop_at(&self, address: Address, revision: i64, error: &DiskError) {
+        let core = &self.core;
         core.broken(error);
-        if !core.awaits_repair() {
-            return self.cancel(watch_id).then_some(Delivery::Broken { watch_id });
-        }
+        let awaits_repair = core.awaits_repair();
 
-        let address = Address { stream: self.id, watch_id };
-        self.hub.with(|registry| {
+        self.with(|registry| {
             registry.discard_queued(address);
+            if !awaits_repair {
+                return registry.end(address, End::Broken);
+            }
             // If the store is still damaged, the record is not repaired yet, and the watcher waits. Otherwise the repair
             // has already finished, and the watcher retries at once.
             //
@@ -208,11 +230,18 @@ impl WatchStream {
                 true => registry.line_up(address, revision),
             }
         });
-        None
     }
 }
 
 impl Registry {
+    /// Lets a later `take` answer a progress request.
+    fn defer_progress(&mut self, stream_id: u64) {
+        if let Some(stream) = self.streams.get_mut(&stream_id) {
+            stream.progress_asked = true;
+            stream.wake_once(&mut self.woken);
+        }
+    }
+
     /// Takes about `bytes_max` bytes of items from a stream's queue and groups them by watcher, keeping their order.
     fn take(&mut self, stream_id: u64, bytes_max: usize) -> Taking {
         let mut taking = Taking::default();

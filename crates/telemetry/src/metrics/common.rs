@@ -13,9 +13,14 @@ pub fn method_labels(method: Method) -> String {
 
 /// The memory that clients make a member or proxy hold.
 pub fn client_memory(out: &mut Exposition, loads: &Loads) {
-    let kinds = [("requests", Resource::Requests), ("watchers", Resource::Watchers), ("answers", Resource::Answers)];
+    let kinds = [
+        ("calls", loads.taken(Resource::Calls)),
+        ("requests", loads.taken(Resource::Requests)),
+        ("watchers", loads.taken(Resource::Watchers)),
+        ("answers", loads.taken(Resource::Answers) + loads.taken(Resource::Buffers)),
+    ];
     out.gauge("quorate_client_memory_bytes", "Memory that is held for clients and counts against a limit.")
-        .show_each(kinds.map(|(name, what)| (label("kind", name), loads.taken(what) as u64)));
+        .show_each(kinds.map(|(name, bytes)| (label("kind", name), bytes as u64)));
 }
 
 /// What any process of this program can say of itself. `tasks`: those of its clients' threads.

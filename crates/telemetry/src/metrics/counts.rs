@@ -55,7 +55,7 @@ counted! {
         calls_limited: Counter, "quorate_limited_calls_total",
             "Calls that a limit on requests has delayed, or that a block has refused.";
         flood_writes: Counter, "quorate_flood_writes_total",
-            "Writes of flooding connections that had to give way to modest clients.";
+            "Writes that had to wait for their turn, because many others were in progress.";
         audit_lines_dropped: Counter, "quorate_audit_dropped_lines_total",
             "Lines that are missing from the audit log, because its file did not take them.";
         audit_failing: Gauge, "quorate_audit_failing",

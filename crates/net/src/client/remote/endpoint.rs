@@ -22,6 +22,8 @@ use std::time::{Duration, Instant};
 
 /// Bytes that a server may send on one stream ahead of being read.
 pub const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// The same for watches, of which thousands can wait for their clients at once.
+pub const WATCH_WINDOW_BYTES: u32 = 256 << 10;
 /// Bytes that it may send on all streams: as many as HTTP/2 knows, so that one slow reader never holds up another.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// Bytes of a request that wait for the server to take them.
@@ -61,6 +63,7 @@ pub struct RemoteSettings {
 /// A server.
 pub(super) struct Endpoint {
     pub(super) address: Address,
+    stream_window_bytes: u32,
     state: Mutex<State>,
     connecting: tokio::sync::Mutex<()>,
 }
@@ -73,8 +76,8 @@ struct State {
 }
 
 impl Endpoint {
-    pub(super) fn new(address: Address) -> Self {
-        Self { address, state: Mutex::default(), connecting: tokio::sync::Mutex::default() }
+    pub(super) fn new(address: Address, stream_window_bytes: u32) -> Self {
+        Self { address, stream_window_bytes, state: Mutex::default(), connecting: tokio::sync::Mutex::default() }
     }
 
     /// A request to it. `metadata`: everything but what HTTP/2 and gRPC demand.
@@ -161,7 +164,7 @@ impl Endpoint {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_stream_window_size(self.stream_window_bytes)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_concurrent_reset_streams(RESET_STREAMS_MAX)
             .max_send_buf_size(SEND_BUFFER_BYTES_MAX);
@@ -196,7 +199,8 @@ mod tests {
 
     #[test]
     fn requests_name_their_endpoint() {
-        let endpoint = Endpoint::new(quorate_go_compat::urls::parse_endpoint("https://[::1]:2", false).expect("good"));
+        let endpoint =
+            Endpoint::new(quorate_go_compat::urls::parse_endpoint("https://[::1]:2", false).expect("good"), 1);
         assert_eq!(endpoint.uri("/a.B/C").to_string(), "https://[::1]:2/a.B/C");
     }
 }

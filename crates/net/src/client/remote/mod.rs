@@ -6,5 +6,5 @@
 mod endpoint;
 mod pool;
 
-pub use endpoint::{RemoteSettings, RequestBody, STREAM_WINDOW_BYTES, Unreachable, message_body};
+pub use endpoint::{RemoteSettings, RequestBody, STREAM_WINDOW_BYTES, Unreachable, WATCH_WINDOW_BYTES, message_body};
 pub use pool::{Conversation, Remote, Repeat};

@@ -1,6 +1,8 @@
 //! The endpoints of one cluster: which of them gets the next request, and who is asked instead when it is gone.
 
-use super::endpoint::{Endpoint, RemoteSettings, RequestBody, Unreachable, message_body};
+use super::endpoint::{
+    Endpoint, RemoteSettings, RequestBody, STREAM_WINDOW_BYTES, Unreachable, WATCH_WINDOW_BYTES, message_body,
+};
 use crate::grpc::request::framed;
 use crate::grpc::response::{CallResponse, Messages};
 use crate::grpc::status::{Code, Status};
@@ -27,10 +29,10 @@ fn stream_body(framed: impl Stream<Item = Bytes> + Send + 'static) -> RequestBod
 }
 
 /// A call with messages both ways, which stays open until it is dropped.
-pub struct Conversation {
+pub struct Conversation<Answers = Messages> {
     /// Takes framed messages.
     pub requests: mpsc::Sender<Bytes>,
-    pub answers: Messages,
+    pub answers: Answers,
 }
 
 /// Messages of a conversation that wait to be sent.
@@ -54,7 +56,10 @@ struct Server {
 
 impl Server {
     fn new(address: Address) -> Self {
-        Self { calls: Arc::new(Endpoint::new(address.clone())), streams: Arc::new(Endpoint::new(address)) }
+        Self {
+            calls: Arc::new(Endpoint::new(address.clone(), STREAM_WINDOW_BYTES)),
+            streams: Arc::new(Endpoint::new(address, WATCH_WINDOW_BYTES)),
+        }
     }
 }
 
@@ -193,11 +198,22 @@ impl Remote {
 
     /// Begins a call with messages both ways by a first, framed one.
     pub async fn converse(&self, method: Method, metadata: &HeaderMap, first: Bytes) -> Result<Conversation, Status> {
+        self.converse_with(method, metadata, first, CallResponse::messages).await
+    }
+
+    /// Works like [`Self::converse`]. `read` gets the response and the size of the largest message.
+    pub async fn converse_with<Answers>(
+        &self,
+        method: Method,
+        metadata: &HeaderMap,
+        first: Bytes,
+        read: fn(CallResponse, usize) -> Answers,
+    ) -> Result<Conversation<Answers>, Status> {
         let (requests, mut sent) = mpsc::channel(REQUESTS_MAX);
         requests.try_send(first).expect("there is room for one");
         let body = stream_body(futures::stream::poll_fn(move |cx| sent.poll_recv(cx)));
         let answer = self.send(method, metadata, body, Repeat::Never).await?;
-        Ok(Conversation { requests, answers: answer.messages(self.answer_bytes_max) })
+        Ok(Conversation { requests, answers: read(answer, self.answer_bytes_max) })
     }
 
     /// A unary call of this process, which fails after `timeout`.

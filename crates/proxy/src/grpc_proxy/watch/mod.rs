@@ -4,6 +4,7 @@
 //! [`source`]'s, who hears them together [`shares`]'.
 
 mod outbox;
+mod passage;
 mod shares;
 mod source;
 
@@ -14,14 +15,13 @@ use bytes::Bytes;
 use futures::stream;
 use http::HeaderMap;
 use hyper::body::Incoming;
-use outbox::{Outbox, Outgoing};
+use outbox::{Outbox, Outgoing, Piece, response_head};
 use parking_lot::Mutex;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::failure::TOO_MANY_REQUESTS;
-use quorate_net::grpc::request::{FRAME_HEAD_BYTES, MessageReader, decode, put_frame_head};
+use quorate_net::grpc::request::{MessageReader, decode};
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::load::{MemoryPermit, Opened, Resource};
-use quorate_net::shares::Priority;
+use quorate_net::load::{MemoryPermit, Opened, Priority, Resource};
 use quorate_net::turns;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
@@ -33,7 +33,7 @@ use source::{Source, Terms};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::sync::Arc;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 /// Watchers of one stream at the most.
 const WATCHERS_MAX: usize = 65_536;
@@ -45,6 +45,8 @@ const SOURCE_END_WORK: usize = 16 << 10;
 const NO_WATCHER: i64 = -1;
 /// A response up to this size is sent in one piece with its head; a larger one is not copied.
 const JOINED_BYTES_MAX: usize = 4_096;
+/// A connection is charged for all that it is handed, so it gets a response that many share in pieces of this size.
+const PIECE_BYTES: usize = 32 << 10;
 
 /// Serves a stream of watches until its client, or the proxy, has enough.
 pub(super) fn watch(
@@ -67,7 +69,7 @@ pub(super) fn watch(
         header: ResponseHeader::default(),
     };
     tokio::spawn(client.run(reader, stopping));
-    let reading = Reading { outbox, pending, rest: None };
+    let reading = Reading { outbox, pending, rest: None, relayed: None };
     Box::pin(stream::unfold(reading, |mut reading| async move {
         let chunk = reading.next().await?;
         Some((chunk, reading))
@@ -80,6 +82,7 @@ struct Reading {
     pending: Arc<Mutex<Pending>>,
     /// What belongs behind the last chunk.
     rest: Option<Bytes>,
+    relayed: Option<mpsc::Receiver<Piece>>,
 }
 
 impl Drop for Reading {
@@ -90,14 +93,30 @@ impl Drop for Reading {
 
 impl Reading {
     async fn next(&mut self) -> Option<Result<Chunk, Status>> {
-        if let Some(bytes) = self.rest.take() {
-            return Some(Ok(Chunk { bytes, messages: 1 }));
+        if let Some(mut rest) = self.rest.take() {
+            turns::next(&self.outbox.connection).await;
+            let bytes = rest.split_to(PIECE_BYTES.min(rest.len()));
+            turns::made(bytes.len() as u64);
+            self.rest = Some(rest).filter(|rest| !rest.is_empty());
+            return Some(Ok(Chunk { bytes, messages: u64::from(self.rest.is_none()) }));
         }
         loop {
+            if let Some(relayed) = &mut self.relayed {
+                let broken_off = || Err(Status::new(Code::Unavailable, "the proxy has ended the stream"));
+                match relayed.recv().await.unwrap_or_else(broken_off).transpose() {
+                    None => self.relayed = None,
+                    piece => return piece,
+                }
+            }
+
             let (id, body) = match self.outbox.next().await? {
                 Err(status) => return Some(Err(status)),
                 Ok(Outgoing::Response(id, body)) => (id, body),
                 Ok(Outgoing::Whole(body)) => (0, body),
+                Ok(Outgoing::Relayed(pieces)) => {
+                    self.relayed = Some(pieces);
+                    continue;
+                }
                 Ok(Outgoing::Progress(id, header)) => {
                     let Some(header) = self.pending.lock().heard(id, header) else { continue };
                     let response = WatchResponse { header: Some(header), ..WatchResponse::default() };
@@ -114,12 +133,8 @@ impl Reading {
 
 /// The frame of a response with an id in front of its other fields, whose order says nothing; a large rest comes apart.
 fn framed_response(id: i64, body: Bytes) -> (Bytes, Option<Bytes>) {
-    let field = WatchResponse { watch_id: id, ..WatchResponse::default() }.encode_to_vec();
-    let is_joined = body.len() <= JOINED_BYTES_MAX;
-    let mut bytes = Vec::with_capacity(FRAME_HEAD_BYTES + field.len() + if is_joined { body.len() } else { 0 });
-    put_frame_head(&mut bytes, field.len() + body.len());
-    bytes.extend_from_slice(&field);
-    if is_joined {
+    let mut bytes = response_head(id, body.len());
+    if body.len() <= JOINED_BYTES_MAX {
         bytes.extend_from_slice(&body);
         return (bytes.into(), None);
     }
@@ -191,7 +206,7 @@ impl Client {
         let outbox = self.outbox.clone();
         let reading = async {
             while let Some(message) = poll_fn(|cx| reader.poll_message(cx)).await {
-                turns::next(outbox.connection.number()).await;
+                turns::next(&outbox.connection).await;
                 let request = message.and_then(|bytes| {
                     turns::made(WATCHER_WORK + bytes.len() as u64);
                     decode(bytes, Method::Watch.shape(), 1)
@@ -214,7 +229,7 @@ impl Client {
         }
 
         for held in std::mem::take(&mut self.watchers).into_values() {
-            turns::next(outbox.connection.number()).await;
+            turns::next(&outbox.connection).await;
             turns::made((SOURCE_END_WORK + held.terms.bytes()) as u64);
             drop(held.stop);
             self.proxy.shares.leave(&held.terms, held.serial);
@@ -326,6 +341,7 @@ impl Client {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_net::grpc::request::FRAME_HEAD_BYTES;
 
     #[test]
     fn an_id_goes_in_front_of_any_response() {

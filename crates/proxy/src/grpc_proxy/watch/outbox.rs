@@ -4,19 +4,36 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_net::grpc::body::Chunk;
+use quorate_net::grpc::request::put_frame_head;
 use quorate_net::grpc::status::Status;
 use quorate_net::load::{MemoryPermit, Opened};
-use quorate_proto::etcdserverpb::ResponseHeader;
+use quorate_proto::Message;
+use quorate_proto::etcdserverpb::{ResponseHeader, WatchResponse};
 use std::collections::VecDeque;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
 
 /// Messages at the most.
 const MESSAGES_MAX: usize = 1_024;
 /// Bytes at the most, beyond the message that reaches them.
 const BYTES_MAX: usize = 4 << 20;
+/// The same for a watcher that shares its bytes with no other. It loses nothing by waiting.
+const OWN_BYTES_MAX: usize = 256 << 10;
+
+/// A piece of responses that are passed on as they arrive, or `None` at their end.
+pub(super) type Piece = Result<Option<Chunk>, Status>;
+
+/// Returns the beginning of a framed response for the watcher `id`. Its other fields follow, and have `length` bytes.
+pub(super) fn response_head(id: i64, length: usize) -> Vec<u8> {
+    let field = WatchResponse { watch_id: id, ..WatchResponse::default() };
+    let mut head = Vec::new();
+    put_frame_head(&mut head, field.encoded_len() + length);
+    field.encode_raw(&mut head);
+    head
+}
 
 /// One thing to tell.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Debug)]
 pub(super) enum Outgoing {
     /// An encoded response without an id, for the watcher with this one.
     Response(i64, Bytes),
@@ -24,13 +41,15 @@ pub(super) enum Outgoing {
     Whole(Bytes),
     /// The watcher was given all that happened up to the header's revision.
     Progress(i64, ResponseHeader),
+    /// Framed responses, between which nothing else may be told.
+    Relayed(mpsc::Receiver<Piece>),
 }
 
 impl Outgoing {
     fn bytes(&self) -> usize {
         match self {
             Self::Response(_, body) | Self::Whole(body) => body.len(),
-            Self::Progress(..) => 0,
+            Self::Progress(..) | Self::Relayed(_) => 0,
         }
     }
 }
@@ -52,10 +71,6 @@ impl State {
     fn count(&mut self, connection: &Opened) {
         self.held = None;
         self.held = connection.waits(self.own_bytes);
-    }
-
-    fn is_full(&self) -> bool {
-        self.queue.len() >= MESSAGES_MAX || self.bytes >= BYTES_MAX
     }
 }
 
@@ -84,27 +99,27 @@ impl Outbox {
 
     /// Puts something in if there is room; it comes back if not. What nobody reads any more is dropped.
     pub(super) fn try_put(&self, told: Outgoing) -> Result<(), Outgoing> {
-        self.offer([told], 1).map_err(|[told]| told)
+        self.offer(told, 1)
     }
 
-    /// Puts all in, or nothing if there is no room; they come back then. `sharers`: how many watchers get the same bytes.
-    pub(super) fn offer<All>(&self, all: All, sharers: usize) -> Result<(), All>
-    where
-        All: AsRef<[Outgoing]> + IntoIterator<Item = Outgoing>,
-    {
+    /// Works like [`Self::try_put`] for bytes that `sharers` watchers get.
+    pub(super) fn offer(&self, told: Outgoing, sharers: usize) -> Result<(), Outgoing> {
+        self.offer_below(usize::MAX, told, sharers)
+    }
+
+    fn offer_below(&self, own_bytes_max: usize, told: Outgoing, sharers: usize) -> Result<(), Outgoing> {
         let mut state = self.state.lock();
-        if state.is_closed || all.as_ref().is_empty() {
+        if state.is_closed {
             return Ok(());
         }
-        if state.is_full() {
-            return Err(all);
+        if state.queue.len() >= MESSAGES_MAX || state.bytes >= BYTES_MAX || state.own_bytes >= own_bytes_max {
+            return Err(told);
         }
-        for told in all {
-            let own_bytes = size_of::<Outgoing>() + told.bytes() / sharers;
-            state.bytes += told.bytes();
-            state.own_bytes += own_bytes;
-            state.queue.push_back((told, own_bytes));
-        }
+
+        let own_bytes = size_of::<Outgoing>() + told.bytes() / sharers;
+        state.bytes += told.bytes();
+        state.own_bytes += own_bytes;
+        state.queue.push_back((told, own_bytes));
         state.count(&self.connection);
         drop(state);
         self.filled.notify_one();
@@ -115,7 +130,7 @@ impl Outbox {
     pub(super) async fn put(&self, mut told: Outgoing) {
         loop {
             let emptied = self.emptied.notified();
-            match self.try_put(told) {
+            match self.offer_below(OWN_BYTES_MAX, told, 1) {
                 Ok(()) => return,
                 Err(back) => told = back,
             }
@@ -175,6 +190,12 @@ mod tests {
     use super::*;
     use quorate_net::grpc::status::Code;
     use std::sync::Arc;
+
+    impl PartialEq for Outgoing {
+        fn eq(&self, other: &Self) -> bool {
+            matches!((self, other), (Self::Response(id, body), Self::Response(other_id, other)) if (id, body) == (other_id, other))
+        }
+    }
 
     fn told(id: i64, bytes: usize) -> Outgoing {
         Outgoing::Response(id, Bytes::from(vec![0; bytes]))

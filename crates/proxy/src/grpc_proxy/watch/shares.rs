@@ -10,7 +10,6 @@ use super::source::{Heard, Part, Source, Terms, event_revision, header_of};
 use crate::grpc_proxy::Proxy;
 use parking_lot::Mutex;
 use quorate_net::grpc::failure::TOO_MANY_REQUESTS;
-use quorate_net::shares::NO_CONNECTION;
 use quorate_net::turns;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::ResponseHeader;
@@ -18,7 +17,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 /// How often a watcher that is alone asks whether it has caught up; each time twice as rarely, down to the other.
 const ALONE_LOOK_INTERVAL: Duration = Duration::from_millis(200);
@@ -58,20 +57,13 @@ impl Watcher {
     }
 
     /// What it has to be told of events that others are told, too.
-    fn told(&self, parts: &[Part], first: i64) -> Vec<Outgoing> {
-        let mut told = Vec::with_capacity(parts.len());
-        for part in parts {
-            if first >= self.next {
-                told.push(Outgoing::Response(self.id, part.body.clone()));
-                continue;
-            }
-            let mut response = part.response.clone();
-            response.events.retain(|event| event_revision(event).is_some_and(|revision| revision >= self.next));
-            if !response.events.is_empty() {
-                told.push(Outgoing::Response(self.id, response.encode_to_vec().into()));
-            }
+    fn told(&self, part: &Part, first: i64) -> Option<Outgoing> {
+        if first >= self.next {
+            return Some(Outgoing::Response(self.id, part.body.clone()));
         }
-        told
+        let mut response = part.response.clone();
+        response.events.retain(|event| event_revision(event).is_some_and(|revision| revision >= self.next));
+        (!response.events.is_empty()).then(|| Outgoing::Response(self.id, response.encode_to_vec().into()))
     }
 }
 
@@ -176,7 +168,7 @@ async fn serve_alone(
     let mut look_interval = ALONE_LOOK_INTERVAL;
     let id = watcher.id;
     loop {
-        let mut stands = None;
+        let (mut stands, mut relay) = (None, None);
         let heard = tokio::select! {
             // A sender that is gone means the same.
             _ = stop.wait_for(|stop| *stop) => return,
@@ -190,16 +182,21 @@ async fn serve_alone(
                 source.ask_progress();
                 continue;
             }
-            heard = source.hear() => heard,
+            heard = source.hear(1) => heard,
         };
         let told = match heard {
-            Ok(Heard::Nothing) => Vec::new(),
+            Ok(Heard::Nothing) => None,
+            Ok(Heard::Large { .. }) => {
+                let (pieces, relayed) = mpsc::channel(1);
+                relay = Some(pieces);
+                Some(Outgoing::Relayed(relayed))
+            }
             Ok(Heard::Created(part)) => {
                 stands = Some(header_of(&part));
-                vec![Outgoing::Response(id, part.body)]
+                Some(Outgoing::Response(id, part.body))
             }
-            Ok(Heard::Events { parts, first, .. }) => watcher.told(&parts, first),
-            Ok(Heard::Progress { part, was_asked_for }) => vec![told_progress(id, part, was_asked_for)],
+            Ok(Heard::Events { part, first, .. }) => watcher.told(&part, first),
+            Ok(Heard::Progress { part, was_asked_for }) => Some(told_progress(id, part, was_asked_for)),
             Ok(Heard::Over(part)) => {
                 // One that never stood has no id.
                 let never_stood = part.response.created;
@@ -210,12 +207,23 @@ async fn serve_alone(
             }
             Err(status) => return outbox.close(Some(status)),
         };
-        for told in told {
+        if let Some(told) = told {
             tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => return,
                 () = outbox.put(told) => {}
                 never = source.read_ahead() => match never {},
+            }
+        }
+        if let Some(pieces) = relay {
+            // A message that has begun must end, even if its watcher is cancelled.
+            let relaying = async {
+                let outcome = source.relay(id, &pieces).await;
+                pieces.send(outcome.clone().map(|()| None)).await.is_ok() && outcome.is_ok()
+            };
+            tokio::select! {
+                goes_on = relaying => if !goes_on { return },
+                () = outbox.closed() => return,
             }
         }
         watcher.next = source.position() + 1;
@@ -245,6 +253,8 @@ fn told_progress(id: i64, part: Part, was_asked_for: bool) -> Outgoing {
 
 /// Serves all watchers with equal terms until none is left.
 async fn serve_all(proxy: Arc<Proxy>, mut source: Source, woken: Arc<Notify>) {
+    let nobody = proxy.loads.unattributed();
+    let mut watchers = 1;
     loop {
         let heard = tokio::select! {
             () = woken.notified(), if source.is_connected() => {
@@ -257,20 +267,28 @@ async fn serve_all(proxy: Arc<Proxy>, mut source: Source, woken: Arc<Notify>) {
                 source.ask_progress();
                 continue;
             }
-            heard = source.hear() => heard,
+            heard = source.hear(watchers) => heard,
         };
-        turns::next(NO_CONNECTION).await;
+        turns::next(&nobody).await;
         let mut shares = proxy.shares.shares.lock();
         let Some(share) = shares.get_mut(&source.terms) else { return };
         turns::made(WATCHER_WORK * share.watchers.len() as u64);
+        let has_grown = std::mem::replace(&mut watchers, share.watchers.len()) < watchers;
         match heard {
+            // The response may be worth holding for the watchers that have joined since.
+            Ok(Heard::Large { .. }) if has_grown => {}
+            Ok(Heard::Large { first }) => {
+                let watchers = shares.remove(&source.terms).map(|share| share.watchers).unwrap_or_default();
+                drop(shares);
+                return dissolve(&proxy, source, watchers.into_values().collect(), first);
+            }
             Ok(Heard::Nothing) if share.watchers.is_empty() => {
                 shares.remove(&source.terms);
                 return;
             }
             Ok(Heard::Nothing | Heard::Created(_)) => {}
-            Ok(Heard::Events { parts, first, last }) => {
-                let slow = hand_out(share, last + 1, &parts, first);
+            Ok(Heard::Events { part, first, last }) => {
+                let slow = hand_out(share, last + 1, &part, first);
                 proxy.shares.events_spared.fetch_add(share.watchers.len().saturating_sub(1) as u64, Relaxed);
                 share.position = source.position();
                 let is_left = !share.watchers.is_empty();
@@ -278,13 +296,7 @@ async fn serve_all(proxy: Arc<Proxy>, mut source: Source, woken: Arc<Notify>) {
                     shares.remove(&source.terms);
                 }
                 drop(shares);
-                for watcher in slow {
-                    let (client, terms) = (&watcher.outbox.connection, source.terms.clone());
-                    match Source::new(proxy.clone(), client, terms, watcher.next, true) {
-                        Some(own) => begin(proxy.clone(), own, watcher, None),
-                        None => watcher.outbox.close(Some(TOO_MANY_REQUESTS)),
-                    }
-                }
+                slow.into_iter().for_each(|watcher| go_alone(&proxy, &source.terms, watcher, first));
                 if !is_left {
                     return;
                 }
@@ -308,16 +320,37 @@ async fn serve_all(proxy: Arc<Proxy>, mut source: Source, woken: Arc<Notify>) {
     }
 }
 
+/// Gives a watcher that has left a shared watch one of its own. That begins at the `first` event which it lacks,
+/// because the quiet time before may be compacted.
+fn go_alone(proxy: &Arc<Proxy>, terms: &Arc<Terms>, watcher: Watcher, first: i64) {
+    match Source::new(proxy.clone(), &watcher.outbox.connection, terms.clone(), watcher.next.max(first), true) {
+        Some(own) => begin(proxy.clone(), own, watcher, None),
+        None => watcher.outbox.close(Some(TOO_MANY_REQUESTS)),
+    }
+}
+
+/// Lets each watcher read a large response at its own pace. One of them takes over the watch that they shared.
+fn dissolve(proxy: &Arc<Proxy>, source: Source, mut watchers: Vec<Watcher>, first: i64) {
+    let terms = source.terms.clone();
+    if let Some(position) = watchers.iter().position(|watcher| watcher.next <= first) {
+        let heir = watchers.swap_remove(position);
+        begin(proxy.clone(), source.hand_to(&heir.outbox.connection), heir, None);
+    }
+    watchers.into_iter().for_each(|watcher| go_alone(proxy, &terms, watcher, first));
+}
+
 fn end(share: Option<Share>, tell: impl FnMut(Watcher)) {
     share.into_iter().flat_map(|share| share.watchers.into_values()).for_each(tell);
 }
 
 /// Gives every watcher its part; those whose clients are slow are taken out, with nothing of it.
-fn hand_out(share: &mut Share, next: i64, parts: &[Part], first: i64) -> Vec<Watcher> {
+fn hand_out(share: &mut Share, next: i64, part: &Part, first: i64) -> Vec<Watcher> {
     let sharers = share.watchers.len();
     let mut leaving = Vec::new();
     for watcher in share.watchers.values_mut() {
-        if !watcher.is_over() && watcher.outbox.offer(watcher.told(parts, first), sharers).is_ok() {
+        if !watcher.is_over()
+            && watcher.told(part, first).is_none_or(|told| watcher.outbox.offer(told, sharers).is_ok())
+        {
             watcher.next = watcher.next.max(next);
         } else {
             leaving.push(watcher.serial);

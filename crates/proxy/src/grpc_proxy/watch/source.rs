@@ -3,15 +3,19 @@
 //! Owns where it is, and goes on from there at another member. The invariant: every event is heard once, in order, and
 //! events of one revision together.
 
+use super::outbox::{Piece, response_head};
+use super::passage::Passage;
 use crate::grpc_proxy::read_ahead::GRACE;
 use crate::grpc_proxy::{Proxy, passes};
-use bytes::Bytes;
+use bytes::{Buf, Bytes, BytesMut};
+use futures::StreamExt;
 use http::{HeaderMap, HeaderValue};
-use quorate_net::client::remote::{Conversation, STREAM_WINDOW_BYTES};
-use quorate_net::grpc::request::framed;
+use quorate_net::client::remote::{Conversation, WATCH_WINDOW_BYTES};
+use quorate_net::grpc::body::{Chunk, ChunkStream};
+use quorate_net::grpc::request::{FRAME_HEAD_BYTES, announced, framed};
+use quorate_net::grpc::response::CallResponse;
 use quorate_net::grpc::status::{Code, Status};
-use quorate_net::load::{MemoryPermit, Opened, Resource};
-use quorate_net::shares::Priority;
+use quorate_net::load::{MemoryPermit, Opened, Priority, Resource};
 use quorate_net::turns;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
@@ -19,11 +23,11 @@ use quorate_proto::etcdserverpb::{
     ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use quorate_proto::method::Method;
-use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::mpsc;
 
 /// Pause before the cluster is asked again; it doubles up to the other.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -32,6 +36,9 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
 const SOURCE_BYTES: usize = 6 << 10;
 /// What is read of a watch while its client is behind.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
+/// A response is held whole up to this size for each watcher that gets it, and up to the other in all.
+const WHOLE_BYTES_EACH: usize = 256 << 10;
+const WHOLE_BYTES_MAX: usize = 32 << 20;
 /// The id under which a server answers requests for progress.
 const ALL_WATCHERS: i64 = -1;
 
@@ -76,15 +83,94 @@ pub(super) enum Heard {
     Nothing,
     /// The watch stands.
     Created(Part),
-    /// Events of one or more whole revisions; several parts only where the client takes fragments.
-    Events { parts: Vec<Part>, first: i64, last: i64 },
+    /// Events of one or more whole revisions.
+    Events { part: Part, first: i64, last: i64 },
+    /// Events that are too large to hold, or in fragments. [`Source::relay`] passes them to one client.
+    Large { first: i64 },
     /// Nothing happened up to the header's revision but what was told.
     Progress { part: Part, was_asked_for: bool },
     /// The cluster ended it.
     Over(Part),
 }
 
-/// See the module.
+/// The call at a member, and what has arrived of its responses.
+struct Upstream {
+    call: Conversation<ChunkStream>,
+    arrived: BytesMut,
+    failure: Option<Status>,
+    held: Option<MemoryPermit>,
+}
+
+enum Next {
+    Whole(Part),
+    Large { first: i64 },
+}
+
+impl Upstream {
+    /// Reads until `bytes` have arrived, and charges them to `client`.
+    async fn fill(&mut self, bytes: usize, client: &Opened) -> Result<(), Status> {
+        while self.arrived.len() < bytes {
+            if let Some(status) = &self.failure {
+                return Err(status.clone());
+            }
+            match self.call.answers.next().await {
+                Some(Ok(chunk)) => self.arrived.extend_from_slice(&chunk.bytes),
+                Some(Err(status)) => self.failure = Some(status),
+                None => self.failure = Some(Status::new(Code::Unavailable, "the server ended the watch")),
+            }
+            self.held = None;
+            self.held = client.waits(self.arrived.capacity());
+        }
+        Ok(())
+    }
+
+    async fn next_length(&mut self, client: &Opened) -> Result<usize, Status> {
+        if self.arrived.len() < FRAME_HEAD_BYTES {
+            // A quiet watch keeps no buffer.
+            (self.arrived, self.held) = (BytesMut::from(&self.arrived[..]), None);
+        }
+        self.fill(FRAME_HEAD_BYTES, client).await?;
+        Ok(announced(&self.arrived).expect("the head has arrived"))
+    }
+
+    /// Looks at the beginning of the next response, and leaves it.
+    async fn peek(&mut self, client: &Opened) -> Result<Next, Status> {
+        let length = self.next_length(client).await?;
+        loop {
+            let mut passage = Passage::new(length, &[]);
+            passage.pass(&mut self.arrived[FRAME_HEAD_BYTES..].into(), &mut Vec::new()).ok_or_else(no_watch)?;
+            match passage.first_event_revision {
+                Some(first) => return Ok(Next::Large { first }),
+                None if passage.is_over() => return Err(no_watch()),
+                None => self.fill((2 * self.arrived.len()).min(FRAME_HEAD_BYTES + length), client).await?,
+            }
+        }
+    }
+
+    /// Takes the next response, unless it is a fragment or longer than `bytes_max`.
+    async fn next(&mut self, bytes_max: usize, client: &Opened) -> Result<Next, Status> {
+        let end = FRAME_HEAD_BYTES + self.next_length(client).await?;
+        if end > bytes_max {
+            return self.peek(client).await;
+        }
+        self.fill(end, client).await?;
+
+        turns::made(end as u64);
+        let body = client.keep_answer(Bytes::copy_from_slice(&self.arrived[FRAME_HEAD_BYTES..end]));
+        let response = WatchResponse::decode(body.clone()).map_err(|_| no_watch())?;
+        if response.fragment {
+            return self.peek(client).await;
+        }
+        self.arrived.advance(end);
+        Ok(Next::Whole(Part { body, response }))
+    }
+}
+
+fn no_watch() -> Status {
+    Status::new(Code::Internal, "the server answers what is no watch")
+}
+
+/// One watch at the cluster, and its position.
 pub(super) struct Source {
     proxy: Arc<Proxy>,
     pub(super) terms: Arc<Terms>,
@@ -93,12 +179,7 @@ pub(super) struct Source {
     is_created: bool,
     /// Whether everything that had happened when the last response was made has been heard.
     pub(super) is_in_sync: bool,
-    connection: Option<Conversation>,
-    /// Fragments of a response whose last one is still to come.
-    fragments: Vec<Part>,
-    /// Messages that were read while the client was behind, and their bytes.
-    ahead: VecDeque<Result<Option<Bytes>, Status>>,
-    ahead_bytes: usize,
+    connection: Option<Upstream>,
     pause: Duration,
     /// The client for which it was made.
     client: Opened,
@@ -122,9 +203,6 @@ impl Source {
             is_created,
             is_in_sync: false,
             connection: None,
-            fragments: Vec::new(),
-            ahead: VecDeque::new(),
-            ahead_bytes: 0,
             pause: RETRY_PAUSE,
             client: client.clone(),
             _held,
@@ -141,7 +219,7 @@ impl Source {
         if let Some(connection) = &self.connection {
             let request = WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) };
             // One that waits already asks the same.
-            let _ = connection.requests.try_send(framed(&request));
+            let _ = connection.call.requests.try_send(framed(&request));
         }
     }
 
@@ -151,66 +229,88 @@ impl Source {
     }
 
     /// The next thing that happens; an error is the client's to know. May be dropped and called again while connected.
-    pub(super) async fn hear(&mut self) -> Result<Heard, Status> {
-        let message = match &mut self.connection {
-            Some(connection) => match self.ahead.pop_front() {
-                Some(message) => {
-                    self.ahead_bytes -= message_bytes(&message);
-                    message
-                }
-                None => connection.answers.next().await,
-            },
+    pub(super) async fn hear(&mut self, watchers: usize) -> Result<Heard, Status> {
+        let bytes_max = (watchers.max(1) * WHOLE_BYTES_EACH).min(WHOLE_BYTES_MAX);
+        let next = match &mut self.connection {
+            Some(connection) => connection.next(bytes_max, &self.client).await,
             None => match self.connect().await {
-                Ok(mut connection) => {
-                    connection.answers.count_for(self.client.clone());
-                    self.connection = Some(connection);
-                    return Ok(Heard::Nothing);
-                }
+                Ok(()) => return Ok(Heard::Nothing),
                 Err(status) => Err(status),
             },
         };
-        let message = match message {
-            Ok(Some(message)) => message,
-            Ok(None) => return self.retry(Status::new(Code::Unavailable, "the server ended the watch")).await,
-            Err(status) => return self.retry(status).await,
-        };
-        let response = WatchResponse::decode(message.clone());
-        let response = response.map_err(|_| Status::new(Code::Internal, "the server answers what is no watch"))?;
-        self.pause = RETRY_PAUSE;
-        Ok(self.take(message, response))
+        match next {
+            Ok(Next::Large { first }) => Ok(Heard::Large { first }),
+            Ok(Next::Whole(part)) => {
+                self.pause = RETRY_PAUSE;
+                Ok(self.take(part.body, part.response))
+            }
+            Err(status) => self.retry(status).await,
+        }
+    }
+
+    /// Passes on the events for which [`Self::hear`] returned [`Heard::Large`], as fast as the watcher `id` takes them. No
+    /// other member can continue a message, so after an error the client has to resume.
+    pub(super) async fn relay(&mut self, id: i64, pieces: &mpsc::Sender<Piece>) -> Result<(), Status> {
+        let connection = self.connection.as_mut().expect("something was heard");
+        let namespace = self.proxy.settings.namespace.as_ref().map_or(&[][..], |namespace| namespace.prefix());
+        let _window = self.client.waits(WATCH_WINDOW_BYTES as usize + AHEAD_BYTES_MAX);
+        loop {
+            let length = connection.next_length(&self.client).await?;
+            connection.arrived.advance(FRAME_HEAD_BYTES);
+            let (mut passage, mut out) = (Passage::new(length, namespace), response_head(id, length));
+            loop {
+                turns::next(&self.client).await;
+                out.reserve_exact(connection.arrived.len());
+                passage.pass(&mut connection.arrived, &mut out).ok_or_else(no_watch)?;
+                turns::made(out.len() as u64);
+
+                let chunk = Chunk { bytes: std::mem::take(&mut out).into(), messages: u64::from(passage.is_over()) };
+                // The caller notices if the client has gone.
+                let _ = pieces.send(Ok(Some(chunk))).await;
+                if passage.is_over() {
+                    break;
+                }
+                connection.fill(connection.arrived.len() + 1, &self.client).await?;
+            }
+
+            if !passage.is_fragment {
+                self.next = self.next.max(passage.last_event_revision + 1);
+                self.is_in_sync = passage.last_event_revision == passage.header_revision;
+                return Ok(());
+            }
+        }
+    }
+
+    /// Makes `client` pay for what this watch holds from now on.
+    pub(super) fn hand_to(self, client: &Opened) -> Self {
+        Self { client: client.clone(), ..self }
     }
 
     /// Counts what arrives while the client is behind, until this is dropped. The library's buffer of a stream cannot be seen, so a
     /// little is read ahead. Only a watch that has more than that is charged the whole window.
     pub(super) async fn read_ahead(&mut self) -> Infallible {
         tokio::time::sleep(GRACE).await;
-        let mut _held = self.client.waits(self.ahead_bytes);
-        while let Some(connection) = &mut self.connection
-            && self.ahead_bytes < AHEAD_BYTES_MAX
-            && self.ahead.back().is_none_or(|last| matches!(last, Ok(Some(_))))
+        if let Some(connection) = &mut self.connection
+            && connection.fill(AHEAD_BYTES_MAX, &self.client).await.is_ok()
         {
-            let message = connection.answers.next().await;
-            self.ahead_bytes += message_bytes(&message);
-            self.ahead.push_back(message);
-            _held = self.client.waits(self.ahead_bytes);
+            let _window = self.client.waits(WATCH_WINDOW_BYTES as usize);
+            return std::future::pending().await;
         }
-
-        let _window = (self.ahead_bytes >= AHEAD_BYTES_MAX).then(|| self.client.waits(STREAM_WINDOW_BYTES as usize));
         std::future::pending().await
     }
 
-    async fn connect(&self) -> Result<Conversation, Status> {
-        // A member holds a revision whole unless it may send fragments, and closes the shared connection if that is too much.
-        let create = WatchCreateRequest { start_revision: self.next, fragment: true, ..self.terms.request.clone() };
-        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        self.proxy.remote.converse(Method::Watch, &self.terms.metadata, framed(&request)).await
+    async fn connect(&mut self) -> Result<(), Status> {
+        let create = WatchCreateRequest { start_revision: self.next, ..self.terms.request.clone() };
+        let request = framed(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+        let call =
+            self.proxy.remote.converse_with(Method::Watch, &self.terms.metadata, request, CallResponse::chunks).await?;
+        self.connection = Some(Upstream { call, arrived: BytesMut::new(), failure: None, held: None });
+        Ok(())
     }
 
     /// Takes note of a lost connection; gives back what no other member would say differently.
     async fn retry(&mut self, status: Status) -> Result<Heard, Status> {
         self.connection = None;
-        self.fragments.clear();
-        (self.ahead, self.ahead_bytes) = (VecDeque::new(), 0);
         self.is_in_sync = false;
         if !passes(&status, &self.terms.metadata) {
             return Err(status);
@@ -250,42 +350,18 @@ impl Source {
             }
             return if std::mem::replace(&mut self.is_created, true) { Heard::Nothing } else { Heard::Created(part) };
         }
-        if response.events.is_empty() && !response.fragment && self.fragments.is_empty() {
+        if response.events.is_empty() {
             self.next = self.next.max(revision + 1);
             self.is_in_sync = true;
             let was_asked_for = response.watch_id == ALL_WATCHERS;
             return Heard::Progress { part, was_asked_for };
         }
-        let is_whole = !response.fragment;
-        self.fragments.push(part);
-        if !is_whole {
-            return Heard::Nothing;
-        }
-        let mut parts = std::mem::take(&mut self.fragments);
-        if parts.len() > 1 && !self.terms.request.fragment {
-            parts = vec![joined(parts)];
-        }
-        let revisions = || parts.iter().flat_map(|part| &part.response.events).filter_map(event_revision);
+        let revisions = || response.events.iter().filter_map(event_revision);
         let (first, last) = (revisions().min().unwrap_or(0), revisions().max().unwrap_or(0));
         self.next = self.next.max(last + 1);
         self.is_in_sync = last == revision;
-        Heard::Events { parts, first, last }
+        Heard::Events { part, first, last }
     }
-}
-
-/// One response with the events of all fragments.
-fn joined(parts: Vec<Part>) -> Part {
-    let header = parts.last().and_then(|part| part.response.header);
-    let events = parts.into_iter().flat_map(|part| part.response.events).collect();
-    let response = WatchResponse { header, events, ..WatchResponse::default() };
-    let body: Bytes = response.encode_to_vec().into();
-    turns::made(body.len() as u64);
-    Part { body, response }
-}
-
-/// The memory of a message that was read ahead.
-fn message_bytes(message: &Result<Option<Bytes>, Status>) -> usize {
-    128 + message.as_ref().map_or(0, |message| message.as_ref().map_or(0, Bytes::len))
 }
 
 /// When an event happened.

@@ -49,6 +49,10 @@ impl fmt::Debug for RangeItems {
 pub struct KeptFiles(Vec<Weak<SegmentSet>>);
 
 impl KeptFiles {
+    pub(crate) fn of(views: &[Arc<SegmentSet>]) -> Self {
+        Self(views.iter().map(Arc::downgrade).collect())
+    }
+
     /// Returns whether the reply keeps files open that the store has deleted, so that their disk space cannot be freed.
     pub fn pins_deleted_files(&self) -> bool {
         self.0.iter().filter_map(Weak::upgrade).any(|view| view.keeps_deleted_files())

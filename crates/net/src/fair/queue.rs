@@ -1,0 +1,195 @@
+//! Weighted fair queueing of items in lines.
+//!
+//! A virtual clock counts the work that each busy line would have got if all were served at once. The next item is the
+//! one that would finish first on that clock. So a light item overtakes the heavy ones of other lines, and a line that
+//! queues much delays only itself.
+
+use std::collections::BTreeMap;
+
+/// So many lines may be remembered although nothing waits in them.
+const IDLE_LINES_MAX: usize = 1_024;
+
+/// Names an item for as long as it waits. Within a line, the lowest ticket is served first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Ticket(i64);
+
+/// Items of type `T`, in one line for each key.
+#[derive(Debug)]
+pub struct FairQueue<K, T> {
+    /// A line stays here when it is empty, so that it cannot shed its debt by queueing one item at a time.
+    lines: BTreeMap<K, Line<T>>,
+    /// The lines that have items, by the time at which the first of them would finish.
+    order: BTreeMap<(u64, Ticket), K>,
+    now: u64,
+    tickets: i64,
+    length: usize,
+}
+
+#[derive(Debug)]
+struct Line<T> {
+    /// The time up to which the line has been served.
+    served: u64,
+    /// What the last item cost beyond its estimate. The next one probably does, too.
+    surcharge: u64,
+    items: BTreeMap<Ticket, (u64, T)>,
+}
+
+impl<T> Line<T> {
+    fn finish(&self) -> Option<(u64, Ticket)> {
+        self.items.first_key_value().map(|(&ticket, (work, _))| (self.served + self.surcharge + work, ticket))
+    }
+}
+
+impl<K, T> Default for FairQueue<K, T> {
+    fn default() -> Self {
+        Self { lines: BTreeMap::new(), order: BTreeMap::new(), now: 0, tickets: 0, length: 0 }
+    }
+}
+
+impl<K: Ord + Clone, T> FairQueue<K, T> {
+    /// Returns the number of items in all lines.
+    pub fn len(&self) -> usize {
+        self.length
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.length == 0
+    }
+
+    /// Adds an item that will cost `work` to the end of a line.
+    pub fn push(&mut self, key: &K, work: u64, item: T) -> Ticket {
+        self.tickets += 1;
+        self.insert(key, Ticket(self.tickets), work, item)
+    }
+
+    /// Adds an item to the front of a line.
+    pub fn push_front(&mut self, key: &K, work: u64, item: T) -> Ticket {
+        self.tickets += 1;
+        self.insert(key, Ticket(-self.tickets), work, item)
+    }
+
+    fn insert(&mut self, key: &K, ticket: Ticket, work: u64, item: T) -> Ticket {
+        if self.is_empty() || self.lines.len() > 2 * self.order.len() + IDLE_LINES_MAX {
+            self.lines.retain(|_, line| !line.items.is_empty());
+        }
+
+        // A line saves up nothing while it is idle.
+        let line = self.lines.entry(key.clone()).or_insert(Line { served: 0, surcharge: 0, items: BTreeMap::new() });
+        if line.items.is_empty() {
+            line.served = line.served.max(self.now);
+        }
+        self.edit(key, |line| line.items.insert(ticket, (work, item)));
+        ticket
+    }
+
+    /// Returns the first item of each line, in the order in which they are due.
+    pub fn heads(&self) -> impl Iterator<Item = (&K, &T)> {
+        self.order.iter().map(|((_, ticket), key)| (key, &self.lines[key].items[ticket].1))
+    }
+
+    /// Takes the item that is due.
+    pub fn pop(&mut self) -> Option<(K, T)> {
+        self.pop_where(|_| true)
+    }
+
+    /// Takes the item that is due, but passes over the lines whose first item is not ready.
+    pub fn pop_where(&mut self, is_ready: impl Fn(&T) -> bool) -> Option<(K, T)> {
+        let key = self.heads().find(|(_, item)| is_ready(item))?.0.clone();
+        let busy_lines = self.order.len() as u64;
+        let (work, item) = self.edit(&key, |line| {
+            let (_, (work, item)) = line.items.pop_first()?;
+            line.served += work;
+            Some((work, item))
+        })?;
+
+        self.now += work.div_ceil(busy_lines);
+        Some((key, item))
+    }
+
+    /// Charges a line for work that its last item did beyond the estimate.
+    pub fn charge(&mut self, key: &K, work: u64) {
+        let is_idle = self.edit(key, |line| {
+            (line.served, line.surcharge) = (line.served + work, work);
+            Some(line.items.is_empty())
+        });
+        self.now += work / (self.order.len() as u64 + u64::from(is_idle != Some(false)));
+    }
+
+    /// Takes an item out unserved. Returns `None` if it no longer waits.
+    pub fn remove(&mut self, key: &K, ticket: Ticket) -> Option<T> {
+        self.edit(key, |line| line.items.remove(&ticket)).map(|(_, item)| item)
+    }
+
+    /// Takes the newest item of the longest line out unserved.
+    pub fn shed(&mut self) -> Option<(K, T)> {
+        let key = self.lines.iter().max_by_key(|(_, line)| line.items.len())?.0.clone();
+        let (_, (_, item)) = self.edit(&key, |line| line.items.pop_last())?;
+        Some((key, item))
+    }
+
+    /// Changes a line, and keeps `order` and `length` true.
+    fn edit<R>(&mut self, key: &K, change: impl FnOnce(&mut Line<T>) -> Option<R>) -> Option<R> {
+        let line = self.lines.get_mut(key)?;
+        let (before, others) = (line.finish(), self.length - line.items.len());
+        let result = change(line);
+
+        self.length = others + line.items.len();
+        if line.finish() != before {
+            before.and_then(|finish| self.order.remove(&finish));
+            self.order.extend(line.finish().map(|finish| (finish, key.clone())));
+        }
+        result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn served(queue: &mut FairQueue<char, ()>, count: usize) -> String {
+        std::iter::from_fn(|| queue.pop()).take(count).map(|(key, ())| key).collect()
+    }
+
+    #[test]
+    fn lines_get_equal_work() {
+        let mut queue = FairQueue::default();
+        for (key, work) in [[('a', 300); 9], [('b', 100); 9]].concat() {
+            queue.push(&key, work, ());
+        }
+        assert_eq!(served(&mut queue, 8), "bbabbbab");
+    }
+
+    #[test]
+    fn a_light_line_passes_those_that_proved_heavy() {
+        let mut queue = FairQueue::default();
+        for key in "abcabc".chars() {
+            queue.push(&key, 10, ());
+        }
+        for _ in 0..3 {
+            let (key, ()) = queue.pop().unwrap();
+            queue.charge(&key, 9_000);
+        }
+
+        for _ in 0..100 {
+            queue.push(&'z', 10, ());
+            assert_eq!(served(&mut queue, 1), "z");
+        }
+    }
+
+    #[test]
+    fn newcomers_starve_nobody_and_are_forgotten() {
+        let mut queue = FairQueue::default();
+        for _ in 0..1_000 {
+            queue.push(&0, 500, ());
+        }
+        let mut turns = 0;
+        for newcomer in 1..=5_000 {
+            queue.push(&newcomer, 100, ());
+            while queue.pop().unwrap().0 == 0 {
+                turns += 1;
+            }
+            assert!(queue.lines.len() <= IDLE_LINES_MAX + 3);
+        }
+        assert!(turns > 990, "{turns}");
+    }
+}
