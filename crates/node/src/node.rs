@@ -149,7 +149,10 @@ impl Node {
                 let ids = self.replica.proposals.add(now_ms, &self.replica.config, commands);
                 self.replica.refuse(ids, Refusal::TooManyRequests);
             }
-            Input::GivenUp(ids) => self.replica.proposals.give_up(&ids.into_iter().collect()),
+            Input::GivenUp(ids) => {
+                let dropped = self.replica.proposals.give_up(&ids.into_iter().collect());
+                self.replica.refuse(dropped, Refusal::Stopped);
+            }
             Input::Read { ticket } => self.read_index.add(&mut self.replica, now_ms, ticket),
             Input::AskLeases(requests) => self.leases.ask(&mut self.replica, now_ms, requests),
             Input::TimeOfDay { unix_ns, at_ms, v2_deadline_ns } => self.v2_clock.hear_time_of_day(

@@ -12,6 +12,8 @@ use std::time::Duration;
 
 /// The flow-control window of a stream: the bytes that a server may send before they are read.
 pub const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// The same for watches, of which thousands can wait for their clients at once.
+pub const WATCH_WINDOW_BYTES: u32 = 256 << 10;
 /// Bytes that it may send on all streams: as many as HTTP/2 knows, so that one slow reader never holds up another.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 /// Bytes of a request that wait for the server to take them.
@@ -41,11 +43,16 @@ pub struct Pings {
 
 /// Starts HTTP/2 on an open connection, which lasts until it breaks or has no sender and no call left. `endpoint` names
 /// the server in the log.
-pub async fn start(stream: impl Duplex + 'static, endpoint: String, pings: Option<Pings>) -> hyper::Result<Sender> {
+pub async fn start(
+    stream: impl Duplex + 'static,
+    endpoint: String,
+    stream_window_bytes: u32,
+    pings: Option<Pings>,
+) -> hyper::Result<Sender> {
     let mut builder = Builder::new(TokioExecutor::new());
     builder
         .timer(TokioTimer::new())
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_stream_window_size(stream_window_bytes)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_reset_streams(RESET_STREAMS_MAX)
         .max_send_buf_size(SEND_BUFFER_BYTES_MAX);

@@ -154,7 +154,7 @@ impl Exporter {
 
 async fn connect(address: &str) -> anyhow::Result<Sender> {
     let stream = quorate_dns::connect(address).await.with_context(|| format!("cannot connect to {address}"))?;
-    http2::start(stream, address.to_owned(), None).await.context("it does not speak HTTP/2")
+    http2::start(stream, address.to_owned(), http2::STREAM_WINDOW_BYTES, None).await.context("it does not speak HTTP/2")
 }
 
 #[cfg(test)]

@@ -39,6 +39,7 @@ pub struct RemoteSettings {
 /// A server's address, its connection and its latest failure.
 pub(super) struct Endpoint {
     pub(super) address: Address,
+    stream_window_bytes: u32,
     state: Mutex<State>,
     connecting: tokio::sync::Mutex<()>,
 }
@@ -51,8 +52,8 @@ struct State {
 }
 
 impl Endpoint {
-    pub(super) fn new(address: Address) -> Self {
-        Self { address, state: Mutex::default(), connecting: tokio::sync::Mutex::default() }
+    pub(super) fn new(address: Address, stream_window_bytes: u32) -> Self {
+        Self { address, stream_window_bytes, state: Mutex::default(), connecting: tokio::sync::Mutex::default() }
     }
 
     /// Builds a request for this server. Adds the headers that gRPC requires to `metadata`.
@@ -138,7 +139,7 @@ impl Endpoint {
             .map_err(|error| self.unreachable(&error.to_string(), matches!(error, ConnectError::Handshake(_))))?;
         let pings =
             settings.keep_alive.map(|(interval, timeout)| Pings { interval, timeout, while_idle: settings.pings_idle });
-        let started = http2::start(stream, self.address.to_string(), pings).await;
+        let started = http2::start(stream, self.address.to_string(), self.stream_window_bytes, pings).await;
         let mut sender = started.map_err(|error| self.unreachable(&error.to_string(), false))?;
 
         // A paused process, or a proxy without a backend, also accepts connections. Only a response proves a server.
@@ -156,7 +157,8 @@ mod tests {
 
     #[test]
     fn requests_name_their_endpoint() {
-        let endpoint = Endpoint::new(quorate_go_compat::urls::parse_endpoint("https://[::1]:2", false).expect("good"));
+        let endpoint =
+            Endpoint::new(quorate_go_compat::urls::parse_endpoint("https://[::1]:2", false).expect("good"), 1);
         assert_eq!(endpoint.uri("/a.B/C").to_string(), "https://[::1]:2/a.B/C");
     }
 }

@@ -1,7 +1,7 @@
 //! Chooses the endpoint for each call by round robin, and tries the next endpoint after a failure.
 
 use super::endpoint::{Endpoint, RemoteSettings, Unreachable};
-use crate::client::http2::{RequestBody, message_body};
+use crate::client::http2::{RequestBody, STREAM_WINDOW_BYTES, WATCH_WINDOW_BYTES, message_body};
 use crate::grpc::request::framed;
 use crate::grpc::response::{CallResponse, Messages};
 use crate::grpc::status::{Code, Status};
@@ -28,10 +28,10 @@ fn stream_body(framed: impl Stream<Item = Bytes> + Send + 'static) -> RequestBod
 }
 
 /// A bidirectional streaming call. It stays open until it is dropped.
-pub struct Conversation {
+pub struct Conversation<Answers = Messages> {
     /// Sends framed messages to the server.
     pub requests: mpsc::Sender<Bytes>,
-    pub answers: Messages,
+    pub answers: Answers,
 }
 
 /// Messages of a conversation that wait to be sent.
@@ -55,7 +55,10 @@ struct Server {
 
 impl Server {
     fn new(address: Address) -> Self {
-        Self { calls: Arc::new(Endpoint::new(address.clone())), streams: Arc::new(Endpoint::new(address)) }
+        Self {
+            calls: Arc::new(Endpoint::new(address.clone(), STREAM_WINDOW_BYTES)),
+            streams: Arc::new(Endpoint::new(address, WATCH_WINDOW_BYTES)),
+        }
     }
 }
 
@@ -195,11 +198,22 @@ impl Remote {
 
     /// Starts a bidirectional streaming call, and sends the framed message `first`.
     pub async fn converse(&self, method: Method, metadata: &HeaderMap, first: Bytes) -> Result<Conversation, Status> {
+        self.converse_with(method, metadata, first, CallResponse::messages).await
+    }
+
+    /// Works like [`Self::converse`]. `read` gets the response and the size of the largest message.
+    pub async fn converse_with<Answers>(
+        &self,
+        method: Method,
+        metadata: &HeaderMap,
+        first: Bytes,
+        read: fn(CallResponse, usize) -> Answers,
+    ) -> Result<Conversation<Answers>, Status> {
         let (requests, mut sent) = mpsc::channel(REQUESTS_MAX);
         requests.try_send(first).expect("there is room for one");
         let body = stream_body(futures::stream::poll_fn(move |cx| sent.poll_recv(cx)));
         let answer = self.send(method, metadata, body, Repeat::Never).await?;
-        Ok(Conversation { requests, answers: answer.messages(self.answer_bytes_max) })
+        Ok(Conversation { requests, answers: read(answer, self.answer_bytes_max) })
     }
 
     /// Makes a unary call and decodes its response. Fails after `timeout`.
