@@ -189,9 +189,9 @@ impl Loads {
         self.taken.of(what)
     }
 
-    /// Closes connections, the heaviest first, until another one may hold `own`. Only connections that hold far more
-    /// than that are closed. Returns whether there is enough room once they are gone.
-    fn make_room(&self, own: usize) -> bool {
+    /// Closes connections, the heaviest first, until another one may hold `own` and `spare`. Only connections that hold
+    /// far more than `own` are closed. Returns whether there is enough room once they are gone.
+    fn make_room(&self, own: usize, spare: usize) -> bool {
         let least = FAR_MORE * own;
         if self.heaviest.load(Relaxed) <= least {
             return false;
@@ -202,7 +202,7 @@ impl Loads {
         let freed: usize = leaving.iter().filter_map(Weak::upgrade).map(|load| load.own.total()).sum();
         let mut staying = self.taken.total().saturating_sub(freed);
 
-        while !may_hold(own, staying, self.budget, Priority::Ordinary) {
+        while !may_hold(own + spare, staying, self.budget, Priority::Ordinary) {
             let candidates = open.values().filter(|load| load.cut_for.get().is_none());
             let heaviest = candidates.max_by_key(|load| load.own.total());
             let most = heaviest.map_or(0, |load| load.own.total());
@@ -245,10 +245,13 @@ impl Load {
     /// Takes `amount` more, and returns whether that was allowed. `priority` is called only beyond the ordinary share.
     fn take(&self, what: Resource, amount: usize, priority: impl FnOnce() -> Priority) -> bool {
         let ((own, taken), budget) = (self.add(what, amount), self.loads.budget);
+        // Watchers stay, so they must leave their own connection room for its calls and events.
+        let spare = if what == Resource::Watchers { budget / 4 } else { 0 };
+
         // Until the closed connections are gone, this one borrows from the reserve.
-        let may = may_hold(own, taken, budget, Priority::Ordinary)
-            || may_hold(own, taken, budget, priority())
-            || (taken <= budget || own <= CALL_BYTES) && self.loads.make_room(own);
+        let may = may_hold(own + spare, taken, budget, Priority::Ordinary)
+            || may_hold(own + spare, taken, budget, priority())
+            || (taken <= budget || own <= CALL_BYTES) && self.loads.make_room(own, spare);
         if !may {
             self.give_back(what, amount);
         }
@@ -421,7 +424,7 @@ impl Opened {
         (bytes >= SMALL_BYTES).then(|| {
             let (_, taken) = self.0.add(what, bytes);
             if !may_hold(SMALL_BYTES, taken, self.0.loads.budget, Priority::Ordinary) {
-                self.0.loads.make_room(SMALL_BYTES);
+                self.0.loads.make_room(SMALL_BYTES, 0);
             }
             MemoryPermit { connection: self.clone(), what, amount: bytes }
         })

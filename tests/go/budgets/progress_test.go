@@ -8,8 +8,6 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
-
-	. "quorate/tests/harness"
 )
 
 // These clients ask for more than a server can hold at once, and behave well. They are slowed down, and get all of it.

@@ -10,9 +10,6 @@ use std::io::{ErrorKind, Read};
 /// The name in `grpc-encoding`.
 pub(super) const NAME: &str = "gzip";
 
-/// The initial capacity of the output buffer.
-const FIRST_BYTES: usize = 4 << 10;
-
 /// Decompresses a message. Fails if the result is longer than `bytes_max`.
 pub(super) fn unpacked(message: &[u8], bytes_max: usize) -> Result<Bytes, Status> {
     let failed = |text: String| Status::new(Code::Internal, text);
@@ -23,7 +20,9 @@ pub(super) fn unpacked(message: &[u8], bytes_max: usize) -> Result<Bytes, Status
         return Err(failed("grpc: failed to decompress the message: gzip: invalid header".to_owned()));
     }
 
-    let mut out = Vec::with_capacity(FIRST_BYTES.min(bytes_max));
+    // A message ends with the length of its content.
+    let stated = message.last_chunk().map_or(0, |&length| u32::from_le_bytes(length) as usize);
+    let mut out = Vec::with_capacity(stated.min(bytes_max));
     // Read one extra byte to distinguish a message exactly at the limit from a longer one.
     let read = MultiGzDecoder::new(message).take(bytes_max as u64 + 1).read_to_end(&mut out);
     if out.len() > bytes_max {
@@ -34,8 +33,9 @@ pub(super) fn unpacked(message: &[u8], bytes_max: usize) -> Result<Bytes, Status
     }
 
     match read {
-        // Release the spare capacity, because memory accounting counts only the length.
-        Ok(_) => Ok(Bytes::from(out.into_boxed_slice())),
+        Ok(_) if out.len() == out.capacity() => Ok(out.into()),
+        // The budget counts only the length, and an allocator may keep what a buffer is shrunk by.
+        Ok(_) => Ok(Bytes::copy_from_slice(&out)),
         Err(error) => {
             let cause = match error.kind() {
                 ErrorKind::UnexpectedEof => "unexpected EOF",

@@ -171,7 +171,7 @@ fn a_request_is_counted_until_its_last_part_is_dropped() {
 #[test]
 fn all_kinds_draw_on_one_budget() {
     let open = Loads::with_budget(1 << 20).open(None);
-    let watchers = open.connection().take(Resource::Watchers, 400_000, || Priority::Ordinary).expect("room");
+    let watchers = open.connection().take(Resource::Watchers, 300_000, || Priority::Ordinary).expect("room");
     assert!(open.connection().hold_request(400_000).is_none());
     drop(watchers);
     assert!(open.connection().hold_request(400_000).is_some());
@@ -192,4 +192,12 @@ async fn a_client_is_waited_for_as_long_as_it_reads() {
     }
     tokio::time::advance(READER_PATIENCE).await;
     assert!(!connection.awaits_reader());
+}
+
+#[test]
+fn watchers_leave_their_connection_room_to_call() {
+    let open = Loads::new().open(None);
+    let mut watchers = open.connection().nothing(Resource::Watchers);
+    while watchers.grow_by(1 << 20) {}
+    assert!(open.connection().hold_request(64 << 20).is_some());
 }

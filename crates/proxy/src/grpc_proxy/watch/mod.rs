@@ -300,7 +300,7 @@ impl Client {
         if let Some(namespace) = &self.proxy.settings.namespace {
             namespace.watch(&mut request);
         }
-        Arc::new(Terms { request, metadata: self.metadata.clone() })
+        Arc::new(Terms::new(request, self.metadata.clone()))
     }
 
     async fn refuse(&self, reason: &str) {

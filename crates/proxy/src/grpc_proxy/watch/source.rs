@@ -24,8 +24,8 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::method::Method;
 use std::convert::Infallible;
-use std::hash::{Hash, Hasher};
-use std::sync::Arc;
+use std::hash::{BuildHasher, Hash, Hasher, RandomState};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -36,21 +36,32 @@ const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
 const SOURCE_BYTES: usize = 6 << 10;
 /// What is read of a watch while its client is behind.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
-/// A response is held whole up to this size for each watcher that gets it, and up to the other in all.
+/// A response is held whole up to this size for each watcher that gets it.
 const WHOLE_BYTES_EACH: usize = 256 << 10;
-const WHOLE_BYTES_MAX: usize = 32 << 20;
+/// The bounds of that size for a shared watch. The lower one fits any single put with its previous value.
+const SHARED_BYTES_MIN: usize = 4 << 20;
+const SHARED_BYTES_MAX: usize = 32 << 20;
 /// The id under which a server answers requests for progress.
 const ALL_WATCHERS: i64 = -1;
 
 /// What is watched, and on whose behalf: watchers with equal terms hear the same.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Terms {
+    /// A map that grows hashes all of its keys at once, and each of these can have megabytes.
+    hash: u64,
     /// Without where it begins and without an id.
     pub(super) request: WatchCreateRequest,
     pub(super) metadata: HeaderMap,
 }
 
 impl Terms {
+    pub(super) fn new(request: WatchCreateRequest, metadata: HeaderMap) -> Self {
+        static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        let hash =
+            HASHER.hash_one((&request.key, &request.range_end, &request.filters, Vec::from_iter(metadata.values())));
+        Self { hash, request, metadata }
+    }
+
     /// The memory of one copy of them.
     pub(super) fn bytes(&self) -> usize {
         let metadata: usize = self.metadata.values().map(HeaderValue::len).sum();
@@ -62,10 +73,7 @@ impl Eq for Terms {}
 
 impl Hash for Terms {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.request.key.hash(state);
-        self.request.range_end.hash(state);
-        self.request.filters.hash(state);
-        self.metadata.values().for_each(|value| value.hash(state));
+        self.hash.hash(state);
     }
 }
 
@@ -230,7 +238,10 @@ impl Source {
 
     /// The next thing that happens; an error is the client's to know. May be dropped and called again while connected.
     pub(super) async fn hear(&mut self, watchers: usize) -> Result<Heard, Status> {
-        let bytes_max = (watchers.max(1) * WHOLE_BYTES_EACH).min(WHOLE_BYTES_MAX);
+        let bytes_max = match watchers {
+            ..=1 => WHOLE_BYTES_EACH,
+            _ => (watchers * WHOLE_BYTES_EACH).clamp(SHARED_BYTES_MIN, SHARED_BYTES_MAX),
+        };
         let next = match &mut self.connection {
             Some(connection) => connection.next(bytes_max, &self.client).await,
             None => match self.connect().await {
