@@ -70,6 +70,7 @@ pub(crate) fn choose_ranges<'a>(core: &Core, revision: i64, request: &'a TxnRequ
 /// Checks that every step can be executed, and returns the error of the first step that cannot.
 pub(crate) fn check(state: &State, steps: &[Step<'_>]) -> Result<(), Error> {
     let mut deleted = KeyUnion::default();
+    let needs_deleted = steps.iter().any(|step| matches!(step, Step::Put(put) if keeps_previous(put)));
     for step in steps {
         match step {
             Step::Range(range) => check_range(state, range)?,
@@ -87,8 +88,8 @@ pub(crate) fn check(state: &State, steps: &[Step<'_>]) -> Result<(), Error> {
                     return Err(Error::KeyNotFound);
                 }
             }
-            Step::DeleteRange(delete) => deleted.add(KeyRange::new(delete.key.clone(), delete.range_end.clone())),
-            Step::Txn { .. } | Step::Nothing => {}
+            Step::DeleteRange(delete) if needs_deleted => deleted.add(KeyRange::new(delete.key.clone(), delete.range_end.clone())),
+Step::DeleteRange(_) | Step::Txn { .. } | Step::Nothing => {}
         }
     }
     Ok(())
