@@ -13,9 +13,9 @@ mod http1;
 mod huffman;
 mod intake;
 mod lasting;
+mod number_signs;
 mod sent;
 mod stop;
-mod whole;
 
 use crate::grpc::body::ReplyBody;
 use crate::load::{CALL_BYTES, Loads, MemoryPermit, OpenLoad, Opened, Resource};
@@ -42,7 +42,6 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 
 pub use sent::Sent;
-pub use whole::Answerer;
 
 /// The preface with which every HTTP/2 connection starts.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -158,14 +157,13 @@ impl ConnectionInfo {
     }
 }
 
-/// Serves a client connection. `answer_whole` is a fast path for HTTP/1 requests that arrived in one piece, and
-/// `answer` handles all other requests.
+/// Serves a client connection. `answer` is called with each request.
 pub async fn serve_client<A, F>(
     settings: ConnectionSettings,
     load: OpenLoad,
     info: &ConnectionInfo,
     stream: Stream,
-    (answer, answer_whole): (A, Option<Answerer>),
+    answer: A,
     shutdown: watch::Receiver<bool>,
 ) -> Result<(), ServeError>
 where
@@ -178,7 +176,6 @@ where
         load,
         traffic: info.traffic,
         is_encrypted: info.is_encrypted,
-        answer_whole,
     };
     serve_with(terms, stream, answer, shutdown).await
 }
@@ -208,7 +205,6 @@ where
         load: loads.open(None),
         traffic: Traffic::All,
         is_encrypted: false,
-        answer_whole: None,
     };
     serve_with(terms, stream, answer, shutdown).await
 }
@@ -220,9 +216,6 @@ struct Terms {
     load: OpenLoad,
     traffic: Traffic,
     is_encrypted: bool,
-    /// The fast path for HTTP/1 requests that arrived in one piece. If it is `None`, they are handled like all other
-    /// requests.
-    answer_whole: Option<Answerer>,
 }
 
 async fn serve_with<A, F>(
@@ -255,7 +248,8 @@ where
         Version::Http2 => Box::pin(serve_http2(terms, stream, answer, shutdown)).await,
         Version::Http1 => {
             let connection = terms.load.connection();
-            let mut serving = Box::pin(http1::serve(stream, answer, terms.answer_whole, connection, shutdown));
+            let stream = Rewound { first: Bytes::new(), stream: number_signs::NumberSigns::new(stream) };
+            let mut serving = Box::pin(http1::serve(stream, answer, connection, shutdown));
             connection.unless_cut(serving.as_mut()).await.unwrap_or(Ok(()))
         }
     }

@@ -7,7 +7,6 @@ use crate::api::{Opened, UnaryCall, open};
 use crate::http as plain_http;
 use crate::request::{ClientProtocol, Origin};
 use crate::state::ServerState;
-use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
 use quorate_net::connection::{self, ConnectionInfo, Sent, Traffic};
@@ -46,14 +45,10 @@ async fn serve_client(accepted: Accepted, traffic: Traffic, shared: Arc<ServerSt
     let settings = shared.connection;
     let closed = scopeguard::guard(metrics, |metrics| metrics.counts.client_connections.add(-1));
 
-    // The connection gets two handlers: one for whole requests that bypass hyper, and one for all other requests.
-    let (server, client) = (shared.clone(), info.clone());
-    let whole = move |request: Request<Bytes>| answer_plain(&server, &client, request.map(Sent::Whole));
     let client = info.clone();
     let answer = move |request| answer(&shared, &client, request);
-    let answers = (answer, Some(Box::new(whole) as connection::Answerer));
 
-    match connection::serve_client(settings, load, &info, accepted.stream, answers, shutdown).await {
+    match connection::serve_client(settings, load, &info, accepted.stream, answer, shutdown).await {
         Ok(()) => activity.close(&info.connection, "the client closed it"),
         Err(error) => {
             tracing::debug!(error = %error, "client connection ended");

@@ -1,7 +1,7 @@
 //! Writes the head of an HTTP/1 response that bypasses hyper. The bytes equal those that hyper would write.
 
 use http::response::Parts;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// Returns the status line and the headers. The caller may add headers, and must add the final empty line.
 pub(super) fn begin_head(parts: &Parts) -> Vec<u8> {
@@ -32,23 +32,8 @@ fn put_title_case(head: &mut Vec<u8>, name: &str) {
     }
 }
 
-/// Caches the text of the `Date` header for a second.
-#[derive(Default)]
-pub(super) struct Clock {
-    second: u64,
-    text: String,
-}
-
-impl Clock {
-    /// Appends the `Date` header.
-    pub(super) fn put_date(&mut self, head: &mut Vec<u8>) {
-        let second = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-        if self.second != second || self.text.is_empty() {
-            self.text = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(second));
-            self.second = second;
-        }
-        for part in ["Date: ", &self.text, "\r\n"] {
-            head.extend_from_slice(part.as_bytes());
-        }
-    }
+/// Appends the `Date` header.
+pub(super) fn put_date(head: &mut Vec<u8>) {
+    let date = httpdate::fmt_http_date(SystemTime::now().max(UNIX_EPOCH));
+    head.extend_from_slice(format!("Date: {date}\r\n").as_bytes());
 }

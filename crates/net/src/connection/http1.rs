@@ -8,7 +8,6 @@ use super::half_close::{Exchange, HalfClose};
 use super::head::begin_head;
 use super::lasting::{Ended, Lasting};
 use super::stop::Stop;
-use super::whole::{self, Answerer};
 use super::{HEAD_BYTES_MAX, Rewound, ServeError};
 use crate::grpc::body::ReplyBody;
 use crate::load::{CountedBody, Opened};
@@ -33,12 +32,11 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::task::coop::unconstrained;
 
-/// Serves a connection until it closes, or until the current request is answered after `shutdown` turned true. Simple
-/// v2 requests go to `answer_whole`, if it is set. Unsent bytes count against the limits of `connection`.
+/// Serves a connection until it closes, or until the current request is answered after `shutdown` turned true.
+/// Unsent bytes count against the limits of `connection`.
 pub(super) async fn serve<S, A, F>(
     mut stream: Rewound<S>,
     answer: A,
-    answer_whole: Option<Answerer>,
     connection: &Opened,
     shutdown: watch::Receiver<bool>,
 ) -> Result<(), ServeError>
@@ -69,21 +67,7 @@ where
         }
     });
     loop {
-        // In boxes, which are gone while an answer lasts.
-        if let Some(answer) = &answer_whole {
-            stream = match Box::pin(whole::converse(stream, answer, connection, shutdown.clone())).await? {
-                whole::Ended::Other(stream) => stream,
-                whole::Ended::Lasts(mut taken, response) => {
-                    let ahead = std::mem::take(&mut taken.first);
-                    match Lasting::new(taken, ahead, response, connection, false).send().await? {
-                        Ended::KeepsAlive(kept) => stream = kept,
-                        Ended::Closed => return Ok(()),
-                    }
-                    continue;
-                }
-                whole::Ended::Closed => return Ok(()),
-            };
-        }
+        // The box frees hyper's state while a response lasts.
         let conversation = Box::pin(converse(stream, service, &exchange, shutdown.clone()));
         let Some((taken, kept)) = conversation.await? else { return Ok(()) };
         let (parts, body) = taken.response.into_parts();
@@ -171,3 +155,6 @@ where
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -3,7 +3,7 @@
 //! Invariant: no write buffer is held while the response waits for its next chunk.
 
 use super::Rewound;
-use super::head::{Clock, begin_head};
+use super::head::{begin_head, put_date};
 use crate::grpc::body::ReplyBody;
 use crate::load::{MemoryPermit, Opened};
 use bytes::{Bytes, BytesMut};
@@ -64,7 +64,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Lasting<S> {
             head.extend_from_slice(b"Connection: close\r\n");
         }
         head.extend_from_slice(b"Transfer-Encoding: chunked\r\n");
-        Clock::default().put_date(&mut head);
+        put_date(&mut head);
         head.extend_from_slice(b"\r\n");
         // Copies: what hyper read into, and 512 bytes for a head, would stay.
         let (ahead, waiting) = (BytesMut::from(&ahead[..]), BytesMut::from(&head[..]));

@@ -162,8 +162,7 @@ async fn serve(proxy: Arc<Proxy>) -> Result<(), String> {
                 let stopped = stopping.clone();
                 let answer = move |request| answer(proxy.clone(), client.clone(), request, stopped.clone(), only_pages);
                 // A broken connection is its client's own matter.
-                let _ =
-                    connection::serve_client(connection, load, &info, accepted.stream, (answer, None), stopping).await;
+                let _ = connection::serve_client(connection, load, &info, accepted.stream, answer, stopping).await;
             }
         };
         let stopped = stopped.clone();

@@ -88,8 +88,10 @@ pub(crate) fn check(state: &State, steps: &[Step<'_>]) -> Result<(), Error> {
                     return Err(Error::KeyNotFound);
                 }
             }
-            Step::DeleteRange(delete) if needs_deleted => deleted.add(KeyRange::new(delete.key.clone(), delete.range_end.clone())),
-Step::DeleteRange(_) | Step::Txn { .. } | Step::Nothing => {}
+            Step::DeleteRange(delete) if needs_deleted => {
+                deleted.add(KeyRange::new(delete.key.clone(), delete.range_end.clone()))
+            }
+            Step::DeleteRange(_) | Step::Txn { .. } | Step::Nothing => {}
         }
     }
     Ok(())

@@ -1,17 +1,15 @@
-//! Requests sent to a connection twice: where those that come whole are answered here, and where all are hyper's. What the
-//! client hears must be the same bytes, damaged requests included. `docs/testing.md` says more.
+//! Tests an HTTP/1 connection with pipelined, split and damaged requests.
 
 use super::*;
 use crate::connection::http1;
 use crate::fuzz_mutate::Mutator;
 use crate::load::Loads;
 use futures::StreamExt;
-use http::header::{CONTENT_TYPE, DATE};
+use http::StatusCode;
+use http::header::CONTENT_TYPE;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use std::future::ready;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, duplex};
 use tokio::net::{TcpListener, TcpStream};
@@ -51,22 +49,12 @@ fn reflect(request: Request<Bytes>) -> Response<ReplyBody> {
     response
 }
 
-/// Answers, and counts it.
-fn counting(count: &Arc<AtomicUsize>) -> Answerer {
-    let counted = count.clone();
-    Box::new(move |request| {
-        counted.fetch_add(1, Ordering::Relaxed);
-        Box::pin(ready(reflect(request)))
-    })
-}
-
-/// All that a client hears who says this and then no more, and is slow to listen, and how many answers came from here.
-async fn heard(wire: &[u8], answers_whole: bool) -> (Vec<u8>, usize) {
+/// All that a client hears who says this and then no more, and is slow to listen.
+async fn heard(wire: &[u8]) -> Vec<u8> {
     let (mut client, server) = duplex(1 << 10);
     client.shutdown().await.expect("memory fails nobody");
     // What hyper says of nonsense depends on how it is cut, so all of it is there at once.
     let stream = Rewound { first: Bytes::copy_from_slice(wire), stream: server };
-    let count = Arc::new(AtomicUsize::new(0));
     let answer = |request: Request<Incoming>| async {
         let (parts, body) = request.into_parts();
         match body.collect().await {
@@ -78,47 +66,12 @@ async fn heard(wire: &[u8], answers_whole: bool) -> (Vec<u8>, usize) {
     let (_stop, stopping) = watch::channel(false);
     let serve = async {
         // Why it ended is in what the client heard.
-        let _ = http1::serve(
-            stream,
-            answer,
-            answers_whole.then(|| counting(&count)),
-            &Loads::new().unattributed(),
-            stopping,
-        )
-        .await;
+        let _ = http1::serve(stream, answer, &Loads::new().unattributed(), stopping).await;
     };
     let mut heard = Vec::new();
     let (read, ()) = tokio::join!(client.read_to_end(&mut heard), serve);
     read.expect("memory fails nobody");
-    (heard, count.load(Ordering::Relaxed))
-}
-
-/// Without the time, which may have gone on.
-fn timeless(heard: &[u8]) -> String {
-    let lines = heard.split_inclusive(|&byte| byte == b'\n');
-    let name = [DATE.as_str().as_bytes(), b": "].concat();
-    let told = lines.filter(|line| !line.get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(&name)));
-    told.map(|line| line.escape_ascii().to_string() + "\n").collect()
-}
-
-/// Whether both ways say the same; how many answers came from here.
-async fn check(wire: &[u8], what: &str) -> usize {
-    let (here, count) = heard(wire, true).await;
-    let (by_hyper, _) = heard(wire, false).await;
-    assert_eq!(timeless(&here), timeless(&by_hyper), "{what}: {}", wire.escape_ascii());
-    count
-}
-
-#[tokio::test]
-async fn what_is_answered_here_hyper_would_answer_the_same() {
-    for (position, request) in REQUESTS.iter().enumerate() {
-        let count = check(request.as_bytes(), "alone").await;
-        assert_eq!(count, usize::from(position < 8), "{request}");
-    }
-    let count = check(REQUESTS.concat().as_bytes(), "one after the other").await;
-    assert_eq!(count, 6, "the sixth ends its connection");
-    let others: String = [REQUESTS[7], REQUESTS[0], REQUESTS[8], REQUESTS[1]].concat();
-    assert_eq!(check(others.as_bytes(), "hyper's between").await, 2, "what follows hyper's is hyper's");
+    heard
 }
 
 /// However much of its turn the connection's task had used up when it was looked at last. Only a socket uses some of it up for
@@ -133,11 +86,9 @@ async fn an_idle_connection_ends_with_the_server() {
         let (stop, stopping) = watch::channel(false);
         client.write_all(REQUESTS[3].repeat(requests).as_bytes()).await.expect("the server listens");
         let stream = Rewound { first: Bytes::new(), stream: server };
-        let answerer: Answerer = Box::new(|request| Box::pin(ready(reflect(request))));
         let answer = |_: Request<Incoming>| ready(Response::new(ReplyBody::Empty));
-        let serving = tokio::spawn(async move {
-            http1::serve(stream, answer, Some(answerer), &Loads::new().unattributed(), stopping).await
-        });
+        let serving =
+            tokio::spawn(async move { http1::serve(stream, answer, &Loads::new().unattributed(), stopping).await });
         let mut heard = Vec::new();
         while heard.windows(4).filter(|end| end == b"\r\n\r\n").count() < requests {
             assert!(client.read_buf(&mut heard).await.expect("memory fails nobody") > 0);
@@ -158,16 +109,13 @@ async fn a_request_may_come_in_pieces() {
         for stops in [false, true].into_iter().take(1 + usize::from(cut >= head_bytes)) {
             let (mut client, server) = duplex(1 << 10);
             let stream = Rewound { first: Bytes::new(), stream: server };
-            let count = Arc::new(AtomicUsize::new(0));
             let answer = |request: Request<Incoming>| async {
                 let (parts, body) = request.into_parts();
                 reflect(Request::from_parts(parts, body.collect().await.expect("a body").to_bytes()))
             };
             let (stop, stopping) = watch::channel(false);
-            let serving = tokio::spawn({
-                let answerer = counting(&count);
-                async move { http1::serve(stream, answer, Some(answerer), &Loads::new().unattributed(), stopping).await }
-            });
+            let serving =
+                tokio::spawn(async move { http1::serve(stream, answer, &Loads::new().unattributed(), stopping).await });
             client.write_all(&request.as_bytes()[..cut]).await.expect("the server listens");
             // This thread's other task sees it.
             tokio::task::yield_now().await;
@@ -181,7 +129,6 @@ async fn a_request_may_come_in_pieces() {
                 heard.starts_with("HTTP/1.1 200 OK\r\n") && heard.contains("value=1"),
                 "cut at {cut}, {stops}: {heard}"
             );
-            assert_eq!(count.load(Ordering::Relaxed), 1, "cut at {cut}");
             serving.await.expect("no panic").expect("a good end");
         }
     }
@@ -193,30 +140,25 @@ async fn a_request_may_come_in_pieces() {
 async fn nothing_is_lost_behind_an_answer_that_lasts() {
     let value = "x".repeat(9_000);
     let large = format!("PUT /v2/keys/a HTTP/1.1\r\nHost: x\r\nContent-Length: 9000\r\n\r\n{value}");
-    // More than hyper reads at once, and the first is hyper's.
+    // More than hyper reads at once.
     let wire = [REQUESTS[8], REQUESTS[7], &large, REQUESTS[0]].concat();
-    for answers_whole in [true, false] {
-        let (heard, _) = heard(wire.as_bytes(), answers_whole).await;
-        let heard = String::from_utf8(heard).expect("a text");
-        assert_eq!(heard.matches("HTTP/1.1 200 OK\r\n").count(), 4, "{heard}");
-        assert!(heard.contains(&format!("body: b\"{value}\"")), "{heard}");
-    }
+    let heard = heard(wire.as_bytes()).await;
+    let heard = String::from_utf8(heard).expect("a text");
+    assert_eq!(heard.matches("HTTP/1.1 200 OK\r\n").count(), 4, "{heard}");
+    assert!(heard.contains(&format!("body: b\"{value}\"")), "{heard}");
 }
 
 #[tokio::test]
-async fn damaged_requests_are_answered_the_same() {
+async fn damaged_requests_end_without_a_panic() {
     // Many at once: hyper waits a while for a body that broke off.
     let checks = futures::stream::iter(0..3_000).map(|seed| async move {
         let mut mutator = Mutator::new(seed);
         let mut pick = || REQUESTS[mutator.random.below(REQUESTS.len() as u64) as usize];
         let (first, second, other) = (pick(), pick(), pick());
-        let mut wire = mutator.mutate([first, second].concat().as_bytes(), other.as_bytes());
-        // Hyper drops what follows it in a path.
-        wire.iter_mut().filter(|byte| **byte == b'#').for_each(|byte| *byte = b'/');
-        check(&wire, &format!("seed {seed}")).await
+        let wire = mutator.mutate([first, second].concat().as_bytes(), other.as_bytes());
+        heard(&wire).await
     });
-    let counts: Vec<usize> = checks.buffer_unordered(1_000).collect().await;
-    let (here, seeds) = (counts.iter().sum::<usize>(), counts.iter().filter(|&&count| count > 0).count());
-    println!("{here} answers from here, with {seeds} seeds");
-    assert!(seeds > 300, "{seeds}");
+    let responses: Vec<Vec<u8>> = checks.buffer_unordered(1_000).collect().await;
+    let served = responses.iter().filter(|heard| heard.starts_with(b"HTTP/1.1 20")).count();
+    assert!(served > 300, "{served}");
 }
