@@ -17,29 +17,33 @@ use std::mem;
 #[derive(Default)]
 pub(super) struct Writes<'a> {
     puts: BTreeSet<&'a [u8]>,
+    /// Single keys are kept apart from ranges, because a set takes them several times as fast as a union.
+    deleted_keys: BTreeSet<&'a [u8]>,
     deletes: KeyUnion,
 }
 
 /// Returns the range of a deletion as etcd interprets it in this check. A range end of one zero byte is an ordinary key
 /// here, lower than all others, and does not mean "to the last key".
 fn deleted(delete: &DeleteRangeRequest) -> KeyRange {
-    let end = if delete.range_end.is_empty() { RangeEnd::Single } else { RangeEnd::Before(delete.range_end.clone()) };
-    KeyRange { start: delete.key.clone(), end }
+    KeyRange { start: delete.key.clone(), end: RangeEnd::Before(delete.range_end.clone()) }
 }
 
 impl<'a> Writes<'a> {
     /// Returns whether `nested` puts a key that `self` puts or deletes.
     fn collide(&self, nested: &Self) -> bool {
-        let (fewer, more) = if nested.puts.len() < self.puts.len() { (nested, self) } else { (self, nested) };
-        fewer.puts.iter().any(|key| more.puts.contains(key)) || self.deletes.contains_any(&nested.puts)
+        !self.puts.is_disjoint(&nested.puts)
+            || !self.deleted_keys.is_disjoint(&nested.puts)
+            || self.deletes.contains_any(&nested.puts)
     }
 
     /// Adds the puts and deletions of `other` to `self`.
-    fn join(&mut self, mut other: Self) {
-        if other.puts.len() > self.puts.len() {
-            mem::swap(&mut self.puts, &mut other.puts);
+    fn join(&mut self, other: Self) {
+        for (own, mut added) in [(&mut self.puts, other.puts), (&mut self.deleted_keys, other.deleted_keys)] {
+            if added.len() > own.len() {
+                mem::swap(own, &mut added);
+            }
+            own.extend(added);
         }
-        self.puts.extend(other.puts);
         self.deletes.join(other.deletes);
     }
 }
@@ -51,7 +55,11 @@ pub(super) fn check_writes(operations: &[RequestOp]) -> Result<Writes<'_>, Statu
     let mut writes = Writes::default();
     for operation in operations {
         if let Some(Request::RequestDeleteRange(delete)) = &operation.request {
-            writes.deletes.add(deleted(delete));
+            if delete.range_end.is_empty() {
+                writes.deleted_keys.insert(&delete.key);
+            } else {
+                writes.deletes.add(deleted(delete));
+            }
         }
     }
 
@@ -69,7 +77,9 @@ pub(super) fn check_writes(operations: &[RequestOp]) -> Result<Writes<'_>, Statu
     // This list's own puts come last, so that they are checked against all deletions and all nested puts.
     for operation in operations {
         if let Some(Request::RequestPut(put)) = &operation.request
-            && (writes.deletes.contains(&put.key) || !writes.puts.insert(&put.key))
+            && (writes.deleted_keys.contains(&put.key[..])
+                || writes.deletes.contains(&put.key)
+                || !writes.puts.insert(&put.key))
         {
             return Err(DUPLICATE_KEY);
         }
