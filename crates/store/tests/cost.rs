@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{Command, CommandBatch};
+use quorate_proto::quoratepb::{Command, CommandBatch, FeatureLevelSet};
 use quorate_store::apply::cost::{Cost, WORK_MAX, allowance, needs_allowance};
 use quorate_store::error::Error;
 use quorate_store::mvcc::scan::Ranged;
@@ -164,4 +164,18 @@ fn a_sort_of_large_values_is_left_to_another_thread() {
     let Ok(Ranged::Long(long)) = reader.begin_range(&by_value()) else { panic!("ten megabytes are sorted") };
     assert!(long.holds_contents());
     assert_eq!(long.run().unwrap().expect("nothing was compacted").count, 10);
+}
+
+#[test]
+fn last_keys_keep_their_old_price_in_entries_of_level_3() {
+    let last = RangeRequest { sort_order: SortOrder::Descend as i32, limit: 1, ..everything() };
+    let (mut member, write) = (Member::with_keys(1_000, 1), write(vec![], vec![last]));
+    let little = Some(Cost { work: 10_000, stored: 1_000 });
+
+    member.apply(Operation::FeatureLevelSet(FeatureLevelSet { level: 3, history: 0 }), None).unwrap();
+    assert_eq!(member.cost(&write).unwrap().work, 2 * 1_024 + 1_000 * 4 * (128 + 6));
+    assert_eq!(member.apply(write.clone(), little), Err(Error::OverAllowance));
+
+    member.apply(Operation::FeatureLevelSet(FeatureLevelSet { level: 4, history: 1 }), None).unwrap();
+    assert_eq!(member.apply(write, little), Ok(()));
 }

@@ -10,7 +10,7 @@ use crate::store::{Bootstrap, Store, StoreConfig};
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, WatchResponse};
 use quorate_proto::mvccpb::Event;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch};
@@ -283,5 +283,44 @@ fn each_watcher_gets_its_events_once_and_in_order() {
         drop(clients);
         work_through(history_reader.as_ref());
         assert_eq!((hub.watchers(), hub.streams()), (0, 0));
+    }
+}
+
+#[test]
+fn large_events_are_sent_as_measured_although_a_compaction_comes_between() {
+    for bytes_max in [usize::MAX, 100_000] {
+        let mut world = World::new(&mut SeededRandom::new(1));
+        let put = |number: usize| {
+            let (key, value) = (format!("large/{number}").into(), vec![number as u8; number * 20_000].into());
+            Operation::Put(PutRequest { key, value, ..PutRequest::default() })
+        };
+        world.apply((0..8).map(put).collect());
+        let [whole, pieces] = [(); 2].map(|()| {
+            let limits = StreamLimits { queue_bytes_max: 1 << 20, watchers_max: 1 };
+            let stream = world.store.reader().watch_hub().open_stream(limits, Arc::new(|| ()));
+            stream.create(WatchSpec { prev_kv: true, ..watching(KeyRange::of_prefix(b"large/"), 0) }).unwrap();
+            stream
+        });
+        let delete = DeleteRangeRequest { key: "large/".into(), range_end: "large0".into(), prev_kv: false };
+        world.apply(vec![put(3), Operation::DeleteRange(delete), put(4)]);
+
+        let [Delivery::Events { events, revision, .. }] = &whole.next(usize::MAX)[..] else { panic!("no events") };
+        let mut large = pieces.next_with_large(usize::MAX).0.remove(0);
+        while !large.is_measured() {
+            large.measure();
+        }
+        world.apply(vec![Operation::Compact(CompactionRequest { revision: *revision, physical: true })]);
+
+        let mut sent = Vec::new();
+        while let Some(portion) = large.next_portion(bytes_max) {
+            let mut out = Vec::new();
+            while out.len() < portion.bytes {
+                large.put_next(&mut out).unwrap();
+            }
+            assert!(out.len() == portion.bytes && (portion.bytes < bytes_max || portion.events == 1));
+            sent.extend(WatchResponse::decode(&out[..]).unwrap().events.iter().map(Event::encode_to_vec));
+            assert_eq!(portion.is_fragment, sent.len() < events.len());
+        }
+        assert!(sent.len() == 10 && sent == *events);
     }
 }
