@@ -41,6 +41,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 
+pub use half_close::ANSWER_WAIT;
 pub use sent::Sent;
 
 /// The preface with which every HTTP/2 connection starts.

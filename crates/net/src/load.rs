@@ -107,6 +107,8 @@ impl Usage {
 pub struct Loads {
     budget: usize,
     taken: Usage,
+    /// The part of the requests that is [set aside](Opened::set_aside).
+    aside: AtomicUsize,
     /// No connection holds more than this. It saves a scan of all connections for each refusal.
     heaviest: AtomicUsize,
     connections: Mutex<Connections>,
@@ -128,6 +130,7 @@ struct Load {
     number: u32,
     remote: Option<Arc<String>>,
     own: Usage,
+    aside: AtomicUsize,
     /// Whether the client has taken a large frame since [`Opened::awaits_reader`] last looked.
     has_read: AtomicBool,
     /// The time from which the client's patience is counted, while it is behind.
@@ -145,7 +148,13 @@ impl Loads {
     }
 
     fn with_budget(budget: usize) -> Arc<Self> {
-        Arc::new(Self { budget, taken: Usage::default(), heaviest: AtomicUsize::new(0), connections: Mutex::default() })
+        Arc::new(Self {
+            budget,
+            taken: Usage::default(),
+            aside: AtomicUsize::new(0),
+            heaviest: AtomicUsize::new(0),
+            connections: Mutex::default(),
+        })
     }
 
     /// Registers a new connection from the address `remote`.
@@ -165,6 +174,7 @@ impl Loads {
             number,
             remote,
             own: Usage::default(),
+            aside: AtomicUsize::new(0),
             has_read: AtomicBool::new(false),
             awaited_since: Mutex::new(None),
             cut_for: OnceLock::new(),
@@ -311,10 +321,24 @@ impl Opened {
     /// Returns a permit for `bytes` that the client may send, as long as requests take only a small part of the budget.
     /// They can grow to twice their size and more while they are served.
     pub(crate) fn invite(&self, bytes: usize) -> Option<MemoryPermit> {
-        let Load { loads, own, .. } = &*self.0;
-        let is_roomy =
-            own.of(Resource::Requests) < loads.budget / 16 && loads.taken(Resource::Requests) < loads.budget / 4;
+        let Load { loads, own, aside, .. } = &*self.0;
+        let is_roomy = own.of(Resource::Requests) < aside.load(Relaxed) + loads.budget / 16
+            && loads.taken(Resource::Requests) < loads.aside.load(Relaxed) + loads.budget / 4;
         is_roomy.then(|| self.hold_request(bytes)).flatten()
+    }
+
+    /// Lets further large requests in beside one of `bytes`, until the result is dropped. This is for a request that
+    /// waits for a rate limit, which may not concern those behind it.
+    pub fn set_aside(&self, bytes: usize) -> impl Sized {
+        let sums = [&self.0.aside, &self.0.loads.aside];
+        for sum in sums {
+            sum.fetch_add(bytes, Relaxed);
+        }
+        scopeguard::guard(sums, move |sums| {
+            for sum in sums {
+                sum.fetch_sub(bytes, Relaxed);
+            }
+        })
     }
 
     /// Notes that the client has taken a large frame.

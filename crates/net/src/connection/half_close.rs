@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
 /// How long an answer may still take once its client closed its sending side.
-const ANSWER_WAIT: Duration = Duration::from_millis(500);
+pub const ANSWER_WAIT: Duration = Duration::from_millis(500);
 
 /// Pieces that are joined before they are sent, bytes.
 const JOINED_BYTES_MAX: usize = 2_048;

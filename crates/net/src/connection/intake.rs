@@ -34,6 +34,8 @@ pub(super) struct Intake {
     streams: BTreeMap<u32, Stream>,
     /// The streams that need a wide window. The oldest gets it first.
     waiting: BTreeSet<u32>,
+    /// How many streams have ended while they waited. The next oldest are about to, so for each the newest goes first.
+    expired: usize,
     /// The streams that need one and are being answered. Their handlers take one message at a time, so they do not wait.
     conversing: Vec<u32>,
     /// The stream that was let in without room, until it is answered.
@@ -51,7 +53,7 @@ struct Stream {
 impl Intake {
     pub(super) fn new(connection: Opened) -> Self {
         let (streams, waiting, conversing) = Default::default();
-        Self { connection, is_announced: false, streams, waiting, conversing, lone: None }
+        Self { connection, is_announced: false, streams, waiting, expired: 0, conversing, lone: None }
     }
 
     /// Takes the first bytes that the library writes. Returns their SETTINGS frame with the narrow window in it.
@@ -113,6 +115,7 @@ impl Intake {
     }
 
     fn close(&mut self, stream: u32) {
+        self.expired += usize::from(self.waiting.contains(&stream));
         self.forget(stream);
         self.lone.take_if(|(lone, _)| *lone == stream);
     }
@@ -126,7 +129,7 @@ impl Intake {
         };
         self.conversing.drain(..).for_each(&mut widen);
 
-        while let Some(&next) = self.waiting.first() {
+        while let Some(&next) = if self.expired > 0 { self.waiting.last() } else { self.waiting.first() } {
             let invited = self.connection.invite(STREAM_WINDOW_BYTES as usize);
             if invited.is_none() {
                 if self.lone.as_mut().is_some_and(|(_, wait)| wait.as_mut().poll(cx).is_pending()) {
@@ -137,8 +140,10 @@ impl Intake {
 
             self.waiting.remove(&next);
             self.streams.get_mut(&next).expect("a waiting stream is known")._invited = invited;
+            self.expired = self.expired.saturating_sub(1);
             widen(next);
         }
+        self.expired = 0;
     }
 }
 
@@ -160,7 +165,7 @@ mod tests {
         let held = connection.hold_request(200 << 20);
         let mut intake = Intake::new(connection);
         let frame = |kind, flags, stream| Head { length: 16_384, kind, flags, stream };
-        for stream in [1, 3, 5, 7, 9, 11].repeat(3) {
+        for stream in [1, 3, 5, 7, 9, 11, 13, 15].repeat(3) {
             intake.received(frame(DATA, 0, stream), || true);
         }
         assert_eq!(widened(&mut intake), [1]);
@@ -174,7 +179,8 @@ mod tests {
         tokio::time::advance(2 * LONE_WAIT_MAX).await;
         assert_eq!(widened(&mut intake), [5], "a request that hangs stops no other");
 
+        intake.received(frame(RST_STREAM, 0, 7), || true);
         drop(held);
-        assert_eq!(widened(&mut intake), [7, 11]);
+        assert_eq!(widened(&mut intake), [15, 11, 13], "the oldest has expired");
     }
 }

@@ -18,7 +18,7 @@ async fn the_connection_that_leaves_the_most_waiting_is_closed() {
     let loads = Loads::with_budget(110_000);
     let connections = [(); 3].map(|()| loads.open(None));
     let answer = |number: usize, bytes: usize| {
-        let call = call(&connections[number]).expect("room");
+        let call = connections[number].connection().uncounted();
         call.answer(Full::new(Bytes::from(vec![7; bytes])), None)
     };
     let waiting = [answer(0, 30_000), answer(1, 20_000), answer(1, 20_000), answer(2, 25_000)];
@@ -30,7 +30,7 @@ async fn the_connection_that_leaves_the_most_waiting_is_closed() {
     let last = answer(2, 5_000);
     assert!(!is_cut(&connections[0]), "the one that is closed makes room");
     drop((waiting, small, further, last));
-    assert_eq!((loads.taken(Resource::Buffers), loads.taken(Resource::Calls)), (0, 0));
+    assert_eq!(loads.taken(Resource::Buffers), 0);
     drop(connections);
     assert!(loads.connections.lock().open.is_empty());
 }
@@ -200,4 +200,13 @@ fn watchers_leave_their_connection_room_to_call() {
     let mut watchers = open.connection().nothing(Resource::Watchers);
     while watchers.grow_by(1 << 20) {}
     assert!(open.connection().hold_request(64 << 20).is_some());
+}
+
+#[test]
+fn requests_that_wait_for_a_limit_keep_no_others_out() {
+    let connection = Loads::new().unattributed();
+    let (_held, aside) = (connection.hold_request(300 << 20), connection.set_aside(300 << 20));
+    assert!(connection.invite(1 << 20).is_some());
+    drop(aside);
+    assert!(connection.invite(1 << 20).is_none());
 }

@@ -46,6 +46,8 @@ pub(super) struct Notes {
     delay_microseconds: AtomicU64,
     /// The store's revision after the call's last write. For a write of the v2 API, this is the v2 index instead.
     pub(super) revision: AtomicI64,
+    /// The size of the request's only message.
+    pub(super) received: AtomicU64,
     /// The bytes of a streamed reply that were sent so far.
     pub(super) streamed: AtomicU64,
     /// The id of the lease that the call has granted, or 0 if it has granted none.

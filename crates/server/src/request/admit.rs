@@ -10,6 +10,7 @@ use crate::activity::Client;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use quorate_net::beat;
+use quorate_net::connection::ANSWER_WAIT;
 use quorate_net::grpc::failure::TOO_MANY_REQUESTS;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::quoratepb::command::Operation;
@@ -142,6 +143,8 @@ impl Authorized {
         let (gate, began) = (self.gate(), Instant::now());
         gate.metrics.counts.calls_limited.increment();
         let _noted = scopeguard::guard((), |()| self.request.note_delay(began.elapsed()));
+        let _aside = self.connection().set_aside(self.request.notes.received.load(Relaxed) as usize);
+        let unnoticed = if self.request.origin.protocol == ClientProtocol::Grpc { Duration::ZERO } else { ANSWER_WAIT };
 
         let refresh = || {
             gate.throttles.current(self.reader());
@@ -151,7 +154,7 @@ impl Authorized {
             for throttle in throttles.iter().filter(|throttle| !throttle.try_pass()) {
                 throttle.hits.fetch_add(1, Relaxed);
                 let names_deadline = self.request.latest_start.get().is_some();
-                let turn = throttle.pass(self.connection().number().into(), names_deadline, refresh);
+                let turn = throttle.pass(self.connection().number().into(), names_deadline, unnoticed, refresh);
                 self.request.in_time(turn).await.ok_or(TOO_MANY_REQUESTS)?;
             }
             Ok(())

@@ -66,6 +66,7 @@ impl Record {
     /// Counts the call's only request message in the metrics, and keeps it for the slow-request log and the audit log.
     pub(crate) fn received(&mut self, message: &Bytes) {
         self.request.measure_received(self.method, message);
+        self.request.notes.received.store(message.len() as u64, Relaxed);
         self.message = Some(message.clone());
     }
 

@@ -136,16 +136,18 @@ impl Throttle {
     ///
     /// Many clients hang up after a time that they do not name. So a call that has waited almost as long as the last one
     /// that gave up goes to the end of its line, once. If it is still there then, it was worth its turn.
-    pub(super) async fn pass(&self, line: u64, names_deadline: bool, refresh: impl Fn() -> i64) {
+    /// `unnoticed` is how long a call lasts after its client has hung up.
+    pub(super) async fn pass(&self, line: u64, names_deadline: bool, unnoticed: Duration, refresh: impl Fn() -> i64) {
         let began = Instant::now();
-        let giving_up =
-            (!names_deadline).then(|| scopeguard::guard((), |()| self.pace.lock().patience = began.elapsed()));
+        let giving_up = (!names_deadline)
+            .then(|| scopeguard::guard((), |()| self.pace.lock().patience = began.elapsed().saturating_sub(unnoticed)));
 
         let mut may_be_passed_over = !names_deadline;
         let mut turn = self.queue.enter(line, CALL_WORK).await;
         while self.is_in_force(refresh()) {
             let patience = self.pace.lock().patience;
-            if may_be_passed_over && began.elapsed().abs_diff(patience) < time_to_finish(patience) {
+            let margin = time_to_finish(patience);
+            if may_be_passed_over && (patience - margin..patience + margin + unnoticed).contains(&began.elapsed()) {
                 may_be_passed_over = false;
                 drop(turn);
                 turn = self.queue.enter(line, CALL_WORK).await;
@@ -176,18 +178,22 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn clients_that_hang_up_unannounced_still_get_the_rate() {
-        for (offered, lines) in [(1_000, 1), (1_000, u64::MAX), (125, 1)] {
+        for (offered, lines, unnoticed_ms) in [(1_000, 1, 0), (1_000, u64::MAX, 0), (125, 1, 0), (1_000, u64::MAX, 500)]
+        {
+            let (timeout, unnoticed) = (Duration::from_secs(1), Duration::from_millis(unnoticed_ms));
             let throttle = Arc::new(Throttle::new(Limit { amount: 100, ..Limit::default() }));
             let mut calls = tokio::task::JoinSet::new();
             for number in 0..20 * offered {
                 let throttle = throttle.clone();
-                calls.spawn(tokio::time::timeout(Duration::from_secs(1), async move {
-                    throttle.pass(number % lines, false, || 0).await;
+                calls.spawn(tokio::time::timeout(timeout + unnoticed, async move {
+                    let began = Instant::now();
+                    throttle.pass(number % lines, false, unnoticed, || 0).await;
                     tokio::time::sleep(Duration::from_millis(30)).await;
+                    began.elapsed()
                 }));
                 tokio::time::advance(Duration::from_millis(1_000 / offered)).await;
             }
-            let done = calls.join_all().await.into_iter().flatten().count();
+            let done = calls.join_all().await.into_iter().flatten().filter(|&took| took <= timeout).count();
             assert!((1_900..2_200).contains(&done), "{done} of {offered} a second");
         }
     }

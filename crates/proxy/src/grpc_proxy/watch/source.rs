@@ -12,6 +12,7 @@ use futures::StreamExt;
 use http::{HeaderMap, HeaderValue};
 use quorate_net::client::remote::{Conversation, WATCH_WINDOW_BYTES};
 use quorate_net::grpc::body::{Chunk, ChunkStream};
+use quorate_net::grpc::failure::INVALID_AUTH_TOKEN;
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, announced, framed};
 use quorate_net::grpc::response::CallResponse;
 use quorate_net::grpc::status::{Code, Status};
@@ -251,6 +252,14 @@ impl Source {
         };
         match next {
             Ok(Next::Large { first }) => Ok(Heard::Large { first }),
+            // The token has expired since the watch began. Only the client can get another, when it opens a new stream.
+            Ok(Next::Whole(Part { response, .. }))
+                if self.is_created
+                    && response.created
+                    && response.cancel_reason.contains(&*INVALID_AUTH_TOKEN.message) =>
+            {
+                Err(Status::new(Code::Unavailable, "the proxy needs a new token to continue a watch"))
+            }
             Ok(Next::Whole(part)) => {
                 self.pause = RETRY_PAUSE;
                 Ok(self.take(part.body, part.response))
