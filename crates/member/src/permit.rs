@@ -4,7 +4,7 @@ use quorate_net::fair::Permit;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
-/// What a write has reserved. The member drops it when the write has been applied or never will be, whether or not its
+/// The reservations of a write. The member drops it when the write has been applied or never will be, whether or not its
 /// caller still waits. The request's memory needs no part here, because its permit travels with the command's bytes.
 #[derive(Debug)]
 pub struct WritePermit {

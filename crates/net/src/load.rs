@@ -43,14 +43,14 @@ const READER_PATIENCE: Duration = Duration::from_secs(3);
 /// The connection number for work that a process does on its own.
 pub const NO_CONNECTION: u32 = 0;
 
-/// What memory is held for. All kinds draw on the same budget.
+/// The purpose of held memory. All kinds draw on the same budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource {
     /// Open HTTP/2 calls.
     Calls,
     /// Requests, from their first byte to their outcome.
     Requests,
-    /// What handlers keep in order to answer.
+    /// The data that handlers keep in order to answer.
     Answers,
     /// Pieces of answers that were handed to the connection. They leave as soon as the client reads.
     Buffers,

@@ -29,7 +29,7 @@ pub struct FairQueue<K, T> {
 struct Line<T> {
     /// The time up to which the line has been served.
     served: u64,
-    /// What the last item cost beyond its estimate. The next one probably does, too.
+    /// The work of the last item beyond its estimate. The next item is expected to cost as much.
     surcharge: u64,
     items: BTreeMap<Ticket, (u64, T)>,
 }

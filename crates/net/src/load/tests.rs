@@ -1,4 +1,4 @@
-//! What connections hold, and which of them is closed for the others.
+//! Tests how the budget counts memory, and which connection it closes.
 
 use super::*;
 use bytes::Bytes;

@@ -35,7 +35,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// The memory of a watch at the cluster, with its tasks and its stream, beside its terms.
 const SOURCE_BYTES: usize = 6 << 10;
-/// What is read of a watch while its client is behind.
+/// The most bytes that the proxy reads ahead of a slow client.
 const AHEAD_BYTES_MAX: usize = 64 << 10;
 /// A response is held whole up to this size for each watcher that gets it.
 const WHOLE_BYTES_EACH: usize = 256 << 10;
