@@ -85,6 +85,8 @@ func TestRollingUpgradeFromTheLastRelease(t *testing.T) {
 	if text, err := f.control(first, "backup", "start", place); err != nil {
 		t.Fatalf("%v: %s", err, text)
 	}
+	// If the uploader ended before its first copy, the backup would begin later and say so.
+	f.awaitUpload(first)
 	f.traffic = startTraffic(t, 1, f.Members, f.net.host(firstClient), f.net.host(firstClient+1))
 
 	for step, binary := range []string{present, old, present, present, present} {
@@ -100,12 +102,7 @@ func TestRollingUpgradeFromTheLastRelease(t *testing.T) {
 	}
 	f.Equal()
 
-	Eventually(t, 2*ReadyLimit, "the upload", func() error {
-		if text, err := f.control(first, "backup", "status"); err != nil || !strings.Contains(text, "Everything is uploaded") {
-			return Wanted("%v: %s", err, text)
-		}
-		return nil
-	})
+	f.awaitUpload(first)
 	verify := exec.Command(Programs(t).Control, "backup", "verify", place)
 	verify.Args[0] = "quorate"
 	if text, err := verify.CombinedOutput(); err != nil || !strings.Contains(string(text), "The backup is whole") {
@@ -160,6 +157,16 @@ func (f *field) endsV2Key(s *Server) {
 	Eventually(f.t, ReadyLimit, "the end of a v2 key", func() error {
 		if !strings.Contains(f.page(s, "/v2/keys/ends"), "Key not found") {
 			return Wanted("it is still there")
+		}
+		return nil
+	})
+}
+
+func (f *field) awaitUpload(s *Server) {
+	f.t.Helper()
+	Eventually(f.t, 2*ReadyLimit, "the upload", func() error {
+		if text, err := f.control(s, "backup", "status"); err != nil || !strings.Contains(text, "Everything is uploaded") {
+			return Wanted("%v: %s", err, text)
 		}
 		return nil
 	})
