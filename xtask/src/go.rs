@@ -14,9 +14,10 @@ use crate::{last_release, run};
 const GO_MINOR_MIN: u32 = 26;
 
 /// The suites, in the order they start: the longest first, so that the lanes end together.
-pub(crate) const SUITES: [&str; 18] = [
+pub(crate) const SUITES: [&str; 19] = [
     "cluster",
     "v2",
+    "floods",
     "conformance",
     "etcdctl",
     "random",

@@ -135,8 +135,8 @@ fn clients(languages: Vec<&str>) -> Result<Vec<Suite>> {
     build_protoc()?;
     let published = ["--quiet", "--package", "quorate-client-tests"];
     let recipes = ["--quiet", "--locked", "--no-fail-fast"];
-    required(rust_client("test").args(published).arg("--no-run"))?;
-    required(recipes_of_rust("test").args(recipes).arg("--no-run"))?;
+    required(&mut at_low_priority(rust_client("test").args(published).arg("--no-run")))?;
+    required(&mut at_low_priority(recipes_of_rust("test").args(recipes).arg("--no-run")))?;
     let mut tested = recipes_of_rust("test");
     tested.env("RUST_TEST_THREADS", RECIPES_AT_A_TIME);
     let suite = |name: &str, mut command: Command, arguments: &[&str]| {

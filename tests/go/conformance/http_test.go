@@ -151,14 +151,7 @@ func samples(t *testing.T, s *Side) map[string]string {
 	if code != http.StatusOK {
 		t.Errorf("/metrics gives %d", code)
 	}
-	found := map[string]string{}
-	for scanner := bufio.NewScanner(strings.NewReader(text)); scanner.Scan(); {
-		line := scanner.Text()
-		if cut := strings.LastIndexByte(line, ' '); cut > 0 && !strings.HasPrefix(line, "#") {
-			found[line[:cut]] = line[cut+1:]
-		}
-	}
-	return found
+	return Samples(text)
 }
 
 func TestMetrics(t *testing.T) {

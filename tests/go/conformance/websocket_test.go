@@ -194,7 +194,7 @@ func postTLS(t *testing.T, s *Side, path, body string) string {
 // Pages of origins that are not listed get none. What etcd leaves unanswered until the client goes is answered at once, a
 // message beyond the bound ends the connection and says why, and a server that stops ends all of them.
 func TestWebSocketsBeyondEtcds(t *testing.T) {
-	s := bounded(t, "--cors=http://good.example:80")
+	s := OursAlone(t, "--cors=http://good.example:80")
 	for origin, wanted := range map[string]string{"http://good.example:80": "HTTP/1.1 101 ", "http://evil.example:80": "HTTP/1.1 403 "} {
 		connection, err := net.Dial("tcp", s.Server.Endpoint())
 		Must(t, err)

@@ -44,3 +44,11 @@ func OnBoth(t *testing.T, test func(t *testing.T, binary string)) {
 func IsQuorate(t testing.TB, binary string) bool {
 	return binary == Programs(t).Server && OursIsQuorate(t)
 }
+
+// OursAlone starts our server for a test that etcd would fail, or skips the test.
+func OursAlone(t testing.TB, flags ...string) *Side {
+	if !OursIsQuorate(t) {
+		t.Skip("etcd has other bounds")
+	}
+	return NewSide(Single(t, Programs(t).Server, flags...))
+}

@@ -1,4 +1,4 @@
-package conformance
+package floods
 
 import (
 	"context"
@@ -50,7 +50,7 @@ func TestWatchesBesideLargeReads(t *testing.T) {
 				defer conn.Close()
 				readers.Go(func() {
 					for ctx.Err() == nil {
-						if _, err := pb.NewKVClient(conn).Range(ctx, span("load/", "load0")); err == nil {
+						if _, err := pb.NewKVClient(conn).Range(ctx, &pb.RangeRequest{Key: bytesOf("load/"), RangeEnd: bytesOf("load0")}); err == nil {
 							fetched.Add(1)
 						}
 					}

@@ -1,4 +1,4 @@
-package conformance
+package floods
 
 import (
 	"bufio"
@@ -89,7 +89,7 @@ func holding(t *testing.T, s *Side, calls int, path string, pieces ...[]byte) ne
 	encoder := hpack.NewEncoder(&block)
 	for number := range calls {
 		block.Reset()
-		for _, field := range (call{path: path}).fields() {
+		for _, field := range callHead(path) {
 			Must(t, encoder.WriteField(field))
 		}
 		Must(t, framer.WriteHeaders(http2.HeadersFrameParam{StreamID: uint32(2*number + 1), BlockFragment: block.Bytes(), EndHeaders: true}))
@@ -118,7 +118,7 @@ func holding(t *testing.T, s *Side, calls int, path string, pieces ...[]byte) ne
 func TestWhatIsAnnouncedTakesNoRoom(t *testing.T) {
 	s := NewSide(Single(t, Programs(t).Server))
 	for _, announced := range []int{2_000_000, 100_000, 10_000, 1_000} {
-		holding(t, s, 300, "/etcdserverpb.KV/Put", message(0, "\x0a\x01k", announced), bytesOf("\x12"), bytesOf("\x80"))
+		holding(t, s, 300, "/etcdserverpb.KV/Put", announcing(announced, "\x0a\x01k"), bytesOf("\x12"), bytesOf("\x80"))
 	}
 	stop := neighbour(t, s, "1,200 requests of which the rest does not come", 20_000)
 	for range 200 {
@@ -208,10 +208,10 @@ func TestCommandsOfOneConnectionLeaveRoomForOthers(t *testing.T) {
 func TestPagesThatNobodyTakes(t *testing.T) {
 	// The bound for untaken answers, and what a member takes without them.
 	const clients, memoryMax = 130, 1_500 << 20
-	s := bounded(t)
+	s := OursAlone(t)
 	form := url.Values{"value": {strings.Repeat("v", 1_000_000)}}.Encode()
 	for number := range 10 {
-		code, _, text := ask(t, s, "PUT", fmt.Sprint("/v2/keys/large/", number), form, "Content-Type=application/x-www-form-urlencoded")
+		code, text := ask(t, s, "PUT", fmt.Sprint("/v2/keys/large/", number), "application/x-www-form-urlencoded", form)
 		if code != http.StatusCreated {
 			t.Fatalf("a value is refused: %d %.200s", code, text)
 		}
@@ -295,21 +295,21 @@ func TestWrongLogInsPushNobodyBack(t *testing.T) {
 
 // The same for the v2 API, which is told the password with each request.
 func TestWrongPasswordsOfV2PushNobodyBack(t *testing.T) {
-	s := bounded(t)
+	s := OursAlone(t)
 	for _, name := range []string{"root", "bob"} {
-		code, _, text := ask(t, s, "PUT", "/v2/auth/users/"+name, fmt.Sprintf(`{"user":%q,"password":"right"}`, name), "Content-Type=application/json")
+		code, text := ask(t, s, "PUT", "/v2/auth/users/"+name, "application/json", fmt.Sprintf(`{"user":%q,"password":"right"}`, name))
 		if code != http.StatusCreated {
 			t.Fatalf("%s: %d %s", name, code, text)
 		}
 	}
-	if code, _, text := ask(t, s, "PUT", "/v2/auth/enable", ""); code != http.StatusOK {
+	if code, text := ask(t, s, "PUT", "/v2/auth/enable", "", ""); code != http.StatusOK {
 		t.Fatalf("auth stays off: %d %s", code, text)
 	}
 	get := func(ctx context.Context, name, password string) int {
 		request, err := http.NewRequestWithContext(ctx, "GET", s.Server.ClientURL+"/v2/keys/", nil)
 		Must(t, err)
 		request.SetBasicAuth(name, password)
-		reply, err := followingNothing.Do(request)
+		reply, err := http.DefaultClient.Do(request)
 		if err != nil {
 			return 0
 		}

@@ -1,4 +1,4 @@
-package conformance
+package floods
 
 import (
 	"bufio"
@@ -27,17 +27,9 @@ import (
 
 // The bounds of docs/limits.md that etcd does not have: who goes beyond is refused at once, and all others are served.
 
-// bounded is our server, or a skipped test.
-func bounded(t *testing.T, flags ...string) *Side {
-	if !OursIsQuorate(t) {
-		t.Skip("etcd has other bounds")
-	}
-	return NewSide(Single(t, Programs(t).Server, flags...))
-}
-
 // Dozens of backups that nobody reads on share a bound of memory: the one beyond it is refused, and let in when another ends.
 func TestBackupsAreBounded(t *testing.T) {
-	s := bounded(t)
+	s := OursAlone(t)
 	for number := range 8 {
 		ctx, cancel := s.Context()
 		Must(t, only(s.KV.Put(ctx, &pb.PutRequest{Key: bytesOf(fmt.Sprint("k", number)), Value: make([]byte, 1_000_000)})))
@@ -81,7 +73,7 @@ func TestBackupsAreBounded(t *testing.T) {
 
 // Metadata that is too large is refused, and the connection goes on.
 func TestHeadsAreBounded(t *testing.T) {
-	s := bounded(t)
+	s := OursAlone(t)
 	ctx, cancel := s.Context()
 	defer cancel()
 	err := only(s.KV.Range(metadata.AppendToOutgoingContext(ctx, "long", strings.Repeat("x", 70<<10)), get("a")))
@@ -93,7 +85,7 @@ func TestHeadsAreBounded(t *testing.T) {
 
 // The watcher beyond the bound is refused by a canceled answer; those before it go on.
 func TestWatchersOfAStreamAreBounded(t *testing.T) {
-	s := bounded(t)
+	s := OursAlone(t)
 	const bound = 200_000
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 	defer cancel()
@@ -173,14 +165,14 @@ func crowd(t *testing.T, address string, bound int, other string) {
 // A crowd at the address for metrics waits there, and keeps nobody from the clients' address.
 func TestConnectionsForMetricsAreBounded(t *testing.T) {
 	address := Address(t)
-	s := bounded(t, "--listen-metrics-urls=http://"+address)
+	s := OursAlone(t, "--listen-metrics-urls=http://"+address)
 	crowd(t, address, 256, s.Server.Endpoint())
 }
 
 // The same the other way round, with as many clients as the operator allows.
 func TestConnectionsOfClientsAreBounded(t *testing.T) {
 	address := Address(t)
-	s := bounded(t, "--listen-metrics-urls=http://"+address, "--quorate-max-connections=100")
+	s := OursAlone(t, "--listen-metrics-urls=http://"+address, "--quorate-max-connections=100")
 	crowd(t, s.Server.Endpoint(), 100, address)
 }
 
@@ -229,7 +221,7 @@ func TestReadsThatWaitAreBounded(t *testing.T) {
 	for _, follower := range followers {
 		follower.Pause()
 	}
-	waiting := asking(t, leader, share+beyond, "/etcdserverpb.KV/Range", message(0, "\x0a\x01k"))
+	waiting := asking(t, leader, share+beyond, "/etcdserverpb.KV/Range", message("\x0a\x01k"))
 	defer waiting.Close()
 	const begun = `grpc_server_started_total{grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_type="unary"}`
 	Eventually(t, 2*ReadyLimit, "reads that wait", func() error {
@@ -272,7 +264,7 @@ func TestMessagesForAPeerAreBounded(t *testing.T) {
 	Must(t, err)
 	s := NewSide(leader)
 	dropped := func() int {
-		_, _, page := ask(t, s, "GET", "/metrics", "")
+		_, page := ask(t, s, "GET", "/metrics", "", "")
 		_, line, _ := strings.Cut(page, fmt.Sprintf("\netcd_network_peer_sent_failures_total{To=\"%x\"} ", status.Header.MemberId))
 		count := 0
 		fmt.Sscan(line, &count)

@@ -1,4 +1,4 @@
-package conformance
+package floods
 
 import (
 	"bytes"
@@ -100,7 +100,7 @@ func asking(t *testing.T, s *Server, calls int, path string, body []byte) net.Co
 	encoder := hpack.NewEncoder(&block)
 	for number := range calls {
 		block.Reset()
-		for _, field := range (call{path: path}).fields() {
+		for _, field := range callHead(path) {
 			Must(t, encoder.WriteField(field))
 		}
 		stream := uint32(2*number + 1)
@@ -114,14 +114,14 @@ func asking(t *testing.T, s *Server, calls int, path string, body []byte) net.Co
 
 // More answers are asked for and not taken than may wait: the connection is closed that leaves the most waiting.
 func TestAnswersThatNobodyTakes(t *testing.T) {
-	s := bounded(t)
+	s := OursAlone(t)
 	for number := range 6 {
 		ctx, cancel := s.Context()
 		Must(t, only(s.KV.Put(ctx, &pb.PutRequest{Key: bytesOf(fmt.Sprint("large/", number)), Value: make([]byte, 200_000)})))
 		cancel()
 	}
 	for _, calls := range []int{400, 800} {
-		defer asking(t, s.Server, calls, "/etcdserverpb.KV/RangeStream", message(0, "\x0a\x06large/\x12\x06large0")).Close()
+		defer asking(t, s.Server, calls, "/etcdserverpb.KV/RangeStream", message("\x0a\x06large/\x12\x06large0")).Close()
 	}
 	Eventually(t, 2*ReadyLimit, "the end of a connection", func() error {
 		if closed := strings.Count(s.Server.LogText(), "its client does not take its answers"); closed == 0 {
@@ -138,7 +138,7 @@ func TestAFloodOfAnswersHoldsNobodyUp(t *testing.T) {
 	// Who waits for all answers that are ready to be made does one or two gets meanwhile; who has turns does dozens. Both
 	// take longer on a busy machine, so that the count says it, and no clock. A put waits for the disk as well.
 	const callsMin, madeBytes = 5, 500_000_000
-	s := bounded(t, "--warning-unary-request-duration=1h")
+	s := OursAlone(t, "--warning-unary-request-duration=1h")
 	ctx, cancel := context.WithTimeout(t.Context(), 8*ReadyLimit)
 	defer cancel()
 	Must(t, only(s.KV.Put(ctx, &pb.PutRequest{Key: bytesOf("large"), Value: make([]byte, 200_000)})))
@@ -159,7 +159,7 @@ func TestAFloodOfAnswersHoldsNobodyUp(t *testing.T) {
 	} {
 		var longest time.Duration
 		before, calls := made(), 0
-		connection := asking(t, s.Server, 10_000, flood.path, message(0, flood.request))
+		connection := asking(t, s.Server, 10_000, flood.path, message(flood.request))
 		Must(t, only(s.KV.Put(ctx, put("beside", "a flood"))))
 		for ; made() < before+madeBytes; calls++ {
 			began := time.Now()
@@ -177,7 +177,7 @@ func TestAFloodOfAnswersHoldsNobodyUp(t *testing.T) {
 
 // Requests that arrive half and stay so: the member lets in ever fewer of them, and the others' requests pass.
 func TestRequestsThatStayIncomplete(t *testing.T) {
-	s := bounded(t)
+	s := OursAlone(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	var wait sync.WaitGroup
 	defer wait.Wait()
@@ -185,7 +185,6 @@ func TestRequestsThatStayIncomplete(t *testing.T) {
 	half := append(binary.BigEndian.AppendUint32([]byte{0}, 2_000_000), make([]byte, 1_000_000)...)
 	for range 10 {
 		client := overHTTP2()
-		client.Timeout = 0
 		for range 60 {
 			wait.Go(func() {
 				request, err := http.NewRequestWithContext(ctx, "POST", s.Server.ClientURL+"/etcdserverpb.KV/Put", io.MultiReader(bytes.NewReader(half), until(ctx.Done())))
@@ -224,7 +223,7 @@ func (f readerFunc) Read(into []byte) (int, error) { return f(into) }
 
 // Large requests that come at once are all done.
 func TestLargeRequestsAtOnce(t *testing.T) {
-	s := bounded(t)
+	s := OursAlone(t)
 	var done, refused atomic.Int32
 	var wait sync.WaitGroup
 	for connection := range 10 {
