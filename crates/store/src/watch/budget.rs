@@ -17,13 +17,6 @@ const QUEUED_BYTES_MAX: u64 = 112 << 20;
 /// Interval between two checks for clients that have stopped reading, measured in bytes added to all queues.
 const CHECK_BYTES: u64 = 16 << 20;
 
-/// The number of events in one revision, and their total size.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct RevisionSize {
-    pub(super) events: usize,
-    pub(super) bytes: usize,
-}
-
 /// Counters for two limits that all streams share. `PROMISED_MAX` bounds how long the hub's lock is held, and
 /// `QUEUED_BYTES_MAX` bounds the memory of queued events.
 #[derive(Debug, Default)]

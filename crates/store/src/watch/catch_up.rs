@@ -14,7 +14,6 @@
 //! A waiting watcher's `Stage` holds the next revision that the watcher needs. After each call, all of the watcher's
 //! events below that revision have been queued or sent.
 
-use super::budget::RevisionSize;
 use super::event::EventRecord;
 use super::history::{self, Missing, Piece};
 use super::interests::Address;
@@ -22,6 +21,7 @@ use super::outbox::{End, Given};
 use super::range_tree::RangeTree;
 use super::recent::Recent;
 use super::registry::{BATCH, Registry, Stage, Watcher, for_each_revision};
+use super::revision_size::RevisionSize;
 use super::{Wake, WatchHub};
 use crate::kv::range::{KeyRange, RangeEnd};
 use bytes::Bytes;
@@ -177,8 +177,8 @@ impl WatchHub {
                     bytes += piece.events.iter().map(|event| event.bytes()).sum::<usize>();
                     self.with_quietly(woken, |registry| {
                         for event in &piece.events {
-                            let revision = RevisionSize { events: 1, bytes: event.bytes() };
-                            registry.give(near.address, event, revision, near.stage());
+                            let revision = RevisionSize::of(std::slice::from_ref(event));
+                            registry.give(near.address, event, &revision, near.stage());
                         }
                         registry.leave_near(near, piece.next, true);
                     });
@@ -219,7 +219,7 @@ impl WatchHub {
                     }
 
                     let mut gone = Vec::new();
-                    ranges.visit(&event.key(), &mut |address| {
+                    ranges.visit(event.key(), &mut |address| {
                         let Some(Sharer { near, given }) = together.get_mut(&address) else { return };
                         match registry.give(address, event, revision, near.stage()) {
                             Given::Taken => *given += 1,
@@ -332,7 +332,7 @@ impl Registry {
 
     /// Queues an event for a watcher, provided that the watcher is at `stage`. If a limit keeps the event out of the
     /// queue (`Given::Full`), suspends the watcher with `park`.
-    fn give(&mut self, address: Address, event: &Arc<EventRecord>, revision: RevisionSize, stage: Stage) -> Given {
+    fn give(&mut self, address: Address, event: &Arc<EventRecord>, revision: &RevisionSize<'_>, stage: Stage) -> Given {
         let Some(stream) = self.streams.get_mut(&address.stream) else { return Given::Elsewhere };
         let given = stream.give(address.watch_id, event, revision, stage, &mut self.budget);
         match given {
@@ -429,9 +429,9 @@ impl Registry {
     }
 
     /// Queues an event for all watchers on the shared scan that watch its key.
-    fn give_passing(&mut self, event: &Arc<EventRecord>, revision: RevisionSize) {
+    fn give_passing(&mut self, event: &Arc<EventRecord>, revision: &RevisionSize<'_>) {
         let mut takers = Vec::new();
-        self.lists.passing.visit(&event.key(), &mut |address| takers.push(address));
+        self.lists.passing.visit(event.key(), &mut |address| takers.push(address));
         for address in takers {
             self.give(address, event, revision, Stage::Scanning);
         }

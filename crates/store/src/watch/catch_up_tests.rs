@@ -326,3 +326,47 @@ fn large_events_are_sent_as_measured_although_a_compaction_comes_between() {
         assert!(sent.len() == 10 && sent == *events);
     }
 }
+
+/// Stores 100 keys in each of 100 folders, and returns the operation that deletes them all.
+fn fill_folders(world: &mut World) -> Operation {
+    let put = |number| Operation::Put(PutRequest { key: format!("f{number:04}").into(), ..PutRequest::default() });
+    world.apply((0..10_000).map(put).collect());
+    Operation::DeleteRange(DeleteRangeRequest { key: "f".into(), range_end: "g".into(), prev_kv: false })
+}
+
+fn narrow_stream(hub: &WatchHub) -> WatchStream {
+    hub.open_stream(StreamLimits { queue_bytes_max: 1 << 10, watchers_max: 1_000 }, Arc::new(|| ()))
+}
+
+#[test]
+fn watchers_of_the_parts_of_a_large_deletion_do_not_fall_behind() {
+    let mut world = World::new(&mut SeededRandom::new(1));
+    let (deletion, hub) = (fill_folders(&mut world), world.store.reader().watch_hub().clone());
+    let (of_parts, of_all) = (narrow_stream(&hub), narrow_stream(&hub));
+    for folder in 0..100 {
+        of_parts.create(watching(KeyRange::of_prefix(format!("f{folder:02}").as_bytes()), 0)).unwrap();
+        of_all.create(watching(KeyRange::of_prefix(b"f"), 0)).unwrap();
+    }
+    world.apply(vec![deletion]);
+
+    let count = |delivery| if let Delivery::Events { events, .. } = delivery { events.len() } else { 0 };
+    assert_eq!(Vec::from_iter(of_parts.next(usize::MAX).into_iter().map(count)), [100; 100]);
+    assert!(of_all.next(usize::MAX).len() < 20, "copies of a revision stay bounded");
+}
+
+#[test]
+fn watchers_that_resume_one_after_the_other_share_a_large_deletion() {
+    let mut world = World::new(&mut SeededRandom::new(1));
+    let (deletion, hub) = (fill_folders(&mut world), world.store.reader().watch_hub().clone());
+    world.apply(vec![deletion]);
+    let resume = |puts_before: i64| {
+        let stream = narrow_stream(&hub);
+        stream.create(watching(KeyRange::of_prefix(b"f"), world.revision + 10_001 - puts_before)).unwrap();
+        stream.next_with_large(usize::MAX).0.remove(0)
+    };
+
+    let alone = resume(0).holding().bytes();
+    let unread = Vec::from_iter((0..10).map(resume));
+    let together: usize = unread.iter().map(|large| large.holding().bytes()).sum();
+    assert!(together < 2 * alone, "{together} bytes, and {alone} for one watcher");
+}

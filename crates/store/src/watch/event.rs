@@ -59,8 +59,19 @@ impl EventRecord {
     }
 
     /// Returns the key that changed.
-    pub(crate) fn key(&self) -> Bytes {
-        self.key_value.slice_ref(encode::key_of(&self.key_value))
+    pub(crate) fn key(&self) -> &[u8] {
+        encode::key_of(&self.key_value)
+    }
+
+    /// Works like [`Self::key`], for maps whose keys are `Bytes`.
+    pub(super) fn shared_key(&self) -> Bytes {
+        self.key_value.slice_ref(self.key())
+    }
+
+    /// Returns whether both are records of the same change.
+    pub(super) fn is_same_change(&self, other: &Self) -> bool {
+        (self.main, self.deletion, self.unread_sub) == (other.main, other.deletion, other.unread_sub)
+            && self.key_value == other.key_value
     }
 
     /// Returns whether this change created the key.
@@ -88,7 +99,7 @@ impl EventRecord {
     /// Reads a change whose record was broken, and may have been repaired since.
     pub(super) fn read_again(&self, sub: u32, core: &Core) -> Result<Self, DiskError> {
         let revision = Revision { main: self.main, sub: sub.into() };
-        let read = Source::Shared(core).read(|state| Some(state.index.get(&self.key()).find(revision)?.1))?;
+        let read = Source::Shared(core).read(|state| Some(state.index.get(self.key()).find(revision)?.1))?;
         let key_value =
             read.ok_or_else(|| DiskError::corrupt("store", 0, "a broken record that was compacted since"))?;
         Ok(Self::new(self.main, self.deletion, key_value, self.previous_bytes))
@@ -109,7 +120,7 @@ impl EventRecord {
 
         let state = core.state.read();
         let has_previous = self.main > state.compact_revision && !self.is_creation();
-        let version = visible(state.index.get(&self.key()), self.main - 1).filter(|_| has_previous);
+        let version = visible(state.index.get(self.key()), self.main - 1).filter(|_| has_previous);
         *pinned = version.map(|version| (Arc::downgrade(&state.view), version.location));
         version.map(|_| state.view.clone())
     }
@@ -137,7 +148,7 @@ impl EventRecord {
         // creation needs its own check, because a transaction may delete a key and then put it again. That put creates
         // the key, but the lookup at `main - 1` below would still find the old value.
         let has_previous = previous && !self.is_creation();
-        let before = if has_previous { Source::Shared(core).key_value_at(&self.key(), self.main - 1)? } else { None };
+        let before = if has_previous { Source::Shared(core).key_value_at(self.key(), self.main - 1)? } else { None };
         Ok(encode::event(&self.key_value, self.deletion.then_some(self.main), before.as_deref()))
     }
 }

@@ -6,6 +6,7 @@
 
 use super::WatchHub;
 use super::event::EventRecord;
+use super::history::RECORDS_MAX;
 use super::interests::Address;
 use crate::error::{DiskError, Error};
 use crate::kv::encode::{field_length, put_varint};
@@ -15,6 +16,7 @@ use crate::storage::revlog::SegmentSet;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Acquire;
 use std::sync::{Arc, Weak};
 
 /// Tag of `WatchResponse.events`.
@@ -25,6 +27,8 @@ const LOOKUP_WORK: u64 = 1 << 10;
 const WHOLE_BYTES_MAX: usize = 32 << 10;
 const CACHE_BYTES_MAX: usize = 32 << 20;
 
+type Records = Vec<Arc<EventRecord>>;
+
 /// One watcher's events of whole revisions.
 pub struct LargeEvents {
     /// The watcher.
@@ -33,7 +37,7 @@ pub struct LargeEvents {
     pub revision: i64,
     stream: u64,
     with_previous: bool,
-    events: Arc<Vec<Arc<EventRecord>>>,
+    events: Arc<Records>,
     /// How many events are measured, and the length of those among them that are not sent.
     measured: usize,
     unsent_bytes: usize,
@@ -59,7 +63,7 @@ pub struct Portion {
 
 /// Tells what a [`LargeEvents`] holds, without keeping any of it.
 pub struct Holding {
-    events: Weak<Vec<Arc<EventRecord>>>,
+    events: Weak<Records>,
     /// The files that it keeps open.
     pub files: KeptFiles,
 }
@@ -80,13 +84,15 @@ impl LargeEvents {
         Address { stream, watch_id }: Address,
         revision: i64,
         with_previous: bool,
-        events: Vec<Arc<EventRecord>>,
+        events: Records,
     ) -> Self {
         let mut shared = hub.shared.event_cache.lock();
         let cache = shared.upgrade().unwrap_or_default();
         *shared = Arc::downgrade(&cache);
+        drop(shared);
 
-        let (events, views, hub) = (Arc::new(events), Vec::new(), hub.clone());
+        let events = share_records(&cache, hub.core.installs.load(Acquire), events);
+        let (views, hub) = (Vec::new(), hub.clone());
         Self {
             watch_id,
             revision,
@@ -127,10 +133,11 @@ impl LargeEvents {
 
     fn measure_next(&mut self) -> Result<u64, DiskError> {
         let core = &self.hub.core;
-        let event = &mut Arc::make_mut(&mut self.events)[self.measured];
-        if let Some(sub) = event.unread_sub {
+        if let Some(sub) = self.events[self.measured].unread_sub {
+            let event = &mut Arc::make_mut(&mut self.events)[self.measured];
             *event = Arc::new(event.read_again(sub, core)?);
         }
+        let event = &self.events[self.measured];
         let view = self.with_previous.then(|| event.pin_previous(core)).flatten();
         self.views.extend(view.filter(|view| !self.views.iter().any(|known| Arc::ptr_eq(known, view))));
 
@@ -204,11 +211,38 @@ impl LargeEvents {
     }
 }
 
+/// Each read of history makes records of its own. So a long batch takes those of another one that ends alike and is still
+/// being sent: a large revision is always the last of its batch.
+fn share_records(cache: &Mutex<EventCache>, installs: u64, mut events: Records) -> Arc<Records> {
+    if events.len() <= RECORDS_MAX {
+        return Arc::new(events);
+    }
+
+    let ends_alike = |other: &Arc<Records>| other[other.len() - 1].is_same_change(&events[events.len() - 1]);
+    let other = {
+        let batches = &mut cache.lock().long_batches;
+        batches.retain(|(read_at, batch)| *read_at == installs && batch.strong_count() > 0);
+        batches.iter().filter_map(|(_, batch)| batch.upgrade()).find(ends_alike)
+    };
+    for (own, shared) in events.iter_mut().rev().zip(other.unwrap_or_default().iter().rev()) {
+        if Arc::ptr_eq(own, shared) || !own.is_same_change(shared) {
+            break;
+        }
+        *own = shared.clone();
+    }
+
+    let events = Arc::new(events);
+    cache.lock().long_batches.push((installs, Arc::downgrade(&events)));
+    events
+}
+
 /// The large events that were encoded last, the oldest first. The two forms of an event differ in their length.
 #[derive(Default)]
 pub(super) struct EventCache {
     events: VecDeque<(Weak<EventRecord>, Bytes)>,
     bytes: usize,
+    /// The long batches that are being sent, each with the number of snapshots that the store had installed.
+    long_batches: Vec<(u64, Weak<Records>)>,
 }
 
 impl EventCache {

@@ -25,6 +25,7 @@ mod outbox;
 mod range_tree;
 mod recent;
 mod registry;
+mod revision_size;
 mod steps;
 mod stream;
 #[cfg(test)]

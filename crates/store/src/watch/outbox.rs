@@ -4,12 +4,12 @@
 //! together. When a watcher is cancelled or must read its events again, its queued items are discarded and never sent.
 //! Discarding is lazy: each item carries its watcher's generation, and items of an outdated generation are skipped.
 
-use super::budget::{Budget, RevisionSize};
+use super::budget::Budget;
 use super::event::EventRecord;
 use super::registry::{Stage, Watcher};
+use super::revision_size::RevisionSize;
 use super::steps::step;
 use super::{StreamLimits, Wake};
-use crate::kv::range::RangeEnd;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -22,8 +22,8 @@ pub(super) const HISTORY_BYTES_MAX: usize = 128 << 10;
 /// Limit on the bytes that one revision may add to a stream's queue, summed over the stream's watchers. A watcher gets
 /// all of a revision or none of it, so a revision can overfill the queue. This constant bounds the excess.
 ///
-/// The limit does not apply to the first watcher that gets the revision. Otherwise a revision that is larger than the
-/// limit could never be delivered.
+/// The limit does not apply until the watchers together have as much as the whole revision. Otherwise a larger revision
+/// could never be delivered, or would be read again for each watcher of a part of it.
 const REVISION_BYTES_MAX: usize = 16 << 20;
 
 /// When a stream's queue becomes empty, its allocation shrinks to at most this many items.
@@ -76,8 +76,7 @@ pub(super) enum Given {
 #[derive(Default)]
 struct CurrentRevision {
     main: i64,
-    /// Upper bound of the bytes that the revision adds to the queue: the size of all its events, times the number of
-    /// this stream's watchers that get it.
+    /// Upper bound of the bytes that the revision adds to the queue, summed over this stream's watchers.
     promised_bytes: usize,
 }
 
@@ -232,7 +231,7 @@ impl Stream {
         &mut self,
         watch_id: i64,
         event: &Arc<EventRecord>,
-        revision: RevisionSize,
+        revision: &RevisionSize<'_>,
         stage: Stage,
         budget: &mut Budget,
     ) -> Given {
@@ -240,15 +239,12 @@ impl Stream {
         let Some(watcher) = found else { return Given::Elsewhere };
 
         // Count events against `budget`, which limits how long the hub holds its lock. Count a whole revision at once,
-        // at the watcher's first event in it:
-        //
-        // - A watcher of a single key costs one event.
-        // - A watcher of a range costs all events of the revision.
+        // at the watcher's first event in it.
         //
         // Do this before applying the watcher's filters, because an event that is filtered out also takes time.
         if watcher.visiting != event.main {
-            let is_single = matches!(watcher.spec.range.end, RangeEnd::Single);
-            if !budget.promise(if is_single { 1 } else { revision.events }) {
+            let (events, _) = revision.within(&watcher.spec.range);
+            if !budget.promise(events) {
                 return Given::Full;
             }
             watcher.visiting = event.main;
@@ -266,12 +262,17 @@ impl Stream {
             if self.revision.main != event.main || self.queue.is_empty() {
                 self.revision = CurrentRevision { main: event.main, promised_bytes: 0 };
             }
-            let promised = self.revision.promised_bytes + revision.bytes;
+            let (_, bytes) = revision.within(&watcher.spec.range);
+            let promised = self.revision.promised_bytes + bytes;
             let is_full = match from_history {
                 true => self.history_bytes >= HISTORY_BYTES_MAX,
                 false => self.live_bytes >= self.limits.queue_bytes_max,
             };
-            if is_full || (self.revision.promised_bytes > 0 && promised > REVISION_BYTES_MAX) {
+            let is_refused = match self.revision.promised_bytes {
+                0 => is_full,
+                _ => promised > revision.bytes && (is_full || promised > REVISION_BYTES_MAX),
+            };
+            if is_refused {
                 return Given::Full;
             }
             self.revision.promised_bytes = promised;

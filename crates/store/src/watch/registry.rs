@@ -8,13 +8,14 @@
 //! - The cost of publishing is proportional to the events that watchers get.
 //! - History is read outside the lock, in [`super::catch_up`].
 
-use super::budget::{Budget, RevisionSize};
+use super::budget::Budget;
 use super::catch_up::SharedScan;
 use super::event::EventRecord;
 use super::interests::Address;
 use super::lists::Lists;
 pub(super) use super::lists::Stage;
 use super::outbox::{End, Given, Item, Stream};
+use super::revision_size::RevisionSize;
 use super::{StreamLimits, Wake, WatchRefused, WatchSpec};
 use crate::kv::range::RangeEnd;
 use std::collections::BTreeMap;
@@ -98,10 +99,13 @@ pub(super) struct Registry {
 }
 
 /// Calls `each` with every event and the size of the event's revision.
-pub(super) fn for_each_revision(events: &[Arc<EventRecord>], mut each: impl FnMut(&Arc<EventRecord>, RevisionSize)) {
+pub(super) fn for_each_revision(
+    events: &[Arc<EventRecord>],
+    mut each: impl FnMut(&Arc<EventRecord>, &RevisionSize<'_>),
+) {
     for revision in events.chunk_by(|left, right| left.main == right.main) {
-        let size = RevisionSize { events: revision.len(), bytes: revision.iter().map(|event| event.bytes()).sum() };
-        revision.iter().for_each(|event| each(event, size));
+        let size = RevisionSize::of(revision);
+        revision.iter().for_each(|event| each(event, &size));
     }
 }
 
@@ -348,11 +352,11 @@ impl Registry {
 
     /// Queues one event for the synced watchers of its key. Returns how many watchers it visited needlessly. Those
     /// watchers have fallen behind or belong to a closed stream, but are still in `Lists::synced`.
-    fn publish_one(&mut self, event: &Arc<EventRecord>, revision: RevisionSize) -> usize {
+    fn publish_one(&mut self, event: &Arc<EventRecord>, revision: &RevisionSize<'_>) -> usize {
         let Self { streams, lists, fallen, woken, budget, .. } = self;
         let fallen_before = fallen.len();
         let mut wasted = 0;
-        lists.synced.visit(&event.key(), &mut |address| {
+        lists.synced.visit(&event.shared_key(), &mut |address| {
             // The stream may be closed: its watchers stay in `lists.synced` until `Registry::sweep` removes them.
             let Some(stream) = streams.get_mut(&address.stream) else { return wasted += 1 };
             match stream.give(address.watch_id, event, revision, Stage::Synced, budget) {
