@@ -202,6 +202,9 @@ func TestCommandsOfOneConnectionLeaveRoomForOthers(t *testing.T) {
 			t.Error("too few were done")
 		}
 	}
+	if waited := samples(t, s)["quorate_flood_writes_total"]; OursIsQuorate(t) && (waited == "" || waited == "0") {
+		t.Errorf("%q writes are counted as having waited", waited)
+	}
 }
 
 // Pages over HTTP/1 that nobody takes wait within the same bound as all other answers.

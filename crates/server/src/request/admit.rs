@@ -153,8 +153,8 @@ impl Authorized {
         let passing = async {
             for throttle in throttles.iter().filter(|throttle| !throttle.try_pass()) {
                 throttle.hits.fetch_add(1, Relaxed);
-                let names_deadline = self.request.latest_start.get().is_some();
-                let turn = throttle.pass(self.connection().number().into(), names_deadline, unnoticed, refresh);
+                let time_left = self.request.latest_start.get().map(|&latest| latest - Instant::now());
+                let turn = throttle.pass(self.connection().number().into(), time_left, unnoticed, refresh);
                 self.request.in_time(turn).await.ok_or(TOO_MANY_REQUESTS)?;
             }
             Ok(())

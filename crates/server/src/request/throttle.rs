@@ -24,6 +24,10 @@ use tokio::time::Instant;
 const BURST: Duration = Duration::from_millis(100);
 /// Maximum time that the first waiting call sleeps before it checks whether its rate limit was changed or removed.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
+/// The line of the calls that [overtake](Pace::lets_overtake). No connection has this number.
+const OVERTAKING: u64 = u64::MAX;
+/// So many calls may overtake for each one that has waited for its turn.
+const OVERTAKERS_MAX: u32 = 4;
 
 /// This member's `Throttle` for each rate limit and each block that the operator has set.
 #[derive(Default)]
@@ -60,6 +64,9 @@ struct Pace {
     next: Instant,
     /// How long the call had waited that gave up last.
     patience: Duration,
+    /// About the longest wait of the calls that passed last, and how many may still overtake.
+    usual_wait: Duration,
+    overtakers: u32,
 }
 
 impl Throttles {
@@ -100,14 +107,8 @@ impl Throttles {
 impl Throttle {
     fn new(limit: Limit) -> Self {
         let ip = str::from_utf8(&limit.name).ok().and_then(|name| name.parse().ok());
-        let pace = Pace {
-            rate: limit.amount,
-            until_unix_s: limit.until_unix_s,
-            is_removed: false,
-            next: Instant::now(),
-            patience: Duration::ZERO,
-        };
-        Self { limit, ip, pace: Mutex::new(pace), queue: Window::new(CALL_WORK), hits: AtomicU64::new(0) }
+        let pace = Pace::new(limit.amount, limit.until_unix_s, Instant::now());
+        Self { limit, ip, pace: Mutex::new(pace), queue: Window::new(1), hits: AtomicU64::new(0) }
     }
 
     /// Returns whether the limit names this user or this address.
@@ -137,13 +138,21 @@ impl Throttle {
     /// Many clients hang up after a time that they do not name. So a call that has waited almost as long as the last one
     /// that gave up goes to the end of its line, once. If it is still there then, it was worth its turn.
     /// `unnoticed` is how long a call lasts after its client has hung up.
-    pub(super) async fn pass(&self, line: u64, names_deadline: bool, unnoticed: Duration, refresh: impl Fn() -> i64) {
-        let began = Instant::now();
+    pub(super) async fn pass(
+        &self,
+        line: u64,
+        time_left: Option<Duration>,
+        unnoticed: Duration,
+        refresh: impl Fn() -> i64,
+    ) {
+        let (began, names_deadline) = (Instant::now(), time_left.is_some());
         let giving_up = (!names_deadline)
             .then(|| scopeguard::guard((), |()| self.pace.lock().patience = began.elapsed().saturating_sub(unnoticed)));
 
         let mut may_be_passed_over = !names_deadline;
-        let mut turn = self.queue.enter(line, CALL_WORK).await;
+        let overtakes = time_left.is_some_and(|left| self.pace.lock().lets_overtake(left));
+        let (line, work) = if overtakes { (OVERTAKING, 1) } else { (line, CALL_WORK) };
+        let mut turn = self.queue.enter(line, work).await;
         while self.is_in_force(refresh()) {
             let patience = self.pace.lock().patience;
             let margin = time_to_finish(patience);
@@ -156,11 +165,29 @@ impl Throttle {
             let Err(wait) = self.pace.lock().take(Instant::now()) else { break };
             tokio::time::sleep(wait.min(SLEEP_MAX)).await;
         }
+
         giving_up.map(ScopeGuard::into_inner);
+        if !overtakes {
+            let mut pace = self.pace.lock();
+            (pace.usual_wait, pace.overtakers) = (began.elapsed().max(pace.usual_wait * 7 / 8), OVERTAKERS_MAX);
+        }
     }
 }
 
 impl Pace {
+    fn new(rate: u64, until_unix_s: i64, next: Instant) -> Self {
+        let (patience, usual_wait) = Default::default();
+        Self { rate, until_unix_s, is_removed: false, next, patience, usual_wait, overtakers: 0 }
+    }
+
+    /// Returns whether a call goes first because it cannot last until its turn. Clients read and then write under one
+    /// deadline. Otherwise their reads would use up that time and the rate, and none of the writes would pass.
+    fn lets_overtake(&mut self, time_left: Duration) -> bool {
+        let overtakes = self.overtakers > 0 && time_left < self.usual_wait * 3 / 4;
+        self.overtakers -= u32::from(overtakes);
+        overtakes
+    }
+
     /// Counts one call against the rate if it may pass at `now`. Otherwise returns how long the call must wait.
     fn take(&mut self, now: Instant) -> Result<(), Duration> {
         if self.next > now {
@@ -187,7 +214,7 @@ mod tests {
                 let throttle = throttle.clone();
                 calls.spawn(tokio::time::timeout(timeout + unnoticed, async move {
                     let began = Instant::now();
-                    throttle.pass(number % lines, false, unnoticed, || 0).await;
+                    throttle.pass(number % lines, None, unnoticed, || 0).await;
                     tokio::time::sleep(Duration::from_millis(30)).await;
                     began.elapsed()
                 }));
@@ -198,10 +225,33 @@ mod tests {
         }
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn calls_under_one_deadline_are_all_made() {
+        for (steps, lines) in [(1, 1), (2, 1), (3, 1), (2, u64::MAX)] {
+            let throttle = Arc::new(Throttle::new(Limit { amount: 100, ..Limit::default() }));
+            let mut jobs = tokio::task::JoinSet::new();
+            for number in 0..10_000 {
+                let (throttle, deadline) = (throttle.clone(), Instant::now() + Duration::from_secs(1));
+                jobs.spawn(async move {
+                    for _ in 0..steps {
+                        let left = deadline - Instant::now();
+                        let left = left - time_to_finish(left);
+                        let turn = throttle.pass(number % lines, Some(left), Duration::ZERO, || 0);
+                        tokio::time::timeout(left, turn).await.ok()?;
+                    }
+                    Some(())
+                });
+                tokio::time::advance(Duration::from_millis(2)).await;
+            }
+            let useful = steps * jobs.join_all().await.into_iter().flatten().count();
+            assert!((1_800..2_200).contains(&useful), "{useful} calls in jobs of {steps}");
+        }
+    }
+
     #[test]
     fn a_rate_holds_with_coarse_timers_and_saves_up_little() {
         let began = Instant::now();
-        let mut pace = Pace { rate: 5_000, until_unix_s: 0, is_removed: false, next: began, patience: Duration::ZERO };
+        let mut pace = Pace::new(5_000, 0, began);
         let mut passed_at = |ms| std::iter::from_fn(|| pace.take(began + Duration::from_millis(ms)).ok()).count();
 
         assert_eq!((0..=1_000).step_by(10).map(&mut passed_at).sum::<usize>(), 5_001);
