@@ -8,21 +8,21 @@
 //! 3. It is closed, if it holds the most while the budget is full.
 
 mod counted;
+mod reader;
 
 pub use counted::CountedBody;
 
 use parking_lot::Mutex;
+use reader::Reader;
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::Poll;
-use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::task::coop::unconstrained;
-use tokio::time::Instant;
 
 const BUDGET_BYTES: usize = 1 << 30;
 
@@ -35,10 +35,6 @@ const SMALL_REQUEST_BYTES: usize = 1 << 10;
 
 /// A connection is closed to make room for another only if it holds this many times as much.
 const FAR_MORE: usize = 4;
-/// A connection that holds no more than this is not held back for the sake of others.
-const LITTLE_BYTES: usize = 256 << 10;
-/// A client that takes nothing of its answers for so long is no longer waited for.
-const READER_PATIENCE: Duration = Duration::from_secs(3);
 
 /// The connection number for work that a process does on its own.
 pub const NO_CONNECTION: u32 = 0;
@@ -131,10 +127,7 @@ struct Load {
     remote: Option<Arc<String>>,
     own: Usage,
     aside: AtomicUsize,
-    /// Whether the client has taken a large frame since [`Opened::awaits_reader`] last looked.
-    has_read: AtomicBool,
-    /// The time from which the client's patience is counted, while it is behind.
-    awaited_since: Mutex<Option<Instant>>,
+    reader: Reader,
     /// The reason why the connection must be closed. Unset while the connection may stay open.
     cut_for: OnceLock<&'static str>,
     cut: Notify,
@@ -175,8 +168,7 @@ impl Loads {
             remote,
             own: Usage::default(),
             aside: AtomicUsize::new(0),
-            has_read: AtomicBool::new(false),
-            awaited_since: Mutex::new(None),
+            reader: Reader::default(),
             cut_for: OnceLock::new(),
             cut: Notify::new(),
             attachment: OnceLock::new(),
@@ -339,31 +331,6 @@ impl Opened {
                 sum.fetch_sub(bytes, Relaxed);
             }
         })
-    }
-
-    /// Notes that the client has taken a large frame.
-    pub(crate) fn note_read(&self) {
-        self.0.has_read.store(true, Relaxed);
-    }
-
-    /// Returns whether further answers should wait, because the client is still reading those that fill its share.
-    /// A client that has stopped is not waited for: it may need one of the further answers before it reads the others.
-    pub(crate) fn awaits_reader(&self) -> bool {
-        let Load { loads, own, has_read, awaited_since, .. } = &*self.0;
-        let free = (loads.budget / 4 * 3).saturating_sub(loads.taken.total());
-        let mut awaited_since = awaited_since.lock();
-        if own.of(Resource::Buffers) <= free.max(LITTLE_BYTES) {
-            *awaited_since = None;
-            return false;
-        }
-
-        let now = Instant::now();
-        let since = awaited_since.get_or_insert(now);
-        let is_awaited = now < *since + READER_PATIENCE;
-        if is_awaited && has_read.swap(false, Relaxed) {
-            *since = now;
-        }
-        is_awaited
     }
 
     /// Keeps a value with the connection. Only the first call has an effect.

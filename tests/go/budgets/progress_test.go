@@ -2,12 +2,15 @@ package budgets
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"sync"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+
+	. "quorate/tests/harness"
 )
 
 // These clients ask for more than a server can hold at once, and behave well. They are slowed down, and get all of it.
@@ -97,6 +100,35 @@ func readDeletion(stream pb.Watch_WatchClient, watchers, values, size int) error
 		}
 	}
 	return nil
+}
+
+// TestAnswersWaitForRoomInTheProxy asks for more at once than the proxy's budget holds.
+func TestAnswersWaitForRoomInTheProxy(t *testing.T) {
+	const values, size, readers, watchers = 100, 300_000, 40, 3_600
+	s := Single(t, Programs(t).Server)
+	proxy := s.StartProxy("--namespace=n/")
+	CapMemory(t, proxy, func() int { return memoryMax })
+	ctx, cancel := context.WithTimeout(t.Context(), 5*ReadyLimit)
+	defer cancel()
+	storeValues(t, ctx, s, "n/data", values, size)
+	kv := pb.NewKVClient(proxy.Conn())
+
+	together(readers, func(number int) {
+		if reply, err := kv.Range(ctx, allData(), grpc.MaxCallRecvMsgSize(1<<30)); len(reply.GetKvs()) != values {
+			t.Errorf("read %d has %d keys: %v", number, len(reply.GetKvs()), err)
+		}
+	})
+
+	succeeds(t)(kv.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: key("data", 1)}))
+	stream, err := pb.NewWatchClient(proxy.Conn()).Watch(ctx)
+	must(t, err)
+	for number := range watchers {
+		must(t, stream.Send(watchOf(&pb.WatchCreateRequest{Key: []byte("data/"), RangeEnd: key("data0", number), PrevKv: true})))
+		succeeds(t)(stream.Recv())
+	}
+	succeeds(t)(kv.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: key("data", 0)}))
+	succeeds(t)(kv.Put(ctx, &pb.PutRequest{Key: key("data", 1)}))
+	must(t, readDeletion(stream, watchers, 1, size))
 }
 
 func TestATransactionFindsTheLastKeyWithoutVisitingTheOthers(t *testing.T) {

@@ -1,5 +1,6 @@
 //! Tests how the budget counts memory, and which connection it closes.
 
+use super::reader::{READER_PATIENCE, RESERVING_PATIENCE};
 use super::*;
 use bytes::Bytes;
 use futures::FutureExt;
@@ -209,4 +210,24 @@ fn requests_that_wait_for_a_limit_keep_no_others_out() {
     assert!(connection.invite(1 << 20).is_some());
     drop(aside);
     assert!(connection.invite(1 << 20).is_none());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_answer_waits_for_room_as_long_as_its_client_reads() {
+    let loads = Loads::new();
+    let (slow, other) = (loads.unattributed(), loads.unattributed());
+    let unread = slow.reserve_answer(400 << 20).await;
+    let pause = RESERVING_PATIENCE / 2;
+
+    let mut next = pin!(slow.reserve_answer(400 << 20));
+    for _ in 0..10 {
+        assert!(tokio::time::timeout(pause, &mut next).await.is_err());
+        slow.note_read();
+    }
+    assert!(other.has_room_for_answer(100 << 20));
+    drop(unread);
+    let _unread = tokio::time::timeout(pause, next).await.expect("there is room");
+
+    let stalled = futures::future::join_all([1 << 20; 5].map(|bytes| slow.reserve_answer(bytes)));
+    assert!(tokio::time::timeout(3 * pause, stalled).await.is_ok(), "the client may need these first");
 }

@@ -2,11 +2,13 @@
 
 use super::Proxy;
 use bytes::Bytes;
+use futures::TryStreamExt;
 use http::HeaderMap;
-use quorate_net::client::remote::{Repeat, message_body};
-use quorate_net::grpc::request::framed_bytes;
+use quorate_net::client::remote::{Repeat, STREAM_WINDOW_BYTES, message_body};
+use quorate_net::grpc::body::ChunkStream;
+use quorate_net::grpc::request::{FRAME_HEAD_BYTES, announced, framed_bytes};
 use quorate_net::grpc::response::{CallResponse, Messages};
-use quorate_net::grpc::status::Status;
+use quorate_net::grpc::status::{Code, Status};
 use quorate_net::load::Opened;
 use quorate_net::turns;
 use quorate_proto::Message;
@@ -50,6 +52,30 @@ pub(super) fn messages(proxy: &Proxy, connection: &Opened, answer: CallResponse)
     messages
 }
 
+/// Reads the only message of an answer. One that the member cannot send ahead stays there until it has room here.
+async fn collect(mut chunks: ChunkStream, connection: &Opened) -> Result<Bytes, Status> {
+    let broken = || Status::new(Code::Internal, "the server's answer is not one message");
+    let mut arrived = Vec::new();
+    while arrived.len() < FRAME_HEAD_BYTES {
+        arrived.extend_from_slice(&chunks.try_next().await?.ok_or_else(broken)?.bytes);
+    }
+    let end = FRAME_HEAD_BYTES + announced(&arrived).ok_or_else(broken)?;
+
+    let ahead = end.min(STREAM_WINDOW_BYTES as usize);
+    let held = (connection.waits(ahead), if end > ahead { connection.reserve_answer(end - ahead).await } else { None });
+    arrived.reserve_exact(end.saturating_sub(arrived.len()));
+    while arrived.len() <= end
+        && let Some(chunk) = chunks.try_next().await?
+    {
+        arrived.extend_from_slice(&chunk.bytes);
+    }
+
+    drop(held);
+    (arrived.len() == end)
+        .then(|| connection.keep_answer(Bytes::from(arrived).slice(FRAME_HEAD_BYTES..)))
+        .ok_or_else(broken)
+}
+
 /// The whole answer to a unary call, as the client gets it.
 pub(super) async fn whole(
     proxy: &Proxy,
@@ -58,7 +84,8 @@ pub(super) async fn whole(
     metadata: HeaderMap,
     message: Bytes,
 ) -> Result<Bytes, Status> {
-    let answer = messages(proxy, connection, send(proxy, method, &metadata, &message).await?).only().await?;
+    let answer = send(proxy, method, &metadata, &message).await?;
+    let answer = collect(answer.chunks(proxy.settings.answer_bytes_max.min(WHOLE_BYTES_MAX)), connection).await?;
     turns::next(connection).await;
     turns::made(answer.len() as u64);
 

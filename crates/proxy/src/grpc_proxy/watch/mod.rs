@@ -5,6 +5,7 @@
 
 mod outbox;
 mod passage;
+mod progress;
 mod shares;
 mod source;
 
@@ -17,6 +18,7 @@ use http::HeaderMap;
 use hyper::body::Incoming;
 use outbox::{Outbox, Outgoing, Piece, response_head};
 use parking_lot::Mutex;
+use progress::{Pending, Progress};
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::failure::TOO_MANY_REQUESTS;
 use quorate_net::grpc::request::{MessageReader, decode};
@@ -30,7 +32,7 @@ use quorate_proto::etcdserverpb::{ResponseHeader, WatchCreateRequest, WatchReque
 use quorate_proto::method::Method;
 use shares::{WATCHER_WORK, Watcher, begin};
 use source::{Source, Terms};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::Arc;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -41,7 +43,7 @@ const WATCHERS_MAX: usize = 65_536;
 const WATCHER_BYTES: usize = 1 << 10;
 /// Ending a watcher, and perhaps its watch at the cluster, takes as long as making so many bytes of an answer.
 const SOURCE_END_WORK: usize = 16 << 10;
-/// The id of a watcher that does not stand, and of an answer about all of them.
+/// The id of a watcher that does not stand.
 const NO_WATCHER: i64 = -1;
 /// A response up to this size is sent in one piece with its head; a larger one is not copied.
 const JOINED_BYTES_MAX: usize = 4_096;
@@ -69,7 +71,7 @@ pub(super) fn watch(
         header: ResponseHeader::default(),
     };
     tokio::spawn(client.run(reader, stopping));
-    let reading = Reading { outbox, pending, rest: None, relayed: None };
+    let reading = Reading { outbox, pending, answers: Vec::new(), behind_answers: None, rest: None, relayed: None };
     Box::pin(stream::unfold(reading, |mut reading| async move {
         let chunk = reading.next().await?;
         Some((chunk, reading))
@@ -80,6 +82,9 @@ pub(super) fn watch(
 struct Reading {
     outbox: Arc<Outbox>,
     pending: Arc<Mutex<Pending>>,
+    /// The answers about progress that are due, and the response that waits for them.
+    answers: Vec<Progress>,
+    behind_answers: Option<Outgoing>,
     /// What belongs behind the last chunk.
     rest: Option<Bytes>,
     relayed: Option<mpsc::Receiver<Piece>>,
@@ -92,6 +97,23 @@ impl Drop for Reading {
 }
 
 impl Reading {
+    /// Reads the outbox, and turns the progress of single watchers into the answers that the client asked for.
+    async fn next_due(&mut self) -> Option<Result<Outgoing, Status>> {
+        loop {
+            if let Some(due) = self.answers.pop().map(Outgoing::Progress).or_else(|| self.behind_answers.take()) {
+                return Some(Ok(due));
+            }
+            match self.outbox.next().await? {
+                Ok(Outgoing::Progress(progress)) => self.answers = self.pending.lock().hear(progress),
+                Ok(response @ (Outgoing::Response(id, _) | Outgoing::Relayed(id, _))) => {
+                    self.answers = self.pending.lock().before_response(id);
+                    self.behind_answers = Some(response);
+                }
+                other => return Some(other),
+            }
+        }
+    }
+
     async fn next(&mut self) -> Option<Result<Chunk, Status>> {
         if let Some(mut rest) = self.rest.take() {
             turns::next(&self.outbox.connection).await;
@@ -109,18 +131,16 @@ impl Reading {
                 }
             }
 
-            let (id, body) = match self.outbox.next().await? {
+            let (id, body) = match self.next_due().await? {
                 Err(status) => return Some(Err(status)),
                 Ok(Outgoing::Response(id, body)) => (id, body),
                 Ok(Outgoing::Whole(body)) => (0, body),
-                Ok(Outgoing::Relayed(pieces)) => {
+                Ok(Outgoing::Relayed(_, pieces)) => {
                     self.relayed = Some(pieces);
                     continue;
                 }
-                Ok(Outgoing::Progress(id, header)) => {
-                    let Some(header) = self.pending.lock().heard(id, header) else { continue };
-                    let response = WatchResponse { header: Some(header), ..WatchResponse::default() };
-                    (NO_WATCHER, response.encode_to_vec().into())
+                Ok(Outgoing::Progress(Progress { id, header, .. })) => {
+                    (id, WatchResponse { header: Some(header), ..WatchResponse::default() }.encode_to_vec().into())
                 }
             };
             let (bytes, rest) = framed_response(id, body);
@@ -139,26 +159,6 @@ fn framed_response(id: i64, body: Bytes) -> (Bytes, Option<Bytes>) {
         return (bytes.into(), None);
     }
     (bytes.into(), Some(body))
-}
-
-/// An answer to a client that asked how far its watchers are: due when each of them has said it.
-#[derive(Default)]
-struct Pending {
-    missing: BTreeSet<i64>,
-    lowest: Option<ResponseHeader>,
-}
-
-impl Pending {
-    /// Takes note of one watcher's progress; the answer, if it was the last one.
-    fn heard(&mut self, id: i64, header: ResponseHeader) -> Option<ResponseHeader> {
-        if !self.missing.remove(&id) {
-            return None;
-        }
-        if self.lowest.as_ref().is_none_or(|lowest| header.revision < lowest.revision) {
-            self.lowest = Some(header);
-        }
-        if self.missing.is_empty() { self.lowest.take() } else { None }
-    }
 }
 
 /// What a client's stream keeps of a watcher.
@@ -323,13 +323,13 @@ impl Client {
         self.outbox.put(Outgoing::Response(id, cancelled.encode_to_vec().into())).await;
     }
 
-    /// Asks how far all watchers are. Nobody is told anything while one of them still catches up, as in etcd.
+    /// Asks how far all watchers are.
     fn ask_progress(&mut self) {
         self.forget_ended();
         if self.watchers.is_empty() {
             return;
         }
-        *self.pending.lock() = Pending { missing: self.watchers.keys().copied().collect(), lowest: None };
+        *self.pending.lock() = Pending::new(self.watchers.keys().copied());
         for held in self.watchers.values() {
             turns::made(held.terms.bytes() as u64);
             held.asked.notify_one();
@@ -354,16 +354,5 @@ mod tests {
             assert_eq!(WatchResponse::decode(bytes.slice(FRAME_HEAD_BYTES..)), Ok(expected));
             assert_eq!(bytes.len() - FRAME_HEAD_BYTES, usize::from(bytes[3]) << 8 | usize::from(bytes[4]));
         }
-    }
-
-    #[test]
-    fn progress_is_that_of_the_slowest() {
-        let at = |revision| ResponseHeader { revision, ..ResponseHeader::default() };
-        let mut pending = Pending { missing: BTreeSet::from([1, 2]), lowest: None };
-        assert_eq!(pending.heard(3, at(1)), None, "not asked");
-        assert_eq!(pending.heard(1, at(9)), None);
-        assert_eq!(pending.heard(1, at(10)), None, "said already");
-        assert_eq!(pending.heard(2, at(7)), Some(at(7)));
-        assert_eq!(pending.heard(2, at(8)), None);
     }
 }

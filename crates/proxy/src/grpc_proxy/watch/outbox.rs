@@ -2,6 +2,7 @@
 //!
 //! Bounded in messages and in bytes: whoever finds it full waits, or takes its watcher aside.
 
+use super::progress::Progress;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_net::grpc::body::Chunk;
@@ -9,7 +10,7 @@ use quorate_net::grpc::request::put_frame_head;
 use quorate_net::grpc::status::Status;
 use quorate_net::load::{MemoryPermit, Opened};
 use quorate_proto::Message;
-use quorate_proto::etcdserverpb::{ResponseHeader, WatchResponse};
+use quorate_proto::etcdserverpb::WatchResponse;
 use std::collections::VecDeque;
 use tokio::sync::{Notify, mpsc};
 
@@ -39,17 +40,17 @@ pub(super) enum Outgoing {
     Response(i64, Bytes),
     /// An encoded response as it is.
     Whole(Bytes),
-    /// The watcher was given all that happened up to the header's revision.
-    Progress(i64, ResponseHeader),
-    /// Framed responses, between which nothing else may be told.
-    Relayed(mpsc::Receiver<Piece>),
+    /// A member's answer to a request for progress.
+    Progress(Progress),
+    /// Framed responses for one watcher, between which nothing else may be told.
+    Relayed(i64, mpsc::Receiver<Piece>),
 }
 
 impl Outgoing {
     fn bytes(&self) -> usize {
         match self {
             Self::Response(_, body) | Self::Whole(body) => body.len(),
-            Self::Progress(..) | Self::Relayed(_) => 0,
+            Self::Progress(..) | Self::Relayed(..) => 0,
         }
     }
 }

@@ -6,7 +6,8 @@
 //! once and in order, whichever watch it hears them from.
 
 use super::outbox::{Outbox, Outgoing};
-use super::source::{Heard, Part, Source, Terms, event_revision, header_of};
+use super::progress::Progress;
+use super::source::{Heard, Part, RELAY_BYTES, Source, Terms, event_revision, header_of};
 use crate::grpc_proxy::Proxy;
 use parking_lot::Mutex;
 use quorate_net::grpc::failure::TOO_MANY_REQUESTS;
@@ -54,6 +55,13 @@ impl Watcher {
     fn is_over(&self) -> bool {
         // A sender that is gone means the same.
         *self.stop.borrow() || self.stop.has_changed().is_err()
+    }
+
+    fn told_progress(&self, part: Part, was_asked_for: bool) -> Outgoing {
+        match was_asked_for {
+            true => Outgoing::Progress(Progress { id: self.id, header: header_of(&part), had: self.next - 1 }),
+            false => Outgoing::Response(self.id, part.body),
+        }
     }
 
     /// What it has to be told of events that others are told, too.
@@ -166,7 +174,7 @@ async fn serve_alone(
     let outbox = watcher.outbox.clone();
     let (mut stop, asked) = (watcher.stop.clone(), watcher.asked.clone());
     let mut look_interval = ALONE_LOOK_INTERVAL;
-    let id = watcher.id;
+    let (id, mut room) = (watcher.id, None);
     loop {
         let (mut stands, mut relay) = (None, None);
         let heard = tokio::select! {
@@ -186,17 +194,28 @@ async fn serve_alone(
         };
         let told = match heard {
             Ok(Heard::Nothing) => None,
+            // The member would send a window ahead, so the watch waits for its room without a call.
+            Ok(Heard::Large { first }) if room.is_none() && !outbox.connection.has_room_for_answer(RELAY_BYTES) => {
+                source.hang_up_before(first);
+                room = tokio::select! {
+                    _ = stop.wait_for(|stop| *stop) => return,
+                    () = outbox.closed() => return,
+                    room = outbox.connection.reserve_answer(RELAY_BYTES) => room,
+                };
+                continue;
+            }
             Ok(Heard::Large { .. }) => {
+                room = room.or_else(|| outbox.connection.waits(RELAY_BYTES));
                 let (pieces, relayed) = mpsc::channel(1);
                 relay = Some(pieces);
-                Some(Outgoing::Relayed(relayed))
+                Some(Outgoing::Relayed(id, relayed))
             }
             Ok(Heard::Created(part)) => {
                 stands = Some(header_of(&part));
                 Some(Outgoing::Response(id, part.body))
             }
             Ok(Heard::Events { part, first, .. }) => watcher.told(&part, first),
-            Ok(Heard::Progress { part, was_asked_for }) => Some(told_progress(id, part, was_asked_for)),
+            Ok(Heard::Progress { part, was_asked_for }) => Some(watcher.told_progress(part, was_asked_for)),
             Ok(Heard::Over(part)) => {
                 // One that never stood has no id.
                 let never_stood = part.response.created;
@@ -207,12 +226,13 @@ async fn serve_alone(
             }
             Err(status) => return outbox.close(Some(status)),
         };
+        let room_in_use = room.take_if(|_| told.is_some());
         if let Some(told) = told {
             tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => return,
                 () = outbox.put(told) => {}
-                never = source.read_ahead() => match never {},
+                never = source.read_ahead(), if room_in_use.is_none() => match never {},
             }
         }
         if let Some(pieces) = relay {
@@ -245,10 +265,6 @@ async fn serve_alone(
             Joined::NotYet(back) => watcher = back,
         }
     }
-}
-
-fn told_progress(id: i64, part: Part, was_asked_for: bool) -> Outgoing {
-    if was_asked_for { Outgoing::Progress(id, header_of(&part)) } else { Outgoing::Response(id, part.body) }
 }
 
 /// Serves all watchers with equal terms until none is left.
@@ -365,7 +381,7 @@ fn hand_out_progress(share: &Share, part: &Part, was_asked_for: bool) {
     let revision = header_of(part).revision;
     for watcher in share.watchers.values().filter(|watcher| watcher.next <= revision + 1) {
         // Whoever has no room for it is not done with what came before.
-        let _ = watcher.outbox.try_put(told_progress(watcher.id, part.clone(), was_asked_for));
+        let _ = watcher.outbox.try_put(watcher.told_progress(part.clone(), was_asked_for));
     }
 }
 

@@ -5,6 +5,7 @@
 
 use super::outbox::{Piece, response_head};
 use super::passage::Passage;
+use super::progress::ALL_WATCHERS;
 use crate::grpc_proxy::read_ahead::GRACE;
 use crate::grpc_proxy::{Proxy, passes};
 use bytes::{Buf, Bytes, BytesMut};
@@ -42,8 +43,8 @@ const WHOLE_BYTES_EACH: usize = 256 << 10;
 /// The bounds of that size for a shared watch. The lower one fits any single put with its previous value.
 const SHARED_BYTES_MIN: usize = 4 << 20;
 const SHARED_BYTES_MAX: usize = 32 << 20;
-/// The id under which a server answers requests for progress.
-const ALL_WATCHERS: i64 = -1;
+/// The memory of a watch while it relays a large response.
+pub(super) const RELAY_BYTES: usize = WATCH_WINDOW_BYTES as usize + AHEAD_BYTES_MAX;
 
 /// What is watched, and on whose behalf: watchers with equal terms hear the same.
 #[derive(Clone, Debug, PartialEq)]
@@ -128,7 +129,7 @@ impl Upstream {
                 None => self.failure = Some(Status::new(Code::Unavailable, "the server ended the watch")),
             }
             self.held = None;
-            self.held = client.waits(self.arrived.capacity());
+            self.held = client.waits(self.arrived.capacity().max(bytes));
         }
         Ok(())
     }
@@ -156,9 +157,14 @@ impl Upstream {
         }
     }
 
-    /// Takes the next response, unless it is a fragment or longer than `bytes_max`.
-    async fn next(&mut self, bytes_max: usize, client: &Opened) -> Result<Next, Status> {
+    /// Takes the next response, unless it is a fragment or too long to be held for so many `watchers`.
+    async fn next(&mut self, watchers: usize, client: &Opened) -> Result<Next, Status> {
         let end = FRAME_HEAD_BYTES + self.next_length(client).await?;
+        let bytes_max = match watchers {
+            ..=1 if client.has_room_for_answer(end) => WHOLE_BYTES_EACH,
+            ..=1 => turns::LARGE_BYTES as usize,
+            _ => (watchers * WHOLE_BYTES_EACH).clamp(SHARED_BYTES_MIN, SHARED_BYTES_MAX),
+        };
         if end > bytes_max {
             return self.peek(client).await;
         }
@@ -239,12 +245,8 @@ impl Source {
 
     /// The next thing that happens; an error is the client's to know. May be dropped and called again while connected.
     pub(super) async fn hear(&mut self, watchers: usize) -> Result<Heard, Status> {
-        let bytes_max = match watchers {
-            ..=1 => WHOLE_BYTES_EACH,
-            _ => (watchers * WHOLE_BYTES_EACH).clamp(SHARED_BYTES_MIN, SHARED_BYTES_MAX),
-        };
         let next = match &mut self.connection {
-            Some(connection) => connection.next(bytes_max, &self.client).await,
+            Some(connection) => connection.next(watchers, &self.client).await,
             None => match self.connect().await {
                 Ok(()) => return Ok(Heard::Nothing),
                 Err(status) => Err(status),
@@ -273,7 +275,6 @@ impl Source {
     pub(super) async fn relay(&mut self, id: i64, pieces: &mpsc::Sender<Piece>) -> Result<(), Status> {
         let connection = self.connection.as_mut().expect("something was heard");
         let namespace = self.proxy.settings.namespace.as_ref().map_or(&[][..], |namespace| namespace.prefix());
-        let _window = self.client.waits(WATCH_WINDOW_BYTES as usize + AHEAD_BYTES_MAX);
         loop {
             let length = connection.next_length(&self.client).await?;
             connection.arrived.advance(FRAME_HEAD_BYTES);
@@ -299,6 +300,11 @@ impl Source {
                 return Ok(());
             }
         }
+    }
+
+    /// Ends the call at the member. The next one begins with the revision of the [`Heard::Large`] that was not relayed.
+    pub(super) fn hang_up_before(&mut self, first: i64) {
+        (self.connection, self.next, self.is_in_sync) = (None, first, false);
     }
 
     /// Makes `client` pay for what this watch holds from now on.
