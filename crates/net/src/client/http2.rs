@@ -1,5 +1,6 @@
 //! The HTTP/2 client, for gRPC calls. All calls to a server share one connection.
 
+use super::prompt_writes::PromptWrites;
 use crate::grpc::body::Duplex;
 use bytes::Bytes;
 use http_body_util::combinators::UnsyncBoxBody;
@@ -55,12 +56,14 @@ pub async fn start(
         .initial_stream_window_size(stream_window_bytes)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_reset_streams(RESET_STREAMS_MAX)
+        // A frame that arrives a second after its stream's reset counts as an error. It must not end the calls of others.
+        .max_local_error_reset_streams(None)
         .max_send_buf_size(SEND_BUFFER_BYTES_MAX);
     if let Some(Pings { interval, timeout, while_idle }) = pings {
         builder.keep_alive_interval(interval).keep_alive_timeout(timeout).keep_alive_while_idle(while_idle);
     }
 
-    let (sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
+    let (sender, connection) = builder.handshake(TokioIo::new(PromptWrites(stream))).await?;
     tokio::spawn(async move {
         if let Err(error) = connection.await {
             tracing::debug!(endpoint, error = error.to_string(), "the connection to an endpoint ended");

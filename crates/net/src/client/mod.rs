@@ -3,4 +3,5 @@
 pub mod connect;
 pub mod http1;
 pub mod http2;
+mod prompt_writes;
 pub mod remote;
