@@ -411,7 +411,8 @@ impl Opened {
         self.count(Resource::Answers, bytes)
     }
 
-    fn count(&self, what: Resource, bytes: usize) -> Option<MemoryPermit> {
+    /// Works like [`Self::waits`] for any kind of memory.
+    pub fn count(&self, what: Resource, bytes: usize) -> Option<MemoryPermit> {
         (bytes >= SMALL_BYTES).then(|| {
             let (_, taken) = self.0.add(what, bytes);
             if !may_hold(SMALL_BYTES, taken, self.0.loads.budget, Priority::Ordinary) {

@@ -265,7 +265,7 @@ impl Client {
 
         let client = &self.outbox.connection;
         let held = client.take(Resource::Watchers, WATCHER_BYTES + 2 * terms.bytes(), || Priority::Ordinary);
-        let source = Source::new(self.proxy.clone(), client, terms.clone(), start_revision, false);
+        let source = Source::create(self.proxy.clone(), client, terms.clone(), start_revision);
         let Some((_held, source)) = held.zip(source) else {
             return self.refuse(&TOO_MANY_REQUESTS.message).await;
         };

@@ -10,7 +10,6 @@ use super::progress::Progress;
 use super::source::{Heard, Part, RELAY_BYTES, Source, Terms, event_revision, header_of};
 use crate::grpc_proxy::Proxy;
 use parking_lot::Mutex;
-use quorate_net::grpc::failure::TOO_MANY_REQUESTS;
 use quorate_net::turns;
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::ResponseHeader;
@@ -339,10 +338,8 @@ async fn serve_all(proxy: Arc<Proxy>, mut source: Source, woken: Arc<Notify>) {
 /// Gives a watcher that has left a shared watch one of its own. That begins at the `first` event which it lacks,
 /// because the quiet time before may be compacted.
 fn go_alone(proxy: &Arc<Proxy>, terms: &Arc<Terms>, watcher: Watcher, first: i64) {
-    match Source::new(proxy.clone(), &watcher.outbox.connection, terms.clone(), watcher.next.max(first), true) {
-        Some(own) => begin(proxy.clone(), own, watcher, None),
-        None => watcher.outbox.close(Some(TOO_MANY_REQUESTS)),
-    }
+    let own = Source::resume(proxy.clone(), &watcher.outbox.connection, terms.clone(), watcher.next.max(first));
+    begin(proxy.clone(), own, watcher, None);
 }
 
 /// Lets each watcher read a large response at its own pace. One of them takes over the watch that they shared.

@@ -198,30 +198,44 @@ pub(super) struct Source {
     pause: Duration,
     /// The client for which it was made.
     client: Opened,
-    _held: MemoryPermit,
+    _held: Option<MemoryPermit>,
 }
 
 impl Source {
-    /// Nothing is asked before [`Self::hear`]. `None`: the client that needs it has no room.
-    pub(super) fn new(
+    /// Nothing is asked before [`Self::hear`]. Returns `None` if the client has no room for a new watcher.
+    pub(super) fn create(proxy: Arc<Proxy>, client: &Opened, terms: Arc<Terms>, start_revision: i64) -> Option<Self> {
+        let held = client.take(Resource::Watchers, Self::bytes(&terms), || Priority::Ordinary)?;
+        Some(Self::new(proxy, client, terms, start_revision, Some(held)))
+    }
+
+    /// Continues a watcher that stands. It is never refused, because it needs this just when answers fill the budget.
+    pub(super) fn resume(proxy: Arc<Proxy>, client: &Opened, terms: Arc<Terms>, start_revision: i64) -> Self {
+        let held = client.count(Resource::Watchers, Self::bytes(&terms));
+        Self { is_created: true, ..Self::new(proxy, client, terms, start_revision, held) }
+    }
+
+    fn bytes(terms: &Terms) -> usize {
+        SOURCE_BYTES + 2 * terms.bytes()
+    }
+
+    fn new(
         proxy: Arc<Proxy>,
         client: &Opened,
         terms: Arc<Terms>,
         start_revision: i64,
-        is_created: bool,
-    ) -> Option<Self> {
-        let _held = client.take(Resource::Watchers, SOURCE_BYTES + 2 * terms.bytes(), || Priority::Ordinary)?;
-        Some(Self {
+        _held: Option<MemoryPermit>,
+    ) -> Self {
+        Self {
             proxy,
             terms,
             next: start_revision,
-            is_created,
+            is_created: false,
             is_in_sync: false,
             connection: None,
             pause: RETRY_PAUSE,
             client: client.clone(),
             _held,
-        })
+        }
     }
 
     /// The revision up to which everything was heard.
