@@ -102,6 +102,20 @@ func readDeletion(stream pb.Watch_WatchClient, watchers, values, size int) error
 	return nil
 }
 
+func TestLargeReadsOfOneConnectionAllPassTheProxy(t *testing.T) {
+	s := Single(t, Programs(t).Server)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*ReadyLimit)
+	defer cancel()
+	storeValues(t, ctx, s, "data", 22, 100_000)
+
+	kv := pb.NewKVClient(s.StartProxy().Conn())
+	together(600, func(number int) {
+		if reply, err := kv.Range(ctx, allData()); len(reply.GetKvs()) != 22 {
+			t.Errorf("read %d has %d keys: %v", number, len(reply.GetKvs()), err)
+		}
+	})
+}
+
 // TestAnswersWaitForRoomInTheProxy asks for more at once than the proxy's budget holds.
 func TestAnswersWaitForRoomInTheProxy(t *testing.T) {
 	const values, size, readers, watchers = 100, 300_000, 40, 3_600

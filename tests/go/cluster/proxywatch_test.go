@@ -81,8 +81,15 @@ func TestAWatchThroughTheProxyOutlivesItsToken(t *testing.T) {
 	users(t, member)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*ReadyLimit)
 	defer cancel()
-	watch := as(t, "a", password, proxy).Watch(ctx, "a/k", clientv3.WithCreatedNotify())
+	client := as(t, "a", password, proxy)
+	watch := client.Watch(ctx, "a/k", clientv3.WithCreatedNotify())
 	<-watch
+	for range 3 {
+		<-client.Watch(ctx, "a/k", clientv3.WithCreatedNotify())
+	}
+	if shared := figure(t, proxy, "etcd_grpc_proxy_watchers_coalescing_total"); shared != "0" {
+		t.Errorf("%s watchers would need their token again if they fell behind", shared)
+	}
 
 	_, err := as(t, "root", password, member).UserChangePassword(ctx, "a", password)
 	Must(t, err)

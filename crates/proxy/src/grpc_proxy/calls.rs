@@ -6,7 +6,7 @@
 use super::cache::Range;
 use super::namespace::{Namespace, TXN_LEVELS_MAX};
 use super::read_ahead::read_ahead;
-use super::upstream::{messages, placed, revision_of, send, whole};
+use super::upstream::{in_pieces, messages, placed, revision_of, send, whole};
 use super::{Proxy, Stopping, leases, listing, watch};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -198,13 +198,16 @@ async fn ask(Passing { proxy, connection, method, metadata, message }: Passing<'
     if method.kind() == Kind::Unary && (is_rewritten || is_followed) {
         return Ok(Reply::Message(framed_bytes(&whole(proxy, connection, method, metadata, message).await?)));
     }
+    if method.kind() == Kind::Unary {
+        return in_pieces(proxy, connection, method, metadata, message).await.map(Reply::Stream);
+    }
 
     let answer = send(proxy, method, &metadata, &message).await?;
     let chunks = match is_rewritten {
         true => rewritten(proxy.clone(), method, messages(proxy, connection, answer)),
         false => answer.chunks(proxy.settings.answer_bytes_max),
     };
-    Ok(Reply::Stream(read_ahead(method, chunks, connection.clone())))
+    Ok(Reply::Stream(read_ahead(chunks, connection.clone())))
 }
 
 fn rewritten(proxy: Arc<Proxy>, method: Method, messages: Messages) -> ChunkStream {

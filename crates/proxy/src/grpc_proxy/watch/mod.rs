@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures::stream;
 use http::HeaderMap;
 use hyper::body::Incoming;
-use outbox::{Outbox, Outgoing, Piece, response_head};
+use outbox::{Outbox, Outgoing, Piece, WATCHERS_MAX, response_head};
 use parking_lot::Mutex;
 use progress::{Pending, Progress};
 use quorate_net::grpc::body::{Chunk, ChunkStream};
@@ -37,8 +37,6 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-/// Watchers of one stream at the most.
-const WATCHERS_MAX: usize = 65_536;
 /// The memory of a watcher beside its terms.
 const WATCHER_BYTES: usize = 1 << 10;
 /// Ending a watcher, and perhaps its watch at the cluster, takes as long as making so many bytes of an answer.
@@ -92,7 +90,7 @@ struct Reading {
 
 impl Drop for Reading {
     fn drop(&mut self) {
-        self.outbox.close(None);
+        self.outbox.abandon();
     }
 }
 

@@ -14,6 +14,8 @@ use quorate_proto::etcdserverpb::WatchResponse;
 use std::collections::VecDeque;
 use tokio::sync::{Notify, mpsc};
 
+/// Watchers of one stream at the most.
+pub(super) const WATCHERS_MAX: usize = 65_536;
 /// Messages at the most.
 const MESSAGES_MAX: usize = 1_024;
 /// Bytes at the most, beyond the message that reaches them.
@@ -113,7 +115,12 @@ impl Outbox {
         if state.is_closed {
             return Ok(());
         }
-        if state.queue.len() >= MESSAGES_MAX || state.bytes >= BYTES_MAX || state.own_bytes >= own_bytes_max {
+        // A request for progress is answered only if every watcher's part of it fits.
+        let is_full = match told {
+            Outgoing::Progress(_) => state.queue.len() >= MESSAGES_MAX + WATCHERS_MAX,
+            _ => state.queue.len() >= MESSAGES_MAX || state.bytes >= BYTES_MAX || state.own_bytes >= own_bytes_max,
+        };
+        if is_full {
             return Err(told);
         }
 
@@ -174,6 +181,12 @@ impl Outbox {
         self.ended.notify_waiters();
     }
 
+    /// Ends the stream of a client that has gone, and drops what waits.
+    pub(super) fn abandon(&self) {
+        *self.state.lock() = State { is_closed: true, ..State::default() };
+        self.close(None);
+    }
+
     /// Returns when the stream is over.
     pub(super) async fn closed(&self) {
         loop {
@@ -218,6 +231,9 @@ mod tests {
             assert_eq!(outbox.try_put(told(id, 0)), Ok(()));
         }
         assert!(outbox.try_put(told(0, 0)).is_err(), "too many messages");
+        let progress = Progress { id: 0, header: Default::default(), had: 0 };
+        assert!((0..WATCHERS_MAX).all(|_| outbox.try_put(Outgoing::Progress(progress)).is_ok()));
+        assert!(outbox.try_put(Outgoing::Progress(progress)).is_err());
     }
 
     #[tokio::test]

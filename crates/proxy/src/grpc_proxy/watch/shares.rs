@@ -172,7 +172,8 @@ async fn serve_alone(
 ) {
     let outbox = watcher.outbox.clone();
     let (mut stop, asked) = (watcher.stop.clone(), watcher.asked.clone());
-    let mut look_interval = ALONE_LOOK_INTERVAL;
+    let can_share = source.terms.can_be_shared();
+    let mut look_interval = if can_share { ALONE_LOOK_INTERVAL } else { ALONE_LOOK_INTERVAL_MAX };
     let (id, mut room) = (watcher.id, None);
     loop {
         let (mut stands, mut relay) = (None, None);
@@ -235,14 +236,14 @@ async fn serve_alone(
             }
         }
         if let Some(pieces) = relay {
-            // A message that has begun must end, even if its watcher is cancelled.
+            // A message that has begun must end, even if its watcher is cancelled or the stream ends behind it.
             let relaying = async {
                 let outcome = source.relay(id, &pieces).await;
                 pieces.send(outcome.clone().map(|()| None)).await.is_ok() && outcome.is_ok()
             };
             tokio::select! {
                 goes_on = relaying => if !goes_on { return },
-                () = outbox.closed() => return,
+                () = pieces.closed() => return,
             }
         }
         watcher.next = source.position() + 1;
@@ -252,7 +253,7 @@ async fn serve_alone(
             // Without its client's stream there is nobody to hear it.
             let _ = created.send(header);
         }
-        if !source.is_in_sync {
+        if !can_share || !source.is_in_sync {
             continue;
         }
         match proxy.shares.join(watcher, &source) {

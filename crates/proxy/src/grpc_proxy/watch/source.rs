@@ -64,6 +64,12 @@ impl Terms {
         Self { hash, request, metadata }
     }
 
+    /// Returns whether equal watchers may hear one watch. One that falls behind then needs a new watch, for which a token
+    /// may be too old. Clients each have their own token, so they would share little anyway.
+    pub(super) fn can_be_shared(&self) -> bool {
+        !self.metadata.contains_key("token") && !self.metadata.contains_key("authorization")
+    }
+
     /// The memory of one copy of them.
     pub(super) fn bytes(&self) -> usize {
         let metadata: usize = self.metadata.values().map(HeaderValue::len).sum();
