@@ -96,7 +96,7 @@ func readDeletion(stream pb.Watch_WatchClient, watchers, values, size int) error
 			missing--
 		}
 		if reply.Canceled || seen[reply.WatchId] < values && !reply.Fragment {
-			return fmt.Errorf("a response ends after %d events; cancelled: %v", seen[reply.WatchId], reply.Canceled)
+			return fmt.Errorf("a response ends after %d events; cancelled: %v %s", seen[reply.WatchId], reply.Canceled, reply.CancelReason)
 		}
 	}
 	return nil

@@ -13,7 +13,7 @@ use futures::StreamExt;
 use http::{HeaderMap, HeaderValue};
 use quorate_net::client::remote::{Conversation, WATCH_WINDOW_BYTES};
 use quorate_net::grpc::body::{Chunk, ChunkStream};
-use quorate_net::grpc::failure::INVALID_AUTH_TOKEN;
+use quorate_net::grpc::failure::{INVALID_AUTH_TOKEN, TOO_MANY_REQUESTS};
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, announced, framed};
 use quorate_net::grpc::response::CallResponse;
 use quorate_net::grpc::status::{Code, Status};
@@ -272,15 +272,18 @@ impl Source {
                 Err(status) => Err(status),
             },
         };
+        let is_refused_again = |Part { response, .. }: &Part, reason: Status| {
+            self.is_created && response.created && response.cancel_reason.contains(&*reason.message)
+        };
         match next {
             Ok(Next::Large { first }) => Ok(Heard::Large { first }),
             // The token has expired since the watch began. Only the client can get another, when it opens a new stream.
-            Ok(Next::Whole(Part { response, .. }))
-                if self.is_created
-                    && response.created
-                    && response.cancel_reason.contains(&*INVALID_AUTH_TOKEN.message) =>
-            {
+            Ok(Next::Whole(part)) if is_refused_again(&part, INVALID_AUTH_TOKEN) => {
                 Err(Status::new(Code::Unavailable, "the proxy needs a new token to continue a watch"))
+            }
+            // A member takes no watcher while unread events fill its budget.
+            Ok(Next::Whole(part)) if is_refused_again(&part, TOO_MANY_REQUESTS) => {
+                self.retry(Status::new(Code::Unavailable, part.response.cancel_reason)).await
             }
             Ok(Next::Whole(part)) => {
                 self.pause = RETRY_PAUSE;
