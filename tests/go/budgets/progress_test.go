@@ -140,9 +140,11 @@ func TestAnswersWaitForRoomInTheProxy(t *testing.T) {
 		must(t, stream.Send(watchOf(&pb.WatchCreateRequest{Key: []byte("data/"), RangeEnd: key("data0", number), PrevKv: true})))
 		succeeds(t)(stream.Recv())
 	}
+	read := make(chan error, 1)
+	go func() { read <- readDeletion(stream, watchers, 1, size) }()
 	succeeds(t)(kv.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: key("data", 0)}))
 	succeeds(t)(kv.Put(ctx, &pb.PutRequest{Key: key("data", 1)}))
-	must(t, readDeletion(stream, watchers, 1, size))
+	must(t, <-read)
 }
 
 func TestATransactionFindsTheLastKeyWithoutVisitingTheOthers(t *testing.T) {

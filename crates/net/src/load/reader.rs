@@ -49,8 +49,8 @@ impl Wait {
 }
 
 impl Opened {
-    /// Notes that the client has taken a large frame.
-    pub(crate) fn note_read(&self) {
+    /// Notes that the client has taken a large frame, or that the proxy has while the client cannot begin yet.
+    pub fn note_read(&self) {
         self.0.reader.frames.fetch_add(1, Relaxed);
     }
 

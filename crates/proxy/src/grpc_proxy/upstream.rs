@@ -126,12 +126,15 @@ pub(super) async fn in_pieces(
 }
 
 /// Reads the only message of an answer.
-async fn collect(Begun { mut chunks, framed_bytes }: Begun) -> Result<Bytes, Status> {
+async fn collect(Begun { mut chunks, framed_bytes }: Begun, connection: &Opened) -> Result<Bytes, Status> {
     let mut arrived = Vec::with_capacity(framed_bytes);
     while arrived.len() <= framed_bytes
         && let Some(chunk) = chunks.try_next().await?
     {
         arrived.extend_from_slice(&chunk.bytes);
+        if arrived.len() < framed_bytes {
+            connection.note_read();
+        }
     }
     (arrived.len() == framed_bytes).then(|| Bytes::from(arrived).slice(FRAME_HEAD_BYTES..)).ok_or_else(not_one_message)
 }
@@ -146,7 +149,8 @@ pub(super) async fn whole(
 ) -> Result<Bytes, Status> {
     let bytes_max = proxy.settings.answer_bytes_max.min(WHOLE_BYTES_MAX);
     let ask = || send(proxy, method, &metadata, &message).map_ok(|answer| answer.chunks(bytes_max));
-    let answer = connection.keep_answer(collect(with_room(connection, method, bytes_max, ask).await?).await?);
+    let answer = with_room(connection, method, bytes_max, ask).await?;
+    let answer = connection.keep_answer(collect(answer, connection).await?);
     turns::next(connection).await;
     turns::made(answer.len() as u64);
 
