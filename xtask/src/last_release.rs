@@ -1,4 +1,4 @@
-//! Builds earlier releases from the repository's history, for the tests of upgrades.
+//! Builds earlier releases from the repository's history, for the tests of upgrades and to compare costs.
 
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -33,17 +33,35 @@ pub(crate) fn build() -> Result<()> {
     RELEASES.iter().try_for_each(|(commit, _)| build_one(commit))
 }
 
+/// Builds the last release as it was shipped, unless that is done, and returns its program.
+pub(crate) fn build_optimised() -> Result<PathBuf> {
+    let [.., (commit, _)] = RELEASES;
+    let target = program(commit).with_file_name("optimised");
+    let built = target.join("release/quorate");
+    if !built.exists() {
+        let source = unpack(commit)?;
+        required(cargo().args(["build", "--release", "--locked"]).current_dir(source).env("CARGO_TARGET_DIR", target))?;
+    }
+    Ok(built)
+}
+
+/// Returns a folder with the source of a release.
+fn unpack(commit: &str) -> Result<PathBuf> {
+    eprintln!("building the release {commit}");
+    let source = program(commit).with_file_name("source");
+    std::fs::create_dir_all(&source).with_context(|| format!("creating {}", source.display()))?;
+    let unpack = format!("git archive {commit} | tar -x -C \"$0\"");
+    required(Command::new("sh").args(["-c", &unpack]).arg(&source).current_dir(root()))?;
+    Ok(source)
+}
+
 fn build_one(commit: &str) -> Result<()> {
     let program = program(commit);
     if program.exists() {
         return Ok(());
     }
 
-    println!("building the release {commit}");
-    let source = program.with_file_name("source");
-    std::fs::create_dir_all(&source).with_context(|| format!("creating {}", source.display()))?;
-    let unpack = format!("git archive {commit} | tar -x -C \"$0\"");
-    required(Command::new("sh").args(["-c", &unpack]).arg(&source).current_dir(root()))?;
+    let source = unpack(commit)?;
 
     // With an example among the targets, the dependencies get the same features as for the workspace's tests.
     let mut build = cargo();

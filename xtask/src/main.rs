@@ -35,6 +35,8 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                  runs the cluster of the production checklist through an operator's days, for 10m or so long (90s, 1h)
   performance [PART...]
                  measures the release build beside etcd and prints the tables of docs/performance.md
+  performance costs
+                 counts the system calls, wake-ups, messages, syncs, allocations and instructions of calls, beside the last release
   ci             the same as test --lints
   ci-lints       formatters, linters, documentation, licenses of dependencies, and tidy
   tidy           the rules of the repository that no compiler knows

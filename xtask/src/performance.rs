@@ -7,8 +7,8 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::go;
 use crate::run::{cargo, required, root, target_dir};
+use crate::{go, last_release};
 
 /// Passes the arguments on: flags first, then the names of parts.
 pub(crate) fn measure(arguments: &[&str]) -> Result<()> {
@@ -28,6 +28,9 @@ pub(crate) fn measure(arguments: &[&str]) -> Result<()> {
     provide("PEER_BIN", &|| build_go("etcd-peer", "./peer/etcd"))?;
     provide("PEER_UTL", &|| build_go("etcdutl-peer", "go.etcd.io/etcd/etcdutl/v3"))?;
     provide("OLD_ETCD", &go::old_etcd)?;
+    if arguments.contains(&"costs") {
+        provide("LAST_RELEASE", &last_release::build_optimised)?;
+    }
     required(&mut command)
 }
 

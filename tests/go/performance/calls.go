@@ -4,7 +4,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -59,17 +58,7 @@ func requests(r *run, members []*harness.Server) {
 	})
 	var revisions [manyCallers]int64
 	measure("transaction that writes, 64 callers", manyCallers, seconds(3), func(caller, _ int) error {
-		key := fmt.Sprint("/guarded/", caller)
-		reply, err := clients[caller%manyClients].Txn(r.ctx).If(clientv3.Compare(clientv3.ModRevision(key), "=", revisions[caller])).
-			Then(clientv3.OpPut(key, string(smallValue(nil)))).Else(clientv3.OpGet(key)).Commit()
-		if err != nil {
-			return err
-		}
-		if !reply.Succeeded {
-			return errors.New("the guard of a transaction failed")
-		}
-		revisions[caller] = reply.Header.Revision
-		return nil
+		return guardedWrite(r.ctx, clients[caller%manyClients], fmt.Sprint("/guarded/", caller), &revisions[caller])
 	})
 
 	// This call needs no other member, no disk and no value. It uses the same connections, so the rest is the cost of the transport.

@@ -4,6 +4,7 @@ package main
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"math"
 	"sync"
@@ -46,8 +47,10 @@ type change struct {
 
 type kubeLoad struct {
 	*run
-	maker   *podMaker
-	nodes   int
+	maker *podMaker
+	nodes int
+	// speed multiplies the rate of writes.
+	speed   float64
 	servers []*clientv3.Client
 	objects map[string]*object
 	lease   clientv3.LeaseID
@@ -58,14 +61,14 @@ type kubeLoad struct {
 	failedWrites, failedOthers, unseen, revision atomic.Int64
 }
 
+// A store carries a load if nothing fails, and 99 % of its writes and events take at most this long.
+const carriedDelayMax = 250 * time.Millisecond
+
 func kubernetes(ctx context.Context) {
-	nodes, length := scaled(3000), seconds(20)
+	// etcd carries this load on two cores, so both programs do the same work.
+	nodes, length := scaled(1500), seconds(20)
 	table(ctx, fmt.Sprintf("Kubernetes: %s nodes and %s pods for %s, three members", grouped(nodes), grouped(10*nodes), length), func(r *run) {
-		pods, members := r.pods(), r.start(3).Members
-		k := &kubeLoad{run: r, maker: pods, nodes: nodes, servers: r.clients(3, members...), objects: map[string]*object{}}
-		k.populate(members[0])
-		r.awaitCompression(members...)
-		k.watch()
+		k, members := r.kubeCluster(nodes)
 		writtenBefore := r.deviceWrites()
 		used := r.during(members, func() { k.play(length) })
 
@@ -85,6 +88,72 @@ func kubernetes(ctx context.Context) {
 		r.add("failed reads and compactions", float64(k.failedOthers.Load()), plain)
 		r.add("events that did not arrive", float64(max(0, k.unseen.Load())), plain)
 	}, quorate, etcd)
+
+	table(ctx, "The largest load: the same objects, and 1.4 times as many writes in each step of 5 s", func(r *run) {
+		k, _ := r.kubeCluster(nodes)
+		carried := 0.0
+		for k.carries(seconds(5)) {
+			carried = k.speed
+			k.speed *= math.Sqrt2
+		}
+		r.add("writes/s in the last step that was carried", math.Round(carried*writeRate(nodes)), perSecond)
+		r.add("nodes that write so often", math.Round(carried*float64(nodes)), perSecond)
+	}, quorate, etcd)
+
+	table(ctx, fmt.Sprintf("Pages of 500 from %s pods, one member of Quorate", grouped(scaled(listedPods))), listPods,
+		subject{compressedPods, quorate.binary}, subject{"plain", quorate.binary})
+}
+
+// kubeCluster starts three members with the objects of so many nodes, and the API servers' watches.
+func (r *run) kubeCluster(nodes int) (*kubeLoad, []*harness.Server) {
+	pods, members := r.pods(), r.start(3).Members
+	k := &kubeLoad{run: r, maker: pods, nodes: nodes, speed: 1, servers: r.clients(3, members...), objects: map[string]*object{}}
+	k.populate(members[0])
+	r.awaitCompression(members...)
+	k.watch()
+	return k, members
+}
+
+func (k *kubeLoad) carries(length time.Duration) bool {
+	began := time.Now()
+	k.play(length)
+
+	slowest := max(k.writes.quantileBetween(0.99, began, time.Now()), k.delays.quantileBetween(0.99, began, time.Now()))
+	return slowest <= carriedDelayMax && k.failedWrites.Load()+k.failedOthers.Load() == 0 && k.unseen.Load() <= 0
+}
+
+const (
+	listedPods     = 20_000
+	compressedPods = "compressed"
+)
+
+// listPods reads all pods page by page. For the plain column, random bytes of the same length take their place, which no member compresses.
+func listPods(r *run) {
+	count, pods, members := scaled(listedPods), r.pods(), r.start(1).Members
+	r.fill(members[0], count, func(i int, put *pb.PutRequest) {
+		put.Value = pods.value(put.Value, i, count, 0)
+		put.Key = append(put.Key[:0], pods.key(put.Value)...)
+		if r.title != compressedPods {
+			rand.Read(put.Value)
+		}
+	})
+	r.awaitCompression(members...)
+
+	client, from := r.clients(1, members...)[0], podPrefix
+	var pages samples
+	used := r.during(members, func() {
+		r.callers(1, lasting(seconds(3)), func(int, int) error {
+			began := time.Now()
+			page, err := client.Get(r.ctx, from, clientv3.WithRange(clientv3.GetPrefixRangeEnd(podPrefix)), clientv3.WithLimit(500))
+			pages.add(began)
+			if from = podPrefix; err == nil && page.More {
+				from = string(page.Kvs[len(page.Kvs)-1].Key) + "\x00"
+			}
+			return err
+		})
+	})
+	r.addMillis("a page: median", pages.quantile(0.5))
+	r.add("a page: CPU", used.microsPer(len(pages.all))/1e3, millis)
 }
 
 func writeRate(nodes int) (rate float64) {
@@ -145,9 +214,11 @@ func (k *kubeLoad) watch() {
 }
 
 func (k *kubeLoad) play(length time.Duration) {
+	// The numbers of the writes go on from those of an earlier play, so that events get new keys.
+	first := len(k.writes.all)
 	var stops []func()
 	for _, kind := range resources {
-		stops = append(stops, k.paced(float64(k.nodes)/kind.period, func(i int, due time.Time) { k.write(kind, i, due) }))
+		stops = append(stops, k.paced(k.speed*float64(k.nodes)/kind.period, func(i int, due time.Time) { k.write(kind, first+i, due) }))
 	}
 
 	// An API server asks for the newest revision before it answers from its cache.
@@ -158,7 +229,7 @@ func (k *kubeLoad) play(length time.Duration) {
 		}))
 	}
 	page := 0
-	stops = append(stops, k.repeat(length/20, &k.pages, func() error {
+	stops = append(stops, k.repeat(seconds(1), &k.pages, func() error {
 		// Pages begin in the first half of the namespaces, so that they are full.
 		page++
 		from := podPrefix + string(rune('a'+page%13))

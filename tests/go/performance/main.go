@@ -1,6 +1,6 @@
 // Command performance measures Quorate beside etcd and prints the tables of docs/performance.md. It judges nothing.
 //
-// QUORATE_BIN, PEER_BIN, PEER_UTL and OLD_ETCD name the programs. Members listen on loopback, and their data lies below TMPDIR.
+// QUORATE_BIN, PEER_BIN, PEER_UTL, OLD_ETCD and LAST_RELEASE name the programs. Members listen on loopback, and their data lies below TMPDIR.
 package main
 
 import (
@@ -22,7 +22,7 @@ import (
 var (
 	scale     = flag.Float64("scale", 1, "factor for all sizes and durations; 0.01 makes a smoke run")
 	gigabytes = flag.Float64("gigabytes", 30, "size of the store in the part pods")
-	budget    = flag.Duration("budget", 14*time.Minute, "time for the whole run; a part that exceeds its share prints the rows that it has")
+	budget    = flag.Duration("budget", 20*time.Minute, "time for the whole run; a part that exceeds its share prints the rows that it has")
 	echoAt    = flag.String("echo", "", "only return UDP datagrams at this address; the part others starts this itself")
 )
 
@@ -34,13 +34,16 @@ type part struct {
 }
 
 var parts = []part{
-	{"kubernetes", kubernetes, 0.07},
+	{"kubernetes", kubernetes, 0.15},
 	{"calls", calls, 0.09},
 	{"others", others, 0.15},
 	// These come last, because the machine is unsteady for minutes after it has freed their files and memory.
 	{"keys", keys, 0.25},
 	{"pods", largeStore, 0.33},
 }
+
+// These parts run only if they are named, because they need root and valgrind.
+var askedParts = []part{{"costs", costs, 0}}
 
 // These are the measured programs, and Quorate under the name that offers its tools.
 var (
@@ -54,9 +57,12 @@ func main() {
 	if *echoAt != "" {
 		log.Fatal(echo(*echoAt))
 	}
-	chosen := slices.DeleteFunc(slices.Clone(parts), func(p part) bool { return flag.NArg() > 0 && !slices.Contains(flag.Args(), p.name) })
+	chosen := parts
+	if flag.NArg() > 0 {
+		chosen = slices.DeleteFunc(slices.Concat(askedParts, parts), func(p part) bool { return !slices.Contains(flag.Args(), p.name) })
+	}
 	if len(chosen) < flag.NArg() || os.Getenv("QUORATE_BIN") == "" {
-		log.Fatal("usage: QUORATE_BIN=FILE PEER_BIN=FILE performance [FLAG...] [kubernetes] [calls] [keys] [pods] [others]")
+		log.Fatal("usage: QUORATE_BIN=FILE PEER_BIN=FILE performance [FLAG...] [costs] [kubernetes] [calls] [keys] [pods] [others]")
 	}
 
 	// The load shares the processors with the members, so it trades memory for fewer collections.
