@@ -312,6 +312,20 @@ impl Consensus {
         self.raw.read_index(context.to_vec());
     }
 
+    /// Returns the reply that gives a read-index request the commit index. The caller must know that this is safe without
+    /// a round of heartbeats.
+    pub(crate) fn read_index_reply(&self, request: RaftMessage) -> RaftMessage {
+        RaftMessage {
+            message_type: MessageType::MsgReadIndexResp as u32,
+            to: request.from,
+            from: self.id,
+            term: self.term(),
+            index: self.commit(),
+            entries: request.entries,
+            ..RaftMessage::default()
+        }
+    }
+
     /// Transfers leadership to a voter. Does nothing if this member does not lead.
     pub(crate) fn transfer_leader(&mut self, to: u64) {
         if self.is_leader() {

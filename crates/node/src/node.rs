@@ -286,6 +286,12 @@ impl Node {
         std::mem::take(&mut self.replica.effects)
     }
 
+    /// Returns the time at which [`Self::effects`] must be called even if no input arrives. `now_ms` is the time of its
+    /// latest call.
+    pub fn due_ms(&self, now_ms: u64) -> Option<u64> {
+        self.commands.gathers_until(&self.replica, now_ms)
+    }
+
     /// Returns whether some work waits for the store to apply more entries. If none does, an [`Input::Applied`] is not
     /// urgent: the code that drives the node may hold it back until another input arrives.
     pub fn awaits_applied(&self) -> bool {
@@ -424,14 +430,7 @@ impl Node {
             // Ignore a snapshot message that arrives without the store's files. A real snapshot arrives as
             // `Input::SnapshotArrived`, after its files were received.
             MessageClass::Snapshot => return,
-            // Raft would drop a read-index request that arrives before the leader has committed an entry in its term.
-            // Keep the request, so that `release_held` can pass it to Raft after that commit.
-            MessageClass::ReadIndex
-                if self.replica.consensus.is_leader() && !self.replica.consensus.committed_in_term() =>
-            {
-                self.read_index.hold(&self.replica, from, message);
-                return;
-            }
+            MessageClass::ReadIndex => return self.read_index.hear_request(&mut self.replica, from, message),
             // Raft ignores a pre-vote request if it has recently heard from a leader. Save a copy, so that the
             // `failover` module can answer the request if the leader turns out to be gone.
             MessageClass::PreVote

@@ -268,6 +268,7 @@ const THREADS: [Thread; 5] = [Thread::Node, Thread::Disk, Thread::Apply, Thread:
 enum Event {
     Tick { member: usize, life: u64 },
     NodeTurn { member: usize, life: u64 },
+    NodeDue { member: usize, life: u64 },
     DiskDone { member: usize, life: u64 },
     ApplyDone { member: usize, life: u64 },
     CheckpointDone { member: usize, life: u64 },
@@ -307,6 +308,7 @@ impl Event {
         match self {
             Self::Tick { member, life }
             | Self::NodeTurn { member, life }
+            | Self::NodeDue { member, life }
             | Self::DiskDone { member, life }
             | Self::ApplyDone { member, life }
             | Self::CheckpointDone { member, life }
@@ -606,6 +608,7 @@ impl World {
         match event {
             Event::Tick { member, .. } => self.tick(member),
             Event::NodeTurn { member, .. } => self.node_turn(member),
+            Event::NodeDue { member, .. } => self.node_due(member),
             Event::DiskDone { member, .. } => self.disk_done(member),
             Event::ApplyDone { member, .. } => self.apply_done(member),
             Event::CheckpointDone { member, .. } => self.checkpoint_done(member),

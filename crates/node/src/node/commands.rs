@@ -68,7 +68,7 @@ impl Commands {
             return;
         }
 
-        if !self.may_begin_batch(replica, now_ms) {
+        if self.gathers_until(replica, now_ms).is_some() {
             return;
         }
         while !replica.proposals.is_empty()
@@ -89,9 +89,12 @@ impl Commands {
         }
     }
 
-    fn may_begin_batch(&self, replica: &Replica, now_ms: u64) -> bool {
+    /// Returns the time at which the waiting commands become a batch although the newest batch is still uncommitted.
+    /// Returns `None` if no command waits for that batch.
+    pub(super) fn gathers_until(&self, replica: &Replica, now_ms: u64) -> Option<u64> {
         let Batch { index, proposed_ms } = self.newest_batch;
-        replica.consensus.commit() >= index || now_ms >= proposed_ms + OVERLAP_AFTER_MS
+        let until_ms = proposed_ms + OVERLAP_AFTER_MS;
+        (!replica.proposals.is_empty() && replica.consensus.commit() < index && now_ms < until_ms).then_some(until_ms)
     }
 
     pub(super) fn hear_forward(&mut self, replica: &mut Replica, now_ms: u64, from: u64, mut forward: Forward) {

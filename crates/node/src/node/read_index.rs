@@ -1,12 +1,14 @@
 //! Runs the read-index rounds from which a member learns the commit index for linearizable reads.
 //!
 //! Each request carries a unique context, which matches a reply to its round. A new leader holds back requests until it
-//! has committed an entry in its term.
+//! has committed an entry in its term. A follower that forms a quorum with the leader needs no round of heartbeats.
 
 use super::replica::{Replica, Role};
 use crate::api::{Effect, Refusal};
 use crate::reads::{Asked, Reads};
 use quorate_proto::quoratepb::RaftMessage;
+use quorate_proto::quoratepb::peer_message::Kind;
+use quorate_store::meta::feature_level::FeatureLevel;
 use std::collections::BTreeMap;
 
 /// The linearizable reads that wait on this member, and the read-index rounds for them.
@@ -58,12 +60,12 @@ impl ReadIndex {
         self.reads.round_ended(ended, index);
     }
 
-    /// Passes other members' read-index requests to Raft once this leader has committed an entry in its term. Until
+    /// Answers other members' read-index requests once this leader has committed an entry in its term. Until
     /// then the leader does not know the true commit index, so the requests wait in `reads_held`.
     pub(super) fn release_held(&mut self, replica: &mut Replica) {
         if !self.reads_held.is_empty() && replica.role.leads && replica.consensus.committed_in_term() {
             for (from, message) in std::mem::take(&mut self.reads_held) {
-                replica.consensus.step(from, message);
+                self.hear_request(replica, from, message);
             }
         }
     }
@@ -94,10 +96,27 @@ impl ReadIndex {
         }
     }
 
-    /// Keeps a member's read-index request until this leader has committed an entry in its term.
-    pub(super) fn hold(&mut self, replica: &Replica, from: u64, message: RaftMessage) {
-        if message.from == from && replica.consensus.matched(from).is_some() {
+    /// Handles another member's read-index request. Only a leader answers.
+    ///
+    /// A round of heartbeats proves that no later term had a leader when the read began. If this leader and the asking
+    /// follower are a quorum, the request and its reply prove the same, because a later leader needs the vote of one
+    /// of the two. The leader is still in its term when it replies, and the follower's Raft drops a reply from a term
+    /// that the follower has left.
+    pub(super) fn hear_request(&mut self, replica: &mut Replica, from: u64, message: RaftMessage) {
+        let consensus = &mut replica.consensus;
+        if !consensus.is_leader() || message.from != from || consensus.matched(from).is_none() {
+            return;
+        }
+
+        if !consensus.committed_in_term() {
             self.reads_held.insert(from, message);
+        } else if replica.feature_level >= FeatureLevel::V0_4
+            && consensus.is_quorum([replica.config.id, from].into_iter())
+        {
+            let reply = consensus.read_index_reply(message);
+            replica.send_kind(from, Kind::Raft(reply));
+        } else {
+            consensus.step(from, message);
         }
     }
 

@@ -368,6 +368,15 @@ impl Cluster {
         member.built = None;
     }
 
+    /// Restarts all members with another feature level.
+    pub(super) fn restart_at(&mut self, level: FeatureLevel) {
+        for id in self.running() {
+            self.crash(id);
+            self.member(id).level = level;
+            self.start(id);
+        }
+    }
+
     /// Passes an input to a member and collects the effects.
     pub(super) fn input(&mut self, id: u64, input: Input) {
         let now_ms = self.now_ms;

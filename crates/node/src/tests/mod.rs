@@ -2,6 +2,8 @@
 
 mod acks;
 mod cluster;
+mod costs;
+mod follower_reads;
 mod integrity;
 mod last_voter;
 mod leases;

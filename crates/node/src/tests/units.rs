@@ -6,6 +6,7 @@ use crate::proposals::BACKLOG_COMMANDS_MAX;
 use bytes::Bytes;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{LogDiffers, LogEntry, PeerMessage, RaftMessage};
+use quorate_store::meta::feature_level::FeatureLevel;
 
 /// Raft's numbers for `MsgAppend` and `MsgAppendResponse`.
 const APPEND: u32 = 3;
@@ -231,6 +232,8 @@ fn a_member_with_another_history_is_told() {
 #[test]
 fn a_copy_of_a_read_index_request_confirms_no_later_read() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});
+    // At this level, a follower's read takes a round of heartbeats even with three voters.
+    cluster.restart_at(FeatureLevel::V0_3);
     cluster.elect(1);
     cluster.input(2, Input::Read { ticket: 1 });
     let (_, _, request) = cluster.wire[0].clone();

@@ -45,6 +45,8 @@ pub(super) struct Process {
     pub(super) reader: StoreReader,
     inbox: Vec<Input>,
     node_busy: bool,
+    /// Whether a turn is scheduled for the time that the node has asked for.
+    has_node_timer: bool,
     disk_queue: VecDeque<DiskJob>,
     /// What the disk works on.
     disk_jobs: Vec<DiskJob>,
@@ -217,6 +219,7 @@ impl World {
             reader,
             inbox: Vec::new(),
             node_busy: false,
+            has_node_timer: false,
             disk_queue: VecDeque::new(),
             disk_jobs: Vec::new(),
             apply_queue: VecDeque::new(),

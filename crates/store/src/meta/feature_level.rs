@@ -15,7 +15,8 @@ impl FeatureLevel {
     /// Release 0.3.0: renewals without the log, the clock of the v2 tree, allowances of writes, members that rejoin,
     /// limits, records with authors, checkpoints of version 2, compressed segments, and index files.
     pub const V0_3: Self = Self(3);
-    /// Release 0.4.0: the id of a history, the leases that a recovery has frozen, and backup marks that follow the digest.
+    /// Release 0.4.0: the id of a history, the leases that a recovery has frozen, backup marks that follow the digest,
+    /// and a follower's reads without a round of heartbeats.
     pub const V0_4: Self = Self(4);
     /// The highest level that this release understands.
     pub const NEWEST: Self = Self::V0_4;

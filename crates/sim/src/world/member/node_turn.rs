@@ -95,6 +95,23 @@ impl World {
         }
         self.kick_disk(member);
         self.kick_apply(member);
+        self.set_node_timer(member, now_ms);
+    }
+
+    /// Schedules the turn that the node asks for. A timer that is already set ends no later, and its turn asks again.
+    fn set_node_timer(&mut self, member: usize, now_ms: u64) {
+        let life = self.machines[member].life;
+        let process = self.process(member);
+        if let Some(due_ms) = process.node.due_ms(now_ms)
+            && !std::mem::replace(&mut process.has_node_timer, true)
+        {
+            self.after((due_ms - now_ms) * 1000, Event::NodeDue { member, life });
+        }
+    }
+
+    pub(in crate::world) fn node_due(&mut self, member: usize) {
+        self.process(member).has_node_timer = false;
+        self.wake_node(member);
     }
 
     fn carry_out(&mut self, member: usize, effect: Effect) {
