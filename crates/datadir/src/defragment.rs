@@ -61,7 +61,7 @@ fn rewrite(folders: &Folders) -> anyhow::Result<Defragmented> {
             if let Some(reason) = reader.health().corrupt_reason() {
                 bail!("{reason}; `quorate utl check` says what to do");
             }
-            let task = store.begin_compression().context("no space left on device; free 32 MiB and try again")?;
+            let task = store.begin_compression(None).context("no space left on device; free 32 MiB and try again")?;
             store.end_compression(task.run())?;
         }
     }

@@ -8,7 +8,7 @@ use quorate_store::error::Error as StoreError;
 use quorate_store::meta::feature_level::FeatureLevel;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use thiserror::Error;
 use tokio::sync::watch;
 
@@ -65,6 +65,11 @@ impl Clock {
 
     pub fn now_ms(self) -> u64 {
         u64::try_from(self.begin.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Returns the moment from which [`Self::now_ms`] returns `ms`.
+    pub(crate) fn instant_at(self, ms: u64) -> Instant {
+        self.begin + Duration::from_millis(ms)
     }
 }
 

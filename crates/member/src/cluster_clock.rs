@@ -6,7 +6,7 @@
 //!
 //! Owns no clock: times are arguments.
 
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 use std::time::{Duration, Instant, SystemTime};
 
 /// Steady clocks whose ages differ by no more than this began together. No reading is under way for so long.
@@ -14,7 +14,7 @@ const BEGUN_TOGETHER: Duration = Duration::from_secs(5);
 
 /// Shared by all that ask.
 #[derive(Debug)]
-pub struct ClusterClock(Mutex<State>);
+pub struct ClusterClock(RwLock<State>);
 
 /// The steady clock at a moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,12 +68,12 @@ impl ClusterClock {
     /// Begins with what the wall clock shows.
     pub fn new(now: Instant, wall_ns: i64) -> Self {
         let steady = (now, SteadyReading { origin_ns: wall_ns, age: Duration::ZERO });
-        Self(Mutex::new(State { time_of_day: Reading(now, wall_ns), steady, v2: None }))
+        Self(RwLock::new(State { time_of_day: Reading(now, wall_ns), steady, v2: None }))
     }
 
     /// The time of day, ns since 1970.
     pub fn now_ns(&self, now: Instant) -> i64 {
-        self.0.lock().time_of_day.at(now)
+        self.0.read().time_of_day.at(now)
     }
 
     /// Takes the median of the wall clocks: this member's, and those of the members that it is connected to. A member that hears
@@ -87,7 +87,7 @@ impl ClusterClock {
         clocks.sort_unstable();
 
         // Of two in the middle, the nearer one: one of two members must not lead the other astray.
-        let mut state = self.0.lock();
+        let mut state = self.0.write();
         let present = state.time_of_day.at(now);
         let [low, high] = [clocks[(clocks.len() - 1) / 2], clocks[clocks.len() / 2]];
         let median = if low.abs_diff(present) <= high.abs_diff(present) { low } else { high };
@@ -97,13 +97,13 @@ impl ClusterClock {
 
     /// The steady clock.
     pub fn steady_reading(&self, now: Instant) -> SteadyReading {
-        self.0.lock().steady_at(now)
+        self.0.read().steady_at(now)
     }
 
     /// Takes a peer's steady clock if that is the older one. A reading ages on its way, so of two clocks that began together each
     /// would look the older to its owner: there the lower origin wins.
     pub fn follow_steady(&self, now: Instant, reading: SteadyReading) {
-        let mut state = self.0.lock();
+        let mut state = self.0.write();
         let own = state.steady_at(now);
         if own.age.abs_diff(reading.age) <= BEGUN_TOGETHER {
             let (origin_ns, age) = (own.origin_ns.min(reading.origin_ns), own.age.max(reading.age));
@@ -115,13 +115,13 @@ impl ClusterClock {
 
     /// The v2 clock, ns since 1970; the time of day until the log has a reading.
     pub fn v2_ns(&self, now: Instant) -> i64 {
-        let state = self.0.lock();
+        let state = self.0.read();
         state.v2.unwrap_or(state.time_of_day).at(now)
     }
 
     /// The store has applied a reading of the v2 clock.
     pub fn follow_v2(&self, now: Instant, time_ns: i64) {
-        self.0.lock().v2 = Some(Reading(now, time_ns));
+        self.0.write().v2 = Some(Reading(now, time_ns));
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A [`MemberHandle`] proposes commands, confirms linearizable reads, and passes lease requests to the node. It
 //! registers each caller in the tables of `waiting`, posts the request to the node's mailbox, and waits for the result.
-//! Commands and lease requests are batched per client thread on their way to the mailbox. This module knows nothing of
+//! Commands, reads and lease requests are batched per client thread on their way to the mailbox. This module knows nothing of
 //! gRPC or HTTP.
 
 use crate::board::{CallError, Clock, StatusBoard};
@@ -190,18 +190,19 @@ impl MemberHandle {
         Self { inner: Arc::new(Inner { parts, gathered, write_probed: tokio::sync::Mutex::default(), call_ms }) }
     }
 
-    /// Sends this client thread's queued commands to the node, in batches. Runs forever on each client thread.
+    /// Sends this client thread's queued commands and reads to the node, in batches. Runs forever on each client thread.
     ///
-    /// The first command of a batch wakes this task. Before this task runs, Tokio runs the tasks that were woken
-    /// earlier, and these may add more commands. So a burst of calls costs only one lock of the node's mailbox and one
+    /// The first call of a batch wakes this task. Before this task runs, Tokio runs the tasks that were woken
+    /// earlier, and these may add more calls. So a burst of calls costs only one lock of the node's mailbox and one
     /// wake-up of the node.
     pub async fn run_gathering(self) {
+        let HandleParts { mailbox, waiting, .. } = &self.inner.parts;
         let mut commands = Vec::new();
         loop {
             let gathered = self.inner.gathered.own();
             gathered.wake.notified().await;
             std::mem::swap(&mut *gathered.commands.lock(), &mut commands);
-            self.inner.parts.mailbox.propose(commands.drain(..));
+            mailbox.post_calls(commands.drain(..), waiting.close_read_group());
         }
     }
 
@@ -446,13 +447,11 @@ impl MemberHandle {
         confirmed
     }
 
-    /// Registers a read, and posts a request for a read index to the node. If an earlier read's request is still in the
-    /// node's mailbox, this read shares that request instead.
+    /// Registers a read in this thread's batch, whose reads share one request for a read index.
     fn ask_to_read(&self) -> Result<oneshot::Receiver<Result<(), CallError>>, CallError> {
-        let parts = &self.inner.parts;
-        let (ticket, answer) = parts.waiting.enter_read(self.deadline_ms())?;
-        if let Some(ticket) = ticket {
-            parts.mailbox.post(Input::Read { ticket });
+        let (is_first, answer) = self.inner.parts.waiting.enter_read(self.deadline_ms())?;
+        if is_first {
+            self.inner.gathered.own().wake.notify_one();
         }
         Ok(answer)
     }

@@ -53,11 +53,13 @@ struct State {
     given_up: Vec<u64>,
     peer_bytes: usize,
     is_asleep: bool,
+    /// Whether the node thread must run a turn even without input.
+    is_due: bool,
     is_stopped: bool,
     awaits_applied: bool,
 }
 
-/// The node's inbox. Any thread may post to it, and only the node thread takes from it.
+/// The node's inbox. Any thread may post to it, and only the thread that runs the node's turn takes from it.
 #[derive(Default)]
 pub struct Mailbox {
     state: Mutex<State>,
@@ -85,15 +87,28 @@ impl Mailbox {
     /// Records whether the node has reads or commands that wait for the store to apply more entries. While this flag is
     /// set, [`Self::post_quietly`] wakes the node thread.
     ///
-    /// An input that is posted just before the flag is set causes no wake-up, but it is not missed: the node thread
-    /// sets the flag first, and then sleeps only if the mailbox is empty.
+    /// An input that was posted just before the flag is set wakes the node thread now.
     pub fn set_awaits_applied(&self, awaits: bool) {
-        self.state.lock().awaits_applied = awaits;
+        let mut state = self.state.lock();
+        state.awaits_applied = awaits;
+        let is_missed = awaits && !state.inputs.is_empty();
+        drop(state);
+        if is_missed {
+            self.wake();
+        }
     }
 
-    /// Posts commands to be replicated.
-    pub fn propose(&self, commands: impl IntoIterator<Item = Command>) {
-        self.with(|state| state.commands.extend(commands));
+    /// Ends the node thread's sleep, so that it runs a turn.
+    pub fn wake(&self) {
+        self.with(|state| state.is_due = true);
+    }
+
+    /// Posts a client thread's batch: commands to be replicated, and the ticket of its linearizable reads.
+    pub fn post_calls(&self, commands: impl IntoIterator<Item = Command>, ticket: Option<u64>) {
+        self.with(|state| {
+            state.commands.extend(commands);
+            state.inputs.extend(ticket.map(|ticket| Input::Read { ticket }));
+        });
     }
 
     /// Records that the caller of a command has stopped waiting, so that the node stops trying to replicate the
@@ -123,36 +138,32 @@ impl Mailbox {
         self.with(|state| state.is_stopped = true);
     }
 
-    /// Waits until there is input or `deadline` passes, and moves all input into `turn`, which must be empty. Only one
-    /// task may call this at a time.
-    pub async fn take(&self, deadline: Instant, turn: &mut Turn) {
-        debug_assert!(turn.inputs.is_empty() && turn.commands.is_empty(), "the previous turn was not cleared");
-        if self.take_now(turn, true) {
-            return;
+    /// Waits until there is input or `deadline` passes. It may also return earlier. Only the node thread may call this.
+    pub async fn wait(&self, deadline: Instant) {
+        if self.falls_asleep() {
+            // The turn that follows finds out whether the time has passed.
+            let _ = timeout_at(deadline, self.wake.notified()).await;
+            self.state.lock().is_asleep = false;
         }
-        while timeout_at(deadline, self.wake.notified()).await.is_ok() {
-            if self.take_now(turn, true) {
-                return;
-            }
-        }
-
-        self.take_now(turn, false);
     }
 
-    /// Moves all input into `turn` without waiting, and returns whether the node has work. If it has none and
-    /// `falls_asleep` is set, the node thread is marked as asleep, so that the next post wakes it.
-    fn take_now(&self, turn: &mut Turn, falls_asleep: bool) -> bool {
+    /// Marks the node thread as asleep unless the node has work, so that the next post wakes it.
+    fn falls_asleep(&self) -> bool {
         let mut state = self.state.lock();
-        let found = !state.inputs.is_empty() || !state.commands.is_empty() || state.is_stopped;
+        let has_input = !state.inputs.is_empty() || !state.commands.is_empty() || state.is_stopped;
+        state.is_asleep = !std::mem::take(&mut state.is_due) && !has_input;
+        state.is_asleep
+    }
+
+    /// Moves all input into `turn`, which must be empty.
+    pub fn take(&self, turn: &mut Turn) {
+        debug_assert!(turn.inputs.is_empty() && turn.commands.is_empty(), "the previous turn was not cleared");
+        let mut state = self.state.lock();
         std::mem::swap(&mut state.inputs, &mut turn.inputs);
         std::mem::swap(&mut state.commands, &mut turn.commands);
-        // `take` may call this method several times with the same `turn`, so `turn.given_up` may already hold ids.
-        // Append to them, because a swap would move them back into the mailbox.
-        turn.given_up.append(&mut state.given_up);
+        std::mem::swap(&mut state.given_up, &mut turn.given_up);
         state.peer_bytes = 0;
         turn.is_stopped = state.is_stopped;
-        state.is_asleep = falls_asleep && !found;
-        found
     }
 
     /// Changes the state under the lock, and wakes the node thread if it sleeps.
@@ -177,24 +188,47 @@ mod tests {
         tokio::runtime::Builder::new_current_thread().enable_time().build().expect("runtime").block_on(task)
     }
 
+    fn next_turn(mailbox: &Mailbox, patience: Duration) -> Turn {
+        let mut turn = Turn::default();
+        run(mailbox.wait(Instant::now() + patience));
+        mailbox.take(&mut turn);
+        turn
+    }
+
     #[test]
     fn a_deadline_ends_the_wait() {
         let mailbox = Mailbox::default();
-        let mut turn = Turn::default();
-        run(mailbox.take(Instant::now() + Duration::from_millis(2), &mut turn));
+        let turn = next_turn(&mailbox, Duration::from_millis(2));
         assert!(turn.inputs.is_empty() && !turn.is_stopped && !mailbox.state.lock().is_asleep);
     }
 
     #[test]
     fn abandoned_commands_come_with_the_next_turn_without_a_wake_up() {
         let mailbox = Mailbox::default();
-        let mut turn = Turn::default();
         mailbox.give_up(1);
-        assert!(!mailbox.take_now(&mut turn, true), "nothing to do");
+        assert!(mailbox.falls_asleep(), "nothing to do");
         mailbox.give_up(2);
         assert!(mailbox.state.lock().is_asleep);
-        run(mailbox.take(Instant::now() + Duration::from_millis(2), &mut turn));
-        assert_eq!(turn.given_up, [1, 2]);
+        assert_eq!(next_turn(&mailbox, Duration::from_millis(2)).given_up, [1, 2]);
+    }
+
+    /// The disk thread may run a turn that begins to wait for the store while the node thread sleeps.
+    #[test]
+    fn progress_that_came_just_before_it_was_awaited_wakes_the_node() {
+        let mailbox = Mailbox::default();
+        assert!(mailbox.falls_asleep());
+        mailbox.post_quietly(Input::Applied { index: 1, leases: Vec::new() });
+        assert!(mailbox.state.lock().is_asleep);
+
+        mailbox.set_awaits_applied(true);
+        assert!(!mailbox.state.lock().is_asleep);
+    }
+
+    #[test]
+    fn a_wake_up_before_the_sleep_is_not_lost() {
+        let mailbox = Mailbox::default();
+        mailbox.wake();
+        assert_eq!([mailbox.falls_asleep(), mailbox.falls_asleep()], [false, true]);
     }
 
     fn command(id: u64) -> Command {
@@ -204,16 +238,15 @@ mod tests {
     #[test]
     fn a_turn_takes_everything_in_order() {
         let mailbox = Mailbox::default();
-        mailbox.propose([command(1)]);
-        mailbox.post(Input::Read { ticket: 7 });
-        mailbox.propose([command(2), command(3)]);
+        mailbox.post_calls([command(1)], Some(7));
+        mailbox.post_calls([command(2), command(3)], None);
         mailbox.post(Input::Tick);
         let mut turn = Turn::default();
-        assert!(mailbox.take_now(&mut turn, false));
+        mailbox.take(&mut turn);
         assert_eq!(turn.commands.iter().map(|command| command.id).collect::<Vec<_>>(), [1, 2, 3]);
         assert!(matches!(turn.inputs[..], [Input::Read { ticket: 7 }, Input::Tick]));
         turn.clear();
-        assert!(!mailbox.take_now(&mut turn, false));
+        mailbox.take(&mut turn);
         assert!(turn.inputs.is_empty() && turn.commands.is_empty() && !turn.is_stopped);
     }
 
@@ -223,10 +256,8 @@ mod tests {
         let reader = std::thread::spawn({
             let mailbox = mailbox.clone();
             move || {
-                let mut turn = Turn::default();
                 let begin = Instant::now();
-                run(mailbox.take(begin + Duration::from_secs(60), &mut turn));
-                (turn.commands.len(), begin.elapsed())
+                (next_turn(&mailbox, Duration::from_secs(60)).commands.len(), begin.elapsed())
             }
         });
         let deadline = Instant::now() + Duration::from_secs(30);
@@ -234,7 +265,7 @@ mod tests {
             assert!(Instant::now() < deadline, "the reader never slept");
             std::thread::yield_now();
         }
-        mailbox.propose([command(1)]);
+        mailbox.post_calls([command(1)], None);
         let (taken, waited) = reader.join().expect("reader");
         assert_eq!(taken, 1);
         assert!(waited < Duration::from_secs(30), "{waited:?}");
@@ -247,7 +278,7 @@ mod tests {
         mailbox.post_peer(2, PeerMessage::default(), PEER_BYTES_MAX);
         assert!(!mailbox.has_room_for_peer(1));
         let mut turn = Turn::default();
-        mailbox.take_now(&mut turn, false);
+        mailbox.take(&mut turn);
         assert_eq!(turn.inputs.len(), 1);
         assert!(mailbox.has_room_for_peer(1));
     }
@@ -256,8 +287,6 @@ mod tests {
     fn a_stop_ends_the_wait() {
         let mailbox = Mailbox::default();
         mailbox.stop();
-        let mut turn = Turn::default();
-        run(mailbox.take(Instant::now() + Duration::from_secs(60), &mut turn));
-        assert!(turn.is_stopped);
+        assert!(next_turn(&mailbox, Duration::from_secs(60)).is_stopped);
     }
 }

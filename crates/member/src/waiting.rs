@@ -13,7 +13,7 @@ use crate::board::CallError;
 use crate::permit::WritePermit;
 use crate::timeline::Timeline;
 use parking_lot::Mutex;
-use quorate_net::client_threads::{PerThread, own_number};
+use quorate_net::client_threads::{self, PerThread, own_number};
 use quorate_node::api::Refusal;
 use quorate_store::apply::outcome::Reply;
 use quorate_telemetry::spans::FollowedCommands;
@@ -25,9 +25,12 @@ use tokio::sync::{Notify, oneshot};
 
 /// Maximum number of commands that wait for their outcome at one member.
 pub(crate) const COMMANDS_MAX: usize = 65_536;
-/// Maximum number of reads and lease requests that wait at one member. These requests need no separate limit per
-/// connection, because `quorate_net::load` already limits the open calls of each connection.
+/// Maximum number of reads and lease requests that wait on one client thread. These requests need no separate limit
+/// per connection, because `quorate_net::load` already limits the open calls of each connection.
 pub(crate) const READS_MAX: usize = 524_288;
+
+/// A ticket is the number of its client thread plus a multiple of this.
+const TICKET_STEP: u64 = client_threads::THREADS_MAX as u64;
 
 /// Maximum capacity, in results, that a delivery buffer keeps between batches. A buffer that grew larger during a burst
 /// is shrunk, to free its memory.
@@ -139,16 +142,17 @@ struct LeaseWaiter {
     deadline_ms: u64,
 }
 
+/// The reads and lease requests of one client thread.
 #[derive(Default)]
 struct Reads {
     /// The key in `groups` of the group that new reads may still join. The reads of a group share one read-index
-    /// request, so a read may join only until the node thread starts to process that request.
+    /// request, so a read may join only until that request is sent to the node.
     open: Option<u64>,
     groups: Map<ReadGroup>,
     leases: Map<LeaseWaiter>,
     /// Number of reads in all groups.
     grouped: usize,
-    last_ticket: u64,
+    tickets_issued: u64,
 }
 
 /// An answer on its way to its caller.
@@ -183,7 +187,8 @@ pub struct Waiting {
     next_id: AtomicU64,
     commands: Mutex<Commands>,
     abandonment: Notify,
-    reads: Mutex<Reads>,
+    /// One table for each client thread, so that reads on different threads share no lock.
+    reads: PerThread<Mutex<Reads>>,
     /// Results that wait for delivery, in one queue per client thread. The queues need no size limit: each result
     /// belongs to a caller from `commands` or `reads`, and those tables limit the number of callers.
     deliveries: PerThread<Deliveries>,
@@ -203,7 +208,7 @@ impl Waiting {
             next_id: AtomicU64::new(first_id),
             commands: Mutex::default(),
             abandonment: Notify::new(),
-            reads: Mutex::default(),
+            reads: PerThread::new(threads),
             deliveries: PerThread::new(threads),
             followed: Arc::default(),
             timeline: Timeline::default(),
@@ -322,49 +327,44 @@ impl Waiting {
         ready.shrink_to(KEPT_CAPACITY_MAX);
     }
 
-    /// Registers a linearizable read. Returns an optional ticket (a request id), and a receiver that resolves when the
-    /// read may run.
-    ///
-    /// If a ticket is returned, send it to the node to request a read index. `None` means that the read shares an
-    /// earlier read's request, so there is nothing to send.
-    pub fn enter_read(&self, deadline_ms: u64) -> Result<(Option<u64>, oneshot::Receiver<ReadAnswer>), CallError> {
+    /// Registers a linearizable read in this thread's open group. Returns whether the read has opened the group, and a
+    /// receiver that resolves when the read may run.
+    pub fn enter_read(&self, deadline_ms: u64) -> Result<(bool, oneshot::Receiver<ReadAnswer>), CallError> {
         let (answer, receiver) = Awaiting::new();
-        let mut reads = self.reads.lock();
+        let mut reads = self.reads.own().lock();
         reads.ensure_room()?;
         reads.grouped += 1;
 
         if let Some(ticket) = reads.open {
             reads.groups.get_mut(&ticket).expect("an open group is in the table").answers.push(answer);
-            return Ok((None, receiver));
+            return Ok((false, receiver));
         }
 
         let ticket = reads.new_ticket();
         reads.open = Some(ticket);
         reads.groups.insert(ticket, ReadGroup { answers: vec![answer], deadline_ms });
-        Ok((Some(ticket), receiver))
+        Ok((true, receiver))
     }
 
-    /// Stops further reads from sharing the read-index request `ticket`. The node thread calls this just before it
-    /// starts to process the request.
+    /// Closes this thread's open group of reads, and returns the ticket with which to ask the node for its read index.
     ///
     /// Sharing the request any longer would allow stale reads. For example, the read index is chosen, then a put
     /// completes, and then a new read begins. That read must see the put, so it needs a newer read index.
-    pub fn close_read_group(&self, ticket: u64) {
-        let mut reads = self.reads.lock();
-        if reads.open == Some(ticket) {
-            reads.open = None;
-        }
+    pub fn close_read_group(&self) -> Option<u64> {
+        self.reads.own().lock().open.take()
+    }
+
+    /// Returns the table of the thread that issued a ticket.
+    fn reads_of(&self, ticket: u64) -> &Mutex<Reads> {
+        self.reads.of((ticket % TICKET_STEP) as usize)
     }
 
     /// Queues `answer` for delivery to all reads that wait for the given read-index requests. Each ticket is the id of
     /// one request, which several reads can share.
     pub fn answer_reads(&self, tickets: &[u64], answer: ReadAnswer) {
         let mut ready = Vec::new();
-        {
-            let mut reads = self.reads.lock();
-            for ticket in tickets {
-                reads.take_group(*ticket, &mut ready);
-            }
+        for &ticket in tickets {
+            self.reads_of(ticket).lock().take_group(ticket, &mut ready);
         }
         self.hand_over(ready.into_iter().map(|caller| Delivery::Read(caller, answer.clone())).collect());
     }
@@ -372,7 +372,7 @@ impl Waiting {
     /// Registers a lease renewal or TTL query. Returns its ticket (a request id) and the receiver for the reply.
     pub fn enter_lease(&self, deadline_ms: u64) -> Result<(u64, oneshot::Receiver<LeaseAnswer>), CallError> {
         let (answer, receiver) = Awaiting::new();
-        let mut reads = self.reads.lock();
+        let mut reads = self.reads.own().lock();
         reads.ensure_room()?;
         let ticket = reads.new_ticket();
         reads.leases.insert(ticket, LeaseWaiter { answer, deadline_ms });
@@ -382,11 +382,11 @@ impl Waiting {
     /// Queues the replies to lease requests for delivery. Each reply comes with the request id (ticket) that
     /// [`Self::enter_lease`] returned.
     pub fn answer_leases(&self, answers: impl IntoIterator<Item = (u64, LeaseAnswer)>) {
-        let mut reads = self.reads.lock();
-        let deliver = |(ticket, answer)| Some(Delivery::Lease(reads.leases.remove(&ticket)?.answer, answer));
-        let ready = answers.into_iter().filter_map(deliver).collect();
-        drop(reads);
-        self.hand_over(ready);
+        let deliver = |(ticket, answer)| {
+            let waiter = self.reads_of(ticket).lock().leases.remove(&ticket)?;
+            Some(Delivery::Lease(waiter.answer, answer))
+        };
+        self.hand_over(answers.into_iter().filter_map(deliver).collect());
     }
 
     /// Removes all callers whose deadline has passed, and fails them with a timeout. Returns the earliest deadline of
@@ -415,8 +415,8 @@ impl Waiting {
 
         // Expire reads and lease requests.
         let mut late = Vec::new();
-        {
-            let mut reads = self.reads.lock();
+        for reads in self.reads.iter() {
+            let mut reads = reads.lock();
             let tickets: Vec<u64> = reads
                 .groups
                 .iter()
@@ -447,9 +447,11 @@ impl Waiting {
             let _ = waiter.answer.sender.send(Err(CallError::TimedOut));
         }
 
-        let tickets: Vec<u64> = self.reads.lock().groups.keys().copied().collect();
-        self.answer_reads(&tickets, Err(CallError::Refused(Refusal::Stopped)));
-        self.reads.lock().leases.clear();
+        for reads in self.reads.iter() {
+            let tickets: Vec<u64> = reads.lock().groups.keys().copied().collect();
+            self.answer_reads(&tickets, Err(CallError::Refused(Refusal::Stopped)));
+            reads.lock().leases.clear();
+        }
     }
 }
 
@@ -464,8 +466,8 @@ impl Reads {
     }
 
     fn new_ticket(&mut self) -> u64 {
-        self.last_ticket += 1;
-        self.last_ticket
+        self.tickets_issued += 1;
+        self.tickets_issued * TICKET_STEP + own_number() as u64
     }
 
     /// Removes the reads that share the read-index request with the id `ticket`, and appends their callers to `into`.

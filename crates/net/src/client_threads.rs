@@ -17,7 +17,7 @@ use tokio::runtime::{Builder, Handle};
 
 /// Maximum number of client threads. More would not help, because they all pass their commands to the same node, disk
 /// and apply threads.
-const THREADS_MAX: usize = 64;
+pub const THREADS_MAX: usize = 64;
 
 /// Maximum number of client threads if the flag does not set the number.
 const THREADS_CHOSEN_MAX: usize = 8;
@@ -53,23 +53,33 @@ pub fn own_number() -> usize {
 
 /// One value for each client thread. It must be created with the number of all client threads that use it.
 #[derive(Debug)]
-pub struct PerThread<T>(Box<[T]>);
+pub struct PerThread<T>(Box<[Padded<T>]>);
+
+/// A value on cache lines of its own, so that threads which write their own values do not slow each other down.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+struct Padded<T>(T);
 
 impl<T: Default> PerThread<T> {
     pub fn new(threads: usize) -> Self {
-        Self((0..threads.max(1)).map(|_| T::default()).collect())
+        Self((0..threads.max(1)).map(|_| Padded::default()).collect())
     }
 }
 
 impl<T> PerThread<T> {
     /// Returns the value of the current thread.
     pub fn own(&self) -> &T {
-        &self.0[own_number()]
+        self.of(own_number())
+    }
+
+    /// Returns the value of the thread with this number.
+    pub fn of(&self, number: usize) -> &T {
+        &self.0[number].0
     }
 
     /// Iterates over the values in the order of the thread numbers.
-    pub fn iter(&self) -> std::slice::Iter<'_, T> {
-        self.0.iter()
+    pub fn iter(&self) -> impl Iterator<Item = &T> {
+        self.0.iter().map(|padded| &padded.0)
     }
 }
 

@@ -195,7 +195,7 @@ impl Server {
         let (tracer, exporting) = tracing.unzip();
 
         let loads = Loads::new();
-        let activity = Arc::new(Activity::new(handle.clone(), loads.clone()));
+        let activity = Arc::new(Activity::new(handle.clone(), loads.clone(), threads.count()));
         tokio::spawn(activity.clone().run(peers.clone()));
 
         let settings = settings::of_requests(&config, threads.count(), stopped.clone());

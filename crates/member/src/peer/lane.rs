@@ -1,29 +1,25 @@
 //! A lane is one connection over which frames go to a peer, together with its bounded queue.
 //!
-//! At the end of a turn the node writes as much of the queue as the socket accepts without blocking. A background task
-//! writes the rest. The lock and `is_task_writing` ensure that only one of them writes at a time, so bytes leave in
-//! queue order.
+//! At the end of a turn the node writes as much of the queue as the socket accepts without blocking, on whichever thread
+//! runs the turn. A background task writes the rest. Both write under the lane's lock, so bytes leave in queue order.
 //!
 //! The receiver confirms incoming bytes with periodic receipts. Without receipts the sender closes the connection, even
 //! if TCP reports no error, as can happen when a proxy is in between.
 
 use super::queue::{Queue, Queued};
-use super::writer::{Writer, write_joined};
 use parking_lot::Mutex;
 use quorate_net::beat;
-use quorate_net::socket::Socket;
 use quorate_net::tls::Stream;
 use quorate_proto::quoratepb::PeerMessage;
 use quorate_telemetry::metrics::PeerCounters;
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
-use tokio::sync::Notify;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf, WriteHalf};
 
 /// Maximum number of messages in a lane's queue.
 pub(super) const QUEUE_FRAMES_MAX: usize = 8_192;
@@ -52,28 +48,32 @@ pub(super) enum Receipts {
 #[derive(Default)]
 struct State {
     queue: Queue,
-    is_open: bool,
-    /// The open connection, if it is plain TCP. It is `None` for TLS and Unix sockets, to which only the task writes.
-    stream: Option<Arc<TcpStream>>,
-    /// Whether the task has taken messages from the queue and has not finished writing them.
-    is_task_writing: bool,
+    connection: Option<Connection>,
+}
+
+/// The sending half of an open connection.
+struct Connection {
+    stream: WriteHalf<Stream>,
+    /// Wakes the task that runs [`Lane::pump`].
+    task: Waker,
+    /// The error that the node met while it wrote, for the task to report.
+    error: Option<io::Error>,
 }
 
 /// The sending side of a lane.
 pub(super) struct Lane {
     state: Mutex<State>,
-    queued: Notify,
     counters: Arc<PeerCounters>,
 }
 
 impl Lane {
     pub(super) fn new(counters: Arc<PeerCounters>) -> Self {
-        Self { state: Mutex::default(), queued: Notify::new(), counters }
+        Self { state: Mutex::default(), counters }
     }
 
     /// Returns whether the lane has a connection.
     pub(super) fn is_open(&self) -> bool {
-        self.state.lock().is_open
+        self.state.lock().connection.is_some()
     }
 
     /// Queues a message for the next [`Self::flush`]. See [`Queue::push`] for the result.
@@ -88,81 +88,64 @@ impl Lane {
 
     /// Writes as much of the queue as the socket accepts at once, and leaves the rest to the task. Never blocks.
     pub(super) fn flush(&self) {
-        let mut state = self.state.lock();
-        if state.queue.frames.is_empty() || state.is_task_writing {
-            // The task checks the queue again before it sleeps.
+        let State { queue, connection: Some(connection) } = &mut *self.state.lock() else { return };
+        if queue.frames.is_empty() {
             return;
         }
 
-        if let Some(stream) = &state.stream
-            && state.queue.bytes <= DIRECT_BYTES_MAX
-            // An error is ignored here. The task gets the same error and handles it.
-            && let Ok(written) = stream.try_write(&state.queue.joined())
-        {
-            state.queue.advance(written);
-            self.counters.sent_bytes.add(written as u64);
+        if queue.bytes <= DIRECT_BYTES_MAX && connection.error.is_none() {
+            // A full socket wakes the task as soon as it has room.
+            match self.poll_write(queue, connection) {
+                Poll::Ready(Err(error)) => connection.error = Some(error),
+                Poll::Ready(Ok(())) | Poll::Pending => return,
+            }
         }
-
-        if !state.queue.frames.is_empty() {
-            self.queued.notify_one();
-        }
+        connection.task.wake_by_ref();
     }
 
-    /// Writes queued messages to a connection until it breaks. Returns the error, and the messages that were taken from
-    /// the queue but of which no byte was written.
-    pub(super) async fn pump(&self, stream: Stream, receipts: Receipts) -> (io::Error, VecDeque<Queued>) {
+    /// Writes queued messages to a connection until it breaks. Messages of which no byte was written stay queued.
+    pub(super) async fn pump(&self, stream: Stream, receipts: Receipts) -> io::Error {
         // The guard also closes the lane when this future is dropped.
         let _close = scopeguard::guard((), |()| {
             let mut state = self.state.lock();
-            (state.is_open, state.stream, state.is_task_writing) = (false, None, false);
+            state.connection = None;
             state.queue.forget_remainder();
         });
 
-        let mut taken = VecDeque::new();
-        let error = match stream {
-            Stream::Plain(Socket::Tcp(stream)) => {
-                let stream = Arc::new(stream);
-                self.open(Some(stream.clone()));
-                tokio::select! {
-                    error = self.write(Writer::Tcp(&stream), &mut taken) => error,
-                    error = self.listen(SharedReader(&stream), receipts) => error,
-                }
-            }
-            Stream::Plain(Socket::Unix(_)) | Stream::Tls(_) => {
-                let (from, to) = tokio::io::split(stream);
-                self.open(None);
-                tokio::select! {
-                    error = self.write(Writer::Half(to), &mut taken) => error,
-                    error = self.listen(from, receipts) => error,
-                }
-            }
-        };
-        (error, taken)
-    }
-
-    fn open(&self, stream: Option<Arc<TcpStream>>) {
-        let mut state = self.state.lock();
-        (state.is_open, state.stream) = (true, stream);
-    }
-
-    async fn write(&self, mut to: Writer<'_>, taken: &mut VecDeque<Queued>) -> io::Error {
-        loop {
-            {
-                let mut state = self.state.lock();
-                state.is_task_writing = !state.queue.frames.is_empty();
-                *taken = state.queue.take();
-            }
-            if taken.is_empty() {
-                self.queued.notified().await;
-                continue;
-            }
-
-            let bytes: usize = taken.iter().map(|queued| queued.framed.len()).sum();
-            if let Err(error) = write_joined(&mut to, taken).await {
-                return error;
-            }
-            self.counters.sent_bytes.add(bytes as u64);
+        let (from, stream) = tokio::io::split(stream);
+        self.state.lock().connection = Some(Connection { stream, task: Waker::noop().clone(), error: None });
+        tokio::select! {
+            error = poll_fn(|cx| self.poll_pump(cx)) => error,
+            error = self.listen(from, receipts) => error,
         }
+    }
+
+    fn poll_pump(&self, cx: &Context<'_>) -> Poll<io::Error> {
+        let State { queue, connection } = &mut *self.state.lock();
+        let connection = connection.as_mut().expect("a lane is open while it is pumped");
+        connection.task.clone_from(cx.waker());
+
+        if let Some(error) = connection.error.take() {
+            return Poll::Ready(error);
+        }
+        match ready!(self.poll_write(queue, connection)) {
+            Ok(()) => Poll::Pending,
+            Err(error) => Poll::Ready(error),
+        }
+    }
+
+    /// Writes the whole queue, and then the bytes that TLS has buffered.
+    fn poll_write(&self, queue: &mut Queue, connection: &mut Connection) -> Poll<io::Result<()>> {
+        let cx = &mut Context::from_waker(&connection.task);
+        while !queue.frames.is_empty() {
+            let written = ready!(Pin::new(&mut connection.stream).poll_write(cx, &queue.next_write()))?;
+            if written == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+            }
+            queue.advance(written);
+            self.counters.sent_bytes.add(written as u64);
+        }
+        Pin::new(&mut connection.stream).poll_flush(cx)
     }
 
     /// Reads receipts, and returns when the connection ends or the receipts stop. It counts intervals instead of
@@ -186,21 +169,6 @@ impl Lane {
             }
         }
         io::Error::new(io::ErrorKind::TimedOut, "the connection is open, but the peer receives nothing on it")
-    }
-}
-
-/// Reads from a socket through a shared reference, because the node also writes to it.
-struct SharedReader<'a>(&'a TcpStream);
-
-impl AsyncRead for SharedReader<'_> {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        loop {
-            ready!(self.0.poll_read_ready(cx))?;
-            match self.0.try_read(buffer.initialize_unfilled()) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                read => return Poll::Ready(read.map(|count| buffer.advance(count))),
-            }
-        }
     }
 }
 
@@ -238,6 +206,8 @@ impl AsyncRead for Receiving {
 mod tests {
     use super::super::queue::QueuedKind;
     use super::*;
+    use quorate_net::socket::Socket;
+    use tokio::net::TcpStream;
 
     async fn connected() -> (TcpStream, TcpStream) {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("listen");
@@ -273,7 +243,7 @@ mod tests {
             sending.join().expect("sender");
             drop(from);
             pumping.await.expect("the end of the connection is seen");
-            assert!(lane.state.lock().stream.is_none());
+            assert!(!lane.is_open());
         });
     }
 }

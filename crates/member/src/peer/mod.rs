@@ -25,7 +25,6 @@ mod snapshot;
 mod token;
 mod transport;
 mod trust;
-mod writer;
 
 #[cfg(test)]
 mod tests;

@@ -9,6 +9,9 @@ use bytes::{Buf, Bytes, BytesMut};
 use quorate_proto::quoratepb::{ForwardRejected, PeerMessage, peer_message};
 use std::collections::VecDeque;
 
+/// Consecutive frames are copied into one write up to this total size.
+const JOINED_BYTES_MAX: usize = 64 << 10;
+
 /// An outgoing message, encoded as a frame.
 pub(super) struct Queued {
     pub(super) framed: Bytes,
@@ -107,16 +110,22 @@ impl Queue {
         }
     }
 
-    /// Returns all queued frames as one contiguous buffer.
-    pub(super) fn joined(&self) -> Bytes {
-        if let (1, Some(only)) = (self.frames.len(), self.frames.front()) {
-            return only.framed.clone();
+    /// Returns the first frame, joined with as many of the next ones as fit into [`JOINED_BYTES_MAX`].
+    pub(super) fn next_write(&self) -> Bytes {
+        let mut bytes = 0;
+        let fitting = self.frames.iter().take_while(|queued| {
+            bytes += queued.framed.len();
+            bytes <= JOINED_BYTES_MAX
+        });
+
+        match fitting.count() {
+            0 | 1 => self.frames.front().map(|first| first.framed.clone()).unwrap_or_default(),
+            count => {
+                let mut joined = BytesMut::with_capacity(bytes.min(JOINED_BYTES_MAX));
+                self.frames.iter().take(count).for_each(|queued| joined.extend_from_slice(&queued.framed));
+                joined.freeze()
+            }
         }
-        let mut joined = BytesMut::with_capacity(self.bytes);
-        for queued in &self.frames {
-            joined.extend_from_slice(&queued.framed);
-        }
-        joined.freeze()
     }
 }
 
@@ -149,12 +158,28 @@ mod tests {
     }
 
     #[test]
+    fn small_frames_share_a_write_and_large_ones_are_not_copied() {
+        let mut queue = Queue::default();
+        for bytes in [10, JOINED_BYTES_MAX + 1, 20, 30, JOINED_BYTES_MAX - 10, 5, 1] {
+            assert!(queue.push(queued(bytes, true), usize::MAX, usize::MAX).is_ok());
+        }
+
+        let mut writes = Vec::new();
+        while !queue.frames.is_empty() {
+            let write = queue.next_write();
+            writes.push((write.len(), write.as_ptr() != queue.frames[0].framed.as_ptr()));
+            queue.advance(write.len());
+        }
+        assert_eq!(writes, [(10, false), (JOINED_BYTES_MAX + 1, false), (50, true), (JOINED_BYTES_MAX - 4, true)]);
+    }
+
+    #[test]
     fn a_frame_that_was_begun_is_ended_first_or_never() {
         let mut queue = Queue::default();
         for (bytes, is_raft) in [(4, true), (6, false), (8, true)] {
             assert!(queue.push(queued(bytes, is_raft), 4, 100).is_ok());
         }
-        assert_eq!(queue.joined().len(), 18);
+        assert_eq!(queue.next_write().len(), 18);
         queue.advance(7);
         assert_eq!((queue.bytes, queue.frames.len()), (11, 2));
         assert!(matches!(queue.frames[0].kind, QueuedKind::Remainder), "its commands may have arrived");

@@ -153,7 +153,7 @@ async fn collect<T>(mailbox: &Mailbox, count: usize, wanted: impl Fn(Input) -> O
         assert!(Instant::now() < deadline, "only {} of {count} came in time", found.len());
         tokio::time::sleep(Duration::from_millis(1)).await;
         turn.clear();
-        mailbox.take(Instant::now().into(), &mut turn).await;
+        mailbox.take(&mut turn);
         found.extend(turn.inputs.drain(..).filter_map(&wanted));
     }
     found
@@ -179,7 +179,7 @@ async fn wait_until_connected(one: &Peer, two: &Peer) {
         loop {
             from.say(to.id, &raft(5));
             let mut turn = Turn::default();
-            to.mailbox.take(Instant::now().into(), &mut turn).await;
+            to.mailbox.take(&mut turn);
             if turn.inputs.into_iter().any(|input| term_from(input, from.id).is_some()) {
                 break;
             }

@@ -13,7 +13,8 @@ use crate::tasks::{ApplyTask, TASKS_MAX};
 use crate::threads::apply::ApplyThread;
 use crate::threads::checkpoints::Checkpoints;
 use crate::threads::disk::DiskTask;
-use crate::threads::node::NodeThread;
+use crate::threads::forecast::Forecast;
+use crate::threads::node::{NodeDriver, NodeParts};
 use crate::threads::pace::Pace;
 use crate::waiting::Waiting;
 use crate::{cluster_version, compactor, feature_level, integrity, quota_watch, threads, time_marks, time_of_day};
@@ -101,12 +102,14 @@ impl RunningMember {
         integrity::repair_alone(&wiring.reader, &recovered);
 
         let node_config = config.node(identity.member_id, incarnation, peers.config().process);
-        let node = wiring.node_thread(Node::new(node_config, recovered, position, wiring.clock.now_ms()), &peers);
+        let node = wiring.node_driver(Node::new(node_config, recovered, position, wiring.clock.now_ms()), &peers);
         threads::history::start(wiring.reader.watch_hub()).context("cannot start the thread for history")?;
+        let tick = Duration::from_millis(config.heartbeat_interval_ms);
         let threads = vec![
-            wiring.spawn_disk_thread(wal, disk_tasks)?,
+            wiring.spawn_disk_thread(wal, disk_tasks, node.clone())?,
             wiring.spawn_apply_thread(store, apply_tasks, &peers)?,
-            thread::spawn("node", move || node_runtime.block_on(node.run())).context("cannot start the node thread")?,
+            thread::spawn("node", move || node_runtime.block_on(node.run(tick)))
+                .context("cannot start the node thread")?,
         ];
 
         let handle = wiring.handle(client_threads.count());
@@ -164,11 +167,10 @@ impl Wiring<'_> {
         peers
     }
 
-    fn node_thread(&self, node: Node, peers: &Transport) -> NodeThread {
-        NodeThread {
+    fn node_driver(&self, node: Node, peers: &Transport) -> Arc<NodeDriver> {
+        let parts = NodeParts {
             node,
             reader: self.reader.clone(),
-            mailbox: self.mailbox.clone(),
             waiting: self.waiting.clone(),
             clock: self.clock,
             status: self.status.clone(),
@@ -177,14 +179,18 @@ impl Wiring<'_> {
             peers: peers.clone(),
             snapshots: self.snapshots.clone(),
             metrics: self.metrics.clone(),
-            tick: Duration::from_millis(self.config.heartbeat_interval_ms),
-        }
+        };
+        Arc::new(NodeDriver::new(parts, self.mailbox.clone()))
     }
 
-    fn spawn_disk_thread(&self, wal: Wal, tasks: queue::Receiver<DiskTask>) -> anyhow::Result<JoinHandle<()>> {
-        let mailbox = self.mailbox.clone();
+    fn spawn_disk_thread(
+        &self,
+        wal: Wal,
+        tasks: queue::Receiver<DiskTask>,
+        node: Arc<NodeDriver>,
+    ) -> anyhow::Result<JoinHandle<()>> {
         let metrics = self.metrics.clone();
-        thread::spawn("disk", move || threads::disk::run(wal, &tasks, &mailbox, &metrics))
+        thread::spawn("disk", move || threads::disk::run(wal, &tasks, |input| node.handle_or_post(input), &metrics))
             .context("cannot start the disk thread")
     }
 
@@ -213,6 +219,7 @@ impl Wiring<'_> {
             entries_since_checkpoint: 0,
             is_checkpoint_wanted: false,
             compaction: None,
+            forecast: Forecast::default(),
             defragmenting: Vec::new(),
             lacks_room: false,
             pace: Pace::new(Instant::now()),

@@ -20,6 +20,7 @@ use crate::tasks::queue::{Receiver, Sender, TakeError};
 use crate::tasks::snapshots::SnapshotRoom;
 use crate::tasks::{ApplyTask, Defragmented, StoreWork};
 use crate::threads::checkpoints::Checkpoints;
+use crate::threads::forecast::Forecast;
 use crate::threads::pace::Pace;
 use crate::waiting::Waiting;
 use quorate_go_compat::duration_text;
@@ -85,6 +86,8 @@ pub(crate) struct ApplyThread {
     /// Measurements of the running compaction. `None` if no compaction runs, or if this process did not apply the
     /// command that started it.
     pub compaction: Option<CompactionRun>,
+    /// Tells which history is not worth compressing.
+    pub forecast: Forecast,
     /// Callers that wait for a defragmentation to finish.
     pub defragmenting: Vec<oneshot::Sender<Defragmented>>,
     /// Whether the last check found the disk too full to rewrite the store's files after a compaction. This flag keeps
@@ -120,6 +123,9 @@ impl ApplyThread {
         let mut upkeep = Upkeep::Unknown;
         loop {
             self.give_back();
+            if self.forecast.expire(Instant::now()) {
+                self.begin_compression();
+            }
 
             // Wait for a task. If none arrives in time, do a step of background work, such as compaction, instead.
             let task = match (self.apply_loop.next_postponed(), self.wakes_at(upkeep)) {
@@ -204,7 +210,7 @@ impl ApplyThread {
             Upkeep::More => Some(self.pace.next()),
         };
         let give_back_at = (self.apply_loop.store.spent_bytes() > 0).then_some(self.give_back_next);
-        upkeep_at.into_iter().chain(give_back_at).min()
+        upkeep_at.into_iter().chain(give_back_at).chain(self.forecast.ends_at()).min()
     }
 
     /// Frees one portion of the memory that compacted versions still occupy, so that the operating system gets it back.
@@ -290,7 +296,7 @@ impl ApplyThread {
     /// Sends the next segment to the compress thread, if that thread is idle and a segment is ready for compression.
     fn begin_compression(&mut self) {
         if self.apply_loop.is_at_rest()
-            && let Some(task) = self.apply_loop.store.begin_compression()
+            && let Some(task) = self.apply_loop.store.begin_compression(self.forecast.revisions())
         {
             assert!(self.compressions.send_at_once(task).is_ok(), "the compress thread outlives the apply thread");
         }
@@ -413,9 +419,11 @@ impl ApplyThread {
             }
         }
 
-        if operations.compactions() > 0 && self.compaction.is_none() {
-            let versions_before = self.apply_loop.store.reader().stats().versions_compacted;
-            self.compaction = Some(CompactionRun { started, versions_before });
+        if operations.compactions() > 0 {
+            let reader = self.apply_loop.store.reader();
+            self.forecast.compacted(started, reader.compact_revision());
+            self.compaction
+                .get_or_insert_with(|| CompactionRun { started, versions_before: reader.stats().versions_compacted });
         }
 
         if took > self.slow_apply {

@@ -4,14 +4,12 @@
 //! After each successful fsync, the thread reports to the node with [`Input::Persisted`]. These reports are in the
 //! order of the appends. A failed write or fsync ends the process, so nothing is written after a failure.
 
-use crate::mailbox::Mailbox;
 use crate::shutdown::or_die;
 use crate::tasks::queue::Receiver;
 use quorate_go_compat::duration_text;
 use quorate_node::api::{Input, Persist};
 use quorate_node::wal::Wal;
 use quorate_telemetry::metrics::Metrics;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Maximum number of appends to the log (`DiskTask::Persist`) that share one fsync.
@@ -39,8 +37,8 @@ pub(crate) enum DiskTask {
     Stop,
 }
 
-/// Runs the disk thread until a [`DiskTask::Stop`] arrives, or all senders are dropped.
-pub(crate) fn run(mut wal: Wal, tasks: &Receiver<DiskTask>, mailbox: &Arc<Mailbox>, metrics: &Metrics) {
+/// Runs the disk thread until a [`DiskTask::Stop`] arrives, or all senders are dropped. `report` passes an input to the node.
+pub(crate) fn run(mut wal: Wal, tasks: &Receiver<DiskTask>, report: impl Fn(Input), metrics: &Metrics) {
     let mut counted_bytes = wal.written_bytes();
     let mut batch: Vec<Persist> = Vec::new();
     while let Ok(first) = tasks.recv() {
@@ -79,7 +77,7 @@ pub(crate) fn run(mut wal: Wal, tasks: &Receiver<DiskTask>, mailbox: &Arc<Mailbo
             batch.clear();
             metrics.counts.wal_write_bytes.add((wal.written_bytes() - counted_bytes).cast_signed());
             counted_bytes = wal.written_bytes();
-            mailbox.post(Input::Persisted { number });
+            report(Input::Persisted { number });
         }
 
         // Call `hold` before `truncate`, so that truncation keeps the log files that a backup still needs.

@@ -1,11 +1,14 @@
 //! The node thread runs the event loop of consensus. In each iteration, called a turn, it passes its inputs to the
 //! node. It then carries out, in order, the actions that the node requests (its effects), such as sending a message.
 //!
-//! The thread waits only for its mailbox and for the next tick. So a member keeps responding to its peers even if its
-//! disk thread or apply thread hangs. The node itself limits the work that it queues for those two threads.
+//! The thread waits only for its mailbox and for its timers. So a member keeps responding to its peers even if its
+//! disk or its store hangs. The node itself limits the work that it queues for those two threads.
 //!
-//! The connections to other members run on this thread, too. So a peer's message reaches the node without waking
-//! another thread. Outgoing messages are sent together at the end of each turn.
+//! Wake-ups are most of what a write costs at a light load, and two rules avoid them:
+//! - The connections to other members run on this thread, so a peer's message reaches the node without one. Outgoing
+//!   messages are sent together at the end of each turn.
+//! - After a sync, the disk thread runs the turn itself if none is running. A turn never waits for the disk, so a sync
+//!   that hangs holds up no turn.
 
 use crate::board::{CallError, Clock, StatusBoard};
 use crate::mailbox::{Mailbox, Turn};
@@ -16,6 +19,7 @@ use crate::tasks::snapshots::SnapshotRoom;
 use crate::tasks::{ApplyTask, StoreWork};
 use crate::threads::disk::DiskTask;
 use crate::waiting::Waiting;
+use parking_lot::Mutex;
 use quorate_go_compat::duration_text;
 use quorate_node::Node;
 use quorate_node::api::{Effect, Input, NodeStatus};
@@ -32,10 +36,9 @@ const TICKS_MAX: u32 = 3;
 /// The tick may then be late by up to this many ticks. That is safe, because it is less than an election timeout.
 const LED_TICKS: u32 = TICKS_MAX - 1;
 
-/// The state of the node thread.
-pub(crate) struct NodeThread {
+/// The node and the places to which its effects go.
+pub(crate) struct NodeParts {
     pub node: Node,
-    pub mailbox: Arc<Mailbox>,
     pub waiting: Arc<Waiting>,
     pub clock: Clock,
     pub status: StatusBoard,
@@ -46,107 +49,176 @@ pub(crate) struct NodeThread {
     pub reader: StoreReader,
     pub snapshots: Arc<SnapshotRoom>,
     pub metrics: Arc<Metrics>,
-    pub tick: Duration,
 }
 
-impl NodeThread {
-    /// Runs until the mailbox is stopped. Then asks the disk and apply threads to stop after their queued tasks.
-    pub(crate) async fn run(mut self) {
-        let mut turn = Turn::default();
-        let mut awaits_applied = false;
-        let mut next_tick = Instant::now() + self.tick;
-        // Id of the leader if that is another member, or else 0.
-        let mut leader = 0;
-        // Whether the previous iteration received a message from the leader. If so, the next tick may be up to
-        // `LED_TICKS` ticks late, so that it can be handled together with the leader's next message. An idle follower
-        // then wakes only for heartbeats.
-        let mut heard_leader = false;
+/// Runs the node's turns, one at a time.
+pub(crate) struct NodeDriver {
+    mailbox: Arc<Mailbox>,
+    turns: Mutex<Turns>,
+}
 
+/// The node, and what passes from one of its turns to the next.
+struct Turns {
+    parts: NodeParts,
+    turn: Turn,
+    awaits_applied: bool,
+    /// When the node wants a turn even without input.
+    due: Option<Instant>,
+}
+
+/// Decides when the node gets its ticks.
+struct Ticker {
+    interval: Duration,
+    next: Instant,
+    /// Whether the leader's messages arrive. The next tick may then be [`LED_TICKS`] late, so that it is handled
+    /// together with such a message. An idle follower then wakes only for heartbeats.
+    is_led: bool,
+}
+
+impl NodeDriver {
+    pub(crate) fn new(parts: NodeParts, mailbox: Arc<Mailbox>) -> Self {
+        Self { mailbox, turns: Mutex::new(Turns { parts, turn: Turn::default(), awaits_applied: false, due: None }) }
+    }
+
+    /// Runs the node thread until the mailbox is stopped. Then asks the disk and apply threads to stop after their
+    /// queued tasks.
+    pub(crate) async fn run(&self, tick: Duration) {
+        let mut ticker = Ticker { interval: tick, next: Instant::now() + tick, is_led: false };
+        let mut deadline = ticker.next;
         loop {
-            let deadline = if heard_leader { next_tick + LED_TICKS * self.tick } else { next_tick };
-            self.mailbox.take(deadline.into(), &mut turn).await;
-            let now_ms = self.clock.now_ms();
-            let now = Instant::now();
-            heard_leader = turn.inputs.iter().any(|input| matches!(input, Input::Peer { from, .. } if *from == leader));
-
-            // Pass the inputs and commands to the node.
-            let mut has_snapshot = false;
-            for input in turn.inputs.drain(..) {
-                match input {
-                    Input::Read { ticket } => self.waiting.close_read_group(ticket),
-                    Input::SnapshotArrived { .. } => has_snapshot = true,
-                    _ => {}
-                }
-                self.node.handle(now_ms, input);
-            }
-            if !turn.commands.is_empty() {
-                self.waiting.followed().taken(turn.commands.iter().map(|command| command.id));
-                self.waiting.timeline().taken(turn.commands.iter().map(|command| command.id).max().unwrap_or(0), now);
-                self.node.handle(now_ms, Input::Propose(std::mem::take(&mut turn.commands)));
-            }
-            if !turn.given_up.is_empty() {
-                self.node.handle(now_ms, Input::GivenUp(std::mem::take(&mut turn.given_up)));
+            self.mailbox.wait(deadline.into()).await;
+            let mut turns = self.turns.lock();
+            if !turns.turn.is_stopped {
+                self.mailbox.take(&mut turns.turn);
+                let ticks = ticker.take_due(&turns.turn.inputs, &turns.parts);
+                turns.run(&self.mailbox, ticks);
             }
 
-            // Handle the ticks after the messages. Otherwise a tick could start an election although a message from the
-            // leader has already arrived.
-            let mut ticks = 0;
-            while next_tick <= now && ticks < TICKS_MAX {
-                self.node.handle(now_ms, Input::Tick);
-                next_tick += self.tick;
-                ticks += 1;
+            if turns.turn.is_stopped {
+                // A send fails only if the thread is already gone, and then it needs no request to stop.
+                let _ = turns.parts.disk.send_at_once(DiskTask::Stop);
+                let _ = turns.parts.apply.send_at_once(ApplyTask::AtOnce(StoreWork::Stop));
+                return;
             }
-            if ticks > 1 {
-                let status = self.node.status();
-                if status.leader == status.id && !status.sole_voter {
-                    self.metrics.counts.heartbeat_send_failures.increment();
-                    tracing::warn!(
-                        "heartbeat-interval" = duration_text(self.tick),
-                        "expected-duration" = duration_text(2 * self.tick),
-                        "exceeded-duration" = duration_text((ticks - 1) * self.tick),
-                        "leader failed to send out heartbeat on time; took too long, leader is overloaded likely from \
-                         slow disk"
-                    );
-                }
-            }
-            if next_tick <= now {
-                // Skip the missed ticks beyond `TICKS_MAX`.
-                next_tick = now + self.tick;
-            }
+            deadline = turns.due.map_or(ticker.deadline(), |due| due.min(ticker.deadline()));
+        }
+    }
 
-            let effects = self.node.effects(now_ms);
-            if self.node.awaits_applied() != awaits_applied {
-                awaits_applied = !awaits_applied;
-                self.mailbox.set_awaits_applied(awaits_applied);
-            }
+    /// Passes an input to the node on the calling thread, or posts it if a turn is running.
+    pub(crate) fn handle_or_post(&self, input: Input) {
+        let Some(mut turns) = self.turns.try_lock().filter(|turns| !turns.turn.is_stopped) else {
+            return self.mailbox.post(input);
+        };
 
-            // Discard a received snapshot that Raft has not accepted. Raft accepts a snapshot in the iteration in which
-            // it arrives, or never.
-            if has_snapshot && !effects.iter().any(|effect| matches!(effect, Effect::InstallSnapshot(_))) {
-                self.snapshots.discard_arrived();
-            }
+        let due_before = turns.due;
+        self.mailbox.take(&mut turns.turn);
+        turns.turn.inputs.push(input);
+        turns.run(&self.mailbox, 0);
 
-            let mut sent = false;
-            for effect in effects {
-                sent |= matches!(effect, Effect::Send { .. });
-                self.carry_out(effect);
-            }
-            if sent {
-                self.peers.flush();
-            }
+        // Only the node thread has a timer.
+        if turns.due.is_some() && turns.due != due_before {
+            drop(turns);
+            self.mailbox.wake();
+        }
+    }
+}
 
-            let status = self.node.status();
-            leader = if status.leader == status.id { 0 } else { status.leader };
-            self.status.publish_log(&status);
-            if turn.is_stopped {
-                break;
-            }
-            turn.clear();
+impl Ticker {
+    fn deadline(&self) -> Instant {
+        if self.is_led { self.next + LED_TICKS * self.interval } else { self.next }
+    }
+
+    /// Returns the number of ticks for a turn with these inputs.
+    fn take_due(&mut self, inputs: &[Input], parts: &NodeParts) -> u32 {
+        let now = Instant::now();
+        let mut ticks = 0;
+        while self.next <= now && ticks < TICKS_MAX {
+            self.next += self.interval;
+            ticks += 1;
+        }
+        if self.next <= now {
+            // Skip the missed ticks beyond `TICKS_MAX`.
+            self.next = now + self.interval;
         }
 
-        // A send fails only if the thread is already gone, and then it needs no request to stop.
-        let _ = self.disk.send(DiskTask::Stop);
-        let _ = self.apply.send(ApplyTask::AtOnce(StoreWork::Stop));
+        // A timer that moves forward costs two system calls, so the callers' inputs leave it as it is.
+        let status = parts.node.status();
+        self.is_led &= ticks == 0;
+        for input in inputs {
+            match input {
+                Input::Peer { from, .. } => self.is_led = *from == status.leader,
+                Input::PeerLost { .. } => self.is_led = false,
+                _ => {}
+            }
+        }
+
+        if ticks > 1 && status.leader == status.id && !status.sole_voter {
+            parts.metrics.counts.heartbeat_send_failures.increment();
+            tracing::warn!(
+                "heartbeat-interval" = duration_text(self.interval),
+                "expected-duration" = duration_text(2 * self.interval),
+                "exceeded-duration" = duration_text((ticks - 1) * self.interval),
+                "leader failed to send out heartbeat on time; took too long, leader is overloaded likely from slow disk"
+            );
+        }
+        ticks
+    }
+}
+
+impl Turns {
+    /// Passes the input in `turn` and the ticks to the node, and carries out its effects.
+    fn run(&mut self, mailbox: &Mailbox, ticks: u32) {
+        let Self { parts, turn, awaits_applied, due } = self;
+        let now_ms = parts.clock.now_ms();
+        let has_snapshot = turn.inputs.iter().any(|input| matches!(input, Input::SnapshotArrived { .. }));
+        parts.handle(now_ms, turn);
+
+        // Handle the ticks after the messages. Otherwise a tick could start an election although a message from the
+        // leader has already arrived.
+        for _ in 0..ticks {
+            parts.node.handle(now_ms, Input::Tick);
+        }
+
+        let effects = parts.node.effects(now_ms);
+        *due = parts.node.due_ms(now_ms).map(|due_ms| parts.clock.instant_at(due_ms));
+        if parts.node.awaits_applied() != *awaits_applied {
+            *awaits_applied = !*awaits_applied;
+            mailbox.set_awaits_applied(*awaits_applied);
+        }
+
+        // Discard a received snapshot that Raft has not accepted. Raft accepts a snapshot in the turn in which it
+        // arrives, or never.
+        if has_snapshot && !effects.iter().any(|effect| matches!(effect, Effect::InstallSnapshot(_))) {
+            parts.snapshots.discard_arrived();
+        }
+
+        let mut has_sent = false;
+        for effect in effects {
+            has_sent |= matches!(effect, Effect::Send { .. });
+            parts.carry_out(effect);
+        }
+        if has_sent {
+            parts.peers.flush();
+        }
+        parts.status.publish_log(&parts.node.status());
+    }
+}
+
+impl NodeParts {
+    /// Moves the inputs and commands of a turn into the node.
+    fn handle(&mut self, now_ms: u64, turn: &mut Turn) {
+        for input in turn.inputs.drain(..) {
+            self.node.handle(now_ms, input);
+        }
+        if let Some(last_id) = turn.commands.iter().map(|command| command.id).max() {
+            self.waiting.followed().taken(turn.commands.iter().map(|command| command.id));
+            self.waiting.timeline().taken(last_id, Instant::now());
+            self.node.handle(now_ms, Input::Propose(std::mem::take(&mut turn.commands)));
+        }
+        if !turn.given_up.is_empty() {
+            self.node.handle(now_ms, Input::GivenUp(std::mem::take(&mut turn.given_up)));
+        }
+        turn.clear();
     }
 
     fn carry_out(&self, effect: Effect) {

@@ -40,7 +40,7 @@ fn what_is_late_leaves_the_table() {
     assert_eq!(late_lease.try_recv(), Err(oneshot::error::TryRecvError::Closed));
     assert_eq!(early.try_recv().err(), Some(oneshot::error::TryRecvError::Empty));
     assert_eq!(waiting.commands(), 1);
-    assert_eq!(waiting.reads.lock().waiting(), 0);
+    assert_eq!(waiting.reads.own().lock().waiting(), 0);
 
     waiting.answer_commands([(id, reply(1))]);
     waiting.deliver(&mut Vec::new());
@@ -49,22 +49,22 @@ fn what_is_late_leaves_the_table() {
 }
 
 #[test]
-fn reads_share_a_ticket_until_the_node_takes_it() {
+fn reads_share_a_ticket_until_it_is_sent() {
     let waiting = Waiting::new(1, 1);
-    let (ticket, mut first) = waiting.enter_read(5).expect("room");
-    let ticket = ticket.expect("the first asks");
-    let (none, mut second) = waiting.enter_read(5).expect("room");
-    assert_eq!(none, None);
+    let (first_opens, mut first) = waiting.enter_read(5).expect("room");
+    let (second_opens, mut second) = waiting.enter_read(5).expect("room");
+    assert_eq!((first_opens, second_opens), (true, false));
 
-    waiting.close_read_group(ticket);
-    let (next, mut third) = waiting.enter_read(5).expect("room");
-    assert!(next.is_some_and(|next| next != ticket), "a read after the round began needs its own");
+    let ticket = waiting.close_read_group().expect("two reads wait");
+    assert_eq!(waiting.close_read_group(), None);
+    let (third_opens, mut third) = waiting.enter_read(5).expect("room");
+    assert!(third_opens, "a read after the round began needs its own");
 
     waiting.answer_reads(&[ticket], Ok(()));
     waiting.deliver(&mut Vec::new());
     assert_eq!((first.try_recv(), second.try_recv()), (Ok(Ok(())), Ok(Ok(()))));
     assert_eq!(third.try_recv(), Err(oneshot::error::TryRecvError::Empty));
-    assert_eq!(waiting.reads.lock().waiting(), 1);
+    assert_eq!(waiting.reads.own().lock().waiting(), 1);
 }
 
 #[test]
@@ -73,19 +73,44 @@ fn a_sleeping_caller_is_woken_by_the_delivery() {
     runtime.block_on(async {
         let waiting = std::sync::Arc::new(Waiting::new(1, 1));
         let (id, answer) = waiting.enter_command(None, 9).expect("room");
-        let (ticket, read) = waiting.enter_read(9).expect("room");
+        let (_, read) = waiting.enter_read(9).expect("room");
+        let ticket = waiting.close_read_group();
         let delivering = tokio::spawn({
             let waiting = waiting.clone();
             async move { waiting.run_delivery().await }
         });
         std::thread::spawn(move || {
             waiting.answer_commands([(id, reply(7))]);
-            waiting.answer_reads(&[ticket.expect("the first asks")], Ok(()));
+            waiting.answer_reads(&[ticket.expect("a read waits")], Ok(()));
         });
         assert_eq!(answer.await.expect("answered").expect("reply").revision, 7);
         assert_eq!(read.await, Ok(Ok(())));
         delivering.abort();
     });
+}
+
+#[tokio::test]
+async fn a_read_takes_no_lock_of_another_thread() {
+    let threads = client_threads::ClientThreads::start(2, tokio::runtime::Handle::current()).expect("threads");
+    let waiting = Arc::new(Waiting::new(1, 2));
+    let (_, mut own_read) = waiting.enter_read(9).expect("room");
+    let (sender, results) = std::sync::mpsc::channel();
+
+    let held = waiting.reads.own().lock();
+    threads.spawn_on_each(|| {
+        let (waiting, sender) = (waiting.clone(), sender.clone());
+        async move {
+            let (_, mut read) = waiting.enter_read(9).expect("room");
+            waiting.answer_reads(waiting.close_read_group().as_slice(), Ok(()));
+            waiting.deliver(&mut Vec::new());
+            sender.send(read.try_recv()).expect("the test waits");
+        }
+    });
+    assert_eq!(results.recv_timeout(std::time::Duration::from_secs(30)), Ok(Ok(Ok(()))));
+
+    drop(held);
+    waiting.deliver(&mut Vec::new());
+    assert_eq!(own_read.try_recv(), Err(oneshot::error::TryRecvError::Empty), "each thread has its own tickets");
 }
 
 #[test]

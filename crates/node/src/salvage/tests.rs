@@ -131,7 +131,7 @@ impl Lone {
     fn settle(&mut self, kept: u64) {
         while self.store.maintain(1 << 20).unwrap() {}
         let index = self.store.checkpoint().unwrap();
-        while let Some(task) = self.store.begin_compression() {
+        while let Some(task) = self.store.begin_compression(None) {
             self.store.end_compression(task.run()).unwrap();
         }
         self.wal.truncate(index.saturating_sub(kept)).unwrap();

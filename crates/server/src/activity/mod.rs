@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use quorate_member::MemberHandle;
 use quorate_member::peer::Transport;
 use quorate_net::beat;
-use quorate_net::client_threads::own_number;
+use quorate_net::client_threads::PerThread;
 use quorate_net::load::{Loads, Opened, Resource};
 use quorate_proto::quoratepb::activity_request::{By, Window};
 use quorate_proto::quoratepb::notable_call::Kind;
@@ -28,8 +28,6 @@ use windows::{Tables, Windows};
 
 /// The interval at which the counts move to the windows, in seconds.
 const TICK_S: u64 = 5;
-/// Client threads beyond this number share their tables.
-const SHARDS: usize = 4;
 
 /// The most closed connections, notable calls of each kind, and events that are kept.
 const CLOSED_MAX: usize = 1_024;
@@ -55,7 +53,7 @@ pub(crate) struct Activity {
     loads: Arc<Loads>,
     next_id: AtomicU64,
     /// The counts since the last tick.
-    shards: [Arc<Mutex<Tables>>; SHARDS],
+    shards: PerThread<Arc<Mutex<Tables>>>,
     windows: Mutex<Windows>,
     /// These three lists have the oldest entry first.
     closed: Mutex<VecDeque<Connection>>,
@@ -66,12 +64,12 @@ pub(crate) struct Activity {
 }
 
 impl Activity {
-    pub(crate) fn new(handle: MemberHandle, loads: Arc<Loads>) -> Self {
+    pub(crate) fn new(handle: MemberHandle, loads: Arc<Loads>, client_threads: usize) -> Self {
         Self {
             handle,
             loads,
             next_id: AtomicU64::new(rand::random()),
-            shards: Default::default(),
+            shards: PerThread::new(client_threads),
             windows: Mutex::new(Windows::new(Instant::now())),
             closed: Mutex::default(),
             notable: Mutex::default(),
@@ -108,7 +106,7 @@ impl Activity {
     pub(crate) fn open(&self, connection: &Opened) {
         // The highest bit gives every id the same number of digits.
         let id = (self.next_id.fetch_add(1, Relaxed) % (1 << ID_BITS)) | (1 << (ID_BITS - 1));
-        connection.attach(Client::new(id, connection, self.unix_s(), self.shard().clone()));
+        connection.attach(Client::new(id, connection, self.unix_s(), self.shards.own().clone()));
     }
 
     /// Ends the record of a connection. A short visit that used no data is not listed, so that probes and tools do not displace clients.
@@ -127,7 +125,7 @@ impl Activity {
 
     /// Counts a call for its key, and for the prefixes of that key.
     pub(crate) fn count_key(&self, key: &[u8], counts: &Counts) {
-        let mut tables = self.shard().lock();
+        let mut tables = self.shards.own().lock();
         tables.by(By::Keys).add(key, counts);
         for prefix in prefixes(&key[..key.len().min(NAME_BYTES_MAX)]) {
             tables.by(By::Prefixes).add(prefix, counts);
@@ -216,17 +214,13 @@ impl Activity {
         self.events.lock().iter().cloned().collect()
     }
 
-    fn shard(&self) -> &Arc<Mutex<Tables>> {
-        &self.shards[own_number() % SHARDS]
-    }
-
     /// Moves all counts to the windows.
     fn gather(&self, is_tick: bool) {
         let tick = is_tick.then(Instant::now);
         self.connections().iter().filter_map(Client::of).for_each(|client| client.flush(tick));
 
         let mut windows = self.windows.lock();
-        for shard in &self.shards {
+        for shard in self.shards.iter() {
             let tables = std::mem::take(&mut *shard.lock());
             windows.add(Instant::now(), &tables);
         }

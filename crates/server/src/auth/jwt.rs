@@ -10,7 +10,6 @@ use crate::auth::sessions::{Session, Sessions, Use};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -22,13 +21,13 @@ const REMEMBERED_MAX: Duration = Duration::from_secs(300);
 pub(crate) struct JwtTokens {
     key: JwtKey,
     ttl: Duration,
-    sessions: Mutex<Sessions>,
+    sessions: Sessions,
 }
 
 impl JwtTokens {
     /// Tokens under a key that live for `ttl`.
     pub(crate) fn new(key: JwtKey, ttl: Duration) -> Self {
-        Self { key, ttl, sessions: Mutex::default() }
+        Self { key, ttl, sessions: Sessions::default() }
     }
 
     /// A new token.
@@ -48,13 +47,13 @@ impl JwtTokens {
     /// What a good token says; `None`: forged, malformed, or not valid at this moment.
     pub(crate) fn check(&self, token: &[u8], now: Moment) -> Option<Session> {
         let key = Bytes::new();
-        let known = self.sessions.lock().find(&key, token, now.steady, Use::Leaves);
+        let known = self.sessions.find(&key, token, now.steady, Use::Leaves);
         if known.is_some() {
             return known;
         }
         // Without the lock: others' tokens are looked up while a signature is checked.
         let (session, left) = self.read(token, now)?;
-        self.sessions.lock().enter(&key, token, session.clone(), now.steady + left);
+        self.sessions.enter(&key, token, session.clone(), now.steady + left);
         Some(session)
     }
 

@@ -4,8 +4,10 @@
 //! another key nothing is left of it.
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 /// Tokens of one generation at the most: two generations are remembered.
@@ -26,7 +28,24 @@ pub(crate) struct Session {
 #[derive(Debug)]
 struct Entry {
     session: Session,
-    until: Instant,
+    /// The end of the session when it was entered.
+    first_until: Instant,
+    /// By how much its uses have prolonged it since. This is atomic, so that a use needs no exclusive lock.
+    prolonged_ns: AtomicU64,
+}
+
+impl Entry {
+    /// Notes a use, and returns the session unless it is over.
+    fn used(&self, now: Instant, r#use: Use) -> Option<Session> {
+        if self.first_until + Duration::from_nanos(self.prolonged_ns.load(Relaxed)) <= now {
+            return None;
+        }
+        if let Use::Renews(ttl) = r#use {
+            let prolonged = (now + ttl).saturating_duration_since(self.first_until);
+            self.prolonged_ns.fetch_max(u64::try_from(prolonged.as_nanos()).unwrap_or(u64::MAX), Relaxed);
+        }
+        Some(self.session.clone())
+    }
 }
 
 type Generation = HashMap<Box<[u8]>, Entry>;
@@ -35,12 +54,16 @@ type Generation = HashMap<Box<[u8]>, Entry>;
 /// second, and what was not used in all that time is forgotten. So the tokens that are used most recently are kept, as many
 /// as one generation holds at the least.
 #[derive(Debug, Default)]
-pub(crate) struct Sessions {
+struct Table {
     key: Bytes,
     young: Generation,
     young_bytes: usize,
     old: Generation,
 }
+
+/// The table that all client threads share.
+#[derive(Debug, Default)]
+pub(crate) struct Sessions(RwLock<Table>);
 
 /// What a use does to a session's time.
 #[derive(Clone, Copy, Debug)]
@@ -53,38 +76,44 @@ pub(crate) enum Use {
 
 impl Sessions {
     /// The session of a token that is in the table and not over.
-    pub(crate) fn find(&mut self, key: &Bytes, token: &[u8], now: Instant, r#use: Use) -> Option<Session> {
-        if self.key != *key {
+    pub(crate) fn find(&self, key: &Bytes, token: &[u8], now: Instant, r#use: Use) -> Option<Session> {
+        let table = self.0.read();
+        if table.key != *key {
             return None;
         }
-        if !self.young.contains_key(token) {
-            let (token, entry) = self.old.remove_entry(token)?;
-            self.keep(token, entry);
+        if let Some(entry) = table.young.get(token) {
+            return entry.used(now, r#use);
         }
-        let entry = self.young.get_mut(token)?;
-        if entry.until <= now {
-            self.young.remove(token);
-            self.young_bytes -= token.len();
-            return None;
+        let session = table.old.get(token)?.used(now, r#use)?;
+        drop(table);
+
+        let mut table = self.0.write();
+        if let Some((token, entry)) = table.old.remove_entry(token) {
+            table.keep(token, entry);
         }
-        if let Use::Renews(ttl) = r#use {
-            entry.until = now + ttl;
-        }
-        Some(entry.session.clone())
+        Some(session)
     }
 
     /// Remembers a token that was found good.
-    pub(crate) fn enter(&mut self, key: &Bytes, token: &[u8], session: Session, until: Instant) {
-        if self.key != *key {
-            *self = Self { key: key.clone(), ..Self::default() };
+    pub(crate) fn enter(&self, key: &Bytes, token: &[u8], session: Session, until: Instant) {
+        let mut table = self.0.write();
+        if table.key != *key {
+            *table = Table { key: key.clone(), ..Table::default() };
         }
-        self.old.remove(token);
-        if self.young.remove(token).is_some() {
-            self.young_bytes -= token.len();
+        table.old.remove(token);
+        if table.young.remove(token).is_some() {
+            table.young_bytes -= token.len();
         }
-        self.keep(token.into(), Entry { session, until });
+        table.keep(token.into(), Entry { session, first_until: until, prolonged_ns: AtomicU64::new(0) });
     }
 
+    /// Forgets all tokens.
+    pub(crate) fn clear(&self) {
+        *self.0.write() = Table::default();
+    }
+}
+
+impl Table {
     /// Puts an entry that is in neither generation into the young one.
     fn keep(&mut self, token: Box<[u8]>, entry: Entry) {
         if self.young.len() >= GENERATION_TOKENS_MAX || self.young_bytes + token.len() > GENERATION_BYTES_MAX {
@@ -111,19 +140,29 @@ mod tests {
         let begin = Instant::now();
         let at = |seconds: u64| begin + Duration::from_secs(seconds);
         let key = Bytes::from_static(b"key");
-        let mut sessions = Sessions::default();
+        let sessions = Sessions::default();
         sessions.enter(&key, b"token", session("user"), at(300));
         assert_eq!(sessions.find(&key, b"token", at(299), Use::Renews(TTL)), Some(session("user")));
         assert_eq!(sessions.find(&key, b"token", at(598), Use::Leaves), Some(session("user")));
         assert_eq!(sessions.find(&key, b"token", at(599), Use::Renews(TTL)), None);
-        assert!(sessions.young.is_empty() && sessions.young_bytes == 0);
+        assert_eq!(sessions.find(&key, b"token", at(600), Use::Leaves), None, "a late use renews nothing");
+    }
+
+    /// With an exclusive lock, this test would never end.
+    #[test]
+    fn uses_of_a_known_token_do_not_wait_for_each_other() {
+        let (now, key, sessions) = (Instant::now(), Bytes::from_static(b"key"), Sessions::default());
+        sessions.enter(&key, b"token", session("user"), now + TTL);
+
+        let _another_thread = sessions.0.read();
+        assert_eq!(sessions.find(&key, b"token", now, Use::Renews(TTL)), Some(session("user")));
     }
 
     #[test]
     fn another_key_ends_all() {
         let now = Instant::now();
         let (old, new) = (Bytes::from_static(b"old"), Bytes::from_static(b"new"));
-        let mut sessions = Sessions::default();
+        let sessions = Sessions::default();
         sessions.enter(&old, b"1", session("a"), now + TTL);
         assert_eq!(sessions.find(&new, b"1", now, Use::Leaves), None);
         sessions.enter(&new, b"2", session("b"), now + TTL);
@@ -137,7 +176,7 @@ mod tests {
     fn what_is_used_is_kept_and_the_table_is_bounded() {
         let now = Instant::now();
         let key = Bytes::from_static(b"key");
-        let mut sessions = Sessions::default();
+        let sessions = Sessions::default();
         sessions.enter(&key, b"used", session("user"), now + TTL);
         sessions.enter(&key, b"silent", session("silent"), now + TTL);
         for number in 0..10 * GENERATION_TOKENS_MAX {
@@ -145,23 +184,26 @@ mod tests {
             if number % 1_000 == 0 {
                 assert!(sessions.find(&key, b"used", now, Use::Renews(TTL)).is_some(), "{number}");
             }
-            assert!(sessions.young.len() <= GENERATION_TOKENS_MAX && sessions.old.len() <= GENERATION_TOKENS_MAX);
+            let table = sessions.0.read();
+            assert!(table.young.len() <= GENERATION_TOKENS_MAX && table.old.len() <= GENERATION_TOKENS_MAX);
         }
         assert_eq!(sessions.find(&key, b"silent", now, Use::Leaves), None);
-        let bytes: usize = sessions.young.keys().map(|token| token.len()).sum();
-        assert_eq!(sessions.young_bytes, bytes);
+        let table = sessions.0.read();
+        let bytes: usize = table.young.keys().map(|token| token.len()).sum();
+        assert_eq!(table.young_bytes, bytes);
     }
 
     #[test]
     fn long_tokens_take_the_room_of_many() {
         let now = Instant::now();
         let key = Bytes::from_static(b"key");
-        let mut sessions = Sessions::default();
+        let sessions = Sessions::default();
         for number in 0..3 * GENERATION_BYTES_MAX / 32_768 {
             let token = format!("{number:032768}");
             sessions.enter(&key, token.as_bytes(), session("long"), now + TTL);
-            assert!(sessions.young_bytes <= GENERATION_BYTES_MAX);
+            assert!(sessions.0.read().young_bytes <= GENERATION_BYTES_MAX);
         }
-        assert!(sessions.young.len() + sessions.old.len() <= 2 * GENERATION_BYTES_MAX / 32_768);
+        let table = sessions.0.read();
+        assert!(table.young.len() + table.old.len() <= 2 * GENERATION_BYTES_MAX / 32_768);
     }
 }

@@ -11,7 +11,6 @@ use crate::auth::sessions::{Session, Sessions, Use};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
-use parking_lot::Mutex;
 use rand::Rng;
 use ring::hmac;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,7 +31,7 @@ const CLUSTER_TIME_BYTES: usize = 8 + 8;
 #[derive(Debug)]
 pub(crate) struct SimpleTokens {
     ttl: Duration,
-    sessions: Mutex<Sessions>,
+    sessions: Sessions,
     /// The origin of the steady clock by which the sessions were admitted; 0: there was none yet.
     origin_ms: AtomicU64,
 }
@@ -59,7 +58,7 @@ impl Body<'_> {
 impl SimpleTokens {
     /// Tokens that live for `ttl` after each use.
     pub(crate) fn new(ttl: Duration) -> Self {
-        Self { ttl, sessions: Mutex::default(), origin_ms: AtomicU64::new(0) }
+        Self { ttl, sessions: Sessions::default(), origin_ms: AtomicU64::new(0) }
     }
 
     /// A new token for a user whose password was checked at an auth revision.
@@ -88,14 +87,14 @@ impl SimpleTokens {
             && self.origin_ms.load(Ordering::Relaxed) != origin_ms
             && self.origin_ms.swap(origin_ms, Ordering::Relaxed) != 0
         {
-            *self.sessions.lock() = Sessions::default();
+            self.sessions.clear();
         }
     }
 
     /// What a good token says; `None`: forged, or over.
     pub(crate) fn check(&self, key: &Bytes, token: &[u8], now: Moment) -> Option<Session> {
         self.follow_clock(now);
-        let known = self.sessions.lock().find(key, token, now.steady, Use::Renews(self.ttl));
+        let known = self.sessions.find(key, token, now.steady, Use::Renews(self.ttl));
         if known.is_some() {
             return known;
         }
@@ -107,7 +106,7 @@ impl SimpleTokens {
             return None;
         }
         let session = Session { name: said.name.into(), revision: said.revision };
-        self.sessions.lock().enter(key, token, session.clone(), now.steady + self.ttl);
+        self.sessions.enter(key, token, session.clone(), now.steady + self.ttl);
         Some(session)
     }
 }

@@ -5,6 +5,7 @@ use crate::error::DiskError;
 use crate::meta::feature_level::FeatureLevel;
 use crate::meta::quota::SHORTAGE;
 use crate::storage::revlog::{Compressed, Compression, Shortage};
+use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The most bytes of replaced files that wait for the end of their sweep.
@@ -35,8 +36,15 @@ impl Store {
     /// Returns a task that compresses the next sealed segment (one that is no longer appended to). Returns `None` if no
     /// segment is ready, or if another such task is running. The caller may run the task on any thread, and must pass
     /// its result to [`Self::end_compression`].
-    pub fn begin_compression(&mut self) -> Option<Compression> {
-        let task = if self.may_compress() { self.log.begin_compression() } else { None };
+    ///
+    /// A segment waits while a compaction has yet to sweep it, and while it ends in `doomed`: the revisions that the
+    /// caller expects the next compactions to remove.
+    pub fn begin_compression(&mut self, doomed: Option<Range<i64>>) -> Option<Compression> {
+        let unswept = self.core.pruned_revision.load(Relaxed) + 1..self.core.state.read().compact_revision + 1;
+        let spared =
+            doomed.map_or(unswept.clone(), |doomed| doomed.start.min(unswept.start)..doomed.end.max(unswept.end));
+
+        let task = if self.may_compress() { self.log.begin_compression(spared) } else { None };
         self.count_sizes();
         task
     }

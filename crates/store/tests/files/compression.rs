@@ -63,7 +63,7 @@ fn values_that_do_not_shrink_cause_no_write() {
     for log in [puts(200, || noise(&mut random, 2_000)), puts(2_000, || vec![0; 200])] {
         let mut member = Member::with(&log, SEGMENT_BYTES);
         let before = member.disk.total_bytes();
-        while let Some(task) = member.store.begin_compression() {
+        while let Some(task) = member.store.begin_compression(None) {
             let operations = member.disk.operations();
             let compressed = task.run();
             assert_eq!(member.disk.operations(), operations);
@@ -77,12 +77,46 @@ fn values_that_do_not_shrink_cause_no_write() {
 fn compression_waits_for_the_feature_level_and_then_takes_older_segments() {
     let mut log = history(1, 300, 3_000).split_off(1);
     let mut member = Member::with(&log, SEGMENT_BYTES);
-    assert!(member.store.begin_compression().is_none());
+    assert!(member.store.begin_compression(None).is_none());
 
     log.push(RAISE);
     member.follow(&log).unwrap();
     member.compress().unwrap();
     assert!(member.compressed().len() > 3);
+}
+
+/// Returns a store that has written 40 keys ten times each, at the revisions 2 to 401.
+fn with_ten_versions() -> Member {
+    let mut random = SeededRandom::new(1);
+    let changes = (0..400).map(|number| put(format!("key/{}", number % 40), text(&mut random, 3_000), 0));
+    Member::with(&[RAISE].into_iter().chain(changes).collect::<Vec<_>>(), SEGMENT_BYTES)
+}
+
+#[test]
+fn history_that_a_compaction_has_yet_to_sweep_is_not_compressed() {
+    let mut member = with_ten_versions();
+    member.apply(compact(401)).unwrap();
+    assert!(member.store.begin_compression(None).is_none());
+
+    member.maintain().unwrap();
+    member.compress().unwrap();
+    assert!((1..=3).contains(&member.compressed().len()), "the last versions: {:?}", member.compressed());
+}
+
+#[test]
+fn history_that_is_expected_to_go_is_compressed_only_if_it_stays() {
+    let (mut spared, mut all) = (with_ten_versions(), with_ten_versions());
+    all.compress().unwrap();
+
+    while let Some(task) = spared.store.begin_compression(Some(1..200)) {
+        spared.store.end_compression(task.run()).unwrap();
+    }
+    let newer = spared.compressed();
+    assert!(all.compressed().ends_with(&newer) && (2 * newer.len()).abs_diff(all.compressed().len()) <= 2, "{newer:?}");
+    assert_eq!(spared.store.reader().stats().pending_compressions, 0);
+
+    spared.compress().unwrap();
+    assert_eq!(spared.compressed(), all.compressed());
 }
 
 #[test]
@@ -213,7 +247,7 @@ fn snapshots_share_segments_whichever_side_has_compressed_them() {
             if compresses { compressed_with(log, SEGMENT_BYTES) } else { Member::with(log, SEGMENT_BYTES) }
         };
         let (sender, mut receiver) = (member(&log, sender_compresses), member(&log[..300], receiver_compresses));
-        let overtaken = receiver.store.begin_compression().map(|task| task.run());
+        let overtaken = receiver.store.begin_compression(None).map(|task| task.run());
 
         let (snapshot, mut known) = (sender.store.snapshot(), Known::default());
         let mut sink = receiver.store.receive().unwrap();

@@ -240,7 +240,7 @@ fn settle(member: &mut Member) {
         }
         if member.store.awaits_checkpoint() {
             member.store.checkpoint().unwrap();
-        } else if let Some(task) = member.store.begin_compression() {
+        } else if let Some(task) = member.store.begin_compression(None) {
             member.store.end_compression(task.run()).unwrap();
         } else {
             break;
@@ -256,7 +256,7 @@ fn work(member: &mut Member, log: &[Operation], random: &mut SeededRandom) -> Re
             0 if checkpoint.is_none() && written.is_none() => checkpoint = Some(store.begin_checkpoint()?),
             1 => written = written.or(checkpoint.take().map(|checkpoint| checkpoint.write())),
             2 => drop(written.take().map(|written| store.end_checkpoint(written)).transpose()?),
-            3 => compression = compression.or(store.begin_compression()),
+            3 => compression = compression.or(store.begin_compression(None)),
             4 => compressed = compressed.or(compression.take().map(|task| task.run())),
             5 => drop(compressed.take().map(|compressed| store.end_compression(compressed))),
             6 => {

@@ -79,7 +79,7 @@ impl Member {
     }
 
     pub(crate) fn compress(&mut self) -> Result<(), DiskError> {
-        while let Some(task) = self.store.begin_compression() {
+        while let Some(task) = self.store.begin_compression(None) {
             self.store.end_compression(task.run())?;
         }
         Ok(())

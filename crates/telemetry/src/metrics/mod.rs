@@ -27,8 +27,8 @@ use quorate_net::grpc::status::Code;
 use quorate_proto::method::Method;
 use quorate_store::apply::operation_counts::OperationCounts;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// `--metrics`.
@@ -130,7 +130,9 @@ impl StreamFailure {
 /// `client-api-version` of unary and streaming calls: the values seen, up to a bound.
 #[derive(Debug, Default)]
 pub struct ClientVersions {
-    calls: Mutex<Vec<(String, [u64; 2])>>,
+    /// A slot keeps the first version that takes it, so counting needs no lock.
+    known: [OnceLock<(String, [Counter; 2])>; CLIENT_VERSIONS_MAX],
+    unknown: [Counter; 2],
 }
 
 /// Different versions told apart at the most; all others count as unknown.
@@ -142,23 +144,20 @@ const CLIENT_VERSION_UNKNOWN: &str = "unknown";
 impl ClientVersions {
     /// Counts a call.
     pub fn count(&self, version: Option<&str>, streaming: bool) {
-        let mut calls = self.calls.lock();
-        let wanted = version.unwrap_or(CLIENT_VERSION_UNKNOWN);
-        let slot = usize::from(streaming);
-        if let Some((_, counts)) = calls.iter_mut().find(|(known, _)| known == wanted) {
-            counts[slot] += 1;
-        } else if calls.len() < CLIENT_VERSIONS_MAX || wanted == CLIENT_VERSION_UNKNOWN {
-            let mut counts = [0; 2];
-            counts[slot] = 1;
-            calls.push((wanted.to_owned(), counts));
-        } else {
-            drop(calls);
-            self.count(None, streaming);
-        }
+        let known = version.filter(|&version| version != CLIENT_VERSION_UNKNOWN).and_then(|version| {
+            let mut slots = self.known.iter().map(|slot| slot.get_or_init(|| (version.to_owned(), Default::default())));
+            slots.find(|(known, _)| known == version)
+        });
+        known.map_or(&self.unknown, |(_, counts)| counts)[usize::from(streaming)].increment();
     }
 
     pub fn all(&self) -> Vec<(String, [u64; 2])> {
-        let mut calls = self.calls.lock().clone();
+        let known = self.known.iter().filter_map(OnceLock::get).map(|(version, counts)| (version.as_str(), counts));
+        let mut calls: Vec<_> = known
+            .chain([(CLIENT_VERSION_UNKNOWN, &self.unknown)])
+            .map(|(version, counts)| (version.to_owned(), counts.each_ref().map(Counter::get)))
+            .filter(|(_, counts)| *counts != [0; 2])
+            .collect();
         calls.sort();
         calls
     }

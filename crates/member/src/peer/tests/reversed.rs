@@ -33,7 +33,7 @@ fn a_member_that_nobody_can_connect_to_is_told_everything() {
         assert!(String::from_utf8_lossy(&version.body).contains("etcdserver"), "{:?}", version.body);
         let gone = |input| matches!(input, Input::PeerLost { refused: true, .. }).then_some(());
         let mut turn = Turn::default();
-        one.mailbox.take(Instant::now().into(), &mut turn).await;
+        one.mailbox.take(&mut turn);
         assert_eq!(turn.inputs.drain(..).filter_map(gone).count(), 0, "it is there, though its address refuses");
         hidden.transport.stop();
         hidden.serving.abort();

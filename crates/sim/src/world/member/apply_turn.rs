@@ -341,7 +341,9 @@ impl World {
         } else if let Some(compression) = process.compression.take() {
             process.compressed = Some(compression.run());
         } else {
-            process.compression = store.begin_compression();
+            // The server spares the history that it expects compactions to remove. Its guess may be anything.
+            let revision = store.reader().revision();
+            process.compression = store.begin_compression((revision % 3 == 0).then_some(revision / 2..revision));
             return process.compression.is_some();
         }
         true

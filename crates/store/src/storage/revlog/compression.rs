@@ -11,22 +11,33 @@ use super::compressor::{Compressed, Compression, copy_path};
 use super::log::{RevLog, Uncompressed};
 use super::segment::Segment;
 use crate::error::DiskError;
+use std::ops::Range;
 use std::sync::Arc;
 
 impl RevLog {
     /// Returns the task to compress the next segment. Returns `None` if no segment is ready, or if the caller has not
     /// yet passed the result of the previous task to [`Self::end_compression`].
-    pub fn begin_compression(&mut self) -> Option<Compression> {
-        let Uncompressed { ready, is_under_way, .. } = &self.uncompressed;
-        if ready.is_empty() || *is_under_way || self.has_failed() || !self.has_room_to_compress() {
+    ///
+    /// A segment whose last revision lies in `spared` waits for a call with other revisions, unless the disk is nearly full.
+    pub fn begin_compression(&mut self, spared: Range<i64>) -> Option<Compression> {
+        let queues = &mut self.uncompressed;
+        if spared != queues.spared_revisions {
+            queues.ready.extend(queues.spared.drain(..));
+            queues.spared_revisions = spared.clone();
+        }
+        if queues.ready.is_empty() || queues.is_under_way || self.has_failed() || !self.has_room_to_compress() {
             return None;
         }
 
+        let is_roomy = self.scarce_room().is_none();
         while let Some(id) = self.uncompressed.ready.pop_front() {
-            if let Some(segment) = self.compressible(id).cloned() {
-                self.uncompressed.is_under_way = true;
-                return Some(Compression { disk: self.disk.clone(), segment, margin_bytes: self.margin_bytes() });
+            let Some(segment) = self.compressible(id).cloned() else { continue };
+            if is_roomy && spared.contains(&segment.last_revision()) {
+                self.uncompressed.spared.push(id);
+                continue;
             }
+            self.uncompressed.is_under_way = true;
+            return Some(Compression { disk: self.disk.clone(), segment, margin_bytes: self.margin_bytes() });
         }
         None
     }
@@ -40,7 +51,7 @@ impl RevLog {
 
     /// Returns whether a compression is running, or will begin after at most one checkpoint.
     pub(super) fn will_compress(&self) -> bool {
-        let Uncompressed { syncing, ready, is_under_way } = &self.uncompressed;
+        let Uncompressed { syncing, ready, is_under_way, .. } = &self.uncompressed;
         let is_waiting = self.has_unsynced_segments()
             || !syncing.is_empty()
             || ready.iter().any(|&id| self.compressible(id).is_some());
@@ -78,9 +89,9 @@ impl RevLog {
         !self.unsynced.is_empty()
     }
 
-    /// Returns the number of sealed segments that wait for their turn, or are being compressed.
+    /// Returns the number of sealed segments that wait for their turn, or are being compressed. Spared ones do not count.
     pub fn pending_compressions(&self) -> usize {
-        let Uncompressed { syncing, ready, is_under_way } = &self.uncompressed;
+        let Uncompressed { syncing, ready, is_under_way, .. } = &self.uncompressed;
         self.unsynced.len() + syncing.len() + ready.len() + usize::from(*is_under_way)
     }
 

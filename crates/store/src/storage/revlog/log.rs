@@ -17,6 +17,7 @@ use crate::storage::disk::{Disk, is_left_behind, is_removed};
 use quorate_proto::quoratepb::SegmentRef;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// The size limits of the log.
@@ -74,6 +75,9 @@ pub(super) struct Uncompressed {
     pub(super) syncing: Vec<u32>,
     /// The segments that a durable checkpoint lists as sealed.
     pub(super) ready: VecDeque<u32>,
+    /// The segments that left `ready` because their last revision lies in `spared_revisions`.
+    pub(super) spared: Vec<u32>,
+    pub(super) spared_revisions: Range<i64>,
     pub(super) is_under_way: bool,
 }
 

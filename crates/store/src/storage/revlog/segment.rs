@@ -21,7 +21,7 @@ use crate::error::DiskError;
 use crate::kv::encode::u32_at;
 use crate::storage::disk::{Disk, DiskFile};
 use bytes::Bytes;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use quorate_proto::quoratepb::SegmentRef;
 use std::io;
 use std::iter;
@@ -55,7 +55,7 @@ pub(crate) struct Segment {
     /// Number of the segment's bytes that are in the file. A flush stores it under the `state` lock, and readers may
     /// load it without the lock.
     written: AtomicU64,
-    state: Mutex<State>,
+    state: RwLock<State>,
     condition: Condition,
     /// Whether the file was deleted. Its disk space is freed when the last handle is closed.
     is_deleted: AtomicBool,
@@ -112,7 +112,7 @@ impl Segment {
 
     /// Creates a segment that consists of `written` bytes in the file, followed by `buffer`.
     fn new(id: u32, path: String, file: File, written: u64, buffer: Vec<u8>) -> Arc<Self> {
-        let state = Mutex::new(State { records_end: HEADER_BYTES, buffer, ..State::default() });
+        let state = RwLock::new(State { records_end: HEADER_BYTES, buffer, ..State::default() });
         let written = AtomicU64::new(written);
         let is_deleted = AtomicBool::new(false);
         Arc::new(Self {
@@ -246,7 +246,7 @@ impl Segment {
 
     /// Appends the segment's [`Span`] to `out`.
     pub(super) fn encode_span(&self, out: &mut Vec<u8>) {
-        self.state.lock().span.encode(out);
+        self.state.read().span.encode(out);
     }
 
     /// Returns what is known about damage to the file.
@@ -280,7 +280,12 @@ impl Segment {
 
     /// Returns the offset at which the records end.
     pub(crate) fn records_end(&self) -> u32 {
-        self.state.lock().records_end
+        self.state.read().records_end
+    }
+
+    /// Returns the main revision of the last record.
+    pub(super) fn last_revision(&self) -> i64 {
+        self.state.read().span.last_main()
     }
 
     /// Returns the total bytes of all records.
@@ -290,7 +295,7 @@ impl Segment {
 
     /// Returns the length of the segment, including the bytes that are still in memory.
     pub(crate) fn length(&self) -> u64 {
-        let state = self.state.lock();
+        let state = self.state.read();
         state.end(self.written.load(Ordering::Acquire))
     }
 
@@ -301,12 +306,12 @@ impl Segment {
 
     /// Returns the number of buffered bytes that wait for the next flush.
     pub(crate) fn buffered(&self) -> usize {
-        self.state.lock().buffer.len()
+        self.state.read().buffer.len()
     }
 
     /// Returns the reference by which a checkpoint lists this segment, without the dead records.
     pub(crate) fn reference(&self) -> SegmentRef {
-        let state = self.state.lock();
+        let state = self.state.read();
         SegmentRef {
             id: self.id,
             length: state.end(self.written.load(Ordering::Acquire)),
@@ -319,26 +324,26 @@ impl Segment {
     /// Returns [`Self::reference`] with the list of the records, if the file has no footer yet.
     pub(crate) fn listing_reference(&self) -> SegmentRef {
         let reference = self.reference();
-        let state = self.state.lock();
+        let state = self.state.read();
         let [entries, checksums] = [state.footer.entries(), state.contents.checksums()].map(Bytes::copy_from_slice);
         SegmentRef { entries, checksums, ..reference }
     }
 
     /// Returns the footer so far, or `None` if the segment is sealed.
     pub(super) fn growing_footer(&self) -> Option<Footer> {
-        let state = self.state.lock();
+        let state = self.state.read();
         (!state.is_sealed).then(|| state.footer.to_footer(state.records_end))
     }
 
     /// Lets an opened segment that is not sealed continue this footer.
     pub(super) fn continue_footer(&self, footer: FooterBuilder) {
-        self.state.lock().footer = footer;
+        self.state.write().footer = footer;
     }
 
     /// Seals the active segment with the footer that its appends have built.
     pub(super) fn seal_growing(&self) -> Result<(), DiskError> {
         let footer = {
-            let state = self.state.lock();
+            let state = self.state.read();
             state.footer.finish(state.records_end)
         };
         self.seal(&footer)
@@ -347,7 +352,7 @@ impl Segment {
     /// Returns a range of offsets that contains all records from revision `from` on, or `None` if there are none. The
     /// range may begin with older records.
     pub(crate) fn records_from(&self, from: i64) -> Option<Range<u32>> {
-        let state = self.state.lock();
+        let state = self.state.read();
         Some(state.span.start_of(from)?..state.records_end)
     }
 
@@ -380,7 +385,7 @@ impl Segment {
 
         // The lock is needed only if a part of the range may still be in memory.
         if end > self.written.load(Ordering::Acquire) {
-            let state = self.state.lock();
+            let state = self.state.read();
             let written = self.written.load(Ordering::Acquire);
             let known_end = state.end(written);
             if end > known_end {
@@ -456,7 +461,7 @@ impl Segment {
     /// Appends one record of revision `main` to the buffer. `write` adds the record's bytes and returns their length.
     /// Returns the record's offset and length. Only the log's writer may call this.
     pub(crate) fn append(&self, main: i64, write: impl FnOnce(&mut Vec<u8>, &mut FooterBuilder) -> u32) -> (u32, u32) {
-        let mut guard = self.state.lock();
+        let mut guard = self.state.write();
         let state = &mut *guard;
         assert!(!state.is_sealed, "a sealed segment never changes");
 
@@ -472,7 +477,7 @@ impl Segment {
     /// Writes the buffered bytes to the file. Only the log's writer may call this.
     pub(crate) fn flush(&self) -> Result<(), DiskError> {
         let data = {
-            let mut state = self.state.lock();
+            let mut state = self.state.write();
             if state.buffer.is_empty() {
                 return Ok(());
             }
@@ -484,7 +489,7 @@ impl Segment {
         let offset = self.written.load(Ordering::Acquire);
         self.file().write_at(&data, offset).map_err(|error| self.io(error))?;
 
-        let mut state = self.state.lock();
+        let mut state = self.state.write();
         state.frozen = Arc::default();
         self.written.store(offset + data.len() as u64, Ordering::Release);
         // Reuse the allocation for the next records.
@@ -513,7 +518,7 @@ impl Segment {
     }
 
     fn set_sealed(&self, length: u64) {
-        let mut state = self.state.lock();
+        let mut state = self.state.write();
         state.is_sealed = true;
         state.contents.seal();
         state.buffer = Vec::new();
@@ -524,7 +529,7 @@ impl Segment {
 
     /// Sets the description of the records after an existing segment was opened.
     pub(crate) fn set_records(&self, span: Span, records_end: u32, is_sealed: bool, contents: Contents) {
-        let mut state = self.state.lock();
+        let mut state = self.state.write();
         state.span = span;
         state.records_end = records_end;
         state.is_sealed = is_sealed;
@@ -535,14 +540,14 @@ impl Segment {
 
     /// Syncs the file. Bytes that are still buffered are not included.
     pub(crate) fn sync(&self) -> Result<(), DiskError> {
-        let was_sealed = self.state.lock().is_sealed;
+        let was_sealed = self.state.read().is_sealed;
         self.file().sync().map_err(|error| self.io(error))?;
-        self.state.lock().is_durable = was_sealed;
+        self.state.write().is_durable = was_sealed;
         Ok(())
     }
 
     /// Returns whether the segment is sealed and completely synced.
     pub(crate) fn is_durable(&self) -> bool {
-        self.state.lock().is_durable
+        self.state.read().is_durable
     }
 }
