@@ -14,6 +14,7 @@ mod huffman;
 mod intake;
 mod lasting;
 mod number_signs;
+mod pongs;
 mod sent;
 mod stop;
 
@@ -286,7 +287,8 @@ where
     let service = service_fn(move |request: Request<Incoming>| {
         let wants_head = request.method() == Method::HEAD;
         let ((call, head), answered) = match reserve_call(&answering, &request) {
-            Some(permits) => (permits, Either::Left(answer(request))),
+            // hyper and tokio move a call's future about ten times before they poll it.
+            Some(permits) => (permits, Either::Left(Box::pin(answer(request)))),
             None => ((answering.uncounted(), None), Either::Right(ready(busy::too_many(&request)))),
         };
         answered.map(move |response| {

@@ -1,10 +1,12 @@
 //! A filter between a client's socket and the HTTP/2 library. It makes the library treat clients as gRPC-Go does.
 //!
 //! - A client that pings more often than it may is told GOAWAY, as by gRPC-Go: ENHANCE_YOUR_CALM, `too_many_pings`.
+//! - The pings with which a client measures the connection are answered at a pace ([`super::pongs`]).
 //! - Large requests wait in the client while memory is scarce ([`super::intake`]).
 //! - An invalid authority is replaced before the library refuses it ([`super::authority`]).
 //! - Small messages that come one behind the other on a stream are joined into one frame, and the connection's reader gives
 //!   way to theirs now and then: for the library, tens of thousands of small frames that wait are an attack.
+//! - Outgoing frames share a system call. The library alone would make two for each frame above 1 KiB.
 //!
 //! Frames are edited in place. The filter buffers an incomplete frame header or HEADERS frame until the rest arrives,
 //! and never waits for a frame that is larger than the library accepts.
@@ -13,6 +15,8 @@ use super::PREFACE;
 use super::authority::Authorities;
 use super::frames::{ACK, DATA, END_STREAM, Follower, GOAWAY, HEAD_BYTES, HEADERS, Head, PADDED, PING, RST_STREAM};
 use super::intake::Intake;
+use super::pongs::Pongs;
+use crate::load::{MemoryPermit, Resource};
 use bytes::{Buf, BytesMut};
 use std::collections::VecDeque;
 use std::io;
@@ -36,6 +40,9 @@ const SMALL_FRAMES_A_TURN: usize = 64;
 /// at once, which the library would take one behind the other.
 const CALLS_A_TURN: usize = 512;
 
+/// Outgoing frames gather until they have this size. One more frame may then be among them.
+const GATHERED_BYTES_MAX: usize = 48 << 10;
+
 /// Pings that come too soon before the client is told off (gRPC-Go's figure).
 const STRIKES_MAX: u32 = 2;
 
@@ -50,8 +57,12 @@ pub(super) struct Guard<S> {
     stream: S,
     inbound: Inbound,
     outbound: Follower,
-    /// Frames of the intake that must be written before any more of the library's.
-    inserted: BytesMut,
+    /// The library's frames and the guard's own, until they are written together.
+    outgoing: BytesMut,
+    /// Counts `outgoing` in the memory budget while the client does not take it.
+    unread: Option<MemoryPermit>,
+    /// Whether the library's latest write was the rest of a large frame.
+    is_mid_burst: bool,
     /// Read, and not given on: at first what is complete, then the beginning of a frame.
     held: BytesMut,
     /// How much of `held` is complete.
@@ -77,6 +88,7 @@ struct Inbound {
     /// Bytes of the current frame that need no look.
     skip: usize,
     pings: PingPolicy,
+    pongs: Pongs,
     authorities: Authorities,
     intake: Option<Intake>,
     /// Small frames given on since the last turn of others.
@@ -166,6 +178,7 @@ impl Inbound {
         Self {
             skip: PREFACE.len(),
             pings,
+            pongs: Pongs::default(),
             authorities: Authorities::default(),
             intake: None,
             small_frames: 0,
@@ -209,8 +222,15 @@ impl Inbound {
                 (from, open) = (whole, None);
                 continue;
             }
-            if head.kind == PING && !head.has(ACK) && !self.pings.allows(Instant::now()) {
-                return None;
+            if head.kind == PING && !head.has(ACK) {
+                if !self.pings.allows(Instant::now()) {
+                    return None;
+                }
+                let ping = bytes.get(content..whole).and_then(|ping| ping.try_into().ok());
+                if head.stream == 0 && ping.is_some_and(|ping| self.pongs.hold(ping)) {
+                    from = whole;
+                    continue;
+                }
             }
             let is_open = head.kind == DATA && !head.has(END_STREAM) && !head.has(PADDED) && whole <= bytes.len();
             if is_open && head.length == 0 {
@@ -267,7 +287,9 @@ impl<S> Guard<S> {
             stream,
             inbound: Inbound::new(PingPolicy::new(ping_interval_min)),
             outbound: Follower::default(),
-            inserted: BytesMut::new(),
+            outgoing: BytesMut::new(),
+            unread: None,
+            is_mid_burst: false,
             held: BytesMut::new(),
             complete: 0,
             is_more: false,
@@ -304,9 +326,10 @@ impl<S> Guard<S> {
 
     /// Notes what was written; wakes the reader who waits for a frame's end.
     fn wrote(&mut self, bytes: &[u8]) {
-        let Inbound { pings, intake, .. } = &mut self.inbound;
+        let Inbound { pings, pongs, intake, .. } = &mut self.inbound;
         self.outbound.follow(bytes, |head| {
             pings.was_sent(head);
+            pongs.sent(if head.kind == DATA { head.length } else { 0 });
             intake.iter_mut().for_each(|intake| intake.sent(head));
         });
         if self.outbound.is_between_frames()
@@ -323,19 +346,27 @@ impl<S> Guard<S> {
 }
 
 impl<S: AsyncWrite + Unpin> Guard<S> {
-    fn poll_inserted(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while !self.inserted.is_empty() {
-            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.inserted))? {
-                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => self.inserted.advance(written),
+    fn poll_outgoing(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while !self.outgoing.is_empty() {
+            match Pin::new(&mut self.stream).poll_write(cx, &self.outgoing)? {
+                Poll::Ready(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                Poll::Ready(written) => self.outgoing.advance(written),
+                Poll::Pending => {
+                    let count = |intake: &Intake| intake.connection().count(Resource::Buffers, self.outgoing.len());
+                    self.unread = self.inbound.intake.as_ref().and_then(count);
+                    return Poll::Pending;
+                }
             }
         }
+
+        // An idle connection keeps no buffer.
+        (self.outgoing, self.unread) = (BytesMut::new(), None);
         Poll::Ready(Ok(()))
     }
 
     /// Writes the GOAWAY once the frame before it is complete.
     fn poll_refusal(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.poll_inserted(cx))?;
+        ready!(self.poll_outgoing(cx))?;
         let refusal = self.refusal.as_mut().expect("asked for while there is one");
         while !refusal.goaway.is_empty() {
             if !self.outbound.is_between_frames() {
@@ -416,8 +447,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Guard<S> {
     }
 }
 
-/// Has no vectored writes. For a stream that can write several pieces at once, h2 makes a system call of its own for each
-/// message of 256 bytes or more; else it joins those below 1 KiB with what else there is to send.
+/// Has no vectored writes. With them, h2 flushes after each message of 256 bytes or more, instead of 1 KiB.
 impl<S: AsyncWrite + Unpin> AsyncWrite for Guard<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let guard = self.get_mut();
@@ -425,29 +455,43 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Guard<S> {
             return Poll::Ready(Ok(bytes.len()));
         }
         if let Some(settings) = guard.inbound.intake.as_mut().and_then(|intake| intake.announce(bytes)) {
-            guard.inserted = settings;
-            return Poll::Ready(Ok(guard.inserted.len()));
+            guard.outgoing = settings;
+            return Poll::Ready(Ok(guard.outgoing.len()));
         }
 
-        ready!(guard.poll_inserted(cx))?;
-        let written = ready!(Pin::new(&mut guard.stream).poll_write(cx, bytes))?;
-        guard.wrote(&bytes[..written]);
-        Poll::Ready(Ok(written))
+        if guard.outgoing.len() >= GATHERED_BYTES_MAX {
+            ready!(guard.poll_outgoing(cx))?;
+        }
+        let taken = &bytes[..bytes.len().min(FRAME_BYTES_MAX)];
+        guard.is_mid_burst = !guard.outbound.is_between_frames();
+        guard.outgoing.extend_from_slice(taken);
+        guard.wrote(taken);
+        Poll::Ready(Ok(taken.len()))
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // The library flushes whenever it has been polled, and only behind a whole frame or block of headers.
         let guard = self.get_mut();
-        if let Some(intake) = guard.inbound.intake.as_mut().filter(|_| guard.refusal.is_none()) {
+        if guard.refusal.is_none() {
             debug_assert!(guard.outbound.is_between_frames(), "a frame is not split");
-            intake.widen(cx, &mut guard.inserted);
+            guard.inbound.intake.iter_mut().for_each(|intake| intake.widen(cx, &mut guard.outgoing));
+            guard.inbound.pongs.release(cx, &mut guard.outgoing);
         }
-        ready!(guard.poll_inserted(cx))?;
+
+        // It also flushes after each large frame, before it looks for the next one. Leave those bytes to the following
+        // flush, which the wake-up makes certain.
+        if std::mem::take(&mut guard.is_mid_burst) {
+            cx.waker().wake_by_ref();
+            return Poll::Ready(Ok(()));
+        }
+        ready!(guard.poll_outgoing(cx))?;
         Pin::new(&mut guard.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().stream).poll_shutdown(cx)
+        let guard = self.get_mut();
+        ready!(guard.poll_outgoing(cx))?;
+        Pin::new(&mut guard.stream).poll_shutdown(cx)
     }
 }
 

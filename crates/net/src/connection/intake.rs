@@ -56,6 +56,10 @@ impl Intake {
         Self { connection, is_announced: false, streams, waiting, expired: 0, conversing, lone: None }
     }
 
+    pub(super) fn connection(&self) -> &Opened {
+        &self.connection
+    }
+
     /// Takes the first bytes that the library writes. Returns their SETTINGS frame with the narrow window in it.
     pub(super) fn announce(&mut self, bytes: &[u8]) -> Option<BytesMut> {
         if std::mem::replace(&mut self.is_announced, true) {

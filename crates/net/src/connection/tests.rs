@@ -160,6 +160,56 @@ async fn a_unary_call_is_answered_with_message_and_status() {
 
 /// h2 counts small DATA frames as an attack unless the windows are large: a client with thousands of small calls in
 /// flight once lost its connection with GOAWAY `too_many_data_frames`.
+/// A stream that counts its writes, each of which would be a system call.
+struct CountedWrites(DuplexStream, Arc<AtomicUsize>);
+
+impl AsyncRead for CountedWrites {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, out: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, out)
+    }
+}
+
+impl AsyncWrite for CountedWrites {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.1.fetch_add(1, Ordering::SeqCst);
+        Pin::new(&mut self.0).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}
+
+#[tokio::test]
+async fn a_reply_takes_one_write_for_each_48_kib() {
+    let ((near, far), writes) = (duplex(4 << 20), Arc::<AtomicUsize>::default());
+    let (_stop, stopping) = watch::channel(false);
+    let stopped = stopping.clone();
+    let answer = move |request| Echo::default().answer(request, stopped.clone());
+    tokio::spawn(serve(
+        ConnectionSettings::default(),
+        Loads::new(),
+        CountedWrites(far, writes.clone()),
+        answer,
+        stopping,
+    ));
+    let (mut client, _connection) = connect(near).await;
+    echo(&mut client, b"the settings are exchanged").await;
+
+    let mut counts = Vec::new();
+    for bytes in [100, 5_000, 30_000, 60_000] {
+        writes.store(0, Ordering::SeqCst);
+        let message = vec![7; bytes];
+        assert_eq!(echo(&mut client, &message).await.0, framed(&message));
+        counts.push(writes.load(Ordering::SeqCst));
+    }
+    assert_eq!(counts, [1, 1, 1, 3], "the largest request also needs a wider window");
+}
+
 #[tokio::test]
 async fn two_thousand_small_calls_in_flight_do_not_cost_the_connection() {
     let (stream, _server) = start();

@@ -140,6 +140,33 @@ async fn joined_frames_are_no_longer_than_frames_may_be() {
     assert!(lengths.len() < 100, "{lengths:?}");
 }
 
+/// A client that pings after each reply, as gRPC-Go does. The test takes the library's place.
+#[tokio::test(start_paused = true)]
+async fn a_held_ping_is_kept_from_the_library_and_answered_by_the_guard() {
+    let ping = |flags: u8, byte: u8| [&[0, 0, 8, PING, flags, 0, 0, 0, 0][..], &[byte; 8]].concat();
+    let (mut client, server) = tokio::io::duplex(1 << 10);
+    let mut guard = Guard::new(server, Duration::ZERO);
+    let (reply, request) = (data(1, 0, b"reply"), data(3, END_STREAM, b"request"));
+
+    for (sent, given) in
+        [([PREFACE, &ping(0, 1)].concat(), 24 + 17), ([ping(0, 2), request.clone()].concat(), request.len())]
+    {
+        guard.write_all(&reply).await.unwrap();
+        client.write_all(&sent).await.unwrap();
+        let mut read = [0; 100];
+        let count = guard.read(&mut read).await.unwrap();
+        assert_eq!(read[..count], sent[sent.len() - given..]);
+        guard.flush().await.unwrap();
+    }
+
+    tokio::time::advance(Duration::from_secs(1)).await;
+    guard.flush().await.unwrap();
+    drop(guard);
+    let mut received = Vec::new();
+    client.read_to_end(&mut received).await.unwrap();
+    assert_eq!(received, [reply.clone(), reply, ping(ACK, 2)].concat());
+}
+
 /// What is ready on the thread runs between a few hundred calls, however many a client begins at once.
 #[tokio::test]
 async fn others_run_while_calls_begin() {
