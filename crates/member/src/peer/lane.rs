@@ -103,21 +103,27 @@ impl Lane {
         connection.task.wake_by_ref();
     }
 
-    /// Writes queued messages to a connection until it breaks. Messages of which no byte was written stay queued.
-    pub(super) async fn pump(&self, stream: Stream, receipts: Receipts) -> io::Error {
+    /// Writes queued messages to a connection until it breaks. Returns the error, and the messages that cannot have
+    /// arrived.
+    pub(super) async fn pump(&self, stream: Stream, receipts: Receipts) -> (io::Error, VecDeque<Queued>) {
         // The guard also closes the lane when this future is dropped.
         let _close = scopeguard::guard((), |()| {
             let mut state = self.state.lock();
             state.connection = None;
-            state.queue.forget_remainder();
+            state.queue.take_begun();
         });
 
         let (from, stream) = tokio::io::split(stream);
         self.state.lock().connection = Some(Connection { stream, task: Waker::noop().clone(), error: None });
-        tokio::select! {
+        let error = tokio::select! {
             error = poll_fn(|cx| self.poll_pump(cx)) => error,
             error = self.listen(from, receipts) => error,
-        }
+        };
+
+        // Close first, so that no other thread writes after the queue was taken.
+        let mut state = self.state.lock();
+        state.connection = None;
+        (error, state.queue.take())
     }
 
     fn poll_pump(&self, cx: &Context<'_>) -> Poll<io::Error> {
@@ -138,7 +144,10 @@ impl Lane {
     fn poll_write(&self, queue: &mut Queue, connection: &mut Connection) -> Poll<io::Result<()>> {
         let cx = &mut Context::from_waker(&connection.task);
         while !queue.frames.is_empty() {
-            let written = ready!(Pin::new(&mut connection.stream).poll_write(cx, &queue.next_write()))?;
+            // TLS may have sent any part of a write that fails, so none of its commands may be given back.
+            let bytes = queue.next_write();
+            let result = ready!(Pin::new(&mut connection.stream).poll_write(cx, &bytes));
+            let written = result.inspect_err(|_| queue.advance(bytes.len()))?;
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
@@ -213,6 +222,36 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("listen");
         let to = TcpStream::connect(listener.local_addr().expect("address")).await.expect("connect");
         (to, listener.accept().await.expect("accept").0)
+    }
+
+    fn forward(bytes: usize) -> Queued {
+        Queued { framed: vec![0; bytes].into(), kind: QueuedKind::Forward(Default::default()) }
+    }
+
+    #[tokio::test]
+    async fn a_frame_that_is_cut_off_is_given_back_and_one_that_left_is_not() {
+        let (to, mut from) = connected().await;
+        let lane = Lane::new(Arc::default());
+        assert!(lane.push(forward(10)).is_ok() && lane.push(forward(QUEUE_BYTES_MAX - 10)).is_ok());
+
+        // The receiver ends its side, and reads no more.
+        let receiver = async {
+            from.read_exact(&mut [0; 100]).await.expect("read");
+            tokio::io::AsyncWriteExt::shutdown(&mut from).await.expect("shut down");
+        };
+        let ((_, unsent), ()) = tokio::join!(lane.pump(Stream::Plain(Socket::Tcp(to)), Receipts::No), receiver);
+        assert!(matches!(unsent.front(), Some(rest) if rest.framed.len() > 10) && unsent.len() == 1);
+    }
+
+    #[tokio::test]
+    async fn the_frames_of_a_failed_write_are_not_given_back() {
+        let (mut to, _from) = connected().await;
+        tokio::io::AsyncWriteExt::shutdown(&mut to).await.expect("shut down");
+        let lane = Lane::new(Arc::default());
+        assert!(lane.push(forward(10)).is_ok() && lane.push(forward(1 << 20)).is_ok());
+
+        let (_, unsent) = lane.pump(Stream::Plain(Socket::Tcp(to)), Receipts::No).await;
+        assert_eq!(unsent.iter().map(|queued| queued.framed.len()).collect::<Vec<_>>(), [1 << 20]);
     }
 
     #[test]

@@ -533,13 +533,13 @@ impl Link {
         self.counters.active.set(1);
         self.ways.send_modify(|ways| ways.is_connected = true);
 
-        let error = tokio::select! {
+        let (error, unsent) = tokio::select! {
             lost = self.main.pump(stream, receipts) => lost,
             () = self.keep_control(route, dialer), if receipts == Receipts::Yes => unreachable!("it has no end"),
             () = self.detect_exit() => unreachable!("it has no end"),
             () = self.measure() => unreachable!("it has no end"),
         };
-        self.give_back(self.main.take_unsent());
+        self.give_back(unsent);
 
         let error = error.to_string();
         tracing::warn!("peer-id" = peer, error, "peer became inactive (message send to peer failed)");
@@ -560,7 +560,7 @@ impl Link {
             // Drop stale control messages. Their senders repeat them.
             drop(self.control.take_unsent());
             let error = match self.dial(CONTROL_PATH, "", route, dialer).await {
-                Ok(Upgraded { stream, .. }) => self.control.pump(stream, Receipts::Yes).await.to_string(),
+                Ok(Upgraded { stream, .. }) => self.control.pump(stream, Receipts::Yes).await.0.to_string(),
                 Err(error) => error.to_string(),
             };
             tracing::debug!("remote-peer-id" = format!("{:x}", self.peer), error, "no control connection to a peer");

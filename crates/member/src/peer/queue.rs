@@ -26,8 +26,6 @@ pub(super) enum QueuedKind {
     Forward(ForwardRejected),
     /// A reply or other message that is not dropped to make room, but whose loss does no harm.
     PeerResponse,
-    /// The rest of a partly written frame. It is first in the queue, and cannot be sent on another connection.
-    Remainder,
 }
 
 impl Queued {
@@ -59,6 +57,8 @@ impl Queued {
 pub(super) struct Queue {
     pub(super) frames: VecDeque<Queued>,
     pub(super) bytes: usize,
+    /// Whether the first frame is partly written. Its rest cannot be dropped, or sent on another connection.
+    is_begun: bool,
 }
 
 impl Queue {
@@ -69,8 +69,9 @@ impl Queue {
         while self.frames.len() >= frames_max
             || (!self.frames.is_empty() && self.bytes + queued.framed.len() > bytes_max)
         {
-            let is_raft = |queued: &Queued| matches!(queued.kind, QueuedKind::Raft);
-            let Some(oldest) = self.frames.iter().position(is_raft) else { return Err(queued) };
+            let mut whole = usize::from(self.is_begun)..self.frames.len();
+            let is_raft = |&position: &usize| matches!(self.frames[position].kind, QueuedKind::Raft);
+            let Some(oldest) = whole.find(is_raft) else { return Err(queued) };
             let dropped = self.frames.remove(oldest).expect("a position in the queue");
             self.bytes -= dropped.framed.len();
             dropped_count += 1;
@@ -82,8 +83,7 @@ impl Queue {
     }
 
     pub(super) fn take(&mut self) -> VecDeque<Queued> {
-        self.bytes = 0;
-        std::mem::take(&mut self.frames)
+        std::mem::take(self).frames
     }
 
     /// Removes the first `written` bytes, which the socket has accepted.
@@ -92,9 +92,9 @@ impl Queue {
         while written > 0
             && let Some(first) = self.frames.front_mut()
         {
-            if written < first.framed.len() {
+            self.is_begun = written < first.framed.len();
+            if self.is_begun {
                 first.framed.advance(written);
-                first.kind = QueuedKind::Remainder;
                 return;
             }
             written -= first.framed.len();
@@ -102,12 +102,11 @@ impl Queue {
         }
     }
 
-    /// Drops the rest of a partly written frame, after its connection has closed.
-    pub(super) fn forget_remainder(&mut self) {
-        if let Some(Queued { framed, kind: QueuedKind::Remainder }) = self.frames.front() {
-            self.bytes -= framed.len();
-            self.frames.pop_front();
-        }
+    /// Removes a partly written frame, after its connection has closed. The receiver cannot have used it.
+    pub(super) fn take_begun(&mut self) -> Option<Queued> {
+        let begun = std::mem::take(&mut self.is_begun).then(|| self.frames.pop_front())??;
+        self.bytes -= begun.framed.len();
+        Some(begun)
     }
 
     /// Returns the first frame, joined with as many of the next ones as fit into [`JOINED_BYTES_MAX`].
@@ -182,12 +181,12 @@ mod tests {
         assert_eq!(queue.next_write().len(), 18);
         queue.advance(7);
         assert_eq!((queue.bytes, queue.frames.len()), (11, 2));
-        assert!(matches!(queue.frames[0].kind, QueuedKind::Remainder), "its commands may have arrived");
         assert!(queue.push(queued(1, false), 2, 100).is_ok(), "a raft message goes, not the remainder");
         assert_eq!((queue.bytes, queue.frames.len()), (4, 2));
-        queue.forget_remainder();
+        let broken = queue.take_begun().map(|queued| queued.kind);
+        assert!(matches!(broken, Some(QueuedKind::Forward(_))), "its commands cannot have arrived");
         assert_eq!((queue.bytes, queue.frames.len()), (1, 1));
-        queue.forget_remainder();
+        assert!(queue.take_begun().is_none());
         assert_eq!(queue.frames.len(), 1, "what never left stays");
         queue.advance(1);
         assert_eq!((queue.bytes, queue.frames.len()), (0, 0));
