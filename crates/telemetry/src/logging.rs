@@ -12,9 +12,9 @@ mod journal;
 mod reading;
 mod rotation;
 mod sampling;
+mod writer;
 
 use journal::Journal;
-use parking_lot::Mutex;
 use quorate_go_compat::Moment;
 use quorate_go_compat::io_text;
 use reading::ReadOutput;
@@ -23,7 +23,8 @@ use sampling::Sampler;
 use std::borrow::Cow;
 use std::fmt::{Debug, Write as _};
 use std::fs::File;
-use std::io::Write as _;
+use std::io::{self, Write as _};
+use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::SystemTime;
@@ -33,6 +34,7 @@ use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::{Context, SubscriberExt};
+use writer::Writer;
 
 /// `--log-format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,19 +124,15 @@ fn level_filter(level: &str) -> LevelFilter {
 enum Output {
     Read(ReadOutput),
     Journal(Journal),
-    File(Mutex<File>),
-    Rotating(Mutex<RotatingFile>),
+    File(Writer),
 }
 
 impl Output {
     fn open(name: &str, rotation: Option<LogRotation>) -> Result<Self, String> {
-        let unopened =
-            |error: std::io::Error| format!("open sink \"{name}\": open {name}: {}", io_text::reason(&error));
+        let unopened = |error: io::Error| format!("open sink \"{name}\": open {name}: {}", io_text::reason(&error));
         match (name, rotation) {
-            ("default" | "stderr" | "/dev/stderr", _) => {
-                ReadOutput::new(&std::io::stderr()).map(Self::Read).map_err(unopened)
-            }
-            ("stdout" | "/dev/stdout", _) => ReadOutput::new(&std::io::stdout()).map(Self::Read).map_err(unopened),
+            ("default" | "stderr" | "/dev/stderr", _) => Self::of_stream(&io::stderr()).map_err(unopened),
+            ("stdout" | "/dev/stdout", _) => Self::of_stream(&io::stdout()).map_err(unopened),
             ("systemd/journal", _) => Journal::open().map(Self::Journal),
             (url, rotation) if url.starts_with("file://") => {
                 let path = url["file://".len()..].trim_start_matches("localhost");
@@ -145,25 +143,37 @@ impl Output {
                 }
                 Self::open(path, rotation)
             }
-            (path, None) => rotation::open(Path::new(path)).map(|file| Self::File(Mutex::new(file))).map_err(unopened),
-            (path, Some(rotation)) => RotatingFile::open(PathBuf::from(path), rotation)
-                .map(|file| Self::Rotating(Mutex::new(file)))
-                .map_err(unopened),
+            (path, None) => rotation::open(Path::new(path)).and_then(Self::of_file).map_err(unopened),
+            (path, Some(rotation)) => {
+                let mut file = RotatingFile::open(PathBuf::from(path), rotation).map_err(unopened)?;
+                Writer::start(move |line| file.write(line, SystemTime::now())).map(Self::File).map_err(unopened)
+            }
         }
     }
 
-    fn write(&self, line: &[u8], level: &str, now: SystemTime, format: LogFormat) {
-        // A log that cannot be written is no reason to stop serving, and there is nowhere left to say so.
-        let _ = match self {
-            Self::Read(output) => {
-                output.write(line, |count| gap(count, format, now));
-                Ok(())
-            }
-            Self::Journal(journal) => journal.write(line, level),
-            Self::File(file) => file.lock().write_all(line),
-            Self::Rotating(file) => file.lock().write(line, now),
-        };
+    /// Opens stderr or stdout, which a shell may have sent to a file.
+    fn of_stream(stream: &impl AsFd) -> io::Result<Self> {
+        let file = File::from(stream.as_fd().try_clone_to_owned()?);
+        if file.metadata()?.is_file() { Self::of_file(file) } else { ReadOutput::new(stream).map(Self::Read) }
     }
+
+    fn of_file(mut file: File) -> io::Result<Self> {
+        Writer::start(move |line| file.write_all(line)).map(Self::File)
+    }
+
+    fn write(&self, line: &[u8], level: &str, now: SystemTime, format: LogFormat) {
+        match self {
+            Self::Read(output) => output.write(line, |count| gap(count, format, now)),
+            Self::File(writer) => writer.write(line, is_last(level), |count| gap(count, format, now)),
+            // A log that cannot be written is no reason to stop serving, and there is nowhere left to say so.
+            Self::Journal(journal) => drop(journal.write(line, level)),
+        }
+    }
+}
+
+/// Returns whether the process ends after a line of this level.
+fn is_last(level: &str) -> bool {
+    matches!(level, "fatal" | "panic")
 }
 
 struct LineLayer {
@@ -196,8 +206,7 @@ impl<S: Subscriber> Layer<S> for LineLayer {
     fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
         let now = SystemTime::now();
         let level = level_name(event.metadata());
-        let is_last = matches!(level, "fatal" | "panic");
-        if !is_last && !self.sampler.passes(event.metadata(), now) {
+        if !is_last(level) && !self.sampler.passes(event.metadata(), now) {
             return;
         }
         let line = render(event, level, self.format, &Moment::of(now).for_line());
