@@ -421,7 +421,7 @@ impl ApplyThread {
 
         if operations.compactions() > 0 {
             let reader = self.apply_loop.store.reader();
-            self.forecast.compacted(started, reader.compact_revision());
+            self.forecast.compacted(started, reader.compact_revision(), reader.revision());
             self.compaction
                 .get_or_insert_with(|| CompactionRun { started, versions_before: reader.stats().versions_compacted });
         }

@@ -1,40 +1,63 @@
 //! Predicts which history the next compactions will remove, so that the member does not compress it first.
 //!
-//! Kubernetes and the automatic compaction come at a steady interval, and each advances by about as many revisions as the
-//! one before. A wrong prediction costs only CPU time, or disk space until the prediction ends.
+//! While compactions keep coming and keep little history, every new revision will meet one soon. A wrong prediction costs
+//! only CPU time, or disk space until the prediction ends.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
 /// History that lives through longer intervals than this is worth compressing.
 const INTERVAL_MAX: Duration = Duration::from_secs(10 * 60);
-/// A prediction ends after this many intervals without a compaction.
+/// A prediction ends if no compaction comes for this many times the longest recent interval.
 const INTERVALS_AWAITED: u32 = 2;
-/// The number of coming compactions that a prediction covers. Kubernetes keeps one interval of history, so it needs two
-/// to reach the newest revision. The third allows for a load that grows.
-const COMPACTIONS_AHEAD: i64 = 3;
+/// The number of recent compactions from which a prediction is made. With several, an uneven rhythm does not end it.
+const REMEMBERED: usize = 4;
 
-/// What the latest two compactions say about the next ones.
+/// A compaction that this member has applied.
+#[derive(Clone, Copy)]
+struct Compacted {
+    at: Instant,
+    revision: i64,
+    /// The store's newest revision at that time.
+    newest: i64,
+}
+
+/// What the recent compactions say about the next ones.
 #[derive(Default)]
 pub(crate) struct Forecast {
-    /// The time and the revision of the latest compaction.
-    latest: Option<(Instant, i64)>,
+    /// The oldest comes first.
+    recent: VecDeque<Compacted>,
     /// The revisions that will probably be removed, and the time at which this prediction ends.
     prediction: Option<(Range<i64>, Instant)>,
 }
 
 impl Forecast {
-    /// Records the store's compact revision after a compaction command, which may have failed.
-    pub(crate) fn compacted(&mut self, now: Instant, revision: i64) {
-        if self.latest.is_some_and(|(_, latest)| revision <= latest) {
-            return;
+    /// Records the store's compact revision and its newest one after a compaction command, which may have failed.
+    pub(crate) fn compacted(&mut self, now: Instant, revision: i64, newest: i64) {
+        match self.recent.back() {
+            Some(latest) if revision <= latest.revision => return,
+            Some(latest) if now - latest.at > INTERVAL_MAX => self.recent.clear(),
+            _ => {}
         }
-        let Some((before, previous)) = self.latest.replace((now, revision)) else { return };
+        if self.recent.len() == REMEMBERED {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(Compacted { at: now, revision, newest });
+        self.prediction = self.predict(now, revision);
+    }
+
+    fn predict(&self, now: Instant, revision: i64) -> Option<(Range<i64>, Instant)> {
+        let pairs = || self.recent.iter().zip(self.recent.iter().skip(1));
+        let interval = pairs().map(|(earlier, later)| later.at - earlier.at).max()?;
+
+        // Under a long retention, most of the history that a compaction leaves is still there several compactions later.
+        let is_overtaken = |earlier: &Compacted| revision >= earlier.revision.midpoint(earlier.newest);
+        let keeps_little = pairs().any(|(earlier, _)| is_overtaken(earlier));
 
         // A compaction keeps the versions that were current at its revision. Only the next one shows whether they last.
-        let (interval, stride) = (now - before, revision - previous);
-        let revisions = previous + 1..revision.saturating_add(stride.saturating_mul(COMPACTIONS_AHEAD));
-        self.prediction = (interval <= INTERVAL_MAX).then(|| (revisions, now + INTERVALS_AWAITED * interval));
+        let (previous, _) = pairs().next_back()?;
+        keeps_little.then(|| (previous.revision + 1..i64::MAX, now + INTERVALS_AWAITED * interval))
     }
 
     /// Returns the revisions that will probably be removed.
@@ -58,27 +81,41 @@ mod tests {
 
     const MINUTE: Duration = Duration::from_secs(60);
 
+    /// Returns the forecast after compactions that are given as minute, revision and newest revision.
+    fn after(start: Instant, compactions: &[(u32, i64, i64)]) -> Forecast {
+        let mut forecast = Forecast::default();
+        for &(minute, revision, newest) in compactions {
+            forecast.compacted(start + minute * MINUTE, revision, newest);
+        }
+        forecast
+    }
+
     #[test]
     fn a_prediction_needs_two_compactions_and_ends_when_they_stop() {
-        let (start, mut forecast) = (Instant::now(), Forecast::default());
-        forecast.compacted(start, 1_000);
-        assert_eq!(forecast.revisions(), None, "an operator's single compaction");
+        let start = Instant::now();
+        assert_eq!(after(start, &[(0, 1_000, 1_100)]).revisions(), None, "an operator's single compaction");
 
-        forecast.compacted(start + 5 * MINUTE, 1_100);
-        forecast.compacted(start + 6 * MINUTE, 1_100);
-        assert_eq!(forecast.revisions(), Some(1_001..1_400), "a refused compaction changes nothing");
-
+        let mut forecast = after(start, &[(0, 1_000, 1_100), (5, 1_099, 1_200), (6, 1_099, 1_220)]);
+        assert_eq!(forecast.revisions(), Some(1_001..i64::MAX), "a refused compaction changes nothing");
         assert!(!forecast.expire(start + 14 * MINUTE));
         assert!(forecast.expire(start + 15 * MINUTE));
         assert_eq!((forecast.revisions(), forecast.ends_at()), (None, None));
     }
 
     #[test]
-    fn hourly_compactions_spare_nothing() {
-        let (start, mut forecast) = (Instant::now(), Forecast::default());
-        for hour in 1..4 {
-            forecast.compacted(start + hour * 60 * MINUTE, 1_000 * i64::from(hour));
-            assert_eq!(forecast.revisions(), None);
-        }
+    fn an_uneven_rhythm_and_a_burst_keep_the_prediction() {
+        let start = Instant::now();
+        let forecast = after(start, &[(0, 100, 101), (5, 101, 102), (9, 102, 90_000), (10, 103, 90_001)]);
+        assert_eq!((forecast.revisions(), forecast.ends_at()), (Some(103..i64::MAX), Some(start + 20 * MINUTE)));
+    }
+
+    #[test]
+    fn history_that_lasts_is_not_spared() {
+        let hourly = [(0, 100, 200), (60, 200, 300), (120, 300, 400)];
+        let retained = [0, 1, 2, 3, 4, 5].map(|step| (5 * step, 100 * i64::from(step), 100 * i64::from(step) + 1_000));
+        assert_eq!(
+            [&hourly[..], &retained].map(|compactions| after(Instant::now(), compactions).revisions()),
+            [None, None]
+        );
     }
 }
