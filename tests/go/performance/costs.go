@@ -28,8 +28,9 @@ var settings = []setting{
 	{"one member, 64 callers", 1, manyCallers, 30_000},
 }
 
-// Callgrind slows the members down about forty times, so they get only one in this many calls there.
-const callgrindPart = 10
+// Callgrind slows the members down about forty times, so they get only one in so many calls there, and few at a time. With more
+// callers, the members would record every call as slow.
+const callgrindPart, callgrindCallers = 10, 16
 
 // A tally holds amounts by the title of their column.
 type tally map[string]float64
@@ -78,7 +79,8 @@ func (r *run) count(s setting, isSlowed bool, tallies map[string]tally) {
 	c := harness.StartClusterOf(r, r.asEtcd(), s.members, func(member *harness.Server) {
 		if isSlowed {
 			member.Wrapper = underCallgrind(folder)
-			member.AddFlags("--heartbeat-interval=500", "--election-timeout=5000")
+			member.AddFlags("--heartbeat-interval=500", "--election-timeout=5000", "--warning-apply-duration=1m")
+			s.callers = min(s.callers, callgrindCallers)
 		}
 	})
 	kinds := r.kinds(s, c.Members)
@@ -114,7 +116,7 @@ func (r *run) asEtcd() string {
 }
 
 // The calls use so many keys.
-const costKeys = 512
+const costKeys = 256
 
 // kinds returns the calls in the order of kindNames. They go to the members in turn, and each member has one watcher.
 func (r *run) kinds(s setting, members []*harness.Server) []kind {
