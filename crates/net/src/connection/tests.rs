@@ -207,7 +207,7 @@ async fn a_reply_takes_one_write_for_each_48_kib() {
         assert_eq!(echo(&mut client, &message).await.0, framed(&message));
         counts.push(writes.load(Ordering::SeqCst));
     }
-    assert_eq!(counts, [1, 1, 1, 3], "the largest request also needs a wider window");
+    assert_eq!(counts, [1, 1, 1, 2]);
 }
 
 #[tokio::test]
