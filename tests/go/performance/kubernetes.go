@@ -66,7 +66,7 @@ const carriedDelayMax = 250 * time.Millisecond
 
 func kubernetes(ctx context.Context) {
 	// etcd carries this load on two cores, so both programs do the same work.
-	nodes, length := scaled(1500), seconds(20)
+	nodes, length := scaled(500), seconds(20)
 	table(ctx, fmt.Sprintf("Kubernetes: %s nodes and %s pods for %s, three members", grouped(nodes), grouped(10*nodes), length), func(r *run) {
 		k, members := r.kubeCluster(nodes)
 		writtenBefore := r.deviceWrites()
@@ -91,10 +91,12 @@ func kubernetes(ctx context.Context) {
 
 	table(ctx, "The largest load: the same objects, and 1.4 times as many writes in each step of 5 s", func(r *run) {
 		k, _ := r.kubeCluster(nodes)
-		carried := 0.0
-		for k.carries(seconds(5)) {
-			carried = k.speed
-			k.speed *= math.Sqrt2
+		// A single stall of the machine must not end the search, so two steps in a row have to fail.
+		carried, failures := 0.0, 0
+		for k.speed = 4; failures < 2; k.speed *= math.Sqrt2 {
+			if failures++; k.carries(seconds(5)) {
+				carried, failures = k.speed, 0
+			}
 		}
 		r.add("writes/s in the last step that was carried", math.Round(carried*writeRate(nodes)), perSecond)
 		r.add("nodes that write so often", math.Round(carried*float64(nodes)), perSecond)
@@ -119,7 +121,9 @@ func (k *kubeLoad) carries(length time.Duration) bool {
 	k.play(length)
 
 	slowest := max(k.writes.quantileBetween(0.99, began, time.Now()), k.delays.quantileBetween(0.99, began, time.Now()))
-	return slowest <= carriedDelayMax && k.failedWrites.Load()+k.failedOthers.Load() == 0 && k.unseen.Load() <= 0
+	failed := k.failedWrites.Load() + k.failedOthers.Load() + max(0, k.unseen.Load())
+	k.Logf("%s at %.0f writes/s: p99 %s, %d failed", k.title, k.speed*writeRate(k.nodes), slowest.Round(time.Millisecond), failed)
+	return slowest <= carriedDelayMax && failed == 0
 }
 
 const (
@@ -228,20 +232,18 @@ func (k *kubeLoad) play(length time.Duration) {
 			return err
 		}))
 	}
-	page := 0
+	var page atomic.Int32
 	stops = append(stops, k.repeat(seconds(1), &k.pages, func() error {
 		// Pages begin in the first half of the namespaces, so that they are full.
-		page++
-		from := podPrefix + string(rune('a'+page%13))
+		from := podPrefix + string('a'+page.Add(1)%13)
 		_, err := k.servers[1].Get(k.ctx, from, clientv3.WithRange(clientv3.GetPrefixRangeEnd(podPrefix)), clientv3.WithLimit(500))
 		return err
 	}))
 	// Each of two compactions goes up to the revision at the one before.
-	previous := k.revision.Load()
+	var previous atomic.Int64
+	previous.Store(k.revision.Load())
 	stops = append(stops, k.repeat(length*2/5, new(samples), func() error {
-		revision := previous
-		previous = k.revision.Load()
-		_, err := k.servers[2].Compact(k.ctx, revision)
+		_, err := k.servers[2].Compact(k.ctx, previous.Swap(k.revision.Load()))
 		return err
 	}))
 
@@ -255,14 +257,12 @@ func (k *kubeLoad) play(length time.Duration) {
 	k.await(func() bool { return k.unseen.Load() <= 0 || !patient(0) })
 }
 
-// repeat makes one call at a time, and skips the turns that a slow call misses.
+// repeat makes a call at the end of each period, also if earlier ones are slow.
 func (k *kubeLoad) repeat(period time.Duration, times *samples, call func() error) (stop func()) {
-	var busy sync.Mutex
 	return k.paced(1/period.Seconds(), func(i int, _ time.Time) {
-		if i == 0 || !busy.TryLock() {
+		if i == 0 {
 			return
 		}
-		defer busy.Unlock()
 		began := time.Now()
 		if call() != nil {
 			k.failedOthers.Add(1)
