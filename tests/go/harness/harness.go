@@ -12,16 +12,19 @@ import (
 	"os/signal"
 	"path/filepath"
 	"strconv"
+	"syscall"
 	"testing"
 	"time"
 )
 
-// A shell's background job and what runs under nohup ignore the interrupt, and every process started from there does
-// too; the clients that the tests interrupt would go on until their deadline. Programs that are started with a signal
-// caught have its default again.
+// A shell's background job ignores the interrupt, and what runs under nohup ignores the hangup. Every process started from
+// there does too, so the clients that the tests signal would go on until their deadline. Programs that are started with a
+// signal caught have its default again.
 func init() {
-	if signal.Ignored(os.Interrupt) {
-		signal.Notify(make(chan os.Signal, 1), os.Interrupt)
+	for _, inherited := range []os.Signal{os.Interrupt, syscall.SIGHUP} {
+		if signal.Ignored(inherited) {
+			signal.Notify(make(chan os.Signal, 1), inherited)
+		}
 	}
 }
 
