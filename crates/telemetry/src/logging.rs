@@ -85,7 +85,7 @@ pub fn moment_text(moment: SystemTime) -> String {
 /// Starts the log for the whole process, and makes a panic one line and the end. Fails when an output cannot be opened.
 /// `rotation` is for the outputs that are files.
 pub fn start(level: &str, format: LogFormat, outputs: &[String], rotation: Option<LogRotation>) -> Result<(), String> {
-    let outputs = outputs.iter().map(|output| Output::open(output, rotation)).collect::<Result<Vec<_>, _>>()?;
+    let outputs = Output::open_all(outputs, rotation)?;
     let layer = LineLayer { level: level_filter(level), format, outputs, sampler: Sampler::default() };
     // A second start in one process (tests) keeps the first log.
     let _ = tracing::subscriber::set_global_default(tracing_subscriber::registry().with(layer));
@@ -124,16 +124,26 @@ fn level_filter(level: &str) -> LevelFilter {
 enum Output {
     Read(ReadOutput),
     Journal(Journal),
-    File(Writer),
+    /// All files share one thread, which writes a line to one right after the other.
+    Files(Writer),
 }
 
-impl Output {
+/// Appends a line to a file.
+type Append = Box<dyn FnMut(&[u8]) -> io::Result<()> + Send>;
+
+/// An output as it was opened.
+enum Sink {
+    Direct(Output),
+    File(Append),
+}
+
+impl Sink {
     fn open(name: &str, rotation: Option<LogRotation>) -> Result<Self, String> {
         let unopened = |error: io::Error| format!("open sink \"{name}\": open {name}: {}", io_text::reason(&error));
         match (name, rotation) {
             ("default" | "stderr" | "/dev/stderr", _) => Self::of_stream(&io::stderr()).map_err(unopened),
             ("stdout" | "/dev/stdout", _) => Self::of_stream(&io::stdout()).map_err(unopened),
-            ("systemd/journal", _) => Journal::open().map(Self::Journal),
+            ("systemd/journal", _) => Journal::open().map(|journal| Self::Direct(Output::Journal(journal))),
             (url, rotation) if url.starts_with("file://") => {
                 let path = url["file://".len()..].trim_start_matches("localhost");
                 if !path.starts_with('/') {
@@ -143,10 +153,10 @@ impl Output {
                 }
                 Self::open(path, rotation)
             }
-            (path, None) => rotation::open(Path::new(path)).and_then(Self::of_file).map_err(unopened),
+            (path, None) => rotation::open(Path::new(path)).map(Self::of_file).map_err(unopened),
             (path, Some(rotation)) => {
                 let mut file = RotatingFile::open(PathBuf::from(path), rotation).map_err(unopened)?;
-                Writer::start(move |line| file.write(line, SystemTime::now())).map(Self::File).map_err(unopened)
+                Ok(Self::File(Box::new(move |line| file.write(line, SystemTime::now()))))
             }
         }
     }
@@ -154,18 +164,39 @@ impl Output {
     /// Opens stderr or stdout, which a shell may have sent to a file.
     fn of_stream(stream: &impl AsFd) -> io::Result<Self> {
         let file = File::from(stream.as_fd().try_clone_to_owned()?);
-        if file.metadata()?.is_file() { Self::of_file(file) } else { ReadOutput::new(stream).map(Self::Read) }
+        if file.metadata()?.is_file() {
+            return Ok(Self::of_file(file));
+        }
+        Ok(Self::Direct(Output::Read(ReadOutput::new(stream)?)))
     }
 
-    fn of_file(mut file: File) -> io::Result<Self> {
-        Writer::start(move |line| file.write_all(line)).map(Self::File)
+    fn of_file(mut file: File) -> Self {
+        Self::File(Box::new(move |line| file.write_all(line)))
+    }
+}
+
+impl Output {
+    fn open_all(names: &[String], rotation: Option<LogRotation>) -> Result<Vec<Self>, String> {
+        let (mut outputs, mut files) = (Vec::new(), Vec::new());
+        for name in names {
+            match Sink::open(name, rotation)? {
+                Sink::Direct(output) => outputs.push(output),
+                Sink::File(append) => files.push(append),
+            }
+        }
+
+        if !files.is_empty() {
+            let writer = Writer::start(move |line| files.iter_mut().for_each(|append| drop(append(line))));
+            outputs.push(Self::Files(writer.map_err(|error| format!("cannot start the log's thread: {error}"))?));
+        }
+        Ok(outputs)
     }
 
     fn write(&self, line: &[u8], level: &str, now: SystemTime, format: LogFormat) {
+        // A log that cannot be written is no reason to stop serving, and there is nowhere left to say so.
         match self {
             Self::Read(output) => output.write(line, |count| gap(count, format, now)),
-            Self::File(writer) => writer.write(line, is_last(level), |count| gap(count, format, now)),
-            // A log that cannot be written is no reason to stop serving, and there is nowhere left to say so.
+            Self::Files(writer) => writer.write(line, is_last(level), |count| gap(count, format, now)),
             Self::Journal(journal) => drop(journal.write(line, level)),
         }
     }

@@ -1,4 +1,4 @@
-//! Writes the log to a file on a thread of its own, because no flag keeps a write to a hanging disk from blocking.
+//! Writes the log's files on a thread of their own, because no flag keeps a write to a hanging disk from blocking.
 //!
 //! A caller waits for its line, so a process that ends has nothing to flush. A disk that hangs holds the callers up once,
 //! for [`TIMEOUT`]. Further lines then queue up to a bound, and the first one after a gap says how many are missing.
@@ -15,7 +15,7 @@ const LAST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most bytes of lines that wait for the file.
 const QUEUED_BYTES_MAX: usize = 1 << 20;
 
-/// The way to a file's thread, which runs until the process ends.
+/// The way to the thread, which runs until the process ends.
 pub(super) struct Writer(Arc<Shared>);
 
 #[derive(Default)]
@@ -38,7 +38,7 @@ struct State {
 
 impl Writer {
     /// Starts the thread, which calls `write` with each line.
-    pub(super) fn start(mut write: impl FnMut(&[u8]) -> io::Result<()> + Send + 'static) -> io::Result<Self> {
+    pub(super) fn start(mut write: impl FnMut(&[u8]) + Send + 'static) -> io::Result<Self> {
         let shared = Arc::<Shared>::default();
         let writer = Self(shared.clone());
         quorate_net::thread::spawn("log", move || {
@@ -47,8 +47,7 @@ impl Writer {
                 shared.queued.wait_while(&mut state, |state| state.lines.is_empty());
                 let (lines, end) = (std::mem::take(&mut state.lines), state.queued_bytes);
 
-                // There is nowhere to report an error.
-                MutexGuard::unlocked(&mut state, || lines.iter().for_each(|line| drop(write(line))));
+                MutexGuard::unlocked(&mut state, || lines.iter().for_each(|line| write(line)));
                 state.written_bytes = end;
                 state.hangs &= !state.lines.is_empty();
                 shared.written.notify_all();
@@ -90,7 +89,7 @@ mod tests {
     fn a_file_that_hangs_holds_up_no_caller_and_learns_what_it_missed() {
         // The file takes a line only when the test receives it.
         let (file, taken) = mpsc::sync_channel(0);
-        let writer = Writer::start(move |line| file.send(line.to_vec()).map_err(io::Error::other)).unwrap();
+        let writer = Writer::start(move |line| drop(file.send(line.to_vec()))).unwrap();
         let line = vec![b'x'; QUEUED_BYTES_MAX / 4];
         for _ in 0..7 {
             writer.write(&line, false, |count| panic!("{count} lines are missing already"));
