@@ -23,7 +23,7 @@ struct Compacted {
     newest: i64,
 }
 
-/// What the recent compactions say about the next ones.
+/// The forecast predicts the next compactions from the recent ones.
 #[derive(Default)]
 pub(crate) struct Forecast {
     /// The oldest comes first.
