@@ -24,6 +24,10 @@ const EXPOSURES = {
     "Clients need a certificate but members do not, so any program that reaches the peer port can act as a member. Use https peer URLs with --peer-trusted-ca-file.",
 };
 
+const NO_LEADER = "The cluster has no leader. It refuses writes, and keys on this page may be out of date.";
+const CUT_OFF =
+  "Only replicas answer, and they have no leader. The voters may still serve: open a voter's dashboard. Keys on this page may be out of date.";
+
 /** @typedef {Seen & { status: StatusReply, last: Look }} Answering */
 
 let isTicking = false;
@@ -34,6 +38,9 @@ let isTicking = false;
  * @returns {seen is Answering}
  */
 const isAnswering = seen => Boolean(seen.status);
+
+/** @param {Seen} seen */
+const isReplica = ({ member }) => Boolean(member.isReplica);
 
 /** @param {[name: string, value: Content][]} facts */
 function showFacts(facts) {
@@ -75,10 +82,12 @@ function showCluster() {
   for (const seen of all) if (seen.isElsewhere) seen.lostAt = undefined;
 
   const term = highest(({ status }) => Number(status.raftTerm));
-  const leader = known.find(({ status }) => Number(status.raftTerm) === term && status.leader && status.leader !== "0")
-    ?.status.leader;
+  const leader = known.find(seen => Number(seen.status.raftTerm) === term && knowsLeader(seen))?.status.leader;
   const revision = highest(({ status }) => Number(status.header.revision));
-  isLeaderless = !leader;
+  isLeaderless = !leader || Boolean(home && isReplica(home) && !knowsLeader(home));
+
+  // A replica without a leader may be cut off from a healthy cluster. Only the other members can tell.
+  const isCutOff = !leader && known.every(isReplica);
 
   const newestIndex = highest(({ status }) => Number(status.raftIndex));
   const rows = all.map(seen => memberRow(seen, leader, newestIndex));
@@ -92,7 +101,7 @@ function showCluster() {
   }
 
   showFacts([
-    ["Leader", leader ? nameOf(leader) : "none"],
+    ["Leader", leader ? nameOf(leader) : isCutOff ? "unknown" : "none"],
     ["Term", count(term)],
     ["Revision", count(revision)],
     ["Keys", count(highest(({ last }) => last.metrics.sums.etcd_debugging_mvcc_keys_total || 0))],
@@ -110,13 +119,19 @@ function showCluster() {
       member.ID === homeId && answering !== homeId
         ? ` It served this page. The page reads from member ${nameOf(answering)} instead. To change keys, open that member's dashboard.`
         : "";
-    return `Member ${nameOf(member.ID)} ${GONE[failure] || `refuses this page: ${failure}`}.${served}`;
+    const kind = member.isReplica ? "Replica" : "Member";
+    return `${kind} ${nameOf(member.ID)} ${GONE[failure] || `refuses this page: ${failure}`}.${served}`;
   });
   const unlinked = home ? known.filter(seen => seen.member.ID !== home.member.ID && !isLinked(seen)) : [];
   for (const { member } of unlinked) {
     warnings.push(`Member ${nameOf(present(home).member.ID)} has no connection to member ${nameOf(member.ID)}.`);
   }
-  const hindered = leader && !alarms.length ? known.filter(({ status }) => status.errors?.length) : [];
+  const late = leader ? known.filter(seen => isReplica(seen) && (!knowsLeader(seen) || isLagging(seen))) : [];
+  for (const seen of late) {
+    const problem = knowsLeader(seen) ? `lags by ${lagText(lagOf(seen) ?? 0)}` : "is cut off from the leader";
+    warnings.push(`Replica ${nameOf(seen.member.ID)} ${problem}. Its serializable reads and watches are out of date.`);
+  }
+  const hindered = leader && !alarms.length ? known.filter(seen => seen.status.errors?.length && !late.includes(seen)) : [];
   for (const { member, status } of hindered) {
     warnings.push(`Member ${nameOf(member.ID)} cannot write (${status.errors?.join("; ")}).`);
   }
@@ -133,15 +148,20 @@ function showCluster() {
   }
   say("warnings", warnings.join("\n"));
 
-  say(
-    "failure",
-    leader ? "" : "The cluster has no leader. It refuses writes, and keys on this page may be out of date.",
-  );
-  if (!leader) showState("no leader", "bad");
+  // Replicas are counted apart, because their failures cost no vote. A replica's missing connections count against it.
+  const unreached = home && isReplica(home) && unlinked.length ? [...away, home] : [...away, ...unlinked];
+  const troubled = new Set([...unreached, ...late, ...hindered].filter(isReplica));
+  /** @param {Seen[]} some */
+  const voters = some => some.filter(({ member }) => !member.isLearner).length;
+  const ofVoters = `of ${voters(all)}${voters(all) < all.length ? " voters" : ""}`;
+
+  say("failure", leader ? "" : isCutOff ? CUT_OFF : NO_LEADER);
+  if (!leader) showState(isCutOff ? "cut off" : "no leader", "bad");
   else if (alarms.length) showState("alarm", "bad");
-  else if (away.length || unlinked.length) {
-    showState(`${away.length + unlinked.length} of ${all.length} not reachable`, "warn");
-  } else if (hindered.length) showState(`${hindered.length} of ${all.length} cannot write`, "warn");
+  else if (voters(unreached)) showState(`${voters(unreached)} ${ofVoters} not reachable`, "warn");
+  else if (voters(hindered)) showState(`${voters(hindered)} ${ofVoters} cannot write`, "warn");
+  else if (troubled.size) showState(`${counted(troubled.size, "replica")} not healthy`, "warn");
+  else if (unreached.length || hindered.length) showState("learner not healthy", "warn");
   else if (isHomeStrange) showState("reload needed", "warn");
   else if (all.some(seen => !seen.status && !isLinked(seen))) showState("connecting", "warn");
   else showState("healthy", "good");

@@ -3,6 +3,24 @@
 /** The page warns when a member uses this share of its storage quota. */
 const QUOTA_WARNING = 0.8;
 
+/** The page warns when a replica lags by more than this. The alert QuorateReplicaLags has the same threshold. */
+const LAG_WARNING_SECONDS = 10;
+
+/** @param {Seen} seen */
+const knowsLeader = ({ status }) => Boolean(status?.leader) && status?.leader !== "0";
+
+/**
+ * Only replicas have this metric.
+ * @param {Seen} seen
+ */
+const lagOf = ({ last }) => last?.metrics.sums.quorate_replica_lag_seconds;
+
+/** @param {Seen} seen */
+const isLagging = seen => (lagOf(seen) ?? 0) > LAG_WARNING_SECONDS;
+
+/** @param {number} seconds */
+const lagText = seconds => (seconds < 60 ? amount("seconds", seconds) : duration(seconds));
+
 /**
  * @param {Seen} seen
  * @param {Int64 | undefined} leader
@@ -15,6 +33,7 @@ function stateOf(seen, leader) {
     return [failure === "unreachable" ? "runs; no page at its URLs" : "runs; URLs not confirmed", "good"];
   }
   if (!status) return failure ? [failure, "bad"] : ["connecting", "warn"];
+  if (member.isReplica) return ["replica", knowsLeader(seen) && !isLagging(seen) ? "good" : "warn"];
   if (status.isLearner) return ["learner", "warn"];
   return member.ID === leader ? ["leader", "leader"] : ["follower", "good"];
 }
@@ -54,17 +73,25 @@ function memberRow(seen, leader, newest) {
   const id = element("code", {}, hex(member.ID));
   const pill = [
     element("span", { className: `pill ${tone}` }, state),
+    ...(member.isReplica && !status ? [small("replica")] : []),
+    ...(member.isReplica && status && !knowsLeader(seen) ? [small("no leader")] : []),
     ...(lostAt && tone === "bad" ? [small(`since ${clock(lostAt)}`)] : []),
     "",
   ];
   if (!status) return row(name, pill, "", "", "", "", "", "", "", id);
 
   const behind = newest - Number(status.raftAppliedIndex);
+  const lag = lagOf(seen);
   const slow = sums?.etcd_debugging_mvcc_slow_watcher_total;
   const made = row(
     name,
     pill,
-    [count(status.raftAppliedIndex), small(behind > 0 ? `${count(behind)} behind` : ""), "number"],
+    [
+      count(status.raftAppliedIndex),
+      small(behind > 0 || member.isReplica ? `${count(behind)} behind` : ""),
+      ...(lag === undefined ? [] : [small(`lag ${lagText(lag)}`)]),
+      "number",
+    ],
     dataCell(seen),
     [sums?.quorate_disk_free_bytes === undefined ? "-" : size(sums.quorate_disk_free_bytes), "number"],
     [

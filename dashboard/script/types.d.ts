@@ -47,6 +47,9 @@ interface Member {
   /** A member that has not started has no name. */
   name?: string;
   clientURLs?: string[];
+  isLearner?: boolean;
+  /** A replica is a learner that serves clients and is never promoted. */
+  isReplica?: boolean;
 }
 
 interface StatusReply extends Reply {

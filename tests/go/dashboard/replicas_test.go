@@ -1,0 +1,41 @@
+package dashboard
+
+import (
+	"strings"
+	"testing"
+
+	. "quorate/tests/harness"
+)
+
+// TestReplicas shows replicas with their lag, and counts their failures apart from those of the voters.
+func TestReplicas(t *testing.T) {
+	binary := Programs(t).Server
+	voter, first, second := NewServer(t, binary, "m0"), NewServer(t, binary, "r0", "--quorate-replica"), NewServer(t, binary, "r1", "--quorate-replica")
+	for _, s := range []*Server{voter, first, second} {
+		s.Start("m0="+voter.PeerURL, "auto")
+		s.AwaitReady()
+	}
+	put(t, Client(t, voter), "key", "value")
+
+	p := open(t, voter, "")
+	p.await("#members tr:nth-child(2)", "r0", "replica", " 0 behind", "lag ")
+	p.await("#members tr:nth-child(3)", "r1", "replica", " 0 behind", "lag ")
+	p.await("#state", "healthy")
+	if members := p.text("#members"); strings.Contains(members, "learner") || strings.Count(members, "lag ") != 2 {
+		t.Errorf("members: %s", members)
+	}
+	p.photograph("replicas")
+
+	second.Kill()
+	p.await("#state", "1 replica not healthy")
+	p.await("#warnings", "Replica r1 is unreachable")
+	p.await("#members tr:nth-child(3)", "unreachable replica")
+	p.photograph("replica-down")
+
+	// A replica cannot tell a lost quorum from a broken line.
+	voter.Kill()
+	p.await("#state", "cut off")
+	p.await("#failure", "Only replicas answer")
+	p.await("#members tr:nth-child(2)", "replica no leader")
+	p.photograph("replica-cut-off")
+}
