@@ -8,12 +8,21 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# The number of members. Change it only with `helm upgrade`, which removes the members that go.
+# The number of members that vote. Change it only with `helm upgrade`, which removes the members that go.
 replicas: 3
 # Stops all pods, and removes no member. Use it with --no-hooks.
 stopped: false
 # Lets an upgrade restart a pod although the quorum needs it. Do not keep it in your values.
 restartWithoutSpare: false
+
+# Members without a vote, behind the Service NAME-replicas. They share all other settings with the voters.
+readReplicas:
+  # Change it only with `helm upgrade`, too.
+  count: 0
+  # Each of these replaces the voters' setting, unless it is empty.
+  resources: {}
+  nodeSelector: {}
+  tolerations: []
 
 clusterDomain: cluster.local
 
@@ -39,7 +48,7 @@ peerTls:
 # TLS for clients.
 tls:
   enabled: false
-  # As above, also valid for NAME.NAMESPACE.svc.
+  # As above, also valid for NAME.NAMESPACE.svc, and with read replicas for NAME-replicas.NAMESPACE.svc.
   secretName: ""
   # Clients must show a certificate of the Secret's authority. It needs secretName.
   requireClientCertificates: false
@@ -70,7 +79,7 @@ monitoring:
   enabled: false
   labels: {}
 
-# One member on each node. Turn it off only for a trial on fewer nodes.
+# At most one voter and one read replica on each node. Turn it off only for a trial on fewer nodes.
 oneMemberPerNode: true
 nodeSelector: {}
 tolerations: []

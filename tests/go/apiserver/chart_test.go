@@ -5,6 +5,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"reflect"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -26,6 +28,8 @@ type installation struct {
 }
 
 func podName(number int) string { return fmt.Sprintf("%s-%d", release, number) }
+
+func replicaName(number int) string { return fmt.Sprintf("%s-replica-%d", release, number) }
 
 func (i *installation) members() (set workload) {
 	Must(i.t, i.k.ask("GET", "/apis/apps/v1/namespaces/default/statefulsets/"+release, nil, &set))
@@ -63,18 +67,36 @@ func (i *installation) helm(settings ...string) {
 	i.scale()
 }
 
-// scale starts and stops pods until there are as many as the StatefulSet says.
-func (i *installation) scale() {
-	var set workload
-	if i.k.ask("GET", "/apis/apps/v1/namespaces/default/statefulsets/"+release, nil, &set) != nil {
-		return
+// pods are the pods that the StatefulSets ask for.
+func (i *installation) pods() map[string]podSpec {
+	var sets struct {
+		Items []struct {
+			workload
+			Metadata struct{ Name string }
+		}
 	}
-	for number := range len(i.addresses) {
-		pod := podName(number)
-		if _, runs := i.running[pod]; runs && number >= set.Spec.Replicas {
+	Must(i.t, i.k.ask("GET", "/apis/apps/v1/namespaces/default/statefulsets", nil, &sets))
+
+	pods := map[string]podSpec{}
+	for _, set := range sets.Items {
+		for number := range set.Spec.Replicas {
+			pods[fmt.Sprintf("%s-%d", set.Metadata.Name, number)] = set.Spec.Template.Spec
+		}
+	}
+	return pods
+}
+
+// scale starts and stops pods until there are as many as the StatefulSets say.
+func (i *installation) scale() {
+	pods := i.pods()
+	for pod := range i.running {
+		if _, stays := pods[pod]; !stays {
 			i.stop(pod, syscall.SIGTERM)
-		} else if !runs && number < set.Spec.Replicas {
-			i.start(pod, set.Spec.Template.Spec)
+		}
+	}
+	for pod, spec := range pods {
+		if i.running[pod] == nil {
+			i.start(pod, spec)
 		}
 	}
 }
@@ -121,24 +143,41 @@ func (i *installation) await(line, text string, times int) {
 	})
 }
 
-// awaitAll waits until all pods are ready, and the cluster has just these as members.
+// awaitAll waits until all pods are ready, and the cluster has just these as members. Only those of the first StatefulSet vote.
 func (i *installation) awaitAll() {
 	i.t.Helper()
-	set := i.members()
-	for number := range set.Spec.Replicas {
-		i.awaitReady(podName(number), set.Spec.Template.Spec)
+	pods := i.pods()
+	for pod, spec := range pods {
+		i.awaitReady(pod, spec)
 	}
-	i.await("quorate ctl --user root:secret member list", "started", set.Spec.Replicas)
-	i.await("quorate ctl --user root:secret member list", "false", set.Spec.Replicas)
+	i.await("quorate ctl --user root:secret member list", "started", len(pods))
+	i.await("quorate ctl --user root:secret member list", "false", i.members().Spec.Replicas)
 }
 
-func (i *installation) loseVolume(number int) {
-	i.stop(podName(number), syscall.SIGKILL)
-	Must(i.t, os.RemoveAll(filepath.Join(i.folder, "data-"+podName(number))))
+// route lets the name of a Service lead to a pod, for commands that start afterwards.
+func (i *installation) route(service, pod string) {
+	path := filepath.Join(i.folder, "hosts")
+	hosts, err := os.ReadFile(path)
+	Must(i.t, err)
+	Must(i.t, os.WriteFile(path, fmt.Appendf(hosts, "%s %s.default.svc\n", i.addresses[pod], service), 0o600))
+}
+
+// isPassing tells whether a probe of a pod passes. The pod must answer.
+func (i *installation) isPassing(pod, path string) bool {
+	reply, err := i.k.client.Get("http://" + i.addresses[pod] + ":2381" + path)
+	Must(i.t, err)
+	reply.Body.Close()
+	return reply.StatusCode == 200
+}
+
+func (i *installation) loseVolume(pod string) {
+	i.stop(pod, syscall.SIGKILL)
+	Must(i.t, os.RemoveAll(filepath.Join(i.folder, "data-"+pod)))
 }
 
 // The procedures of docs/helm.md, from the installation to the loss of all volumes.
 func TestTheChart(t *testing.T) {
+	t.Parallel()
 	k := start(t, []*Server{Single(t, Programs(t).Server)})
 	secret := func(name string, content object) {
 		Must(t, k.ask("POST", "/api/v1/namespaces/default/secrets", object{"metadata": object{"name": name}, "stringData": content}, nil))
@@ -158,7 +197,7 @@ func TestTheChart(t *testing.T) {
 	}
 	certificate := i.data("secrets", release+"-peer-tls")["ca.crt"]
 
-	i.loseVolume(0)
+	i.loseVolume(podName(0))
 	i.scale()
 	i.awaitAll()
 	i.await(get, "kept", 1)
@@ -181,7 +220,7 @@ func TestTheChart(t *testing.T) {
 
 	i.await("quorate ctl --user root:secret backup status", "Everything is uploaded", 1)
 	for number := range 3 {
-		i.loseVolume(number)
+		i.loseVolume(podName(number))
 	}
 	i.scale()
 	Eventually(t, ReadyLimit, "the refusal to begin empty", func() error {
@@ -209,12 +248,106 @@ func TestTheChart(t *testing.T) {
 	// No Job runs when the members found their cluster again.
 	i.helm("backup.url=", "backup.keySecret=")
 	for number := range 3 {
-		i.loseVolume(number)
+		i.loseVolume(podName(number))
 	}
 	i.scale()
 	i.awaitAll()
 	if said, _ := i.exec("quorate ctl get web/a"); !strings.Contains(said, "user name is empty") {
 		t.Errorf("the new cluster is open: %s", said)
+	}
+}
+
+// The procedures of "Read replicas" in docs/helm.md.
+func TestTheChartRunsReadReplicas(t *testing.T) {
+	t.Parallel()
+	k := start(t, []*Server{Single(t, Programs(t).Server)})
+	passwords := object{"metadata": object{"name": "passwords"}, "stringData": object{"root": "secret"}}
+	Must(t, k.ask("POST", "/api/v1/namespaces/default/secrets", passwords, nil))
+	i := &installation{kubelet: newKubelet(t, k, podName(0), podName(1), replicaName(0), replicaName(1)), hooks: true}
+	const ctl = "env ETCDCTL_ENDPOINTS=https://quorate-replicas.default.svc:2379 quorate ctl --user root:secret "
+
+	i.helm("replicas=2", "tls.enabled=true", "auth.enabled=true", "auth.secretName=passwords", "extraArgs={--bcrypt-cost=4}")
+	i.awaitAll()
+	voters := i.members()
+	i.helm("readReplicas.count=2")
+	i.awaitAll()
+	if !reflect.DeepEqual(i.members(), voters) {
+		t.Error("replicas have changed the voters' pods")
+	}
+	i.route("quorate-replicas", replicaName(0))
+	i.await(ctl+"put a kept", "OK", 1)
+
+	i.helm("replicas=1")
+	i.awaitAll()
+	i.helm("readReplicas.count=1")
+	i.awaitAll()
+
+	i.loseVolume(replicaName(0))
+	i.scale()
+	i.awaitAll()
+	i.await(ctl+"get a", "kept", 1)
+
+	// A replica that is cut off leaves its Service, and the kubelet does not restart it.
+	i.stop(podName(0), syscall.SIGKILL)
+	Eventually(t, ReadyLimit, "a replica that is not ready", func() error {
+		if i.isPassing(replicaName(0), i.pods()[replicaName(0)].Containers[0].ReadinessProbe.HTTPGet.Path) {
+			return Wanted("it is ready")
+		}
+		return nil
+	})
+	if !i.isPassing(replicaName(0), "/livez") {
+		t.Error("a replica that is cut off is not alive")
+	}
+
+	i.hooks = false
+	if i.helm("stopped=true"); len(i.running) > 0 {
+		t.Fatal("pods run on")
+	}
+	i.helm("stopped=false")
+	i.awaitAll()
+
+	i.hooks = true
+	command := exec.Command("helm", "upgrade", release, chart, "--reuse-values", "--set=replicas=2,readReplicas.count=0",
+		"--kube-apiserver", k.url, "--kube-token", token, "--kube-insecure-skip-tls-verify")
+	command.Env = append(os.Environ(), "HOME="+i.folder)
+	if said, _ := command.CombinedOutput(); !strings.Contains(string(said), "in separate upgrades") {
+		t.Errorf("an upgrade that adds and removes members: %s", said)
+	}
+	i.helm("readReplicas.count=0")
+	i.awaitAll()
+}
+
+func TestTheChartTellsReadReplicasFromVoters(t *testing.T) {
+	said, err := exec.Command("helm", "template", release, chart, "--set=monitoring.enabled=true,readReplicas.count=1",
+		"--set=nodeSelector.pool=voters,readReplicas.nodeSelector.zone=far").Output()
+	Must(t, err)
+
+	// The first selector of an object chooses its pods.
+	block := regexp.MustCompile(`(?m)^ +(?:selector|matchLabels):\n((?: +app\.kubernetes\.io/.*\n)+)`)
+	header := regexp.MustCompile(`(?m)^kind: (\w+)\nmetadata:\n  name: (.*)`)
+	component := regexp.MustCompile(`component: (\w+)`)
+	selected := map[string]string{}
+	for _, document := range strings.Split(string(said), "\n---\n") {
+		if selector := block.FindStringSubmatch(document); selector != nil {
+			name := strings.Join(header.FindStringSubmatch(document)[1:], " ")
+			selected[name] = "all"
+			if found := component.FindStringSubmatch(selector[1]); found != nil {
+				selected[name] = found[1]
+			}
+		}
+	}
+	wanted := map[string]string{
+		"StatefulSet quorate": "member", "Service quorate": "member", "PodDisruptionBudget quorate": "member",
+		"StatefulSet quorate-replica": "replica", "Service quorate-replicas": "replica", "PodDisruptionBudget quorate-replicas": "replica",
+		"Service quorate-peers": "all", "PodMonitor quorate": "all",
+	}
+	if !reflect.DeepEqual(selected, wanted) {
+		t.Errorf("the objects select %v", selected)
+	}
+	for _, nodes := range []string{`{"pool":"voters"}`, `{"zone":"far"}`} {
+		if strings.Count(string(said), "nodeSelector: "+nodes) != 1 {
+			t.Errorf("not exactly one StatefulSet runs on the nodes %s", nodes)
+		}
 	}
 }
 
@@ -262,7 +395,7 @@ func TestTheChartsMonitorsWatchTheirOwnRelease(t *testing.T) {
 		t.Errorf("%s", text)
 	}
 
-	for _, wrong := range []string{"replicas=0", "quotaBytes=8Gi", "auth.enabled=true", "auth.users.web.read={a}", "tls.requireClientCertificates=true"} {
+	for _, wrong := range []string{"replicas=0", "readReplicas.count=-1", "readReplicas=2", "quotaBytes=8Gi", "auth.enabled=true", "auth.users.web.read={a}", "tls.requireClientCertificates=true"} {
 		if exec.Command("helm", "template", "a", chart, "--set="+wrong).Run() == nil {
 			t.Errorf("%s is accepted", wrong)
 		}

@@ -3,6 +3,16 @@
 {{ ternary .Release.Name (printf "%s-quorate" .Release.Name) (contains "quorate" .Release.Name) | trunc 50 | trimSuffix "-" }}
 {{- end }}
 
+{{/* The StatefulSet of the read replicas. */}}
+{{- define "quorate.replicaName" -}}
+{{ include "quorate.name" . | trunc 44 | trimSuffix "-" }}-replica
+{{- end }}
+
+{{/* With --reuse-values, a release may lack the whole setting. */}}
+{{- define "quorate.replicaCount" -}}
+{{ int (.Values.readReplicas).count }}
+{{- end }}
+
 {{/* The domain of the members' own names. */}}
 {{- define "quorate.domain" -}}
 {{ include "quorate.name" . }}-peers.{{ .Release.Namespace }}.svc
@@ -16,10 +26,21 @@
 {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
 {{- end }}
 
+{{/* Selects the voters, or the read replicas if the context has isReplica. */}}
 {{- define "quorate.selector" -}}
 app.kubernetes.io/name: quorate
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
-app.kubernetes.io/component: member
+app.kubernetes.io/component: {{ if .isReplica }}replica{{ else }}member{{ end }}
+{{- end }}
+
+{{/* Selects voters and read replicas. A label for just these two would restart the voters, so it also selects the pods of Jobs. */}}
+{{- define "quorate.allMembers" -}}
+{{- if int (include "quorate.replicaCount" .) -}}
+app.kubernetes.io/name: quorate
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- else -}}
+{{ include "quorate.selector" . }}
+{{- end }}
 {{- end }}
 
 {{- define "quorate.labels" -}}

@@ -1,6 +1,9 @@
 {{- if lt (int .Values.replicas) 1 }}
 {{- fail "replicas must be 1 or more" }}
 {{- end }}
+{{- if not (regexMatch "^[0-9]+$" (toString ((.Values.readReplicas).count | default 0))) }}
+{{- fail "readReplicas.count must be a number, 0 or more" }}
+{{- end }}
 {{- if le (int64 .Values.quotaBytes) 0 }}
 {{- fail "quotaBytes must be a plain number of bytes" }}
 {{- end }}
@@ -39,8 +42,12 @@ data:
 {{ include "quorate.certificate" (dict "root" . "name" (printf "%s-peer-tls" $name) "hosts" $members) }}
 {{- end }}
 {{- if and .Values.tls.enabled (not .Values.tls.secretName) }}
-{{- $service := printf "%s.%s" $name .Release.Namespace }}
-{{- $hosts := concat $members (list "localhost" $name $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service .Values.clusterDomain)) }}
+{{- $hosts := append $members "localhost" }}
+{{- /* The certificate is made once, so it names the Service of read replicas even if there are none. */}}
+{{- range list $name (printf "%s-replicas" $name) }}
+{{- $service := printf "%s.%s" . $.Release.Namespace }}
+{{- $hosts = concat $hosts (list . $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service $.Values.clusterDomain)) }}
+{{- end }}
 ---
 {{ include "quorate.certificate" (dict "root" . "name" (printf "%s-tls" $name) "hosts" $hosts) }}
 {{- end }}

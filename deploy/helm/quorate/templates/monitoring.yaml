@@ -8,7 +8,7 @@ metadata:
   labels: {{ merge (include "quorate.labels" . | fromYaml) .Values.monitoring.labels | toJson }}
 spec:
   selector:
-    matchLabels: {{- include "quorate.selector" . | nindent 6 }}
+    matchLabels: {{- include "quorate.allMembers" . | nindent 6 }}
   podMetricsEndpoints:
     - port: metrics
       relabelings:

@@ -18,7 +18,7 @@ metadata:
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {{- include "quorate.selector" . | nindent 4 }}
+  selector: {{- include "quorate.allMembers" . | nindent 4 }}
   ports:
     - {name: client, port: 2379, targetPort: client}
     - {name: peer, port: 2380, targetPort: peer}

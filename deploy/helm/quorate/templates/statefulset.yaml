@@ -18,6 +18,9 @@ spec:
     matchLabels: {{- include "quorate.selector" . | nindent 6 }}
   template:
 {{- include "quorate.member" . }}
+{{- include "quorate.claims" . }}
+
+{{- define "quorate.claims" }}
   # Volumes outlive their pods, also when there are fewer: `kubectl scale --replicas=0` must not delete the data.
   volumeClaimTemplates:
     - metadata:
@@ -30,6 +33,7 @@ spec:
         resources:
           requests:
             storage: {{ .Values.storage.size }}
+{{- end }}
 
 {{- define "quorate.member" }}
 {{- $name := include "quorate.name" . }}
@@ -74,6 +78,9 @@ spec:
             - --listen-metrics-urls=http://0.0.0.0:2381
             - --initial-cluster=$(INITIAL_CLUSTER)
             - --initial-cluster-state=auto
+            {{- if .isReplica }}
+            - --quorate-replica
+            {{- end }}
             # The peer certificate guards the cluster. A token that a new installation has too lets it recognize its backup.
             - --initial-cluster-token={{ .Release.Namespace }}/{{ $name }}
             - --peer-cert-file=/etc/quorate/peer-tls/tls.crt
