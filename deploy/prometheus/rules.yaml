@@ -1,7 +1,9 @@
 # Alerts for the members of Quorate. Tests: promtool test rules rules_test.yaml
 #
 # `critical`: clients are refused, or soon will be; wake somebody. `warning`: look at it on the same day.
-# Each job whose name begins with `quorate` is one cluster.
+# Each job whose name begins with `quorate` is one cluster, with its replicas.
+#
+# Rules on the state of the cluster leave out replicas: a replica that is cut off has no leader, and reports old figures.
 
 groups:
   - name: quorate availability
@@ -18,18 +20,27 @@ groups:
             targets.
 
       - alert: QuorateQuorumLost
-        expr: 'sum by (job) (up{job=~"quorate.*"}) <= count by (job) (up{job=~"quorate.*"}) / 2'
+        # A member whose history was replaced counts as down. A replica that is down cannot say that it has no vote, so
+        # the last line is needed: while any member has a leader, there is a quorum.
+        expr: >-
+          avg by (job) (
+          (0 * (quorate_history_replaced{job=~"quorate.*"} == 1) or on (job, instance) up{job=~"quorate.*"})
+          unless on (job, instance) quorate_is_replica{job=~"quorate.*"} == 1) <= 0.5
+          unless on (job) etcd_server_has_leader{job=~"quorate.*"} == 1
         for: 1m
         labels:
           severity: critical
         annotations:
-          summary: '{{ $labels.job }}: half of the members or more do not answer'
+          summary: '{{ $labels.job }}: half of the voters or more do not serve'
           description: >-
             The cluster takes no writes. Start the members that are down. If most of them are gone for good, run
             `quorate recover` (docs/disasters.md).
 
       - alert: QuorateNoLeader
-        expr: 'etcd_server_has_leader{job=~"quorate.*"} == 0'
+        expr: >-
+          etcd_server_has_leader{job=~"quorate.*"} == 0
+          unless on (job, instance) quorate_is_replica{job=~"quorate.*"} == 1
+          unless on (job, instance) quorate_history_replaced{job=~"quorate.*"} == 1
         for: 1m
         labels:
           severity: critical
@@ -47,8 +58,30 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} does not answer'
           description: >-
-            The cluster goes on without it, and tolerates one failure less. Look at the last lines of its log, and
-            start it again. If its machine or data is gone, run `quorate ctl member replace`.
+            The cluster goes on without it. Unless it is a replica, the cluster tolerates one failure less. Look at the
+            last lines of its log, and start it again. If its machine or data is gone, run `quorate ctl member replace`.
+
+      - alert: QuorateReplicaLags
+        expr: 'quorate_replica_lag_seconds{job=~"quorate.*"} > 10'
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The replica {{ $labels.instance }} lags by {{ $value | humanizeDuration }}'
+          description: >-
+            Its watches and serializable reads are out of date, and a recovery from it would lose the newest writes. If
+            its `etcd_server_has_leader` is 0, check that it reaches the peer ports of the voters. Otherwise look at its
+            disk, and at the bandwidth between it and the leader.
+
+      - alert: QuorateHistoryReplaced
+        expr: 'quorate_history_replaced{job=~"quorate.*"} == 1'
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} serves no clients, because a recovery replaced its history'
+          description: >-
+            The member keeps its data, which may hold writes that the recovered cluster lacks. Point its clients at the
+            recovered cluster. To let it join that cluster, run `quorate recover` again (docs/disasters.md).
 
       - alert: QuorateMemberMissing
         expr: >-
@@ -64,7 +97,9 @@ groups:
             `quorate ctl member list` with the targets.
 
       - alert: QuorateFrequentElections
-        expr: 'increase(etcd_server_leader_changes_seen_total{job=~"quorate.*"}[15m]) >= 4'
+        expr: >-
+          increase(etcd_server_leader_changes_seen_total{job=~"quorate.*"}[15m]) >= 4
+          unless on (job, instance) quorate_is_replica{job=~"quorate.*"} == 1
         labels:
           severity: warning
         annotations:
@@ -120,7 +155,9 @@ groups:
             `quorate_apply_entry_duration_seconds`: large transactions and ranges are the usual cause.
 
       - alert: QuorateQuotaWarning
-        expr: 'quorate_quota_warning{job=~"quorate.*"} == 1'
+        expr: >-
+          quorate_quota_warning{job=~"quorate.*"} == 1
+          unless on (job, instance) quorate_is_replica{job=~"quorate.*"} == 1
         for: 5m
         labels:
           severity: warning
@@ -131,7 +168,9 @@ groups:
             compact, set `--auto-compaction-retention`, or raise `--quota-backend-bytes` on all members.
 
       - alert: QuorateBackupUnsafe
-        expr: 'max by (job) (quorate_backup_problem{job=~"quorate.*"}) == 1'
+        expr: >-
+          max by (job) (quorate_backup_problem{job=~"quorate.*"}
+          unless on (job, instance) quorate_is_replica{job=~"quorate.*"} == 1) == 1
         for: 15s
         labels:
           severity: critical
@@ -141,7 +180,9 @@ groups:
             `quorate ctl backup status` names the cause and the next step.
 
       - alert: QuorateBackupWarning
-        expr: 'max by (job) (quorate_backup_warnings{job=~"quorate.*"}) > 0'
+        expr: >-
+          max by (job) (quorate_backup_warnings{job=~"quorate.*"}
+          unless on (job, instance) quorate_is_replica{job=~"quorate.*"} == 1) > 0
         for: 1m
         labels:
           severity: warning
@@ -151,7 +192,9 @@ groups:
             `quorate ctl backup status` shows the warnings. New changes are still backed up.
 
       - alert: QuorateBackupLate
-        expr: 'max by (job) (quorate_backup_waiting_seconds{job=~"quorate.*"}) > 60'
+        expr: >-
+          max by (job) (quorate_backup_waiting_seconds{job=~"quorate.*"}
+          unless on (job, instance) quorate_is_replica{job=~"quorate.*"} == 1) > 60
         for: 5m
         labels:
           severity: warning
@@ -165,6 +208,7 @@ groups:
         expr: >-
           etcd_mvcc_db_total_size_in_use_in_bytes{job=~"quorate.*"} /
           (etcd_server_quota_backend_bytes{job=~"quorate.*"} > 0) > 0.95
+          unless on (job, instance) quorate_is_replica{job=~"quorate.*"} == 1
         for: 1m
         labels:
           severity: critical
@@ -175,7 +219,9 @@ groups:
             compaction REVISION`), or raise `--quota-backend-bytes` on all members.
 
       - alert: QuorateAlarm
-        expr: 'max by (job, alarm_type, server_id) (etcd_debugging_server_alarms{job=~"quorate.*"}) > 0'
+        expr: >-
+          max by (job, alarm_type, server_id) (etcd_debugging_server_alarms{job=~"quorate.*"}
+          unless on (job, instance) quorate_is_replica{job=~"quorate.*"} == 1) > 0
         for: 1m
         labels:
           severity: critical

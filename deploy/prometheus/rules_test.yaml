@@ -387,3 +387,175 @@ tests:
               ALERTS{alertname="QuorateErrorsLogged", alertstate="firing",
               severity="warning", instance="bad", job="quorate"}
             value: 1
+
+  # A replica that is cut off raises one alert, whatever old figures it reports.
+  - interval: 1m
+    input_series:
+      - series: 'up{job="quorate",instance="m0"}'
+        values: 1x20
+      - series: 'etcd_server_has_leader{job="quorate",instance="m0"}'
+        values: 1x20
+      - series: 'quorate_is_replica{job="quorate",instance="m0"}'
+        values: 0x20
+      - series: 'up{job="quorate",instance="r0"}'
+        values: 1x20
+      - series: 'quorate_is_replica{job="quorate",instance="r0"}'
+        values: 1x20
+      - series: 'etcd_server_has_leader{job="quorate",instance="r0"}'
+        values: 0x20
+      - series: 'quorate_replica_lag_seconds{job="quorate",instance="r0"}'
+        values: 0+60x20
+      - series: 'etcd_server_leader_changes_seen_total{job="quorate",instance="r0"}'
+        values: 1+1x20
+      - series: 'quorate_backup_problem{job="quorate",instance="r0"}'
+        values: 1x20
+      - series: 'quorate_backup_warnings{job="quorate",instance="r0"}'
+        values: 1x20
+      - series: 'quorate_backup_waiting_seconds{job="quorate",instance="r0"}'
+        values: 900x20
+      - series: 'quorate_quota_warning{job="quorate",instance="r0"}'
+        values: 1x20
+      - series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="quorate",instance="r0"}'
+        values: 97x20
+      - series: 'etcd_server_quota_backend_bytes{job="quorate",instance="r0"}'
+        values: 100x20
+      - series: 'etcd_debugging_server_alarms{job="quorate",instance="r0"}'
+        values: 1x20
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 20m
+        exp_samples:
+          - labels: >-
+              ALERTS{alertname="QuorateReplicaLags", alertstate="firing",
+              severity="warning", instance="r0", job="quorate"}
+            value: 1
+
+  # A short or small lag raises no alert.
+  - interval: 1m
+    input_series:
+      - series: 'quorate_replica_lag_seconds{job="quorate",instance="bad"}'
+        values: 11x20
+      - series: 'quorate_replica_lag_seconds{job="quorate",instance="far"}'
+        values: 2x20
+      - series: 'quorate_replica_lag_seconds{job="quorate",instance="busy"}'
+        values: 0x18 30 30
+    promql_expr_test:
+      - expr: ALERTS{alertname="QuorateReplicaLags", alertstate="firing"}
+        eval_time: 20m
+        exp_samples:
+          - labels: >-
+              ALERTS{alertname="QuorateReplicaLags", alertstate="firing",
+              severity="warning", instance="bad", job="quorate"}
+            value: 1
+
+  # Replicas that are down cost no quorum, even if they never answered.
+  - interval: 1m
+    input_series:
+      - series: 'up{job="quorate",instance="m0"}'
+        values: 1x20
+      - series: 'etcd_server_has_leader{job="quorate",instance="m0"}'
+        values: 1x20
+      - series: 'quorate_is_replica{job="quorate",instance="m0"}'
+        values: 0x20
+      - series: 'up{job="quorate",instance="r0"}'
+        values: 0x20
+      - series: 'up{job="quorate",instance="r1"}'
+        values: 0x20
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 20m
+        exp_samples:
+          - labels: >-
+              ALERTS{alertname="QuorateMemberDown", alertstate="firing",
+              severity="warning", instance="r0", job="quorate"}
+            value: 1
+          - labels: >-
+              ALERTS{alertname="QuorateMemberDown", alertstate="firing",
+              severity="warning", instance="r1", job="quorate"}
+            value: 1
+
+  # Replicas that answer do not hide a lost quorum.
+  - interval: 1m
+    input_series:
+      - series: 'up{job="quorate",instance="m0"}'
+        values: 0x20
+      - series: 'up{job="quorate",instance="r0"}'
+        values: 1x20
+      - series: 'quorate_is_replica{job="quorate",instance="r0"}'
+        values: 1x20
+      - series: 'etcd_server_has_leader{job="quorate",instance="r0"}'
+        values: 0x20
+      - series: 'up{job="quorate",instance="r1"}'
+        values: 1x20
+      - series: 'quorate_is_replica{job="quorate",instance="r1"}'
+        values: 1x20
+      - series: 'etcd_server_has_leader{job="quorate",instance="r1"}'
+        values: 0x20
+    promql_expr_test:
+      - expr: ALERTS{severity="critical", alertstate="firing"}
+        eval_time: 20m
+        exp_samples:
+          - labels: >-
+              ALERTS{alertname="QuorateQuorumLost", alertstate="firing",
+              severity="critical", job="quorate"}
+            value: 1
+
+  # A replica that a recovery has promoted counts as a voter.
+  - interval: 1m
+    input_series:
+      - series: 'up{job="quorate",instance="r0"}'
+        values: 1x20
+      - series: 'quorate_is_replica{job="quorate",instance="r0"}'
+        values: 1x5 0x14
+      - series: 'etcd_server_has_leader{job="quorate",instance="r0"}'
+        values: 0x20
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 20m
+        exp_samples:
+          - labels: >-
+              ALERTS{alertname="QuorateNoLeader", alertstate="firing",
+              severity="critical", instance="r0", job="quorate"}
+            value: 1
+
+  # A replaced member wakes nobody while the recovered cluster serves.
+  - interval: 1m
+    input_series:
+      - series: 'up{job="quorate",instance="old"}'
+        values: 1x20
+      - series: 'quorate_history_replaced{job="quorate",instance="old"}'
+        values: 1x20
+      - series: 'etcd_server_has_leader{job="quorate",instance="old"}'
+        values: 0x20
+      - series: 'up{job="quorate",instance="new"}'
+        values: 1x20
+      - series: 'quorate_history_replaced{job="quorate",instance="new"}'
+        values: 0x20
+      - series: 'etcd_server_has_leader{job="quorate",instance="new"}'
+        values: 1x20
+    promql_expr_test:
+      - expr: ALERTS{alertname="QuorateHistoryReplaced", alertstate="firing"}
+        eval_time: 20m
+        exp_samples:
+          - labels: >-
+              ALERTS{alertname="QuorateHistoryReplaced", alertstate="firing",
+              severity="warning", instance="old", job="quorate"}
+            value: 1
+      - expr: ALERTS{severity="critical", alertstate="firing"}
+        eval_time: 20m
+
+  # A cluster of replaced members serves nobody.
+  - interval: 1m
+    input_series:
+      - series: 'up{job="quorate",instance="old"}'
+        values: 1x20
+      - series: 'quorate_history_replaced{job="quorate",instance="old"}'
+        values: 1x20
+    promql_expr_test:
+      - expr: ALERTS{severity="critical", alertstate="firing"}
+        eval_time: 20m
+        exp_samples:
+          - labels: >-
+              ALERTS{alertname="QuorateQuorumLost", alertstate="firing",
+              severity="critical", job="quorate"}
+            value: 1

@@ -31,7 +31,9 @@ from harness import CALL_LIMIT, READY_LIMIT, eventually
 
 DEPLOY = pathlib.Path(__file__).parents[2] / "deploy"
 
-MEMBERS = ["m0", "m1", "m2"]
+VOTERS = ["m0", "m1", "m2"]
+
+MEMBERS = [*VOTERS, "replica"]
 
 RARE_METRICS = {"etcd_debugging_server_alarms", "etcd_network_snapshot_send_failures"}
 """Members show these only after something went wrong."""
@@ -102,7 +104,7 @@ class Daemon:
 
 
 class Cluster:
-    """Three members that use the certificates of make.sh, and a client that does."""
+    """Three voters and a replica that use the certificates of make.sh, and a client that does."""
 
     def __init__(self, folder: pathlib.Path, programs: pathlib.Path) -> None:
         self.programs = programs
@@ -113,7 +115,7 @@ class Cluster:
         hosts = [f"{name}={host(self.clients[name])},{host(self.peers[name])},127.0.0.1" for name in MEMBERS]
         made = make_certificates(self.pki, *hosts)
         assert made.returncode == 0, made.stderr
-        initial = ",".join(f"{name}=https://{peer}" for name, peer in self.peers.items())
+        initial = ",".join(f"{name}=https://{self.peers[name]}" for name in VOTERS)
         self.members = [
             Daemon(self._command(name, initial, folder), folder / f"{name}.log", programs) for name in MEMBERS
         ]
@@ -124,6 +126,8 @@ class Cluster:
             "quorate", "server", "--name", name, "--data-dir", str(folder / name),
             "--listen-client-urls", client, "--advertise-client-urls", client,
             "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", initial,
+            "--initial-cluster-state", "auto", "--initial-cluster-token", "secret",
+            *([] if name in VOTERS else ["--quorate-replica"]),
             "--client-cert-auth", "--trusted-ca-file", f"{pki}/ca.crt",
             "--cert-file", f"{pki}/server.crt", "--key-file", f"{pki}/server.key",
             "--peer-client-cert-auth", "--peer-trusted-ca-file", f"{pki}/ca.crt",
@@ -169,10 +173,10 @@ def programs(tmp_path_factory: pytest.TempPathFactory) -> pathlib.Path:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory, programs: pathlib.Path) -> Iterator[Cluster]:
-    """Three healthy members with TLS."""
+    """Healthy members with TLS."""
     made = Cluster(tmp_path_factory.mktemp("cluster"), programs)
-    with made.members[0] as first, made.members[1], made.members[2]:
-        first.wait_until("three members with TLS", made.is_healthy)
+    with made.members[0] as first, made.members[1], made.members[2], made.members[3]:
+        first.wait_until("members with TLS", made.is_healthy)
         yield made
 
 
