@@ -1,6 +1,11 @@
 package dashboard
 
 import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"strings"
 	"testing"
 
@@ -38,4 +43,39 @@ func TestReplicas(t *testing.T) {
 	p.await("#failure", "Only replicas answer")
 	p.await("#members tr:nth-child(2)", "replica no leader")
 	p.photograph("replica-cut-off")
+}
+
+// TestALaggingReplica opens the page at a replica, through a proxy that adds 90 s to its lag.
+func TestALaggingReplica(t *testing.T) {
+	binary := Programs(t).Server
+	voter, replica := NewServer(t, binary, "m0"), NewServer(t, binary, "r0", "--quorate-replica")
+	for _, s := range []*Server{voter, replica} {
+		s.Start("m0="+voter.PeerURL, "auto")
+		s.AwaitReady()
+	}
+	behind, err := url.Parse(replica.ClientURL)
+	Must(t, err)
+	proxy := httputil.NewSingleHostReverseProxy(behind)
+	proxy.ModifyResponse = func(reply *http.Response) error {
+		if reply.Request.URL.Path != "/metrics" {
+			return nil
+		}
+		defer reply.Body.Close()
+		text, err := io.ReadAll(reply.Body)
+
+		// The page sums the lines of a metric.
+		reply.Body = io.NopCloser(strings.NewReader("quorate_replica_lag_seconds 90\n" + string(text)))
+		reply.Header.Del("Content-Length")
+		return err
+	}
+	front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		r.Header.Del("Accept-Encoding")
+		proxy.ServeHTTP(w, r)
+	}))
+	t.Cleanup(front.Close)
+
+	p := openAt(t, front.URL+"/dashboard")
+	p.await("#state", "1 replica not healthy")
+	p.await("#warnings", "Replica r0 lags by 1 min")
+	p.await("#members tr:nth-child(2)", "replica", "lag 1 min")
 }
