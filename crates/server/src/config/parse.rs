@@ -1,7 +1,7 @@
 //! Reading settings: Go's flag syntax, `ETCD_*` variables, a configuration file; each value checked by its flag's kind.
 
 use super::checks::{self, Config};
-use super::features::Features;
+use super::features::{self, Features};
 use super::file;
 use super::given::{Note, Values};
 use super::table::{FLAGS, Flag, Kind, Support, default_of, find};
@@ -51,6 +51,9 @@ const IGNORED: [&str; 13] = [
     "v",
     "vv",
 ];
+
+/// The beginning of the names that flags had before they were stable.
+const EXPERIMENTAL: &str = "experimental-";
 
 /// Reads the arguments (without the program's name), then the environment or the configuration file.
 pub fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<Parsed, ConfigError> {
@@ -130,9 +133,15 @@ fn read_arguments(arguments: &[String]) -> Result<Arguments, ConfigError> {
             }
             name if IGNORED.contains(&name) => {}
             name => {
-                let flag = find(name).ok_or_else(|| usage(written.unknown()))?;
-                let is_bool = flag.kind == Kind::Bool;
+                // Manifests for etcd 3.4 to 3.6, such as kubeadm's, have names that 3.7 has dropped.
+                let name = name.strip_prefix(EXPERIMENTAL).filter(|name| find(name).is_some()).unwrap_or(name);
+                let gate = name.strip_prefix(EXPERIMENTAL).and_then(features::gate_of_flag);
+                let flag = find(if gate.is_some() { "feature-gates" } else { name })
+                    .ok_or_else(|| usage(written.unknown()))?;
+
+                let is_bool = flag.kind == Kind::Bool || gate.is_some();
                 let text = reader.value(written, is_bool).map_err(usage)?;
+                let text = &gate.map_or_else(|| text.to_owned(), |gate| format!("{gate}={text}"));
                 check(flag, text).map_err(|reason| ConfigError::Usage {
                     message: written.refused(is_bool, text, &reason),
                     flag: Some(flag),

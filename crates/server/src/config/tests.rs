@@ -595,3 +595,12 @@ fn the_help_has_each_section_once() {
     titles.sort_unstable();
     assert!(titles.windows(2).all(|pair| pair[0] != pair[1]), "{titles:?}");
 }
+
+#[test]
+fn the_experimental_flags_of_older_manifests_have_their_effect() {
+    let words = ["--experimental-initial-corrupt-check", "--experimental-watch-progress-notify-interval=5s"];
+    let Ok(Parsed::Run(config)) = parse(&words.map(str::to_owned), &[]) else { panic!("they are refused") };
+    assert!(config.integrity.initial_check);
+    assert_eq!(config.limits.progress_interval.as_secs(), 5);
+    assert!(parse(&["--experimental-nonsense".to_owned()], &[]).is_err());
+}
