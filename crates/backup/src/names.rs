@@ -5,6 +5,7 @@
 //!     manifest                                           whose order it is, and how far it goes
 //!     base/INDEX-REVISION-TIME                           a copy of the store behind an entry
 //!     log/FIRST-LAST-REVISION-TIME                       entries; revision 0: not known
+//! replaced/HISTORY                                       the notice that a recovery has replaced a history
 //! ```
 //!
 //! Numbers have twenty digits, so that names sort as numbers do. Times are seconds since 1970, rounded down, and taken
@@ -68,6 +69,11 @@ pub fn manifest(folder: &str) -> String {
 /// The name of the object that asks an order's uploader for a sign of life.
 pub(crate) fn knock(folder: &str) -> String {
     format!("{folder}/trial/knock")
+}
+
+/// The name of the notice that a recovery has replaced a history.
+pub fn notice(history: u64) -> String {
+    format!("replaced/{history:016x}")
 }
 
 /// Parses the run out of a folder's name. Returns `None` if the folder is not that of an order.

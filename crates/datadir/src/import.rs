@@ -14,7 +14,7 @@ use quorate_etcd_files::bbolt::Reader;
 use quorate_etcd_files::content::Content;
 use quorate_etcd_files::import::seed_records;
 use quorate_etcd_files::v2::{Snapshot, SnapshotError};
-use quorate_etcd_files::wal::{WalFile, read_tail};
+use quorate_etcd_files::wal::{WalFile, WalTail, read_tail};
 use quorate_proto::quoratepb::Checkpoint;
 use quorate_store::meta::history::Beginning;
 use std::fs::{File, TryLockError};
@@ -101,36 +101,67 @@ pub fn import(
     };
     ensure_unused(&source.member())?;
     ensure_stopped(&file)?;
-    let reader = Reader::open(ReadingFile::open(&file)?).with_context(|| file.display().to_string())?;
-    reader.check().with_context(|| format!("{} is damaged", file.display()))?;
-    let content = Content::read(&reader)?;
     let wal_folder = wal.map_or_else(|| source.member().join("wal"), Path::to_path_buf);
-    let v2 = v2_snapshot(&source.member().join("snap"), content.checkpoint.applied_index)?;
-    let tail = read_tail(&wal_files(&wal_folder)?, content.checkpoint.applied_index, v2.index)?;
-    // The only voter's log is all committed: it alone decides.
-    let has_other_voters = voters(&content.checkpoint) > 1;
-    let uncommitted = tail.entries.iter().filter(|entry| has_other_voters && entry.index > tail.commit).count() as u64;
-    let v2 = tail
-        .v2_steps
-        .map(|steps| quorate_etcd_files::v2::tree(v2, steps, quorate_go_compat::since_1970_ns(SystemTime::now())));
-    // Releases that write a storage version (3.6 and later) have no v2 API, and 3.8 writes no `.snap` files.
-    let lacks_v2 = v2.is_none() && content.storage_version.is_empty();
-    let (mut records, denied) = (0, std::cell::Cell::default());
-    let replayed = tail.entries.len() as u64;
-    let built = build(folders, cluster, |seed| {
-        let taken = seed_records(&reader, seed, progress)?;
-        records = taken.records;
-        let mut checkpoint = checkpoint_of(content, taken);
-        for lease in &mut checkpoint.leases {
-            lease.remaining_s = tail.lease_remainders_s.get(&lease.id).copied().unwrap_or(lease.remaining_s);
-        }
-        checkpoint.applied_term = checkpoint.applied_term.max(1);
-        checkpoint.applied_index = checkpoint.applied_index.max(1);
-        checkpoint.v2 = v2.or(checkpoint.v2);
-        let beginning = Beginning { revision_bump, ..Beginning::default() };
-        Ok((checkpoint, Plan { on_top: replay(tail.entries, &denied), beginning, ..Plan::default() }))
-    })?;
-    Ok(Imported { built, records, replayed, uncommitted, denied: denied.get(), has_other_voters, lacks_v2 })
+    let beginning = Beginning { revision_bump, ..Beginning::default() };
+    Source::open(&file, &wal_folder)?.import(folders, cluster, beginning, progress)
+}
+
+/// The files of a stopped etcd, checked and read except for the records.
+pub(crate) struct Source {
+    pub(crate) reader: Reader,
+    pub(crate) content: Content,
+    pub(crate) v2: Snapshot,
+    pub(crate) tail: WalTail,
+}
+
+impl Source {
+    /// Opens the data file, the snapshot of the v2 tree beside it, and the log.
+    pub(crate) fn open(file: &Path, wal_folder: &Path) -> anyhow::Result<Self> {
+        let reader = Reader::open(ReadingFile::open(file)?).with_context(|| file.display().to_string())?;
+        reader.check().with_context(|| format!("{} is damaged", file.display()))?;
+        let content = Content::read(&reader)?;
+
+        let applied = content.checkpoint.applied_index;
+        let v2 = v2_snapshot(file.parent().expect("it lies in the folder of snapshots"), applied)?;
+        let tail = read_tail(&wal_files(wal_folder)?, applied, v2.index)?;
+        Ok(Self { reader, content, v2, tail })
+    }
+
+    /// Builds a new member's folder.
+    pub(crate) fn import(
+        self,
+        folders: &Folders,
+        cluster: &NewCluster,
+        beginning: Beginning,
+        progress: &mut dyn FnMut(u64),
+    ) -> anyhow::Result<Imported> {
+        let Self { reader, content, v2, tail } = self;
+        // The only voter's log is all committed: it alone decides.
+        let has_other_voters = voters(&content.checkpoint) > 1;
+        let uncommitted =
+            tail.entries.iter().filter(|entry| has_other_voters && entry.index > tail.commit).count() as u64;
+        let v2 = tail
+            .v2_steps
+            .map(|steps| quorate_etcd_files::v2::tree(v2, steps, quorate_go_compat::since_1970_ns(SystemTime::now())));
+        // Releases that write a storage version (3.6 and later) have no v2 API, and 3.8 writes no `.snap` files.
+        let lacks_v2 = v2.is_none() && content.storage_version.is_empty();
+
+        let (mut records, denied) = (0, std::cell::Cell::default());
+        let replayed = tail.entries.len() as u64;
+        let built = build(folders, cluster, |seed| {
+            let taken = seed_records(&reader, seed, progress)?;
+            records = taken.records;
+            let mut checkpoint = checkpoint_of(content, taken);
+            for lease in &mut checkpoint.leases {
+                lease.remaining_s = tail.lease_remainders_s.get(&lease.id).copied().unwrap_or(lease.remaining_s);
+            }
+            checkpoint.applied_term = checkpoint.applied_term.max(1);
+            checkpoint.applied_index = checkpoint.applied_index.max(1);
+            checkpoint.v2 = v2.or(checkpoint.v2);
+            Ok((checkpoint, Plan { on_top: replay(tail.entries, &denied), beginning, ..Plan::default() }))
+        })?;
+        Ok(Imported { built, records, replayed, uncommitted, denied: denied.get(), has_other_voters, lacks_v2 })
+    }
 }
 
 fn voters(file: &Checkpoint) -> usize {

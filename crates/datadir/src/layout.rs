@@ -93,9 +93,46 @@ impl Folders {
         Ok(())
     }
 
+    /// The file that says that a recovery has replaced the member's cluster.
+    fn superseded(&self) -> PathBuf {
+        self.member().join("replaced")
+    }
+
+    /// Returns whether the member has learned that a recovery replaced its cluster.
+    pub fn is_superseded(&self) -> bool {
+        self.superseded().exists()
+    }
+
+    /// Records that durably.
+    pub fn mark_superseded(&self) -> anyhow::Result<()> {
+        if !self.is_superseded() {
+            create_mark(&self.superseded()).with_context(|| format!("cannot write {}", self.superseded().display()))?;
+        }
+        Ok(())
+    }
+
+    /// Removes the record, when the data begins a history of its own.
+    pub fn unmark_superseded(&self) -> anyhow::Result<()> {
+        if self.is_superseded() {
+            std::fs::remove_file(self.superseded())
+                .with_context(|| format!("cannot remove {}", self.superseded().display()))?;
+        }
+        Ok(())
+    }
+
+    /// The folder of etcd's data file and its snapshots.
+    pub(crate) fn snapshots(&self) -> PathBuf {
+        self.member().join("snap")
+    }
+
     /// Where etcd has its data file.
-    fn etcd_place(&self) -> PathBuf {
-        self.member().join("snap").join("db")
+    pub(crate) fn etcd_place(&self) -> PathBuf {
+        self.snapshots().join("db")
+    }
+
+    /// Returns whether our note is in the place of etcd's data file.
+    pub(crate) fn has_note(&self) -> bool {
+        is_note_for_scripts(&self.etcd_place())
     }
 
     /// Puts a note in the place of etcd's data file. Start scripts take a folder without that file for empty, and
@@ -116,7 +153,7 @@ impl Folders {
         let path = self.etcd_place();
         if is_note_for_scripts(&path) && std::fs::remove_file(&path).is_ok() {
             // A folder that holds something else stays.
-            let _ = std::fs::remove_dir(self.member().join("snap"));
+            let _ = std::fs::remove_dir(self.snapshots());
         }
     }
 

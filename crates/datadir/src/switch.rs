@@ -72,7 +72,7 @@ pub fn carry_out(folders: &Folders) -> anyhow::Result<bool> {
 
 fn put_aside(folders: &Folders, name: &str) -> io::Result<()> {
     if let Some(wal) = folders.wal.as_ref().filter(|_| folders.has_store()) {
-        move_files(&folders.wal_folder(), &wal.join(name))?;
+        move_files(&folders.wal_folder(), &wal.join(name), LOCK)?;
     }
 
     // The folder of a member without data holds only its lock, which may stay where no new folder comes.
@@ -93,28 +93,28 @@ fn move_in(folders: &Folders) -> io::Result<()> {
         return Ok(());
     }
     if let (Some(from), Some(to)) = (&prepared.wal, &folders.wal) {
-        move_files(from, to)?;
+        move_files(from, to, LOCK)?;
     }
     fs::rename(prepared.member(), folders.member())?;
     sync(&folders.data)
 }
 
-/// Moves the files of a log.
-fn move_files(from: &Path, to: &Path) -> io::Result<()> {
+/// Moves the files of a folder, except for one.
+pub(crate) fn move_files(from: &Path, to: &Path, except: &str) -> io::Result<()> {
     create_folder_durably(to, Durability::Synced)?;
     for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
-        if entry.file_type()?.is_file() && entry.file_name() != LOCK {
+        if entry.file_type()?.is_file() && entry.file_name() != except {
             fs::rename(entry.path(), to.join(entry.file_name()))?;
         }
     }
     sync(to).and_then(|()| sync(from))
 }
 
-fn sync(folder: &Path) -> io::Result<()> {
+pub(crate) fn sync(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-fn unless_absent(outcome: io::Result<()>) -> io::Result<()> {
+pub(crate) fn unless_absent(outcome: io::Result<()>) -> io::Result<()> {
     outcome.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 

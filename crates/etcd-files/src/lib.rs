@@ -9,6 +9,7 @@ pub mod content;
 pub mod export;
 pub mod hash;
 pub mod import;
+pub mod members;
 mod messages;
 mod passwords;
 pub mod schema;

@@ -47,6 +47,15 @@ pub(crate) struct WalRecord {
     pub(crate) data: Option<bytes::Bytes>,
 }
 
+/// The ids at the start of each file of the log.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub(crate) struct WalMetadata {
+    #[prost(uint64, tag = "1")]
+    pub(crate) member_id: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) cluster_id: u64,
+}
+
 /// An entry of the log.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct Entry {

@@ -154,7 +154,14 @@ pub fn member_json(member: &Member) -> Vec<u8> {
 /// Reads the value of a member.
 pub fn parse_member(json: &[u8]) -> Option<Member> {
     let MemberJson { id, peer_urls, is_learner, name, client_urls } = serde_json::from_slice(json).ok()?;
-    Some(Member { id, name, peer_ur_ls: peer_urls.unwrap_or_default(), client_ur_ls: client_urls, is_learner })
+    Some(Member {
+        id,
+        name,
+        peer_ur_ls: peer_urls.unwrap_or_default(),
+        client_ur_ls: client_urls,
+        is_learner,
+        is_replica: false,
+    })
 }
 
 #[derive(Serialize, Deserialize)]
@@ -202,7 +209,7 @@ mod tests {
             name: "default".to_owned(),
             peer_ur_ls: vec!["http://localhost:2380".to_owned()],
             client_ur_ls: vec!["http://localhost:2379".to_owned()],
-            is_learner: false,
+            ..Member::default()
         };
         let json = member_json(&member);
         assert_eq!(

@@ -9,11 +9,10 @@ mod step;
 
 pub use snapshot::{Snapshot, SnapshotError};
 pub use step::Step;
-pub(crate) use step::step_of;
+pub(crate) use step::{Members, step_of};
 
 use quorate_proto::quoratepb::V2Record;
 use quorate_store::v2::Replay;
-use step::Members;
 
 /// Applies `steps` to the snapshot's tree. The log does not say when events happened, so their TTLs count from `now_ns`
 /// (since 1970).

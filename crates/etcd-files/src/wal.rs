@@ -3,7 +3,7 @@
 //! The log consists of length-prefixed records with a running CRC-32C. Only bytes that a checksum covers are used. As
 //! in etcd, a sector of zeros distinguishes a torn last write from damage.
 
-use crate::messages::{Entry, HardState, InternalRequest, WalRecord, WalSnapshot};
+use crate::messages::{Entry, HardState, InternalRequest, WalMetadata, WalRecord, WalSnapshot};
 use crate::passwords::hashed;
 use crate::v2::{Step, step_of};
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use thiserror::Error;
 
+const KIND_METADATA: i64 = 1;
 const KIND_ENTRY: i64 = 2;
 const KIND_STATE: i64 = 3;
 const KIND_CRC: i64 = 4;
@@ -109,12 +110,26 @@ pub struct WalTail {
     pub commit: u64,
     /// The newest term.
     pub term: u64,
+    /// The changes of members among `entries`.
+    pub member_steps: Vec<Step>,
+    /// The id of the member that wrote the log; 0: the log does not say.
+    pub member_id: u64,
+    /// The id of its cluster.
+    pub cluster_id: u64,
 }
 
 /// Reads the entries after `applied`, and the v2 changes after `v2_applied`. `files` must be sorted oldest first.
 pub fn read_tail(files: &[WalFile], applied: u64, v2_applied: u64) -> Result<WalTail, WalError> {
     let start = applied.min(v2_applied);
-    let mut log = Log { start, applied, entries: Vec::new(), last: 0, state: HardState::default(), crc: 0 };
+    let mut log = Log {
+        start,
+        applied,
+        entries: Vec::new(),
+        last: 0,
+        state: HardState::default(),
+        ids: WalMetadata::default(),
+        crc: 0,
+    };
     for (position, file) in files.iter().enumerate() {
         log.read_file(file, position + 1 == files.len())?;
     }
@@ -128,17 +143,20 @@ pub fn read_tail(files: &[WalFile], applied: u64, v2_applied: u64) -> Result<Wal
     }
     let is_whole = log.entries.first().is_none_or(|first| first.index <= v2_applied + 1);
     let (mut entries, mut v2_steps, mut lease_remainders_s) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut member_steps = Vec::new();
     for Kept { index, term, request, step } in log.entries {
         if index > applied {
             entries.push(WalEntry { index, term, batch: batch_of(&request) });
             lease_remainders_s.extend(lease_remainders(&request));
+            member_steps.extend(step.iter().filter(|step| matches!(step, Step::Member(..))).cloned());
         }
         if index > v2_applied {
             v2_steps.extend(step);
         }
     }
     let v2_steps = is_whole.then_some(v2_steps);
-    Ok(WalTail { entries, v2_steps, lease_remainders_s, commit: log.state.commit, term: log.state.term })
+    let (HardState { commit, term, .. }, WalMetadata { member_id, cluster_id }) = (log.state, log.ids);
+    Ok(WalTail { entries, v2_steps, lease_remainders_s, commit, term, member_steps, member_id, cluster_id })
 }
 
 /// The ids and remaining times that an entry notes.
@@ -166,6 +184,7 @@ struct Log {
     /// The latest entry of all, or that of a snapshot.
     last: u64,
     state: HardState,
+    ids: WalMetadata,
     crc: u32,
 }
 
@@ -227,6 +246,10 @@ impl Log {
         self.crc = crc;
         match record.kind {
             KIND_ENTRY => self.take_entry(Entry::decode(data).map_err(|_| "an entry that cannot be read")?),
+            KIND_METADATA => {
+                self.ids = WalMetadata::decode(data).unwrap_or_default();
+                Ok(())
+            }
             KIND_STATE => {
                 self.state = HardState::decode(data).map_err(|_| "a hard state that cannot be read")?;
                 Ok(())

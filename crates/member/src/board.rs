@@ -84,7 +84,7 @@ pub struct StatusBoard {
 /// Status fields that are read or written so often that they are kept in atomics.
 struct Figures {
     is_newest: AtomicBool,
-    is_learner: AtomicBool,
+    is_plain_learner: AtomicBool,
     term: AtomicU64,
     commit: AtomicU64,
     last_index: AtomicU64,
@@ -94,7 +94,7 @@ impl StatusBoard {
     pub fn new(status: NodeStatus) -> Self {
         let figures = Figures {
             is_newest: AtomicBool::new(status.is_newest),
-            is_learner: AtomicBool::new(status.is_learner),
+            is_plain_learner: AtomicBool::new(status.is_learner && !status.is_replica),
             term: AtomicU64::new(status.term),
             commit: AtomicU64::new(status.commit),
             last_index: AtomicU64::new(status.last_index),
@@ -104,7 +104,7 @@ impl StatusBoard {
 
     /// Publishes a new view of the cluster and wakes the subscribers.
     pub fn publish(&self, status: NodeStatus) {
-        self.figures.is_learner.store(status.is_learner, Ordering::Release);
+        self.figures.is_plain_learner.store(status.is_learner && !status.is_replica, Ordering::Release);
         self.figures.term.store(status.term, Ordering::Release);
         self.figures.is_newest.store(status.is_newest, Ordering::Release);
         self.publish_log(&status);
@@ -130,8 +130,8 @@ impl StatusBoard {
         self.figures.is_newest.load(Ordering::Acquire)
     }
 
-    pub fn is_learner(&self) -> bool {
-        self.figures.is_learner.load(Ordering::Acquire)
+    pub fn is_plain_learner(&self) -> bool {
+        self.figures.is_plain_learner.load(Ordering::Acquire)
     }
 
     pub fn term(&self) -> u64 {

@@ -35,6 +35,8 @@ pub struct MemberConfig {
     pub election_timeout_ms: u64,
     /// Whether a member that has just started may campaign before a whole election timeout has passed.
     pub early_election: bool,
+    /// `--quorate-leader-priority`.
+    pub leader_priority: i64,
     /// `--snapshot-count`: the most entries between two checkpoints.
     pub snapshot_count: u64,
     /// The bounds on requests.
@@ -65,6 +67,8 @@ pub struct Storage {
     pub incarnation: u64,
     /// The leases with the times that they had left in etcd, if this is the first process after an import.
     pub imported_leases: Option<Vec<LeaseRecord>>,
+    /// Whether an earlier process has learned that a recovery replaced this data's cluster.
+    pub is_superseded: bool,
 }
 
 impl MemberConfig {
@@ -83,6 +87,7 @@ impl MemberConfig {
             waiting_ms_max: leaderless_ms(self.election_timeout_ms),
             seed: rand::random(),
             early_election: self.early_election,
+            leader_priority: self.leader_priority,
             digest_interval_ms: u64::try_from(self.digest_interval.as_millis()).unwrap_or(u64::MAX),
             incarnation,
             process,

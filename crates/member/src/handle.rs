@@ -299,9 +299,9 @@ impl MemberHandle {
         self.inner.parts.status.is_newest()
     }
 
-    /// Returns whether this member is a learner. This method takes no lock, because it runs for every client request.
-    pub fn is_learner(&self) -> bool {
-        self.inner.parts.status.is_learner()
+    /// Returns whether this member is a learner, and no replica. It takes no lock, because it runs for every client request.
+    pub fn is_plain_learner(&self) -> bool {
+        self.inner.parts.status.is_plain_learner()
     }
 
     /// Returns whether this member is the leader, according to the node's latest status.

@@ -35,12 +35,17 @@ impl Removal {
         let _ = self.confirmed_by.subscribe().wait_for(|peers| !peers.is_empty()).await;
     }
 
-    /// A peer belongs to the cluster that was recovered from this member's.
+    /// A peer or the backup's place says that a recovery has replaced this member's cluster.
     pub fn supersede(&self) {
         self.is_superseded.send_replace(true);
     }
 
-    /// Returns when any peer has said so.
+    /// Returns whether anybody has said so.
+    pub fn is_superseded(&self) -> bool {
+        *self.is_superseded.borrow()
+    }
+
+    /// Returns when anybody has said so.
     pub async fn superseded(&self) {
         let _ = self.is_superseded.subscribe().wait_for(|is_superseded| *is_superseded).await;
     }

@@ -16,8 +16,11 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
     loop {
         let v2_deadline_ns = handle.reader().v2().next_deadline_ns();
         let (now, at_ms) = (Instant::now(), handle.now_ms());
-        let voters = handle.reader().cluster().members().iter().filter(|member| !member.is_learner).count();
-        config.cluster_clock.follow(now, wall_ns(), peers.clocks_ns(now), voters);
+        let members = handle.reader().cluster().members();
+        let voters = members.iter().filter(|member| !member.is_learner).count();
+        // Replicas may be many and far away, and must not outvote the voters' clocks.
+        let asked = members.iter().filter(|member| !member.is_replica).map(|member| member.id);
+        config.cluster_clock.follow(now, wall_ns(), peers.clocks_ns(now, asked), voters);
 
         // Without deadlines nothing is urgent, and an idle node is not woken for it.
         let input = Input::TimeOfDay { unix_ns: config.cluster_clock.now_ns(now), at_ms, v2_deadline_ns };

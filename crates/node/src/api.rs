@@ -44,6 +44,8 @@ pub struct NodeConfig {
     /// Whether to hold an election soon after start-up. If set, a member that hears from no leader campaigns after a
     /// few ticks, instead of after a full election timeout.
     pub early_election: bool,
+    /// A leader hands over to a healthy voter with a higher number.
+    pub leader_priority: i64,
     /// A number that grows with every start of the process (see [`crate::wal::Wal::next_incarnation`]). This member
     /// sends it with the commands that it forwards to the leader, to distinguish them from commands that it forwarded
     /// before a restart.
@@ -214,6 +216,9 @@ pub enum Input {
         /// The successor, or 0 to let the leader choose the best one.
         to: u64,
     },
+    /// A recovery has replaced this member's cluster, and the driver has closed its connections. The node never leads
+    /// again, not even as the only voter.
+    Superseded,
 }
 
 /// An action that the node asks its driver to carry out.
@@ -314,6 +319,11 @@ pub enum Effect {
     },
     /// The store is broken ([`Input::StoreBroken`]), and no other member has the data to replace it.
     NoRepairSource,
+    /// This leader has begun to hand over to a voter of a higher priority.
+    Yielding {
+        /// The voter.
+        to: u64,
+    },
     /// The node's view of the cluster changed.
     Status(NodeStatus),
 }
@@ -390,6 +400,10 @@ pub struct NodeStatus {
     pub leader: u64,
     /// Whether this member is a learner.
     pub is_learner: bool,
+    /// Whether it is a replica: a learner that stays one, and serves every call.
+    pub is_replica: bool,
+    /// Whether the node has had [`Input::Superseded`].
+    pub is_superseded: bool,
     /// Whether this member is the only voter and leads.
     pub sole_voter: bool,
     /// Whether this member's store is known to have the newest data, so that linearizable reads can skip Raft's

@@ -18,6 +18,7 @@ mod handover;
 mod integrity;
 mod leases;
 mod members;
+mod priority;
 mod read_index;
 mod record_repair;
 mod replica;
@@ -35,6 +36,7 @@ use handover::Handover;
 use integrity::{Integrity, is_repair};
 use leases::Leases;
 use members::Changes;
+use priority::Priority;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{LogDiffers, MemberReport, PeerMessage, RaftMessage};
 use quorate_store::apply::outcome::LeaseChange;
@@ -58,6 +60,7 @@ pub struct Node {
     changes: Changes,
     failover: Failover,
     handover: Handover,
+    priority: Priority,
     integrity: Integrity,
     record_repair: RecordRepair,
     last_leader: u64,
@@ -112,6 +115,7 @@ impl Node {
             changes: Changes::default(),
             failover: Failover::default(),
             handover: Handover::default(),
+            priority: Priority::default(),
             integrity: Integrity::default(),
             record_repair: RecordRepair::default(),
             last_leader: 0,
@@ -231,7 +235,8 @@ impl Node {
                 self.replica.proposals.applied(point.index);
                 self.writes.release(&mut self.replica);
             }
-            Input::TransferLeader { to } => self.handover.transfer_leader(&mut self.replica, to),
+            Input::TransferLeader { to } => self.handover.transfer_on_request(&mut self.replica, to),
+            Input::Superseded => self.replica.consensus.retire(),
         }
 
         self.observe_role();
@@ -309,6 +314,8 @@ impl Node {
             term: self.replica.consensus.term(),
             leader: self.replica.consensus.leader(),
             is_learner: self.replica.consensus.is_learner(),
+            is_replica: self.replica.consensus.is_replica(),
+            is_superseded: self.replica.consensus.is_retired(),
             sole_voter: self.replica.consensus.is_leader() && self.replica.consensus.is_sole_voter(),
             is_newest: self.read_index.is_newest(&self.replica),
             is_stalled: self.handover.is_stalled(&self.replica) && !self.replica.is_store_broken,
@@ -335,9 +342,11 @@ impl Node {
 
         self.failover.campaign_after_loss(&mut self.replica);
         self.leases.tick(&mut self.replica, now_ms);
+        self.handover.note_commit(&self.replica);
         self.changes.promote_caught_up(&mut self.replica, &self.handover, now_ms);
         self.changes.hand_over_when_replaced(&mut self.replica, &mut self.handover);
         self.handover.hand_over_when_stalled(&mut self.replica, &self.writes);
+        self.priority.tick(&mut self.replica, &mut self.handover);
         self.integrity.tick(&mut self.replica, &mut self.handover, now_ms);
         self.record_repair.ask_for_records(&mut self.replica);
         self.snapshots.unpin_unneeded(&self.replica);
@@ -375,6 +384,7 @@ impl Node {
         self.leases.change_role(&self.replica);
         self.v2_clock.change_role();
         self.handover.change_role();
+        self.priority.change_role();
         self.replica.proposals.release_forwards();
         if role.leader != 0 {
             self.failover.cancel_campaign();
@@ -444,6 +454,9 @@ impl Node {
             // `TimeoutNow` asks this member to take over as the leader. Ignore the request if this member's disk or
             // store hangs, or if its store is broken.
             MessageClass::TimeoutNow if self.report().stalled => return,
+            MessageClass::TimeoutNow if message.is_chosen => {
+                self.priority.choose(&self.replica, message.term.saturating_add(1))
+            }
             MessageClass::HeartbeatReply if self.replica.role.leads && message.term == self.replica.role.term => {
                 self.hear_report(from, message.report);
             }
@@ -486,8 +499,10 @@ impl Node {
     fn send(&mut self, messages: Vec<RaftMessage>) {
         for mut message in messages {
             let to = message.to;
-            if classify(&message) == MessageClass::HeartbeatReply {
-                message.report = Some(self.report());
+            match classify(&message) {
+                MessageClass::HeartbeatReply => message.report = Some(self.report()),
+                MessageClass::TimeoutNow => message.is_chosen = self.handover.is_chosen(),
+                _ => {}
             }
             match &message.snapshot {
                 // Never send a snapshot of a store that cannot be trusted.
@@ -535,7 +550,12 @@ impl Node {
     /// Returns the report that this member attaches to its heartbeat replies.
     fn report(&self) -> MemberReport {
         let stalled = self.handover.is_stalled(&self.replica) || self.replica.is_store_broken;
-        MemberReport { applied: self.replica.applied, stalled, lease_copy: self.leases.copy_name() }
+        MemberReport {
+            applied: self.replica.applied,
+            stalled,
+            lease_copy: self.leases.copy_name(),
+            priority: self.replica.config.leader_priority,
+        }
     }
 }
 

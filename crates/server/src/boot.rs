@@ -5,6 +5,7 @@
 //! stop hands the leadership over, fails the waiting callers, completes the backup and writes a last checkpoint.
 
 mod data;
+mod etcd_folder;
 mod notices;
 mod ports;
 mod ready;
@@ -28,6 +29,7 @@ use ports::{Claims, Clients, Tls};
 use quorate_backup::key::Key;
 use quorate_backup::ship;
 use quorate_daemon::{StopSignals, reason};
+use quorate_datadir::layout::Folders;
 use quorate_datadir::switch;
 use quorate_member::RunningMember;
 use quorate_member::peer::Token;
@@ -73,6 +75,7 @@ struct Server {
     backup: Arc<Backup>,
     clients: Clients,
     audit: Option<Arc<AuditLog>>,
+    folders: Folders,
     /// Becomes true when clients are served.
     readiness: watch::Receiver<bool>,
     /// Asks listeners and connections to end.
@@ -115,9 +118,11 @@ fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
         tracing::warn!("switched the data folder, as `quorate recover` ordered");
     }
     let prepared = runtime.block_on(async { Prepared::new(&config) })?;
+    etcd_folder::import(&config)?;
     let start = find_start_first(&config, &runtime, &prepared.tls.dialer)?;
     let _locks = lock_folders(&config)?;
     switch::discard(&config.folders)?;
+    etcd_folder::finish(&config.folders)?;
 
     let ports = || Claims::while_waiting(&config, &prepared.tls, prepared.desk.clone());
     let data = open_data(&config, start, &prepared.metrics, &runtime, &prepared.tls.dialer, &ports)
@@ -206,6 +211,8 @@ impl Server {
         let server = Arc::new(ServerState {
             gate,
             handle: handle.clone(),
+            lag: member.lag().clone(),
+            leader_priority: config.consensus.leader_priority,
             metrics,
             features: config.operability.features,
             debug_pages: config.operability.debug_pages,
@@ -223,9 +230,10 @@ impl Server {
             dns.start(&handle, server.metrics.clone(), readiness.clone())?;
         }
 
+        let folders = config.folders.clone();
         let served = std::mem::take(&mut clients.served);
         let publishing = tokio::spawn(become_ready(handle, config, served, greeting, ready, peers, rights_are_certain));
-        Ok(Self { member, backup, clients, audit, readiness, stop, publishing, exporting })
+        Ok(Self { member, backup, clients, audit, folders, readiness, stop, publishing, exporting })
     }
 
     /// Serves until a signal arrives or the cluster removes this member, and then stops.
@@ -244,6 +252,9 @@ impl Server {
                 self.publishing.abort();
                 self.backup.abandon();
                 self.part_from_clients().await;
+                if let Err(error) = self.folders.mark_superseded() {
+                    tracing::error!(error = reason(&error), "after a restart, this member must learn of the recovery again");
+                }
                 tracing::info!(signal = signals.next().await, "received signal; shutting down");
             }
         }

@@ -13,6 +13,7 @@ use quorate_net::tls::TlsDialer;
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::meta::downgrade::MinorVersion;
 use quorate_store::meta::feature_level::FeatureLevel;
+use quorate_store::meta::members::is_plain_learner;
 use quorate_store::store::EMPTY_SEED;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -92,7 +93,7 @@ pub(crate) async fn join(config: &ClusterSettings, dialer: &TlsDialer) -> anyhow
     );
     ensure_unknown(&cluster, own_id)?;
     ensure!(is_compatible(&urls, dialer).await, "incompatible with current running cluster");
-    let learners = cluster.members.iter().filter(|member| member.is_learner).count();
+    let learners = cluster.members.iter().filter(|member| is_plain_learner(member)).count();
     ensure!(learners <= config.max_learners, "membership: too many learner members in cluster");
     Ok((cluster, own_id))
 }
@@ -260,12 +261,14 @@ fn parse_member(value: &serde_json::Value) -> Option<Member> {
         None => Some(Vec::new()),
         Some(list) => list.iter().map(|text| text.as_str().map(str::to_owned)).collect(),
     };
+    let is_set = |name: &str| value.get(name).and_then(serde_json::Value::as_bool).unwrap_or(false);
     Some(Member {
         id: value.get("id")?.as_u64()?,
         name: value.get("name").and_then(|name| name.as_str()).unwrap_or_default().to_owned(),
         peer_ur_ls: texts("peerURLs")?,
         client_ur_ls: texts("clientURLs")?,
-        is_learner: value.get("isLearner").and_then(serde_json::Value::as_bool).unwrap_or(false),
+        is_learner: is_set("isLearner"),
+        is_replica: is_set("isReplica"),
     })
 }
 
@@ -286,13 +289,12 @@ async fn match_members(config: &ClusterSettings, cluster: &Cluster) -> anyhow::R
             given.collect::<Vec<_>>().join(",")
         )
     };
-    ensure!(
-        cluster.members.len() == listed.len(),
-        "error validating peerURLs: member count is unequal: {}",
-        describe()
-    );
+    // Replicas come and go by themselves, so the list need not name them.
+    let members: Vec<&Member> =
+        cluster.members.iter().filter(|member| !member.is_replica || listed.contains_key(&member.name)).collect();
+    ensure!(members.len() == listed.len(), "error validating peerURLs: member count is unequal: {}", describe());
     let mut own_id = 0;
-    for member in &cluster.members {
+    for member in members {
         let mut found = None;
         for (name, urls) in listed {
             if same_urls(&member.peer_ur_ls, urls).await {

@@ -5,8 +5,8 @@
 
 use crate::config::Features;
 use crate::request::Gate;
-use quorate_member::MemberHandle;
 use quorate_member::peer::Trust;
+use quorate_member::{Lag, MemberHandle};
 use quorate_net::access::{DebugPages, HttpSettings};
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::connection::ConnectionSettings;
@@ -21,6 +21,10 @@ pub(crate) struct ServerState {
     pub(crate) gate: Arc<Gate>,
     /// Direct access to the member, for the health and metrics pages.
     pub(crate) handle: MemberHandle,
+    /// How far this member is behind, if it is a replica.
+    pub(crate) lag: Arc<Lag>,
+    /// `--quorate-leader-priority`.
+    pub(crate) leader_priority: i64,
     pub(crate) metrics: Arc<Metrics>,
     /// The feature gates, which the metrics show.
     pub(crate) features: Features,

@@ -57,6 +57,9 @@ pub const FAULTS: [Fault; 14] = [
     Fault::Stop,
 ];
 
+/// Grows the generators of leader priorities.
+const PRIORITIES: u64 = 0x7072_696f_0000_0000;
+
 /// The longest that a disk takes for anything, us.
 pub const DISK_DELAY_US_MAX: u64 = 400_000;
 
@@ -256,6 +259,12 @@ impl Scenario {
         let Self { election_ticks, entry_bytes_max, log_bytes_max, .. } = *self;
         let usual = Quirks { sync_us: 0, round_trip_us: 0, election_ticks, entry_bytes_max, log_bytes_max };
         self.quirks.get(member).copied().unwrap_or(usual)
+    }
+
+    /// Returns a member's leader priority. In half of the seeds, all members have the same.
+    pub fn priority_of(&self, member: usize) -> i64 {
+        let draw = |salt: u64| Random::new(self.seed ^ PRIORITIES ^ salt << 16);
+        if draw(0).coin() { draw(member as u64 + 1).below(3) as i64 } else { 0 }
     }
 
     /// The slowest sync and the slowest round trip together, us: one step of Raft.

@@ -54,6 +54,9 @@ const REPLACES: u64 = 0x7265_706c_0000_0000;
 /// The same for members that move to other addresses.
 const MOVES: u64 = 0x6d6f_7665_0000_0000;
 
+/// The same for replicas.
+const REPLICAS: u64 = 0x7265_6164_0000_0000;
+
 /// Grows the generator of what values hold.
 const HOSTILE: u64 = 0x686f_7374_0000_0000;
 
@@ -159,6 +162,10 @@ pub struct Counts {
     pub changes: u64,
     /// Voters that were replaced by one change.
     pub replacements: u64,
+    /// Replicas that were added.
+    pub replicas: u64,
+    /// Transfers of the leadership that priorities caused.
+    pub yields: u64,
     /// Folders that members lost.
     pub lost_folders: u64,
     /// Rounds of digest comparison, counted each time that a member applies the start of one.
@@ -389,6 +396,8 @@ struct World {
     replaces: bool,
     /// Whether members move to other addresses.
     moves: bool,
+    /// Whether the learners that the operator keeps are replicas.
+    has_replicas: bool,
     /// The newest machine of each member that has lost a folder.
     arrivals: Vec<Member>,
     administrator: administrator::Administrator,
@@ -485,6 +494,7 @@ impl World {
             operator_random: Random::new(scenario.seed ^ 0x6f70_6572_0000_0000),
             hostile_random: Random::new(scenario.seed ^ HOSTILE),
             replaces: Random::new(scenario.seed ^ REPLACES).coin(),
+            has_replicas: Random::new(scenario.seed ^ REPLICAS).coin(),
             moves: options.members && Random::new(scenario.seed ^ MOVES).coin(),
             arrivals: Vec::new(),
             administrator: administrator::Administrator::new(scenario.seed, scenario.keys),

@@ -29,6 +29,7 @@ fn all_green(seeds: std::ops::Range<u64>) -> Counts {
         sum.compressions += report.counts.compressions;
         sum.leases_expired += report.counts.leases_expired;
         sum.leader_changes += report.counts.leader_changes;
+        sum.yields += report.counts.yields;
     }
     sum
 }
@@ -38,7 +39,7 @@ fn lively(sum: Counts) {
     assert!(sum.answered > 60_000, "{sum:?}");
     assert!(sum.answered > 2 * (sum.unknown + sum.refused), "{sum:?}");
     assert!(sum.watch_events > 30_000, "{sum:?}");
-    assert!(sum.compressions > 100, "{sum:?}");
+    assert!(sum.compressions > 100 && sum.yields > 50, "{sum:?}");
     let rarer = [sum.crashes, sum.snapshots, sum.checkpoints, sum.leases_expired, sum.leader_changes, sum.unknown];
     assert!(rarer.iter().all(|count| *count > 100), "{sum:?}");
 }
@@ -174,16 +175,17 @@ fn seeds_with_an_administrator_are_green() {
 /// An operator adds, promotes, moves, removes and replaces members while all the faults strike.
 #[test]
 fn seeds_are_green_with_changing_members() {
-    let (mut changes, mut replacements, mut snapshots, mut answered) = (0, 0, 0, 0);
+    let (mut changes, mut replacements, mut replicas, mut snapshots, mut answered) = (0, 0, 0, 0, 0);
     for seed in 0..500 {
         let report = run(seed, Options { members: true, ..Options::default() });
         green(&report, " --members");
+        replicas += report.counts.replicas;
         changes += report.counts.changes;
         replacements += report.counts.replacements;
         snapshots += report.counts.snapshots;
         answered += report.counts.answered;
     }
-    assert!(changes > 1_000 && replacements > 30, "{changes} {replacements}");
+    assert!(changes > 1_000 && replacements > 30 && replicas > 50, "{changes} {replacements} {replicas}");
     assert!(snapshots > 500 && answered > 30_000, "{snapshots} {answered}");
 }
 

@@ -67,8 +67,10 @@ pub struct Now {
     pub rank: u64,
     /// Whether the uploader was removed from the cluster, or cannot be reached.
     pub is_uploader_gone: bool,
-    /// Whether the cluster has no other member.
+    /// Whether the cluster has no other member that could upload.
     pub is_alone: bool,
+    /// Whether this member is a replica. It never takes the upload over, since it may lag without bound.
+    pub is_replica: bool,
 }
 
 /// The result of a turn.

@@ -94,6 +94,7 @@ impl Standby {
 
     fn takes_over(&self, work: &mut Work<'_>, mark: &BackupMark, waited_ms: u64) -> bool {
         let timeout_ms = match mark {
+            _ if work.now.is_replica => return false,
             BackupMark { member: 0, .. } => 0,
             _ if matches!(self.trouble, Some((_, false))) => return false,
             _ if work.now.is_uploader_gone => TIMEOUT_GONE_MS,

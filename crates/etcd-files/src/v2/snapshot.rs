@@ -27,9 +27,9 @@ pub struct Snapshot {
     /// Keys, users and roles; not the records of members.
     pub record: V2Record,
     /// Ids of members.
-    pub(super) members: BTreeSet<u64>,
+    pub(crate) members: BTreeSet<u64>,
     /// Ids of those that were removed.
-    pub(super) removed: BTreeSet<u64>,
+    pub(crate) removed: BTreeSet<u64>,
 }
 
 #[derive(Deserialize)]

@@ -99,14 +99,14 @@ fn change_of(request: V2Request) -> Option<Step> {
 
 /// The current and the removed members. They tell which changes in the log etcd rejected.
 #[derive(Debug, Default)]
-pub(super) struct Members {
-    pub(super) present: BTreeSet<u64>,
-    pub(super) removed: BTreeSet<u64>,
+pub(crate) struct Members {
+    pub(crate) present: BTreeSet<u64>,
+    pub(crate) removed: BTreeSet<u64>,
 }
 
 impl Members {
     /// Applies a membership change, and returns how many records of the tree it changes.
-    pub(super) fn records_changed(&mut self, id: u64, change: MemberChange) -> u32 {
+    pub(crate) fn records_changed(&mut self, id: u64, change: MemberChange) -> u32 {
         match change {
             MemberChange::Add => u32::from(!self.removed.contains(&id) && self.present.insert(id)),
             MemberChange::Update => u32::from(self.present.contains(&id)),

@@ -41,6 +41,9 @@ pub(super) fn members_json(reader: &StoreReader) -> String {
             if member.is_learner {
                 fields.push("\"isLearner\":true".to_owned());
             }
+            if member.is_replica {
+                fields.push("\"isReplica\":true".to_owned());
+            }
             if !member.name.is_empty() {
                 fields.push(format!("\"name\":{}", serde_json::Value::from(member.name.as_str())));
             }

@@ -386,10 +386,9 @@ impl Transport {
         peer.receiving.as_ref().filter(is_there).is_some_and(is_other)
     }
 
-    /// Returns the wall-clock times of the connected members, in ns since 1970.
-    pub fn clocks_ns(&self, now: Instant) -> Vec<i64> {
-        let peers = self.inner.peers.lock();
-        peers.by_id.values().filter_map(|peer| peer.link.clock_ns(now)).collect()
+    /// Returns the wall-clock times of those of these members that are connected, in ns since 1970.
+    pub fn clocks_ns(&self, now: Instant, ids: impl Iterator<Item = u64>) -> Vec<i64> {
+        ids.filter_map(|id| self.link(id)?.clock_ns(now)).collect()
     }
 
     /// Returns the members that have connected since this process started. Each of them had a log when it connected.

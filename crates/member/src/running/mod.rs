@@ -6,6 +6,7 @@
 mod start;
 
 use crate::handle::MemberHandle;
+use crate::lag::Lag;
 use crate::mailbox::Mailbox;
 use crate::membership::log_own_removal;
 use crate::peer::Transport;
@@ -32,6 +33,7 @@ const REMOVED_ELECTIONS_MAX: u32 = 3;
 pub struct RunningMember {
     handle: MemberHandle,
     peers: Transport,
+    lag: Arc<Lag>,
     mailbox: Arc<Mailbox>,
     waiting: Arc<Waiting>,
     disk: Sender<DiskTask>,
@@ -63,6 +65,11 @@ impl RunningMember {
         &self.peers
     }
 
+    /// Returns the measure of a replica's lag.
+    pub fn lag(&self) -> &Arc<Lag> {
+        &self.lag
+    }
+
     /// Returns the means to keep entries in the log.
     pub fn log_hold(&self) -> LogHold {
         LogHold(self.disk.clone())
@@ -79,8 +86,9 @@ impl RunningMember {
     pub async fn superseded(&self) {
         self.peers.config().removal.superseded().await;
         self.peers.stop();
+        self.mailbox.post(Input::Superseded);
         tracing::error!(
-            advice = "run `quorate recover` again to have it join (docs/disasters.md)",
+            advice = "run `quorate recover` on this machine to have it join (docs/disasters.md)",
             "a recovery has replaced this member's cluster; it keeps its data, and serves nobody"
         );
     }

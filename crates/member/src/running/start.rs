@@ -5,6 +5,7 @@ use crate::board::{Clock, StatusBoard};
 use crate::cluster_clock::ClusterClock;
 use crate::config::{FOUNDING_TERM, FRAME_BYTES_MAX, MemberConfig, Storage};
 use crate::handle::{HandleParts, Identity, MemberHandle};
+use crate::lag::Lag;
 use crate::mailbox::Mailbox;
 use crate::peer::{PeerConfig, Transport, Trust};
 use crate::tasks::queue::{self, Sender};
@@ -23,7 +24,7 @@ use quorate_net::client_threads::ClientThreads;
 use quorate_net::thread;
 use quorate_net::tls::TlsDialer;
 use quorate_node::Node;
-use quorate_node::api::NodeStatus;
+use quorate_node::api::{Input, NodeStatus};
 use quorate_node::apply::ApplyLoop;
 use quorate_node::wal::Recovered;
 use quorate_node::wal::{self, Wal};
@@ -65,7 +66,7 @@ impl RunningMember {
         metrics: Arc<Metrics>,
         client_threads: &ClientThreads,
     ) -> anyhow::Result<Self> {
-        let Storage { store, wal, mut recovered, identity, incarnation, imported_leases } = storage;
+        let Storage { store, wal, mut recovered, identity, incarnation, imported_leases, is_superseded } = storage;
         recovered.hard_state.term = recovered.hard_state.term.max(FOUNDING_TERM);
         let mut position = store.position();
         position.leases = imported_leases.unwrap_or(position.leases);
@@ -102,7 +103,15 @@ impl RunningMember {
         integrity::repair_alone(&wiring.reader, &recovered);
 
         let node_config = config.node(identity.member_id, incarnation, peers.config().process);
-        let node = wiring.node_driver(Node::new(node_config, recovered, position, wiring.clock.now_ms()), &peers);
+        let mut node = Node::new(node_config, recovered, position, wiring.clock.now_ms());
+        if is_superseded {
+            // A sole voter would lead, and expire leases, in its first turn.
+            node.handle(wiring.clock.now_ms(), Input::Superseded);
+            peers.config().removal.supersede();
+            peers.stop();
+        }
+
+        let node = wiring.node_driver(node, &peers);
         threads::history::start(wiring.reader.watch_hub()).context("cannot start the thread for history")?;
         let tick = Duration::from_millis(config.heartbeat_interval_ms);
         let threads = vec![
@@ -116,9 +125,15 @@ impl RunningMember {
         wiring.spawn_tasks(&handle, &peers, client_threads);
         let version_task = tokio::spawn(cluster_version::run(handle.clone(), peers.clone()));
 
+        // A member is a replica from its first start on, or never.
+        let (lag, members) = (Arc::<Lag>::default(), wiring.reader.cluster().membership());
+        if members.get(identity.member_id).is_some_and(|own| own.is_replica) {
+            tokio::spawn(lag.clone().measure(handle.clone()));
+        }
+
         let Wiring { mailbox, waiting, disk, .. } = wiring;
         let election_timeout = Duration::from_millis(config.election_timeout_ms);
-        Ok(Self { handle, peers, mailbox, waiting, disk, threads, version_task, election_timeout })
+        Ok(Self { handle, peers, lag, mailbox, waiting, disk, threads, version_task, election_timeout })
     }
 }
 

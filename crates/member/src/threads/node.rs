@@ -259,6 +259,10 @@ impl NodeParts {
             Effect::Refused { ids, reason } => {
                 self.waiting.answer_commands(ids.into_iter().map(|id| (id, Err(CallError::Refused(reason)))));
             }
+            Effect::Yielding { to } => tracing::info!(
+                "transferee-member-id" = format!("{to:x}"),
+                "handing the leadership to a member with a higher --quorate-leader-priority"
+            ),
             Effect::Status(status) => {
                 log_leader_change(&self.status.read(), &status);
                 self.status.publish(status);

@@ -131,6 +131,7 @@ pub(crate) fn message_from_raft(mut message: Message, out: &mut Vec<RaftMessage>
         context: message.context,
         priority: message.priority,
         report: None,
+        is_chosen: false,
     };
 
     if message.msg_type != MessageType::MsgAppend {

@@ -28,6 +28,8 @@ pub(super) struct Election {
     /// once per candidate and term, so that a candidate that cannot win does not delay the election again and again.
     /// The list is cleared when a leader is known.
     yielded_to: Vec<Yielded>,
+    /// Whether this member has given up leading for good.
+    is_retired: bool,
 }
 
 /// A random number of ticks that a candidate adds to its election timeout. `role` and `term` record when the number was
@@ -49,7 +51,7 @@ struct Yielded {
 impl Election {
     pub(super) fn new(random: StdRng, term: u64) -> Self {
         let jitter = Jitter { role: StateRole::Leader, term: 0, ticks: 0 };
-        Self { random, jitter, led_term: term, yielded_to: Vec::new() }
+        Self { random, jitter, led_term: term, yielded_to: Vec::new(), is_retired: false }
     }
 }
 
@@ -90,14 +92,14 @@ impl Consensus {
         if is_voting { 2 * least + offset / 2 } else { least + offset }
     }
 
-    /// Returns whether this member can campaign without making the `raft` crate panic. The crate panics in two cases:
+    /// Returns whether this member may campaign. It must not have retired, and the `raft` crate panics in two cases:
     /// - The member campaigns while a snapshot that it has accepted is not installed yet.
     /// - The member is the only voter, and wins while some of its entries are not durable.
     pub(super) fn may_campaign(&self) -> bool {
         let raft = &self.raw.raft;
         let snapshot_pending = raft.snap().is_some() || raft.raft_log.applied < raft.store().first() - 1;
         let durable = raft.raft_log.last_index() == raft.raft_log.persisted;
-        !snapshot_pending && (durable || !raft.prs().is_singleton())
+        !self.election.is_retired && !snapshot_pending && (durable || !raft.prs().is_singleton())
     }
 
     /// Advances Raft's clock by one tick. If `yields` is set, this member does not start a campaign on this tick.
@@ -117,6 +119,24 @@ impl Consensus {
             let raft = &mut self.raw.raft;
             raft.election_elapsed = (raft.election_elapsed + 1).min(raft.election_timeout());
         }
+
+        // A voter forgets a silent leader when it campaigns. A replica never campaigns, and its clients must learn that
+        // it is cut off.
+        if self.raw.raft.election_elapsed >= self.raw.raft.election_timeout() && self.is_replica() {
+            self.forget_leader();
+        }
+    }
+
+    /// Makes this member a follower without a leader that never campaigns again.
+    pub(crate) fn retire(&mut self) {
+        self.election.is_retired = true;
+        let term = self.term();
+        self.raw.raft.become_follower(term, raft::INVALID_ID);
+    }
+
+    /// Returns whether [`Self::retire`] was called.
+    pub(crate) fn is_retired(&self) -> bool {
+        self.election.is_retired
     }
 
     /// Returns whether this follower's leader lease ends by the next tick. In Raft, the leader lease is the period in

@@ -139,4 +139,9 @@ impl Consensus {
     pub(crate) fn is_learner(&self) -> bool {
         self.members.get(self.id).is_some_and(|member| member.is_learner)
     }
+
+    /// Returns whether this member is a replica according to its own member table.
+    pub(crate) fn is_replica(&self) -> bool {
+        self.members.get(self.id).is_some_and(|member| member.is_replica)
+    }
 }

@@ -10,7 +10,7 @@ use super::writes::Writes;
 use bytes::Bytes;
 use quorate_proto::quoratepb::MemberReport;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 /// Maximum number of retries after a leadership transfer times out, if the chosen successor still lacks log entries.
 const CATCH_UP_EXTENSIONS_MAX: u32 = 1;
@@ -30,9 +30,13 @@ pub(super) struct Handover {
     stalled_ticks: u64,
     /// The followers' newest replies to heartbeats.
     followers: BTreeMap<u64, Follower>,
+    /// This leader's commit index at each tick of the last election timeout, oldest first.
+    commits: VecDeque<u64>,
     probe: Option<Probe>,
     /// How many times `extend_transfer` has restarted the current leadership transfer.
     extensions: u32,
+    /// Whether an operator has chosen the successor of the current leadership transfer.
+    is_chosen: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -77,12 +81,29 @@ impl Handover {
     /// Forgets the followers' heartbeat replies and any search for a successor, after a change of leader or term.
     pub(super) fn change_role(&mut self) {
         self.followers.clear();
+        self.commits.clear();
         self.probe = None;
     }
 
     /// Records a follower's reply to a heartbeat.
     pub(super) fn hear(&mut self, from: u64, report: Option<MemberReport>, tick: u64) {
         self.followers.insert(from, Follower { report, tick });
+    }
+
+    /// Records a leader's commit index. Runs once per tick.
+    pub(super) fn note_commit(&mut self, replica: &Replica) {
+        if self.commits.len() > replica.config.election_ticks {
+            self.commits.pop_front();
+        }
+        self.commits.push_back(replica.consensus.commit());
+    }
+
+    /// Returns the index that a follower must have to count as caught up: the commit index of one election timeout ago.
+    ///
+    /// Under steady writes a follower always seems one round trip behind. The election timeout is the operator's bound
+    /// for a round trip, so a follower that keeps up passes however far away it is.
+    pub(super) fn caught_up_index(&self) -> Option<u64> {
+        self.commits.front().copied().filter(|_| self.commits.len() > 1)
     }
 
     fn report_of(&self, id: u64) -> Option<MemberReport> {
@@ -104,14 +125,28 @@ impl Handover {
         !self.report_of(id).is_some_and(|report| report.stalled)
     }
 
+    /// Returns the priority of a follower that has replied within an election timeout, is not stalled, and has caught up.
+    pub(super) fn priority_if_current(&self, replica: &Replica, id: u64) -> Option<i64> {
+        let (Follower { report, tick }, index) = (*self.followers.get(&id)?, self.caught_up_index()?);
+        let is_recent = replica.ticks < tick + replica.config.election_ticks as u64;
+        report.filter(|report| is_recent && !report.stalled && report.applied >= index).map(|report| report.priority)
+    }
+
+    /// Returns whether a follower has reported that it applied the entry at `index`.
+    pub(super) fn has_applied(&self, id: u64, index: u64) -> bool {
+        self.report_of(id).is_some_and(|report| report.applied >= index)
+    }
+
     /// Chooses the next leader among the other voters that `is_fit` accepts. Skips voters that report a hanging disk or
-    /// a hanging or broken store. Prefers a voter that has replied recently, then the highest applied index, then the
-    /// longest log.
+    /// a hanging or broken store. Prefers a voter that has replied recently, then the highest priority, then the
+    /// highest applied index, then the longest log.
     fn best_successor(&self, replica: &Replica, is_fit: impl Fn(u64) -> bool) -> Option<u64> {
         let candidates = replica.consensus.other_voters().into_iter().filter(|&id| self.may_succeed(id) && is_fit(id));
         candidates.max_by_key(|&id| {
             let applied = self.report_of(id).map(|report| report.applied);
-            (self.is_heard(replica, id, 1), applied, replica.consensus.matched(id), Reverse(id))
+            // The priority of a voter that is still catching up does not count, because writes would wait for it.
+            let priority = self.priority_if_current(replica, id);
+            (self.is_heard(replica, id, 1), priority, applied, replica.consensus.matched(id), Reverse(id))
         })
     }
 
@@ -119,9 +154,20 @@ impl Handover {
     /// that reports a hanging disk or a hanging or broken store.
     pub(super) fn transfer_leader(&mut self, replica: &mut Replica, to: u64) {
         if let Some(to) = self.best_successor(replica, |id| to == 0 || id == to) {
-            self.extensions = 0;
+            (self.extensions, self.is_chosen) = (0, false);
             replica.consensus.transfer_leader(to);
         }
+    }
+
+    /// Works like [`Self::transfer_leader`], for a request from outside. A successor that it names is an operator's choice.
+    pub(super) fn transfer_on_request(&mut self, replica: &mut Replica, to: u64) {
+        self.transfer_leader(replica, to);
+        self.is_chosen = replica.consensus.transferee() == Some(to);
+    }
+
+    /// Returns whether an operator has chosen the successor of the current transfer.
+    pub(super) fn is_chosen(&self) -> bool {
+        self.is_chosen
     }
 
     /// Restarts a leadership transfer that has timed out, if the successor `to` is still likely to take over.

@@ -23,7 +23,6 @@ use quorate_proto::quoratepb::member_change::Action;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{ForwardRefused, MemberChange};
 use quorate_store::meta::members::decode_change;
-use std::collections::VecDeque;
 
 /// The values of Raft's `ConfChangeType`.
 const MAKE_VOTER: u32 = 0;
@@ -39,9 +38,6 @@ const READY_TENTHS: u64 = 9;
 /// The leader's state for membership changes.
 #[derive(Default)]
 pub(super) struct Changes {
-    /// The commit index at each tick of the last election timeout, oldest first. A learner whose log reaches the oldest
-    /// counts as caught up.
-    commits: VecDeque<u64>,
     /// Number of ticks since this member became the leader.
     led_ticks: u64,
     /// The tick at which this leader last tried to transfer leadership for a membership change. A change that removes
@@ -121,16 +117,9 @@ impl Changes {
 
     /// Promotes a learner that is marked for automatic promotion, once it has all entries that were committed one
     /// election timeout ago. If the learner replaces a voter, the same change removes that voter.
-    ///
-    /// Under steady writes a learner always seems one round trip behind. The election timeout is the operator's bound
-    /// for a round trip, so a learner that keeps up passes however far away it is.
     pub(super) fn promote_caught_up(&mut self, replica: &mut Replica, handover: &Handover, now_ms: u64) {
         self.led_ticks += 1;
-        let commits = &mut self.commits;
-        let oldest =
-            if commits.len() < replica.config.election_ticks { commits.front().copied() } else { commits.pop_front() };
-        commits.push_back(replica.consensus.commit());
-        let Some(caught_up) = oldest else { return };
+        let Some(caught_up) = handover.caught_up_index() else { return };
 
         if !replica.consensus.can_change_members() || replica.proposals.next_change().is_some() {
             return;
@@ -180,6 +169,8 @@ fn decide_change(replica: &Replica, change: &MemberChange) -> Decision {
         {
             return Decision::HandOver;
         }
+        // The check at commit time refuses it with the lasting reason, however far behind it is.
+        Action::Promote if members.get(id).is_some_and(|member| member.is_replica) => {}
         Action::Promote => {
             let own = replica.consensus.matched(replica.config.id).unwrap_or(0);
             match replica.consensus.matched(id) {

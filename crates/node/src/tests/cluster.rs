@@ -78,6 +78,7 @@ pub(super) fn config(id: u64) -> NodeConfig {
         seed: 42,
         digest_interval_ms: 0,
         early_election: false,
+        leader_priority: 0,
         incarnation: 1,
         process: id << 32,
     }
@@ -418,6 +419,7 @@ impl Cluster {
                 }
                 Effect::NoRepairSource
                 | Effect::Status(_)
+                | Effect::Yielding { .. }
                 | Effect::SendRecords { .. }
                 | Effect::RepairRecords { .. }
                 | Effect::LogTooShort { .. }

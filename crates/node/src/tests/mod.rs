@@ -10,6 +10,7 @@ mod leases;
 mod rejoining;
 mod safety;
 mod scripts;
+mod sites;
 mod standstill;
 mod units;
 mod v2_clock;

@@ -308,6 +308,7 @@ pub(super) fn words(id: u64, effect: &Effect) -> String {
         }
         Effect::LeasesRefused { tickets, reason } => format!("{id}: refuse leases {tickets:?}: {reason:?}"),
         Effect::NoRepairSource => format!("{id}: nobody to repair it"),
+        Effect::Yielding { to } => format!("{id} yields to {to}"),
         Effect::Refused { ids, reason } => format!("{id}: refuse {ids:?}: {reason:?}"),
         Effect::Status(status) => format!(
             "{id}: status term={} leader={} changes={}{}{}{}",

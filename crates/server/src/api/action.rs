@@ -74,7 +74,7 @@ by_method!(Provisional: pb::AuthRoleDeleteRequest, pb::AuthRoleGrantPermissionRe
 
 impl Action for RangeRequest {
     fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_> {
-        if !self.serializable && arrival.request.gate().is_learner() {
+        if !self.serializable && arrival.request.gate().is_plain_learner() {
             return Err(NOT_FOR_LEARNERS);
         }
         check_range(self)?;

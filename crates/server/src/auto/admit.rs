@@ -67,7 +67,7 @@ impl Admitter {
     /// Adds the sender as a learner, and returns its new id.
     async fn add(&self, sender: Member, request: &JoinRequest) -> Result<u64, String> {
         self.check_own_part()?;
-        if !request.wants_place {
+        if !request.wants_place && !request.wants_replica_place {
             return Err("it leads, and is asked for a place next".to_owned());
         }
 
@@ -80,8 +80,11 @@ impl Admitter {
             return Err(cluster_level.requirement());
         }
 
+        // A recovery gives votes to replicas, whose flags stay as they were.
+        let is_heir = self.handle.reader().cluster().history().is_recovery && table.vote_of(&sender).is_some();
+        let mut arrival = Member { is_replica: request.wants_replica_place && !is_heir, ..sender };
+
         // The process draws its id, so that a repeated question gets the same answer. A member that was added by hand has one already.
-        let mut arrival = sender;
         while arrival.id == 0 || table.is_removed(arrival.id) {
             arrival.id = arrival.id.wrapping_add(1);
         }
@@ -90,6 +93,7 @@ impl Admitter {
             (member.id == arrival.id || member.name.is_empty())
                 && share_url(member, &arrival)
                 && !heard.contains(&member.id)
+                && (member.is_replica || !arrival.is_replica)
         };
         if let Some(awaited) = table.iter().find(is_awaited) {
             return Ok(awaited.id);

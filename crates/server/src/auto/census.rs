@@ -18,6 +18,8 @@ use quorate_store::meta::members::share_url;
 /// The most members that are asked. Beyond that no cluster is founded.
 const OTHERS_MAX: usize = 64;
 
+const NO_FOUNDER: &str = "it has --quorate-replica: take it out of --initial-cluster until the cluster is founded";
+
 /// The next step of a member without data.
 #[derive(Debug, PartialEq)]
 pub(super) enum Verdict {
@@ -56,7 +58,7 @@ pub(super) struct Census {
 
 impl Census {
     pub(super) fn new(own: Member, first: Vec<Member>, cluster_id: u64) -> Self {
-        let is_first = first.iter().any(|member| member.name == own.name);
+        let is_first = !own.is_replica && first.iter().any(|member| member.name == own.name);
         let others = first.into_iter().filter(|member| member.name != own.name).map(Other::new).collect();
         let objection = Some("it listens for members that have data".to_owned());
         Self { own, is_first, cluster_id, others, objection, admission: None }
@@ -85,16 +87,26 @@ impl Census {
         self.objection.is_none().then(|| Emptiness { cluster_id: self.cluster_id, members: self.members() })
     }
 
+    /// The word that this member's questions carry. A replica gives none, since it does not know whom the others take it for.
+    pub(super) fn offered_emptiness(&self) -> Option<Emptiness> {
+        self.emptiness().filter(|_| !self.own.is_replica)
+    }
+
     /// Whether this member asks the leader to add it. A member that may still found must not ask: its question could arrive after it
-    /// has founded, and the leader would remove the founder as the predecessor of the sender.
+    /// has founded, and the leader would remove the founder as the predecessor of the sender. A replica asks in other words.
     pub(super) fn wants_place(&self) -> bool {
-        !self.is_first || self.running().next().is_some()
+        !self.own.is_replica && (!self.is_first || self.running().next().is_some())
     }
 
     /// Answers another member without data.
     pub(super) fn hear_question(&mut self, sender: &Member, emptiness: Option<Emptiness>) -> JoinReply {
-        let state =
-            self.emptiness().map_or_else(|| State::Waiting(self.objection.clone().unwrap_or_default()), State::Empty);
+        let is_own = |member: &Member| member.id != 0 && share_url(member, &self.own);
+        let is_taken_for_voter = emptiness.as_ref().is_some_and(|emptiness| emptiness.members.iter().any(is_own));
+        let state = match self.emptiness() {
+            _ if self.own.is_replica && is_taken_for_voter => State::Waiting(NO_FOUNDER.to_owned()),
+            Some(own) => State::Empty(own),
+            None => State::Waiting(self.objection.clone().unwrap_or_default()),
+        };
         let index = self.others.iter().position(|other| other.is(sender));
         if let (Some(index), Some(emptiness), State::Empty(_)) = (index, emptiness, &state) {
             self.hear_emptiness(index, emptiness);
@@ -179,7 +191,8 @@ impl Census {
                     || cluster.members.iter().any(|member| member.id == id && !member.name.is_empty())
             })
         };
-        let is_awaited = |member: &&Member| share_url(member, &self.own) && !has_run(member.id);
+        // The place may have a vote, so only the leader can give it to a replica.
+        let is_awaited = |member: &&Member| share_url(member, &self.own) && !has_run(member.id) && !self.own.is_replica;
         // A silent member may be the only one that knows better.
         let has_answered = |member: &Member| self.running().any(|cluster| cluster.member_id == member.id);
         let is_complete = |cluster: &&RunningCluster| {
@@ -220,6 +233,7 @@ impl Census {
         });
 
         let goal = match &self.objection {
+            _ if self.own.is_replica => "a leader must add this replica, and all members must run release 0.4 or later",
             _ if self.running().next().is_some() => "a cluster exists, and its leader must add this member",
             _ if !self.is_first => {
                 "--initial-cluster does not name this member, so it can only join a cluster that runs"

@@ -81,6 +81,7 @@ pub(crate) async fn find_place(
         level: FeatureLevel::NEWEST.0,
         emptiness: None,
         wants_place: false,
+        wants_replica_place: config.cluster.is_replica,
     };
     // DNS records have no names, so each member has invented those of the others.
     let is_invented =
@@ -90,7 +91,8 @@ pub(crate) async fn find_place(
         .cloned()
         .map(|member| if is_invented(&member) { Member { name: String::new(), ..member } } else { member });
     let known = known.collect();
-    let census = Arc::new(Mutex::new(Census::new(own, known, cluster_id)));
+    let census =
+        Arc::new(Mutex::new(Census::new(Member { is_replica: config.cluster.is_replica, ..own }, known, cluster_id)));
 
     let server = waiting::Server::start(ports, census.clone(), first);
     let place = tokio::select! {
@@ -109,7 +111,7 @@ async fn ask_all(census: &Mutex<Census>, request: &JoinRequest, dialer: &TlsDial
         sleep(pause).await;
         let (urls, request) = {
             let census = census.lock();
-            let (emptiness, wants_place) = (census.emptiness(), census.wants_place());
+            let (emptiness, wants_place) = (census.offered_emptiness(), census.wants_place());
             (census.urls(index), JoinRequest { emptiness, wants_place, ..request.clone() })
         };
         let is_mutual = request.emptiness.is_some();

@@ -3,7 +3,9 @@
 use super::copy::Chores;
 use super::{Backup, unix_s};
 use parking_lot::{Condvar, Mutex};
+use quorate_backup::names;
 use quorate_backup::ship::{End, Now, Shipper, Turn};
+use quorate_backup::succession::{Lookout, Sighting};
 use quorate_datadir::reading_disk::ReadingDisk;
 use quorate_node::wal::LogReader;
 use quorate_object_storage::{Objects, Purpose};
@@ -53,6 +55,7 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
     let mut shipper = Shipper::new(backup.member.clone(), order, log, rand::make_rng::<StdRng>());
     let storage = Objects::new(&url, Purpose::Upload);
     let (mut chores, mut told, mut pause) = (Chores::default(), None, Duration::ZERO);
+    let mut lookout = Lookout::default();
 
     loop {
         let stopping = backup.bell.wait(std::mem::replace(&mut pause, TURN_INTERVAL));
@@ -63,6 +66,13 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
         let mark = view.state.mark.clone().unwrap_or_default();
         let now = surroundings(backup, &mark, begun);
         let end = stopping.or((!shipper.is_wanted(&view)).then_some(End::Order));
+
+        // This comes before any upload, which would make a replaced history look alive.
+        if end.is_none() && is_replaced(backup, &mut lookout, now, view.history.id, &storage) {
+            backup.abandon();
+            backup.peers.config().removal.supersede();
+            return End::Superseded;
+        }
 
         // Another member takes over: nothing of this store may be called the cluster's.
         match (end, reader.health().is_quarantined()) {
@@ -93,9 +103,29 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
     }
 }
 
+/// Looks for the notice that a recovery has replaced this member's history, and logs what it finds.
+fn is_replaced(backup: &Backup, lookout: &mut Lookout, now: Now, history: u64, storage: &Objects) -> bool {
+    let sighting = lookout.look(now.ms, history, backup.handle.status().leader != 0, storage);
+    match sighting {
+        Sighting::Nothing => {}
+        Sighting::Drill => tracing::warn!(
+            "another cluster was recovered from this one's backup, and uses the same place. This one goes on: if that was no drill, \
+             stop it now"
+        ),
+        Sighting::Replaced => {
+            tracing::warn!(
+                object = names::notice(history),
+                "the backup's place says that a recovery has replaced this cluster"
+            )
+        }
+    }
+    sighting == Sighting::Replaced
+}
+
 fn surroundings(backup: &Backup, mark: &BackupMark, begun: Instant) -> Now {
     let (own_id, leader, members) =
         (backup.member.id, backup.handle.status().leader, backup.handle.reader().cluster().members());
+    let (replicas, members): (Vec<_>, Vec<_>) = members.into_iter().partition(|member| member.is_replica);
     let place = |id: u64| (id == leader, id);
     let is_there = members.iter().any(|member| member.id == mark.member);
     Now {
@@ -104,6 +134,7 @@ fn surroundings(backup: &Backup, mark: &BackupMark, begun: Instant) -> Now {
         stale_since_s: backup.stale_since_s(),
         rank: members.iter().filter(|member| place(member.id) < place(own_id)).count() as u64,
         is_alone: members.len() == 1,
+        is_replica: replicas.iter().any(|replica| replica.id == own_id),
         is_uploader_gone: mark.member != own_id && (!is_there || backup.peers.active_since(mark.member).is_none()),
     }
 }

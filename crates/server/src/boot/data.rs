@@ -8,6 +8,7 @@ use crate::discovery;
 use crate::join::{self, Beginning, first_members};
 use crate::recover::next_order;
 use anyhow::{Context, Error, bail, ensure};
+use quorate_datadir::adopt;
 use quorate_datadir::disk::{Durability, RealDisk};
 use quorate_datadir::layout::{Folders, REVISION_LOG, STORE, WAL_SEGMENT_BYTES};
 use quorate_datadir::lock::lock_folder_while;
@@ -77,8 +78,16 @@ fn ensure_never_ran(folders: &Folders) -> anyhow::Result<()> {
 /// Refuses settings with which no member can begin, before anything is written.
 pub(super) fn ensure_can_begin(config: &Config) -> anyhow::Result<()> {
     let folders = config.folders.clone();
+    folders.ensure_readable()?;
+    if adopt::is_due(&folders) {
+        return Ok(());
+    }
+
     folders.ensure_usable()?;
     let is_new = !folders.has_log() && !folders.has_store();
+    if is_new && config.cluster.is_replica {
+        return config.cluster.verify_replica().map_err(Error::msg);
+    }
     if is_new && matches!(config.cluster.finding, Finding::Listed) {
         match config.cluster.initial_cluster_state {
             InitialClusterState::New => config.cluster.verify_bootstrap().map_err(Error::msg)?,
@@ -91,8 +100,9 @@ pub(super) fn ensure_can_begin(config: &Config) -> anyhow::Result<()> {
 
 /// A member that `--initial-cluster` does not name can only join, so it needs no entry there.
 fn verify_auto(config: &Config) -> anyhow::Result<()> {
-    let is_newcomer = !config.cluster.initial_cluster.is_empty()
-        && !config.cluster.initial_cluster.contains_key(&config.cluster.name);
+    let is_newcomer = config.cluster.is_replica
+        || !config.cluster.initial_cluster.is_empty()
+            && !config.cluster.initial_cluster.contains_key(&config.cluster.name);
     if is_newcomer { Ok(()) } else { config.cluster.verify_bootstrap().map_err(Error::msg) }
 }
 
@@ -236,13 +246,15 @@ pub(super) fn open_data(
     if config.cluster.force_new_cluster && has_wal {
         force_new_cluster(&store, &mut wal, &mut recovered, identity).context("--force-new-cluster")?;
         store = begin_history(config, store, &recovered, member_disk).context("--force-new-cluster")?;
+        folders.unmark_superseded()?;
     }
     let incarnation = wal.next_incarnation().with_context(in_wal_root)?;
     if !keeps_spares {
         // The store needs the room more than followers that lag, who get a snapshot then.
         wal.truncate(position.applied_index).with_context(in_wal_root)?;
     }
-    let storage = Storage { store, wal, recovered, identity, incarnation, imported_leases };
+    let is_superseded = folders.is_superseded();
+    let storage = Storage { store, wal, recovered, identity, incarnation, imported_leases, is_superseded };
     Ok(Data { storage, initial_members })
 }
 
@@ -272,8 +284,21 @@ impl Data {
         let (from, bytes_max) = backup::wanted_log(&reader.backup(), config.backup.hold_bytes, free_bytes);
         storage.wal.hold(from, bytes_max)?;
 
+        log_unlike_flag(config, reader.cluster().membership().get(storage.identity.member_id));
         log_defragmentation(config.operability.bootstrap_defrag_megabytes, &reader.stats());
         Ok(storage)
+    }
+}
+
+/// Warns if the cluster's table and `--quorate-replica` disagree. The table counts.
+fn log_unlike_flag(config: &Config, own: Option<&Member>) {
+    if let Some(own) = own.filter(|own| own.is_replica != config.cluster.is_replica) {
+        tracing::warn!(
+            advice =
+                "to change that, remove it from the cluster and start it with an empty data folder (docs/sites.md)",
+            "this member is {} replica, whatever --quorate-replica says",
+            if own.is_replica { "a" } else { "no" }
+        );
     }
 }
 

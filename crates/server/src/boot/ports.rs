@@ -172,7 +172,7 @@ impl Listeners {
         let services = peer::Services {
             promotion: promotion(server.gate.clone(), server.loads.unattributed()),
             admission: auto::admission(&config.cluster, member.handle().clone(), member.peers().clone()),
-            recovery: desk.service(member.handle().clone()),
+            recovery: desk.service(member.handle().clone(), member.lag().clone()),
         };
         for listener in self.peers {
             tracing::info!(address = listener.address.to_string(), "serving peer traffic");

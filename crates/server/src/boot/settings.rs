@@ -29,6 +29,7 @@ pub(super) fn of_member(config: &Config) -> MemberConfig {
         heartbeat_interval_ms: config.consensus.heartbeat_interval_ms,
         election_timeout_ms: config.consensus.election_timeout_ms,
         early_election: config.consensus.early_election,
+        leader_priority: config.consensus.leader_priority,
         snapshot_count: config.consensus.snapshot_count,
         limits,
         initial_check: config.integrity.initial_check,

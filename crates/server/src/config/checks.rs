@@ -130,6 +130,7 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
                 _ => InitialClusterState::New,
             },
             initial_cluster_token: given.text("initial-cluster-token").to_owned(),
+            is_replica: given.switch("quorate-replica"),
             strict_reconfig_check: given.switch("strict-reconfig-check"),
             max_learners: usize::try_from(given.number("max-learners")).unwrap_or(0),
             force_new_cluster: given.switch("force-new-cluster"),

@@ -22,6 +22,8 @@ pub struct ClusterSettings {
     pub initial_cluster_state: InitialClusterState,
     /// `--initial-cluster-token`.
     pub initial_cluster_token: String,
+    /// `--quorate-replica`. It counts only when the member joins.
+    pub is_replica: bool,
     /// `--strict-reconfig-check`.
     pub strict_reconfig_check: bool,
     /// `--max-learners`.
@@ -74,6 +76,23 @@ impl ClusterSettings {
             ));
         }
         self.verify_distinct_urls()
+    }
+
+    /// What a replica without data must fulfil. It can only join, so it must know of another member.
+    pub fn verify_replica(&self) -> Result<(), &'static str> {
+        let knows_nobody = self.initial_cluster.keys().all(|name| *name == self.name);
+        match self.finding {
+            _ if self.initial_cluster_state != InitialClusterState::Auto => {
+                Err("--quorate-replica needs --initial-cluster-state=auto")
+            }
+            Finding::Service(_) | Finding::Registry(_) => Err(
+                "--quorate-replica needs --initial-cluster or --discovery-srv: a discovery service would count it as a voter",
+            ),
+            Finding::Listed if knows_nobody => {
+                Err("--quorate-replica needs the voters of a cluster in --initial-cluster")
+            }
+            Finding::Listed | Finding::Dns { .. } => Ok(()),
+        }
     }
 
     /// What a member without data must fulfil to join a running cluster; etcd's words.

@@ -26,6 +26,8 @@ pub struct ConsensusSettings {
     pub election_timeout_ms: u64,
     /// `--initial-election-tick-advance`.
     pub early_election: bool,
+    /// `--quorate-leader-priority`.
+    pub leader_priority: i64,
     /// `--snapshot-count`.
     pub snapshot_count: u64,
 }
@@ -57,6 +59,7 @@ impl ConsensusSettings {
             heartbeat_interval_ms,
             election_timeout_ms,
             early_election: given.switch("initial-election-tick-advance"),
+            leader_priority: given.number("quorate-leader-priority"),
             snapshot_count: given.unsigned("snapshot-count"),
         })
     }

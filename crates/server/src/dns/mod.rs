@@ -53,6 +53,7 @@ struct Published {
     /// Wakes the tasks that look up new host names.
     changed: Notify,
     age: Option<Arc<Age>>,
+    member: MemberHandle,
     reader: StoreReader,
     metrics: Arc<Metrics>,
 }
@@ -91,6 +92,7 @@ impl DnsServer {
             is_current: AtomicBool::new(false),
             changed: Notify::new(),
             age: settings.max_age.map(|max| Age::start(member.clone(), max)),
+            member: member.clone(),
             reader: member.reader().clone(),
             metrics,
         });
@@ -107,7 +109,8 @@ impl DnsServer {
 impl Published {
     fn respond(&self, message: &[u8], transport: Transport) -> Option<Vec<u8>> {
         self.metrics.counts.dns_queries.increment();
-        let is_recent = self.age.as_ref().is_none_or(|age| age.is_within_bound());
+        let is_recent =
+            self.age.as_ref().is_none_or(|age| age.is_within_bound()) && !self.member.status().is_superseded;
         self.zone.lock().respond(message, transport, self.is_current() && is_recent)
     }
 

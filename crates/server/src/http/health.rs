@@ -123,7 +123,7 @@ pub(super) async fn check(
             SERIALIZABLE_READ => serializable_read(server),
             LINEARIZABLE_READ => linearizable_read(server).await,
             DATA_CORRUPTION => no_corruption(server),
-            _ if server.handle.status().is_learner => Err("not supported for learner".to_owned()),
+            _ if server.handle.is_plain_learner() => Err("not supported for learner".to_owned()),
             _ => Ok(()),
         };
         server.metrics.checked(probe.name(), name, result.is_ok());
@@ -168,6 +168,10 @@ fn serializable_read(server: &ServerState) -> Result<(), String> {
 /// no disk, unlike etcd's, so the check also writes.
 async fn linearizable_read(server: &ServerState) -> Result<(), String> {
     let handle = &server.handle;
+    if handle.status().is_superseded {
+        return Err("quorate: a recovery has replaced this member's cluster".to_owned());
+    }
+
     let leader_before = handle.status().leader;
     let mut has_read = false;
     let confirming = async {

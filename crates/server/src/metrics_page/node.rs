@@ -18,6 +18,20 @@ pub(super) fn node(out: &mut Exposition, server: &ServerState) {
         .show(u64::from(status.leader == own_id));
     out.gauge("etcd_server_is_learner", "Whether or not this member is a learner. 1 if is, 0 otherwise.")
         .show(u64::from(status.is_learner));
+    out.gauge("quorate_is_replica", "Whether this member is a replica.").show(u64::from(status.is_replica));
+    if let Some(lag) = server.lag.now() {
+        out.gauge(
+            "quorate_replica_lag_seconds",
+            "How long this replica takes, or has waited, to have what the quorum had.",
+        )
+        .show(lag.as_secs_f64());
+    }
+    out.gauge("quorate_leader_priority", "The value of --quorate-leader-priority.").show(server.leader_priority);
+    out.gauge(
+        "quorate_history_replaced",
+        "Whether a recovery has replaced this member's cluster, so that it serves nobody.",
+    )
+    .show(u64::from(status.is_superseded));
     out.gauge("etcd_server_proposals_committed_total", "The total number of consensus proposals committed.")
         .show(server.handle.commit_index());
     out.gauge("etcd_server_proposals_applied_total", "The total number of consensus proposals applied.")

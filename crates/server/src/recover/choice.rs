@@ -32,6 +32,13 @@ pub(super) fn strangers<'a>(seen: &'a [Seen], serving: &Seen) -> Vec<&'a Seen> {
     seen.iter().filter(|other| is_stranger(other, serving)).collect()
 }
 
+/// The members that could join a serving cluster by themselves, and whose names it does not know.
+pub(super) fn placeless<'a>(seen: &'a [Seen], serving: &Seen) -> Vec<&'a Seen> {
+    let is_auto = |member: &Seen| member.reply().is_some_and(|reply| reply.is_auto);
+    let is_listed = |member: &Seen| serving.table().iter().any(|listed| listed.name == member.name());
+    seen.iter().filter(|member| is_auto(serving) && is_auto(member) && !is_listed(member)).collect()
+}
+
 /// Refuses a recovery that is not needed, that could leave two clusters, or that the members could not follow.
 pub(super) fn ensure_lost(seen: &[Seen], lost: &[String]) -> Result<(), String> {
     if let Some(serving) = seen.iter().find(|member| member.has_leader()) {
@@ -48,8 +55,11 @@ pub(super) fn ensure_lost(seen: &[Seen], lost: &[String]) -> Result<(), String> 
     for survivor in seen.iter().filter(|member| member.holding().is_some()) {
         let voters: Vec<u64> =
             survivor.table().iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
-        let alive: Vec<&Seen> =
-            seen.iter().filter(|other| voters.contains(&other.id()) && !is_stranger(other, survivor)).collect();
+        let can_vote = |other: &&Seen| {
+            let is_superseded = other.reply().is_some_and(|reply| reply.is_superseded);
+            voters.contains(&other.id()) && !is_stranger(other, survivor) && !is_superseded
+        };
+        let alive: Vec<&Seen> = seen.iter().filter(can_vote).collect();
         if alive.len() > voters.len() / 2 {
             return Err(format!(
                 "{} have their data and are a quorum, so they need no recovery. If they elect no leader, look at their logs and the \

@@ -1,12 +1,15 @@
-//! The course of `quorate recover`, and what it tells the operator.
+//! The course of `quorate recover`.
 
 use super::choice::{self, Candidate, describe, names};
 use super::options::{self, HELP, Options};
+use super::report::{self, BACKUP, printable, say, show};
 use super::survey::{Asker, Seen};
+use super::votes;
 use quorate_backup::target::Target;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::recovery_request::Step;
 use quorate_proto::quoratepb::{Holding, RecoveryPlan, RecoverySource};
+use quorate_store::meta::members::is_plain_learner;
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -20,8 +23,6 @@ const SETTLING: Duration = Duration::from_secs(5);
 /// How long the command waits for the new cluster to serve, and for the other members to join it.
 const START_WAIT: Duration = Duration::from_secs(600);
 const JOIN_WAIT: Duration = Duration::from_secs(120);
-
-const BACKUP: &str = "backup";
 
 /// Runs the command with the arguments behind its name. Returns the exit code.
 pub fn main(arguments: &[String]) -> i32 {
@@ -40,7 +41,7 @@ pub fn main(arguments: &[String]) -> i32 {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let outcome = runtime.map_err(|error| error.to_string()).and_then(|runtime| {
         runtime.block_on(async {
-            let asker = Asker::new(&config).map_err(|error| format!("peer TLS: {error:#}"))?;
+            let asker = Asker::new(&config, options.lost.clone()).map_err(|error| format!("peer TLS: {error:#}"))?;
             Recovery { asker, options }.run().await
         })
     });
@@ -48,16 +49,6 @@ pub fn main(arguments: &[String]) -> i32 {
         |reason| i32::from(writeln!(std::io::stderr(), "Error: {}", printable(&reason)).is_ok()).max(1),
         |()| 0,
     )
-}
-
-/// Prints a line. A terminal that is gone must not end the recovery half-way.
-fn say(line: &str) {
-    let _ = writeln!(std::io::stdout(), "{}", printable(line));
-}
-
-/// Names and reasons come from other machines.
-fn printable(text: &str) -> String {
-    text.replace(|character: char| character.is_control() && character != '\n', "?")
 }
 
 struct Recovery {
@@ -76,7 +67,7 @@ impl Recovery {
     async fn run(&self) -> Result<(), String> {
         // A few members may still believe in a leader that has just gone.
         let followers = |seen: &[Seen]| seen.iter().filter(|member| member.has_leader()).count();
-        let seen = self.survey_until(|seen| followers(seen) == 0 || followers(seen) > seen.len() / 2).await;
+        let seen = self.survey_until(&[], |seen| followers(seen) == 0 || followers(seen) > seen.len() / 2).await;
         show(&seen);
         if let Some(serving) = seen.iter().find(|member| member.has_leader()) {
             return self.finish_earlier(&seen, serving).await;
@@ -95,7 +86,7 @@ impl Recovery {
         let begun = async {
             prepared?;
             self.agree("Make this the cluster?")?;
-            self.ensure_still_lost().await?;
+            self.ensure_still_lost(&seen).await?;
             self.switch(builder, Step::Begin(true)).await
         };
         if let Err(reason) = begun.await {
@@ -108,7 +99,7 @@ impl Recovery {
 
         // A member closes its port for a moment when it joins.
         let answering = |seen: &[Seen]| seen.iter().filter(|member| member.answer.is_ok()).count();
-        let seen = self.survey_until(|now| answering(now) >= answering(&seen)).await;
+        let seen = self.survey_until(&seen, |now| answering(now) >= answering(&seen)).await;
         let serving = seen.iter().find(|member| member.name() == builder.name() && member.has_leader());
         self.gather(
             &seen,
@@ -119,10 +110,10 @@ impl Recovery {
     }
 
     /// Repeats the survey for a few seconds, until it `is_settled`.
-    async fn survey_until(&self, is_settled: impl Fn(&[Seen]) -> bool) -> Vec<Seen> {
+    async fn survey_until(&self, earlier: &[Seen], is_settled: impl Fn(&[Seen]) -> bool) -> Vec<Seen> {
         let deadline = Instant::now() + SETTLING;
         loop {
-            let seen = self.asker.survey().await;
+            let seen = self.asker.survey(earlier).await;
             if is_settled(&seen) || Instant::now() >= deadline {
                 return seen;
             }
@@ -177,8 +168,12 @@ impl Recovery {
         seen: &'a [Seen],
         inspected: Result<Option<Inspected<'a>>, String>,
     ) -> Result<(&'a Seen, RecoveryPlan), String> {
-        let survivors =
-            seen.iter().filter_map(|member| Some(Candidate { name: member.name(), holding: member.holding()? }));
+        // The member whose data is taken gets a vote, so a replica is the last choice among equals.
+        let (replicas, others): (Vec<&Seen>, Vec<&Seen>) = seen.iter().partition(|member| member.is_replica());
+        let survivors = others
+            .into_iter()
+            .chain(replicas)
+            .filter_map(|member| Some(Candidate { name: member.name(), holding: member.holding()? }));
         let mut candidates: Vec<Candidate<'_>> = survivors.collect();
         let backup = inspected.as_ref().ok().and_then(Option::as_ref);
         let (survivor_count, of_backup) =
@@ -214,40 +209,19 @@ impl Recovery {
             seen.iter().find(|member| member.holding().is_some_and(|holding| std::ptr::eq(chosen.holding, holding)));
         let builder = from_backup.map(|backup| backup.reader).or(survivor).expect("each candidate is one of the two");
         let holdings = || candidates.iter().map(|candidate| candidate.holding);
+        let history_of = |candidate: &Candidate<'_>| candidate.holding.history.map(|history| history.id);
         let plan = RecoveryPlan {
+            is_witnessed: candidates[..survivor_count]
+                .iter()
+                .any(|survivor| history_of(survivor) == history_of(&chosen)),
             source: from_backup.map(|backup| backup.source.clone()),
             known_revision: holdings().map(|holding| holding.revision.max(holding.highest_revision)).max().unwrap_or(0),
             known_term: holdings().map(|holding| holding.term.max(holding.current_term)).max().unwrap_or(0),
             lock_pause_s: (self.options.lock_pause.as_secs().cast_signed() - choice::leaderless_s(seen)).max(0),
         };
-        self.explain(seen, &candidates, chosen);
+        report::losses(seen, &candidates, chosen, to.is_some_and(|to| to != Target::End));
+        report::votes(seen, &votes::voters(seen, [builder.name()]), builder);
         Ok((builder, plan))
-    }
-
-    fn explain(&self, seen: &[Seen], candidates: &[Candidate<'_>], chosen: Candidate<'_>) {
-        say(&format!("\nTaken: the data of {}", if chosen.name == BACKUP { "the backup" } else { chosen.name }));
-        let is_moment = self.options.to.is_some_and(|to| to != Target::End);
-        if is_moment {
-            say("Lost: every change after the moment of --to");
-        }
-        for other in candidates {
-            match choice::compare(other.holding, chosen.holding) {
-                Some(order) if order.is_le() => {}
-                Some(_) => {
-                    say(&format!("Lost: the later changes that {} has, up to {}", other.name, describe(other.holding)))
-                }
-                None => say(&format!("Lost: the data of {}, which the taken data does not continue", other.name)),
-            }
-        }
-
-        let unseen: Vec<&Seen> = seen.iter().filter(|member| member.holding().is_none()).collect();
-        if !unseen.is_empty() && !is_moment {
-            say(&format!(
-                "Lost: any later changes that only {} had, even if they were acknowledged",
-                names(unseen, ", ")
-            ));
-        }
-        say("Changed: the revision jumps, all watches end as compacted, and no old lease can be renewed");
     }
 
     fn ensure_askable(&self) -> Result<(), String> {
@@ -290,8 +264,8 @@ impl Recovery {
     }
 
     /// The preparation and the operator may have taken long.
-    async fn ensure_still_lost(&self) -> Result<(), String> {
-        let seen = self.asker.survey().await;
+    async fn ensure_still_lost(&self, earlier: &[Seen]) -> Result<(), String> {
+        let seen = self.asker.survey(earlier).await;
         choice::ensure_lost(&seen, &self.options.lost)?;
 
         let is_rival = |member: &&Seen| {
@@ -337,6 +311,12 @@ impl Recovery {
         let serving = seen.iter().filter(|member| member.has_leader()).find(is_recovered).unwrap_or(serving);
         let strangers = choice::strangers(seen, serving);
         let list = names(strangers.iter().copied(), ", ");
+        // Members without data may know only machines that are lost.
+        if strangers.is_empty() && is_recovered(&serving) && !choice::placeless(seen, serving).is_empty() {
+            let list = names(choice::placeless(seen, serving), ", ");
+            say(&format!("\nThe recovered cluster serves. Without data, and not in it: {list}"));
+            return self.gather_if_agreed("Have them join?", seen, serving).await;
+        }
         if strangers.is_empty() {
             return Err(format!(
                 "{} has a leader, so a quorum serves and needs no recovery. Nothing was changed",
@@ -360,19 +340,37 @@ impl Recovery {
         say(&format!(
             "\nThe recovered cluster serves. The data of {list} is of another history, and is not part of it."
         ));
+        report::later_writes(&strangers, serving);
+        self.gather_if_agreed("Put that data aside, and join the cluster?", seen, serving).await
+    }
+
+    async fn gather_if_agreed(&self, question: &str, seen: &[Seen], serving: &Seen) -> Result<(), String> {
         if self.options.is_dry_run {
             return Ok(());
         }
-        self.agree("Put that data aside, and join the cluster?")?;
+        self.agree(question)?;
         self.gather(seen, serving).await
     }
 
-    /// Has the members with old data give way, and waits until all that answer have a vote.
+    /// Has the cluster keep a place for each member that answers and has none.
+    async fn invite(&self, seen: &[Seen], serving: &Seen) -> Result<(), String> {
+        let present = serving.table().iter().filter(|listed| !listed.is_learner).map(|listed| listed.name.as_str());
+        let voters = votes::voters(seen, present);
+        for member in choice::placeless(seen, serving) {
+            let own = member.reply().and_then(|reply| reply.member.clone()).unwrap_or_default();
+            let invited = Member { is_replica: !voters.contains(member.name()), ..own };
+            let answer = self.asker.ask(&serving.member, Some(Step::Invite(invited))).await;
+            answer.map_err(|reason| format!("cannot add {}: {reason}", member.name()))?;
+        }
+        Ok(())
+    }
+
+    /// Has the members with old data give way, and waits until all that answer have their place.
     async fn gather(&self, seen: &[Seen], serving: &Seen) -> Result<(), String> {
+        let unfinished = |reason: String| format!("{reason}. {} serves; repeat this command", serving.name());
+        self.invite(seen, serving).await.map_err(unfinished)?;
         for stranger in choice::strangers(seen, serving) {
-            self.switch(stranger, Step::GiveWay(true))
-                .await
-                .map_err(|reason| format!("{reason}. {} serves; repeat this command", serving.name()))?;
+            self.switch(stranger, Step::GiveWay(true)).await.map_err(unfinished)?;
         }
 
         let deadline = Instant::now() + JOIN_WAIT;
@@ -380,10 +378,12 @@ impl Recovery {
         while !waiting.is_empty() && Instant::now() < deadline {
             sleep(POLL_PAUSE).await;
             let table = self.asker.ask(&serving.member, None).await.map(|reply| reply.members).unwrap_or_default();
-            let votes = |name: &str| {
-                table.iter().any(|member| member.name == name && !member.is_learner && !member.client_ur_ls.is_empty())
+            let serves = |name: &str| {
+                table
+                    .iter()
+                    .any(|member| member.name == name && !is_plain_learner(member) && !member.client_ur_ls.is_empty())
             };
-            waiting.retain(|member| !votes(member.name()));
+            waiting.retain(|member| !serves(member.name()));
         }
 
         say("The cluster serves again.");
@@ -401,17 +401,5 @@ impl Recovery {
             say("Members can only join by themselves if all run with --initial-cluster-state=auto.");
         }
         Ok(())
-    }
-}
-
-fn show(seen: &[Seen]) {
-    for member in seen {
-        let state = match (&member.answer, member.holding()) {
-            (Err(reason), _) => format!("{}: {reason}", member.member.peer_ur_ls.join(",")),
-            (Ok(_), None) => "no data".to_owned(),
-            (Ok(_), Some(holding)) => describe(holding),
-        };
-        say(&format!("{}: {state}", member.name()));
-        member.holding().iter().flat_map(|holding| &holding.notes).for_each(|note| say(&format!("  {note}")));
     }
 }

@@ -1,18 +1,24 @@
 //! A member's side of `quorate recover`, whether it runs or waits for its place. The peer port has checked the caller.
 //!
-//! Invariant: a member that knows a leader takes no step.
+//! Invariant: a member that knows a leader takes no step that changes its data folder.
 
 use super::source;
 use crate::config::{Config, InitialClusterState};
 use parking_lot::Mutex;
 use quorate_datadir::switch;
 use quorate_go_compat::Moment;
-use quorate_member::MemberHandle;
+use quorate_go_compat::urls::parse as parse_url;
 use quorate_member::peer::Recovery;
+use quorate_member::{CallError, Lag, MemberHandle};
 use quorate_net::thread::spawn_low_priority;
 use quorate_proto::etcdserverpb::Member;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::member_change::Action;
 use quorate_proto::quoratepb::recovery_request::Step;
-use quorate_proto::quoratepb::{Holding, RecoveryJob, RecoveryPlan, RecoveryReply, RecoveryRequest, RecoverySource};
+use quorate_proto::quoratepb::{
+    Holding, MemberChange, RecoveryJob, RecoveryPlan, RecoveryReply, RecoveryRequest, RecoverySource,
+};
+use quorate_store::error::Error;
 use quorate_telemetry::logging::FATAL;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -75,7 +81,7 @@ impl Desk {
                 since.map_or(Duration::ZERO, |since| now - since)
             };
 
-            if leaderless.is_zero() {
+            if leaderless.is_zero() || status.is_superseded {
                 advice_due = ADVICE_PAUSES.0;
             } else if leaderless >= advice_due {
                 advice_due += ADVICE_PAUSES.1;
@@ -89,10 +95,16 @@ impl Desk {
     }
 
     /// The peer port's service of a running member.
-    pub(crate) fn service(self: Arc<Self>, handle: MemberHandle) -> Recovery {
+    pub(crate) fn service(self: Arc<Self>, handle: MemberHandle, lag: Arc<Lag>) -> Recovery {
         Arc::new(move |request| {
-            let (desk, handle) = (self.clone(), handle.clone());
-            Box::pin(async move { desk.answer(request, Some(&handle), handle.reader().cluster().members()).await })
+            let (desk, handle, confirmed) = (self.clone(), handle.clone(), lag.confirmed());
+            Box::pin(async move {
+                let confirmed_unix_s =
+                    confirmed.map_or(0, |at| source::now_s() - at.elapsed().as_secs().cast_signed() - 1);
+                let mut reply = desk.answer(request, Some(&handle), handle.reader().cluster().members()).await;
+                reply.holding.iter_mut().for_each(|holding| holding.confirmed_unix_s = confirmed_unix_s);
+                reply
+            })
         })
     }
 
@@ -108,6 +120,7 @@ impl Desk {
         let done = match request.step {
             None => Ok(()),
             Some(Step::Begin(false)) => self.cancel(request.run),
+            Some(Step::Invite(member)) => invite(handle.filter(|_| reply.is_auto), member).await,
             Some(_) if reply.has_leader => Err("it has a leader, so a quorum serves".to_owned()),
             Some(Step::Inspect(source)) => self.inspect(source).await.map(|holding| reply.inspected = Some(holding)),
             Some(Step::Prepare(plan)) => self.prepare(request.run, plan, last_index),
@@ -130,11 +143,15 @@ impl Desk {
         );
         let order =
             handle.and_then(|handle| handle.reader().backup().state.order).filter(|order| !order.url.is_empty());
+        let status = handle.map(MemberHandle::status).unwrap_or_default();
+        let is_replica = config.cluster.is_replica || status.is_replica;
         RecoveryReply {
-            member: Some(Member { id, name: config.cluster.name.clone(), peer_ur_ls, ..Member::default() }),
+            member: Some(Member { id, name: config.cluster.name.clone(), peer_ur_ls, is_replica, ..Member::default() }),
             members,
             holding: handle.map(holding),
-            has_leader: handle.is_some_and(|handle| handle.status().leader != 0),
+            has_leader: status.leader != 0,
+            is_superseded: status.is_superseded,
+            leader_priority: config.consensus.leader_priority,
             leaderless_s: self.state.lock().leaderless_since.map_or(0, |since| since.elapsed().as_secs().cast_signed()),
             is_auto: config.cluster.initial_cluster_state == InitialClusterState::Auto,
             backup_url: order.map_or_else(|| config.backup.to.clone(), |order| order.url),
@@ -226,6 +243,28 @@ impl Desk {
     }
 }
 
+/// Adds a learner for a member that is about to start without data. The cluster then connects to it, and so is found even if the
+/// member's settings name only machines that are lost.
+async fn invite(handle: Option<&MemberHandle>, invited: Member) -> Result<(), String> {
+    let handle = handle.filter(|handle| handle.reader().cluster().history().is_recovery);
+    let handle = handle.ok_or("it is no member of a recovered cluster with --initial-cluster-state=auto")?;
+    let Member { peer_ur_ls, is_replica, .. } = invited;
+    peer_ur_ls.iter().try_for_each(|url| parse_url(url).map(drop))?;
+
+    let id = rand::random::<u64>().max(1);
+    let change = MemberChange {
+        member: Some(Member { id, peer_ur_ls, is_learner: true, is_replica, ..Member::default() }),
+        action: Action::Add as i32,
+        learners_max: u32::MAX,
+        auto_promote: !is_replica,
+        ..MemberChange::default()
+    };
+    match handle.propose(None, Operation::MemberChange(change)).await {
+        Ok(_) | Err(CallError::Store(Error::PeerUrlExists)) => Ok(()),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
 fn holding(handle: &MemberHandle) -> Holding {
     let (reader, status) = (handle.reader(), handle.status());
     let stats = reader.stats();
@@ -233,6 +272,7 @@ fn holding(handle: &MemberHandle) -> Holding {
         .health()
         .is_quarantined()
         .then(|| "Its store is damaged. `quorate utl recover` saves what can be read.".to_owned());
+    let superseded = status.is_superseded.then(|| "A recovery has replaced its cluster.".to_owned());
     Holding {
         history: Some(reader.cluster().history()),
         revision: stats.revision,
@@ -241,8 +281,8 @@ fn holding(handle: &MemberHandle) -> Holding {
         current_term: status.term,
         keys: stats.keys,
         unapplied: status.last_index.saturating_sub(stats.applied_index),
-        is_doubtful: damage.is_some(),
-        notes: damage.into_iter().collect(),
+        is_doubtful: damage.is_some() || superseded.is_some(),
+        notes: damage.into_iter().chain(superseded).collect(),
         ..Holding::default()
     }
 }

@@ -13,8 +13,10 @@ mod choice;
 mod command;
 mod desk;
 mod options;
+mod report;
 mod source;
 mod survey;
+mod votes;
 
 pub use command::main;
 pub(crate) use desk::Desk;

@@ -21,7 +21,7 @@ use quorate_store::meta::history::{Beginning, Loss, NextOrder, PAUSE_LEASE};
 use std::path::Path;
 use std::time::SystemTime;
 
-fn now_s() -> i64 {
+pub(super) fn now_s() -> i64 {
     quorate_go_compat::since_1970_ns(SystemTime::now()) / 1_000_000_000
 }
 
@@ -103,6 +103,7 @@ pub(super) fn prepare(
         known_revision: revisions.fold(plan.known_revision, i64::max),
         unix_s: now_s(),
         lock_pause_s: plan.lock_pause_s,
+        is_witnessed: plan.is_witnessed,
     };
     let begun = known.iter().filter_map(|run| Moment::unix_s_of_file_name(&run.folder));
     let unix_s = begun.map(|begun_s| begun_s + 1).fold(loss.unix_s, i64::max);

@@ -14,6 +14,8 @@ use std::time::Duration;
 /// How long a member may take to describe itself, and for a step. It may list a backup.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 const STEP_TIMEOUT: Duration = Duration::from_secs(300);
+/// The same for a member that the operator has called lost. The clients of the new cluster wait for this, twice.
+const LOST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most members that are asked.
 const MEMBERS_MAX: usize = 64;
 
@@ -48,6 +50,11 @@ impl Seen {
         self.reply().map_or(&[], |reply| &reply.members)
     }
 
+    /// Whether it says that it is a replica, by its data or its flag.
+    pub(super) fn is_replica(&self) -> bool {
+        self.reply().and_then(|reply| reply.member.as_ref()).is_some_and(|member| member.is_replica)
+    }
+
     pub(super) fn has_leader(&self) -> bool {
         self.reply().is_some_and(|reply| reply.has_leader)
     }
@@ -58,10 +65,12 @@ pub(super) struct Asker {
     dialer: TlsDialer,
     request: RecoveryRequest,
     first: Vec<Member>,
+    /// The names of `--lost`.
+    lost: Vec<String>,
 }
 
 impl Asker {
-    pub(super) fn new(config: &Config) -> anyhow::Result<Self> {
+    pub(super) fn new(config: &Config, lost: Vec<String>) -> anyhow::Result<Self> {
         let member = |name: &String, urls: &Vec<String>| Member {
             name: name.clone(),
             peer_ur_ls: urls.clone(),
@@ -80,7 +89,7 @@ impl Asker {
         first.sort_by_key(|listed| listed.name != own.name);
 
         let request = RecoveryRequest { member: Some(own), proof, run: rand::random::<u64>().max(1), step: None };
-        Ok(Self { dialer: TlsDialer::new(&config.peers.tls, Protocol::Http1)?, request, first })
+        Ok(Self { dialer: TlsDialer::new(&config.peers.tls, Protocol::Http1)?, request, first, lost })
     }
 
     /// The number of this run of the command.
@@ -90,15 +99,21 @@ impl Asker {
 
     /// Asks one member. A step that it refuses is an error.
     pub(super) async fn ask(&self, member: &Member, step: Option<Step>) -> Result<RecoveryReply, String> {
-        let timeout = if step.is_some() { STEP_TIMEOUT } else { ANSWER_TIMEOUT };
+        let timeout = match step {
+            Some(_) => STEP_TIMEOUT,
+            None if self.lost.contains(&member.name) => LOST_TIMEOUT,
+            None => ANSWER_TIMEOUT,
+        };
         let request = RecoveryRequest { step, ..self.request.clone() }.encode_to_vec();
         let reply: RecoveryReply = post(&member.peer_ur_ls, RECOVERY_PATH, request, &self.dialer, timeout).await?;
         if reply.refusal.is_empty() { Ok(reply) } else { Err(reply.refusal) }
     }
 
-    /// Asks the members of the settings, and then those that the answers name.
-    pub(super) async fn survey(&self) -> Vec<Seen> {
-        let (mut seen, mut next) = (Vec::<Seen>::new(), self.first.clone());
+    /// Asks the members of the settings, and then those that the answers name. The members of an `earlier` survey take the
+    /// place of the settings, because the table of a recovered cluster no longer names them.
+    pub(super) async fn survey(&self, earlier: &[Seen]) -> Vec<Seen> {
+        let known: Vec<Member> = earlier.iter().map(|seen| seen.member.clone()).collect();
+        let (mut seen, mut next) = (Vec::<Seen>::new(), if known.is_empty() { self.first.clone() } else { known });
         while !next.is_empty() {
             let answers = join_all(next.iter().map(|member| self.ask(member, None))).await;
             for (member, answer) in next.drain(..).zip(answers) {

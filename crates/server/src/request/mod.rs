@@ -187,9 +187,9 @@ impl Gate {
         self.header(self.handle.reader().revision())
     }
 
-    /// Returns whether this member is a learner.
-    pub(crate) fn is_learner(&self) -> bool {
-        self.handle.is_learner()
+    /// Returns whether this member is a learner, and no replica.
+    pub(crate) fn is_plain_learner(&self) -> bool {
+        self.handle.is_plain_learner()
     }
 
     /// Returns whether this member's store is in quarantine, which means that its data cannot be trusted.
@@ -295,7 +295,7 @@ impl Request {
         if self.require_leader && method != Method::LeaseKeepAlive && self.gate.is_left_behind() {
             return Err(obstacle::LEFT_BEHIND);
         }
-        if self.gate.is_learner() && !method.has(Property::Learner) {
+        if self.gate.is_plain_learner() && !method.has(Property::Learner) {
             return Err(NOT_FOR_LEARNERS);
         }
         if self.gate.is_quarantined() && !method.has(Property::NoData) {

@@ -22,6 +22,8 @@ pub struct MembersModel {
     out: BTreeSet<u64>,
     /// Learners that are to take a voter's place by themselves.
     places: BTreeMap<u64, u64>,
+    /// Every replica that was ever added.
+    replicas: BTreeSet<u64>,
     /// Between the two entries of a replacement: who came, and who is about to go.
     joint: Option<(u64, u64)>,
 }
@@ -41,6 +43,11 @@ impl MembersModel {
     /// Returns whether `id` is a member.
     pub fn has(&self, id: u64) -> bool {
         self.known.contains_key(&id)
+    }
+
+    /// Returns how many replicas were added so far.
+    pub fn replicas(&self) -> u64 {
+        self.replicas.len() as u64
     }
 
     /// Where a member is reached.
@@ -101,8 +108,11 @@ impl MembersModel {
             Action::Add if self.has(id) => return Err(Error::MemberExists),
             Action::Add | Action::Update if taken => return Err(Error::PeerUrlExists),
             Action::Add => {
-                let learners = self.known.values().filter(|known| known.learns).count() as u64;
-                if wanted.is_learner && learners >= u64::from(change.learners_max) {
+                let learners = self.known.iter().filter(|(id, known)| known.learns && !self.replicas.contains(id));
+                let learners = learners.count() as u64;
+                if wanted.is_replica {
+                    self.replicas.insert(id);
+                } else if wanted.is_learner && learners >= u64::from(change.learners_max) {
                     return Err(Error::TooManyLearners);
                 }
                 if change.replaces != 0 {
@@ -119,6 +129,7 @@ impl MembersModel {
                 }
                 self.known.insert(id, Known { urls, learns: wanted.is_learner });
             }
+            Action::Promote if self.replicas.contains(&id) => return Err(Error::MemberIsReplica),
             Action::Promote if change.replaces != 0 && self.known[&id].learns => {
                 if !self.votes(change.replaces) {
                     return Err(Error::MemberNotFound);

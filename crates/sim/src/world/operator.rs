@@ -90,7 +90,11 @@ impl World {
         let is_learner = self.operator_random.permille(600);
         let auto_promote = is_learner && self.operator_random.coin();
         let Some(member) = self.add_machine() else { return };
-        self.ask_change(MemberChange { auto_promote, ..change_of(Action::Add, Member { is_learner, ..member }) });
+        let is_replica = self.has_replicas && is_learner && !auto_promote;
+        self.ask_change(MemberChange {
+            auto_promote,
+            ..change_of(Action::Add, Member { is_learner, is_replica, ..member })
+        });
     }
 
     /// Adds a machine unless the maximum is reached, and returns the member that will run on it.
@@ -174,6 +178,7 @@ impl World {
     pub(super) fn members_changed(&mut self, before: &[(u64, bool)]) {
         self.counts.changes += 1;
         self.counts.replacements += u64::from(self.log.members().is_joint());
+        self.counts.replicas = self.log.members().replicas();
         if self.moves {
             self.follow_addresses();
         }

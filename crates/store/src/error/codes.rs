@@ -22,6 +22,7 @@ impl Coded for Error {
             | Self::MemberExists
             | Self::PeerUrlExists
             | Self::MemberNotLearner
+            | Self::MemberIsReplica
             | Self::TooManyLearners
             | Self::ClusterVersionUnavailable
             | Self::DowngradeInProcess

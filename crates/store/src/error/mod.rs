@@ -49,6 +49,9 @@ pub enum Error {
     /// The member to promote is not a learner.
     #[error("etcdserver: can only promote a learner member")]
     MemberNotLearner,
+    /// The member to promote is a replica.
+    #[error("quorate: a replica is never promoted: remove it, and start it empty without --quorate-replica")]
+    MemberIsReplica,
     /// The cluster already has as many learners as `--max-learners` allows.
     #[error("etcdserver: too many learner members in cluster")]
     TooManyLearners,

@@ -16,7 +16,7 @@ impl FeatureLevel {
     /// limits, records with authors, checkpoints of version 2, compressed segments, and index files.
     pub const V0_3: Self = Self(3);
     /// Release 0.4.0: the id of a history, the leases that a recovery has frozen, backup marks that follow the digest,
-    /// and a follower's reads without a round of heartbeats.
+    /// a follower's reads without a round of heartbeats, and replicas.
     pub const V0_4: Self = Self(4);
     /// The highest level that this release understands.
     pub const NEWEST: Self = Self::V0_4;
@@ -28,6 +28,9 @@ impl FeatureLevel {
             Operation::BackupOrder(_) => Self::V0_3,
             Operation::BackupTrial(_) | Operation::BackupReport(_) | Operation::V2Shift(_) => Self::V0_3,
             Operation::LimitChange(_) => Self::V0_3,
+            Operation::MemberChange(change) if change.member.as_ref().is_some_and(|member| member.is_replica) => {
+                Self::V0_4
+            }
             Operation::MemberChange(change) if change.rejoins => Self::V0_3,
             // Release 0.1.0 skips these two, and nothing is lost: each mark is followed by another.
             Operation::TimeMark(_) | Operation::BackupMark(_) => Self::BASE,

@@ -49,6 +49,8 @@ pub struct Loss {
     pub unix_s: i64,
     /// For how long holders of lost locks may still believe in them.
     pub lock_pause_s: i64,
+    /// Whether a member of the parent takes part in the recovery.
+    pub is_witnessed: bool,
 }
 
 /// The order with which the backup goes on.
@@ -89,6 +91,7 @@ pub fn begin(checkpoint: &mut Checkpoint, beginning: &Beginning) -> Result<(), R
         protect_clients(checkpoint, loss)?;
         history.first_term = history.first_term.saturating_add(TERM_BUMP);
         (history.is_recovery, history.frozen_leases) = (true, checkpoint.lease_count);
+        history.is_witnessed = loss.is_witnessed;
     }
 
     checkpoint.backup = next_backup(checkpoint.backup.take().unwrap_or_default(), beginning, checkpoint.applied_index);
@@ -216,7 +219,10 @@ mod tests {
     fn after_loss(checkpoint: Checkpoint, known_revision: i64, unix_s: i64) -> Checkpoint {
         begun(
             checkpoint,
-            Beginning { loss: Some(Loss { known_revision, unix_s, lock_pause_s: 60 }), ..Beginning::default() },
+            Beginning {
+                loss: Some(Loss { known_revision, unix_s, lock_pause_s: 60, is_witnessed: true }),
+                ..Beginning::default()
+            },
         )
     }
 

@@ -113,8 +113,8 @@ impl Membership {
             (Action::Add, Some(_)) => Err(Error::MemberExists),
             (Action::Add, None) => {
                 self.check_urls(wanted, if change.rejoins { change.replaces } else { id })?;
-                let learners = self.members.values().filter(|member| member.is_learner).count();
-                if wanted.is_learner && learners as u64 >= u64::from(change.learners_max) {
+                let learners = self.iter().filter(|member| is_plain_learner(member)).count();
+                if is_plain_learner(wanted) && learners as u64 >= u64::from(change.learners_max) {
                     return Err(Error::TooManyLearners);
                 }
                 match change.replaces {
@@ -127,6 +127,7 @@ impl Membership {
             }
             (_, None) => Err(Error::MemberNotFound),
             (Action::Update, Some(_)) => self.check_urls(wanted, id),
+            (Action::Promote, Some(known)) if known.is_replica => Err(Error::MemberIsReplica),
             (Action::Promote, Some(known)) if known.is_learner => match change.replaces {
                 old if old != 0 && !self.is_voter(old) => Err(Error::MemberNotFound),
                 _ => Ok(()),
@@ -185,6 +186,11 @@ impl Membership {
         }
         self.rejoining.retain(|id| self.auto_promoted.get(id).is_some_and(|voter| *voter != 0));
     }
+}
+
+/// Whether a member is a learner as etcd knows them. Only these count towards `--max-learners`, and refuse most calls.
+pub fn is_plain_learner(member: &Member) -> bool {
+    member.is_learner && !member.is_replica
 }
 
 /// Whether two members have a peer URL in common.

@@ -28,10 +28,12 @@ pub(crate) async fn keep(mut run: Invocation) -> Result<(), Failure> {
     let (kept, leaving): (Vec<_>, Vec<_>) = members.iter().partition(|member| names.contains(&member.name));
 
     // A mistyped name would remove the member that was meant.
-    let unknown = names.iter().find(|name| !kept.iter().any(|member| member.name == **name && !member.is_learner));
+    let unknown = names
+        .iter()
+        .find(|name| !kept.iter().any(|member| member.name == **name && (!member.is_learner || member.is_replica)));
     if let (Some(name), false) = (unknown, leaving.is_empty()) {
         return Err(Failure::failed(format!(
-            "no member with a vote is named {name:?} (see `member list`). Nothing was removed"
+            "no member with a vote is named {name:?}, and no replica (see `member list`). Nothing was removed"
         )));
     }
 

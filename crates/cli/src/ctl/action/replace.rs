@@ -87,6 +87,11 @@ impl Replacement {
                 self.wait_for_vote(new.id).await?;
                 self.see_off(false).await
             }
+            (Some(old), None) if old.is_replica => Err(Failure::failed(format!(
+                "{:x} is a replica, and the new member would get a vote. Remove it with `member remove`, and start the new one with \
+                 --quorate-replica",
+                self.id
+            ))),
             // A learner has no vote to hand on, and an address belongs to one member.
             (Some(old), None) if old.is_learner || self.has_its_urls(old) => {
                 self.client.reach_also(list.members.iter().flat_map(|member| &member.client_ur_ls));

@@ -144,6 +144,7 @@ fn members() -> pb::MemberListResponse {
         peer_ur_ls: vec!["http://localhost:20001".to_owned()],
         client_ur_ls: vec!["http://localhost:20000".to_owned()],
         is_learner: false,
+        is_replica: false,
     };
     let waiting = pb::Member {
         id: 11280754996670559507,

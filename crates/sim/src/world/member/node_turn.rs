@@ -181,6 +181,7 @@ impl World {
                     }
                 }
             }
+            Effect::Yielding { .. } => self.counts.yields += 1,
             Effect::Status(status) => {
                 let process = self.process(member);
                 if status.leader != process.status.leader && status.leader == member as u64 + 1 {

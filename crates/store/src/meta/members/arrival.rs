@@ -3,7 +3,7 @@
 //! It always gets a new id, because the member that had its name may have voted or acknowledged entries. The server and the
 //! simulator both go by [`Membership::step_for`].
 
-use super::{Membership, share_url};
+use super::{Membership, is_plain_learner, share_url};
 use crate::meta::feature_level::FeatureLevel;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::MemberChange;
@@ -27,20 +27,38 @@ pub enum Conflict {
     /// Two voters have its name.
     #[error("the members {0:x} and {1:x} both have this name: unless one is just replacing the other, remove one")]
     Ambiguous(u64, u64),
+    /// It asks to be a replica, and would take a vote away.
+    #[error(
+        "member {0:x} has this name or URL, and is no replica: remove that member, or start without --quorate-replica"
+    )]
+    HasVote(u64),
+}
+
+/// A member that was added by hand has no name until it has run.
+fn precedes(member: &Member, arrival: &Member) -> bool {
+    member.name == arrival.name || member.name.is_empty() && share_url(member, arrival)
 }
 
 impl Membership {
-    /// The changes for a member with a new id, its name and its peer URLs.
+    /// The changes for a member with a new id, its name and its peer URLs. It may ask to be a replica.
     pub fn step_for(&self, arrival: &Member, learners_max: u32, level: FeatureLevel) -> Result<Step, Conflict> {
-        // A member that was added by hand has no name until it has run.
-        let is_predecessor =
-            |member: &&Member| member.name == arrival.name || member.name.is_empty() && share_url(member, arrival);
+        let is_predecessor = |member: &&Member| precedes(member, arrival);
         if let Some(other) = self.iter().find(|member| !is_predecessor(member) && share_url(member, arrival)) {
             return Err(Conflict::UrlTaken(other.id));
         }
         let (learners, voters): (Vec<&Member>, Vec<&Member>) =
             self.iter().filter(is_predecessor).partition(|member| member.is_learner);
         let predecessors = learners.iter().chain(&voters).map(|member| member.id).collect();
+
+        // A replica stays one even without its flag, so that no forgotten setting changes the quorum.
+        if arrival.is_replica || learners.iter().any(|learner| learner.is_replica) {
+            if let Some(id) = self.vote_of(arrival) {
+                return Err(Conflict::HasVote(id));
+            }
+            let member = Some(Member { is_learner: true, is_replica: true, ..arrival.clone() });
+            let addition = MemberChange { member, action: Action::Add as i32, ..MemberChange::default() };
+            return Ok(Step { predecessors, changes: learners.into_iter().map(removal).chain([addition]).collect() });
+        }
 
         // A learner is of an earlier attempt, or one that an operator keeps. Its successor gets the same future.
         let future = learners.first().map_or(Some(0), |learner| self.auto_promoted.get(&learner.id).copied());
@@ -70,9 +88,16 @@ impl Membership {
         Ok(Step { predecessors, changes })
     }
 
+    /// The predecessor of an arrival that has a vote, or is on its way to one.
+    pub fn vote_of(&self, arrival: &Member) -> Option<u64> {
+        let votes = |member: &Member| !member.is_learner || self.auto_promoted.contains_key(&member.id);
+        self.iter().find(|member| precedes(member, arrival) && votes(member)).map(|member| member.id)
+    }
+
     /// The `learners_max` for a learner that is on its way to a vote. Learners that an operator keeps must not shut it out.
     pub fn room_for_candidate(&self, learners_max: u32) -> u32 {
-        let lasting = self.iter().filter(|member| member.is_learner && !self.auto_promoted.contains_key(&member.id));
+        let lasting =
+            self.iter().filter(|member| is_plain_learner(member) && !self.auto_promoted.contains_key(&member.id));
         learners_max.max(lasting.count() as u32 + 1)
     }
 
@@ -172,6 +197,26 @@ mod tests {
             changes(&table, &member(9, "b", "B"), FeatureLevel::NEWEST),
             [(Action::Remove, 8, 0, false), (Action::Add, 9, 2, true)]
         );
+    }
+
+    #[test]
+    fn a_replica_needs_no_room_takes_no_vote_and_stays_one() {
+        let replica = |id, name, url| Member { is_learner: true, is_replica: true, ..member(id, name, url) };
+        let addition = |table: &Membership, arrival: Member| {
+            table.step_for(&arrival, 1, FeatureLevel::NEWEST).map(|mut step| step.changes.pop().unwrap())
+        };
+        let mut table = three();
+        table.members.insert(4, replica(4, "r", "R"));
+        assert_eq!(table.check(&addition(&table, member(9, "x", "X")).unwrap()), Ok(()));
+        assert_eq!(addition(&table, replica(9, "b", "B")), Err(Conflict::HasVote(2)));
+
+        let without_flag = addition(&table, member(9, "r", "R")).unwrap();
+        assert_eq!((without_flag.member, without_flag.auto_promote), (Some(replica(9, "r", "R")), false));
+        let promotion = MemberChange { action: Action::Promote as i32, ..removal(&replica(4, "r", "R")) };
+        assert_eq!(table.check(&promotion), Err(crate::error::Error::MemberIsReplica));
+
+        table.members.insert(5, Member { is_learner: true, ..member(5, "l", "L") });
+        assert_eq!(table.check(&addition(&table, replica(9, "s", "S")).unwrap()), Ok(()));
     }
 
     #[test]

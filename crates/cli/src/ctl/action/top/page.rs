@@ -11,6 +11,7 @@ use super::metrics::Metrics;
 use quorate_go_compat::size_text;
 
 const REQUESTS: &str = "etcd_server_request_duration_seconds";
+const REPLICA_LAG: &str = "quorate_replica_lag_seconds";
 const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";
 
 /// What happened at a member between two looks.
@@ -43,6 +44,20 @@ struct Line<'a> {
     rates: Option<Rates>,
 }
 
+impl Line<'_> {
+    /// The lag in seconds, which only a replica measures.
+    fn lag_s(&self) -> Option<f64> {
+        self.look.metrics.as_ref().filter(|_| self.look.member.is_replica).map(|metrics| metrics.sum(REPLICA_LAG))
+    }
+
+    fn lag_text(&self) -> String {
+        match self.lag_s() {
+            None => self.lag.to_string(),
+            lag_s => format!("{} ({})", self.lag, span_text(lag_s)),
+        }
+    }
+}
+
 fn lines<'a>(look: &'a Look, before: Option<&Look>) -> Vec<Line<'a>> {
     let earlier: HashMap<u64, &MemberLook> =
         before.iter().flat_map(|before| &before.members).map(|member| (member.member.id, member)).collect();
@@ -51,6 +66,7 @@ fn lines<'a>(look: &'a Look, before: Option<&Look>) -> Vec<Line<'a>> {
     let line = |member: &'a MemberLook| {
         let role = match &member.status {
             Err(reason) => reason.clone(),
+            Ok(_) if member.member.is_replica => "replica".to_owned(),
             Ok(status) if status.is_learner => "learner".to_owned(),
             Ok(_) if leader == Some(member.member.id) => "leader".to_owned(),
             Ok(_) => "follower".to_owned(),
@@ -163,7 +179,7 @@ pub(super) fn text(look: &Look, before: Option<&Look>, width: Option<usize>, in_
             line.role.clone(),
             of_status(&|status| status.raft_term.to_string()),
             of_status(&|status| status.raft_applied_index.to_string()),
-            of_status(&|_| line.lag.to_string()),
+            of_status(&|_| line.lag_text()),
             of_status(&|status| bytes(status.db_size)),
             of_status(&|status| bytes(status.db_size_in_use)),
             of_rates(&|rates| format!("{:.1}", rates.requests)),
@@ -194,7 +210,7 @@ pub(super) fn text(look: &Look, before: Option<&Look>, width: Option<usize>, in_
             let colour = match (number, column, cell.as_str()) {
                 (0, ..) => HEADING,
                 (_, 1, "leader") => GOOD,
-                (_, 1, "follower" | "learner") => "",
+                (_, 1, "follower" | "learner" | "replica") => "",
                 (_, 1, _) => BAD,
                 _ => "",
             };
@@ -232,6 +248,9 @@ pub(super) fn json(look: &Look, before: Option<&Look>) -> String {
             if let Some(metrics) = &line.look.metrics {
                 shown["watchers"] = json!(metrics.sum("etcd_debugging_mvcc_watcher_total"));
                 shown["keys"] = json!(metrics.sum("etcd_debugging_mvcc_keys_total"));
+            }
+            if let Some(lag_s) = line.lag_s() {
+                shown["lag_s"] = json!(lag_s);
             }
             if let Some(rates) = &line.rates {
                 shown["requests_per_s"] = json!(rates.requests);

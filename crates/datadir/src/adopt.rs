@@ -1,0 +1,222 @@
+//! Turns the data folder of a stopped etcd into a member's folder where it lies, with the same ids.
+//!
+//! [`Adoption::import`] builds the new files in a work folder. Its last step replaces etcd's data file with our note, in one
+//! rename. [`finish`] then moves etcd's files aside and ours in. Invariants, wherever the process is killed:
+//!
+//! - Before the rename, etcd's files are unchanged. etcd may run again, so the next start begins anew.
+//! - After the rename, etcd refuses the folder, and the next start goes on with [`finish`].
+//! - No file of etcd is lost.
+
+use crate::disk::{Durability, create_folder_durably, free_bytes};
+use crate::import::{Imported, Source};
+use crate::initial_cluster::NewCluster;
+use crate::layout::{Folders, STORE, WAL_SEGMENT_BYTES, is_vacant};
+use crate::lock::{LOCK, is_found_at};
+use crate::switch::{move_files, sync, unless_absent};
+use anyhow::{Context, ensure};
+use quorate_etcd_files::bbolt::Usage;
+use quorate_go_compat::{Moment, size_text};
+use quorate_proto::etcdserverpb::Member;
+use quorate_store::meta::history::Beginning;
+use std::collections::BTreeSet;
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The work folder, in the data folder and in the log's.
+const WORK: &str = "etcd-import";
+/// The beginning of the name under which etcd's files are kept.
+const KEPT: &str = "etcd-";
+/// The room that a new log and its spare segments take.
+const LOG_BYTES: u64 = 3 * WAL_SEGMENT_BYTES;
+
+/// Returns whether a start on these folders begins or finishes an adoption.
+pub fn is_due(folders: &Folders) -> bool {
+    !folders.has_store() && (folders.etcd_file().is_some() || is_committed(folders))
+}
+
+fn is_committed(folders: &Folders) -> bool {
+    folders.has_note() && prepared(folders).has_store()
+}
+
+fn prepared(folders: &Folders) -> Folders {
+    Folders { data: folders.data.join(WORK).join("new"), wal: folders.wal.as_ref().map(|wal| wal.join(WORK)) }
+}
+
+/// A folder of etcd that no other process can use while this lives.
+pub struct Adoption<'a> {
+    folders: &'a Folders,
+    file: PathBuf,
+    source: Source,
+    _lock: File,
+}
+
+impl<'a> Adoption<'a> {
+    /// Locks and reads the folders, if they are etcd's. It calls `waiting` if another process holds them, and waits for its end.
+    pub fn begin(folders: &'a Folders, waiting: impl Fn()) -> anyhow::Result<Option<Self>> {
+        while let Some(file) = folders.etcd_file().filter(|_| !folders.has_store()) {
+            // etcd holds the same lock while it runs.
+            let lock = File::options()
+                .read(true)
+                .write(true)
+                .open(&file)
+                .with_context(|| format!("open {}", file.display()))?;
+            if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
+                waiting();
+            }
+            lock.lock().with_context(|| format!("cannot lock {}", file.display()))?;
+
+            // A defragmentation or another adoption may have replaced the file meanwhile.
+            if is_found_at(&lock, &file) {
+                let source = Source::open(&file, &folders.wal_folder()).with_context(|| {
+                    format!(
+                        "{} is a data folder of etcd, and was left as it is. Is this its --wal-dir?",
+                        folders.data.display()
+                    )
+                })?;
+                return Ok(Some(Self { folders, file, source, _lock: lock }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Refuses the folder of a cluster with other members, which would go on without this one.
+    pub fn ensure_alone(&self) -> anyhow::Result<()> {
+        let Source { content, v2, tail, .. } = &self.source;
+        let (members, name) = (quorate_etcd_files::members::ids(content, v2, tail), self.folders.data.display());
+        ensure!(
+            members == BTreeSet::from([tail.member_id]),
+            "{name} is a data folder of etcd, and was left as it is: its cluster has other members, and members of etcd and of \
+             Quorate cannot form one cluster. Either remove the others with `etcdctl member remove` while etcd runs, and start again. \
+             Or stop etcd everywhere, run `quorate utl import {name} --data-dir NEW` on one machine (with --name, --initial-cluster \
+             and so on, as for a restore), and start with --data-dir NEW. Then add the other members with empty folders \
+             (docs/moving.md)"
+        );
+        Ok(())
+    }
+
+    /// Builds the new files, and locks etcd out. `given` has the member's name, and the peer URLs for the case that etcd's data
+    /// file has none. `now` goes into the name of the kept files.
+    pub fn import(self, given: Member, now: Moment, progress: &mut dyn FnMut(u64)) -> anyhow::Result<Imported> {
+        let Self { folders, file, source, _lock } = self;
+        discard(folders)?;
+        ensure_room(folders, &source)?;
+
+        let (member_id, cluster_id) = (source.tail.member_id, source.tail.cluster_id);
+        ensure!(
+            member_id != 0,
+            "there is no log in {}: is this the --wal-dir that etcd ran with?",
+            folders.wal_folder().display()
+        );
+        let known = source.content.checkpoint.members.iter().find(|member| member.id == member_id);
+        let peer_ur_ls = known.map_or(given.peer_ur_ls, |known| known.peer_ur_ls.clone());
+        let members = vec![Member { id: member_id, name: given.name, peer_ur_ls, ..Member::default() }];
+        let beginning = Beginning { parent_term: source.tail.term, ..Beginning::default() };
+
+        let kept = Folders::new(folders.data.join(WORK).join(format!("{KEPT}{}", now.for_file_name())));
+        let steps = || {
+            // The link comes first, so that a file system without links fails before the long work.
+            create_folder_durably(&kept.snapshots(), Durability::Synced)?;
+            fs::hard_link(&file, kept.etcd_place())
+                .context("cannot make a hard link: use `quorate utl import` instead")?;
+            sync(&kept.snapshots())?;
+            let cluster = NewCluster { members, member_id, cluster_id };
+            let imported = source.import(&prepared(folders), &cluster, beginning, progress)?;
+
+            let note = prepared(folders).etcd_place();
+            File::open(&note)?.sync_all()?;
+            fs::rename(note, &file)?;
+            anyhow::Ok(imported)
+        };
+        let imported = steps().inspect_err(|_| drop(discard(folders)))?;
+        sync(&folders.snapshots())?;
+        Ok(imported)
+    }
+}
+
+/// Removes the work folders. Before the rename, they hold nothing but copies.
+fn discard(folders: &Folders) -> anyhow::Result<()> {
+    for work in folders.wal.iter().chain([&folders.data]).map(|folder| folder.join(WORK)) {
+        unless_absent(fs::remove_dir_all(&work)).with_context(|| format!("cannot remove {}", work.display()))?;
+    }
+    Ok(())
+}
+
+/// Refuses a disk that cannot hold a second copy of the data.
+fn ensure_room(folders: &Folders, source: &Source) -> anyhow::Result<()> {
+    // After a compaction, most of the file may be free pages.
+    let mut usage = Usage::default();
+    for bucket in source.reader.buckets()? {
+        source.reader.measure(&bucket, &mut usage)?;
+    }
+    let logged: usize =
+        source.tail.entries.iter().filter_map(|entry| entry.batch.as_ref()).map(|batch| batch.len()).sum();
+    let store_bytes = usage.leaves.used_bytes + usage.inline.used_bytes + logged as u64;
+
+    let data_bytes = store_bytes + store_bytes / 10 + LOG_BYTES;
+    for (folder, needed) in folders.wal.iter().map(|wal| (wal, LOG_BYTES)).chain([(&folders.data, data_bytes)]) {
+        let free = free_bytes(folder).unwrap_or(u64::MAX);
+        ensure!(
+            free >= needed,
+            "it needs {} of free space in {}, and there are {}. Nothing was changed: make room, or start etcd again",
+            size_text(needed),
+            folder.display(),
+            size_text(free)
+        );
+    }
+    Ok(())
+}
+
+/// Puts an import in place, if one is committed. Returns whether it did. Only the process that has locked the member's folder
+/// may call this.
+pub fn finish(folders: &Folders) -> anyhow::Result<bool> {
+    let (work, is_pending) = (folders.data.join(WORK), !folders.has_store() && is_committed(folders));
+    let steps = || -> io::Result<()> {
+        if is_pending {
+            put_aside(folders, &work)?;
+            move_in(folders)?;
+        }
+
+        // The work folder itself goes only if it holds no file of etcd.
+        if folders.has_store() && work.exists() {
+            let Folders { data, wal } = prepared(folders);
+            wal.iter().chain([&data]).try_for_each(|folder| unless_absent(fs::remove_dir_all(folder)))?;
+            if is_vacant(&work) {
+                fs::remove_dir(&work)?;
+            }
+        }
+        Ok(())
+    };
+    steps().with_context(|| format!("cannot finish the import in {}", folders.data.display()))?;
+    Ok(is_pending)
+}
+
+/// Returns the folders that keep etcd's files of the latest import, unless the operator has deleted them.
+pub fn kept(folders: &Folders) -> Option<Folders> {
+    kept_in(&folders.data, folders)
+}
+
+/// Finds etcd's files below `parent`. Their log lies in a folder of the same name below `--wal-dir`.
+fn kept_in(parent: &Path, folders: &Folders) -> Option<Folders> {
+    let names = fs::read_dir(parent).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+    let name = names.filter(|name| name.strip_prefix(KEPT).is_some_and(Moment::is_for_file_name)).max()?;
+    Some(Folders { data: parent.join(&name), wal: folders.wal.as_ref().map(|wal| wal.join(name)) })
+}
+
+/// Moves etcd's files to their data file. Their folder leaves the work folder last, which shows that this step is done.
+fn put_aside(folders: &Folders, work: &Path) -> io::Result<()> {
+    let Some(staged) = kept_in(work, folders) else { return Ok(()) };
+    move_files(&folders.snapshots(), &staged.snapshots(), "db")?;
+    move_files(&folders.wal_folder(), &staged.wal_folder(), LOCK)?;
+
+    fs::rename(&staged.data, folders.data.join(staged.data.file_name().expect("it was found by its name")))?;
+    sync(work).and_then(|()| sync(&folders.data))
+}
+
+/// The store comes last, since it makes the folder a member's.
+fn move_in(folders: &Folders) -> io::Result<()> {
+    let prepared = prepared(folders);
+    move_files(&prepared.wal_folder(), &folders.wal_folder(), LOCK)?;
+    fs::rename(prepared.member().join(STORE), folders.member().join(STORE))?;
+    sync(&folders.member())
+}

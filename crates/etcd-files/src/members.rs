@@ -1,0 +1,30 @@
+//! Works out which members etcd's cluster has at the end of its log.
+
+use crate::content::Content;
+use crate::v2::{Members, Snapshot, Step};
+use crate::wal::WalTail;
+use std::collections::BTreeSet;
+
+/// Returns the ids of the voters and learners. An addition that etcd has refused may count, too.
+pub fn ids(content: &Content, snapshot: &Snapshot, tail: &WalTail) -> BTreeSet<u64> {
+    let (mut members, steps) = match &tail.v2_steps {
+        // Releases without a storage version go by the v2 tree. After a restore, their data file may list the old members.
+        Some(steps) if content.storage_version.is_empty() => {
+            (Members { present: snapshot.members.clone(), removed: snapshot.removed.clone() }, steps)
+        }
+        _ => {
+            let present = content.checkpoint.members.iter().map(|member| member.id).collect();
+            (
+                Members { present, removed: content.checkpoint.removed_members.iter().copied().collect() },
+                &tail.member_steps,
+            )
+        }
+    };
+
+    for step in steps {
+        if let Step::Member(id, change) = *step {
+            members.records_changed(id, change);
+        }
+    }
+    members.present
+}

@@ -1,0 +1,113 @@
+//! Moves the leadership to the healthy voter with the highest `--quorate-leader-priority`.
+//!
+//! Priorities play no part in elections, so any voter can win. Followers name theirs in their replies to heartbeats,
+//! and the leader hands over. Writes pause during a transfer, so the leader first watches the voter keep up for some
+//! rounds, and for twice as many after each transfer to it. A round lasts one election timeout.
+
+use super::handover::Handover;
+use super::replica::Replica;
+use crate::api::Effect;
+use crate::consensus::Joint;
+use bytes::Bytes;
+use std::collections::BTreeMap;
+
+/// The rounds for which a voter must keep up before the first transfer to it.
+const PROOF_ROUNDS: u64 = 5;
+/// That time doubles at most so often.
+const DOUBLINGS_MAX: u32 = 6;
+/// The transfers to a voter are forgotten after so many rounds without one.
+const MEMORY_ROUNDS: u64 = 600;
+/// A leader that an operator has chosen keeps the lead for so many rounds.
+const CHOSEN_ROUNDS: u64 = 300;
+
+/// A member's state for the transfers that priorities cause.
+#[derive(Default)]
+pub(super) struct Priority {
+    /// For how many rounds in a row each voter of a higher priority has kept up with this leader.
+    streaks: BTreeMap<u64, u64>,
+    /// This member's recent transfers, by successor. They outlast its terms.
+    transfers: BTreeMap<u64, Transfers>,
+    /// The index of the empty entry that the successor must apply just before a transfer.
+    probe: Option<u64>,
+    chosen: Option<Chosen>,
+}
+
+/// An operator's choice of this member as the leader.
+#[derive(Clone, Copy)]
+struct Chosen {
+    term: u64,
+    until_round: u64,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Transfers {
+    count: u32,
+    last_round: u64,
+}
+
+fn round_of(replica: &Replica) -> u64 {
+    replica.ticks / replica.config.election_ticks as u64
+}
+
+impl Priority {
+    /// Forgets what this member has seen as a leader, after a change of leader or term.
+    pub(super) fn change_role(&mut self) {
+        self.streaks.clear();
+        self.probe = None;
+    }
+
+    /// Records that an operator has chosen this member to lead in `term`.
+    pub(super) fn choose(&mut self, replica: &Replica, term: u64) {
+        self.chosen = Some(Chosen { term, until_round: round_of(replica) + CHOSEN_ROUNDS });
+    }
+
+    /// Watches the voters of a higher priority, and hands over when one has proven itself. Runs once per tick.
+    pub(super) fn tick(&mut self, replica: &mut Replica, handover: &mut Handover) {
+        if !replica.role.leads {
+            return;
+        }
+        let round = round_of(replica);
+        if replica.ticks.is_multiple_of(replica.config.election_ticks as u64) {
+            self.end_round(replica, handover);
+        }
+
+        let is_chosen =
+            self.chosen.is_some_and(|chosen| chosen.term == replica.role.term && round < chosen.until_round);
+        let is_free = !is_chosen && replica.consensus.joint() == Joint::No && replica.consensus.can_change_members();
+        let Some(to) = self.best_proven(replica, handover).filter(|_| is_free) else {
+            self.probe = None;
+            return;
+        };
+
+        // In a quiet cluster, a disk that hangs looks like one that keeps up. Only a new entry tells them apart.
+        match self.probe {
+            None => self.probe = replica.consensus.propose(Bytes::new()).then(|| replica.consensus.last_index()),
+            Some(index) if handover.has_applied(to, index) => {
+                let transfers = self.transfers.entry(to).or_default();
+                *transfers = Transfers { count: transfers.count + 1, last_round: round };
+                self.streaks.remove(&to);
+                handover.transfer_leader(replica, to);
+                replica.effects.push(Effect::Yielding { to });
+            }
+            Some(_) => {}
+        }
+    }
+
+    fn end_round(&mut self, replica: &Replica, handover: &Handover) {
+        self.transfers.retain(|_, transfers| round_of(replica) < transfers.last_round + MEMORY_ROUNDS);
+
+        let is_preferred = |&id: &u64| handover.priority_if_current(replica, id) > Some(replica.config.leader_priority);
+        let preferred = replica.consensus.other_voters().into_iter().filter(is_preferred);
+        self.streaks = preferred.map(|id| (id, self.streaks.get(&id).map_or(1, |rounds| rounds + 1))).collect();
+    }
+
+    /// Returns the voter of the highest priority among those that have kept up for long enough.
+    fn best_proven(&self, replica: &Replica, handover: &Handover) -> Option<u64> {
+        let is_proven = |&(id, rounds): &(&u64, &u64)| {
+            let doublings = self.transfers.get(id).map_or(0, |transfers| transfers.count.min(DOUBLINGS_MAX));
+            *rounds >= PROOF_ROUNDS << doublings
+        };
+        let proven = self.streaks.iter().filter(is_proven).map(|(&id, _)| id);
+        proven.max_by_key(|&id| handover.priority_if_current(replica, id))
+    }
+}

@@ -1,0 +1,76 @@
+//! The start on a data folder of etcd, and what the log says about it. [`quorate_datadir::adopt`] does the work.
+
+use crate::config::Config;
+use anyhow::Context;
+use quorate_datadir::adopt::{self, Adoption};
+use quorate_datadir::layout::Folders;
+use quorate_go_compat::Moment;
+use quorate_proto::etcdserverpb::Member;
+use std::time::{Duration, Instant, SystemTime};
+
+/// The pause between two lines about a long import.
+const REPORT_PAUSE: Duration = Duration::from_secs(10);
+
+/// Imports the data folder if it is etcd's. [`finish`] then puts the result in place.
+pub(super) fn import(config: &Config) -> anyhow::Result<()> {
+    let folder = config.folders.data.display().to_string();
+    let waiting = || tracing::warn!(path = folder, "etcd or another member uses this folder; waiting for its end");
+    let Some(adoption) = Adoption::begin(&config.folders, waiting)? else { return Ok(()) };
+    if !config.cluster.force_new_cluster {
+        adoption.ensure_alone()?;
+    }
+
+    tracing::info!(path = folder, "importing the data folder of etcd");
+    quorate_daemon::notify_status("importing the data folder of etcd");
+    let mut reported = Instant::now();
+    let mut progress = |records: u64| {
+        if reported.elapsed() >= REPORT_PAUSE {
+            reported = Instant::now();
+            tracing::info!(records, "still importing the data folder of etcd");
+        }
+    };
+
+    let (name, peer_ur_ls) = (config.cluster.name.clone(), config.cluster.initial_advertise_peer_urls.clone());
+    let imported = adoption
+        .import(Member { name, peer_ur_ls, ..Member::default() }, Moment::of(SystemTime::now()), &mut progress)
+        .with_context(|| format!("cannot import etcd's data folder {folder}"))?;
+    quorate_daemon::notify_status("");
+
+    tracing::info!(
+        revision = imported.built.checkpoint.revision,
+        records = imported.records,
+        "copied the data of etcd"
+    );
+    if imported.lacks_v2 {
+        tracing::warn!(
+            "the keys of the v2 API are left out, if there were any: etcd's snapshot of them is missing or broken"
+        );
+    }
+    if imported.denied > 0 {
+        tracing::warn!(
+            entries = imported.denied,
+            "entries of etcd's log are left out for lack of rights. If an older etcd was killed, it may have acknowledged them"
+        );
+    }
+    Ok(())
+}
+
+/// Finishes an import. Every start logs where etcd's files are and how to go back, until they are deleted.
+pub(super) fn finish(folders: &Folders) -> anyhow::Result<()> {
+    let has_imported = adopt::finish(folders)?;
+    let Some(kept) = adopt::kept(folders) else { return Ok(()) };
+
+    let wal = kept.wal.as_ref().map(|wal| format!(" --wal-dir {}", wal.display())).unwrap_or_default();
+    let advice = format!(
+        "to go back with all later writes, save a snapshot and restore it with etcdutl (docs/moving.md). To go back without them, \
+         stop this member and start etcd with --data-dir {}{wal}. Delete the kept files when you are sure",
+        kept.data.display()
+    );
+    let message = if has_imported {
+        "imported the data folder of etcd"
+    } else {
+        "the files from before the import are still kept"
+    };
+    tracing::warn!("kept-in" = kept.data.display().to_string(), advice, "{message}");
+    Ok(())
+}

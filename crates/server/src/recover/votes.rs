@@ -1,0 +1,71 @@
+//! Decides which members have a vote after a recovery. Replicas take the votes of the voters that are lost.
+
+use super::survey::Seen;
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
+/// Returns the names of the voters. `present` are those that have a vote in the new cluster in any case.
+pub(super) fn voters<'a>(seen: &'a [Seen], present: impl IntoIterator<Item = &'a str>) -> BTreeSet<&'a str> {
+    let answering = seen.iter().filter(|member| member.answer.is_ok());
+    let (mut replicas, others): (Vec<&Seen>, Vec<&Seen>) = answering.partition(|member| member.is_replica());
+    let mut voters: BTreeSet<&str> = present.into_iter().chain(others.into_iter().map(Seen::name)).collect();
+
+    // Without any data, the settings are all that tells the size of the cluster.
+    let size_of = |member: &Seen| member.table().iter().filter(|listed| !listed.is_learner).count();
+    let size = seen.iter().filter(|member| member.holding().is_some()).map(size_of).max();
+    let size = size.unwrap_or_else(|| seen.iter().filter(|member| !member.is_replica()).count());
+
+    // A member keeps its flag when a recovery gives it a vote, so a later recovery must not take that vote away.
+    let has_vote = |member: &Seen| member.table().iter().any(|listed| listed.id == member.id() && !listed.is_learner);
+    replicas.sort_by_key(|member| {
+        (Reverse((has_vote(member), member.reply().map(|reply| reply.leader_priority))), member.name())
+    });
+    for replica in replicas {
+        if voters.len() < size {
+            voters.insert(replica.name());
+        }
+    }
+    voters
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proto::etcdserverpb::Member;
+    use quorate_proto::quoratepb::{Holding, RecoveryReply};
+
+    /// A letter for each member: `v` is a voter that answers, `s` a silent one, `r` a replica, and `R` one of high priority.
+    fn voters_of(states: &str, builder: &str) -> String {
+        let member = |(id, state): (u64, char)| {
+            let is_replica = "rR".contains(state);
+            Member { id, name: id.to_string(), is_replica, is_learner: is_replica, ..Member::default() }
+        };
+        let members: Vec<Member> = (1..).zip(states.chars()).map(member).collect();
+        let seen = |(own, state): (&Member, char)| {
+            let reply = RecoveryReply {
+                member: Some(own.clone()),
+                members: members.clone(),
+                holding: Some(Holding::default()),
+                leader_priority: i64::from(state == 'R'),
+                ..RecoveryReply::default()
+            };
+            Seen { member: own.clone(), answer: if state == 's' { Err(String::new()) } else { Ok(reply) } }
+        };
+        let seen: Vec<Seen> = members.iter().zip(states.chars()).map(seen).collect();
+        voters(&seen, [builder]).into_iter().collect()
+    }
+
+    #[test]
+    fn replicas_get_only_the_votes_that_are_lost() {
+        for (states, builder, wanted) in [
+            ("sssrrr", "5", "456"),
+            ("sssrr", "4", "45"),
+            ("sssrrRr", "7", "467"),
+            ("ssvrrr", "3", "345"),
+            ("vvvrr", "1", "123"),
+            ("srr", "3", "3"),
+        ] {
+            assert_eq!(voters_of(states, builder), wanted, "{states}");
+        }
+    }
+}

@@ -1,0 +1,292 @@
+package cluster
+
+import (
+	"errors"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	. "quorate/tests/harness"
+)
+
+const fenced = "a recovery has replaced this member's cluster; it keeps its data, and serves nobody"
+
+// addReplicas starts replicas, and waits until they serve.
+func (a *automatic) addReplicas(names []string, flags ...string) (replicas []*Server) {
+	for _, name := range names {
+		replicas = append(replicas, NewServer(a.t, Programs(a.t).Server, name, append(slices.Clone(flags), "--quorate-replica")...))
+	}
+	a.start(replicas...)
+	ClusterOf(a.t, replicas...).AwaitReady()
+	return replicas
+}
+
+// awaitKinds waits until the cluster has exactly these voters, and so many learners.
+func awaitKinds(t *testing.T, through *Server, learners int, names ...string) {
+	t.Helper()
+	Eventually(t, 2*ReadyLimit, "the members", func() error {
+		said, _ := control(t, through, "member", "list", "-w", "json")
+		if strings.Count(said, `"isReplica":true`) != learners || strings.Count(said, `"isLearner":true`) != learners ||
+			strings.Count(said, `"name"`) != learners+len(names) {
+			return Wanted("%s", said)
+		}
+		return nil
+	})
+	if found := voters(t, Client(t, through)); !slices.Equal(found, names) {
+		t.Fatalf("the voters are %v", found)
+	}
+}
+
+func gauge(t *testing.T, url, name string) float64 {
+	t.Helper()
+	_, page := Page(t, url+"/metrics")
+	value, err := strconv.ParseFloat(Samples(page)[name], 64)
+	Must(t, err)
+	return value
+}
+
+func awaitBackup(t *testing.T, through *Server) {
+	t.Helper()
+	Eventually(t, 2*ReadyLimit, "the backup", func() error {
+		if said, _ := control(t, through, "backup", "status"); !strings.Contains(said, "Everything is uploaded") {
+			return Wanted("%s", said)
+		}
+		return nil
+	})
+}
+
+func TestAReplicaServesEveryCallAndNeverGetsAVote(t *testing.T) {
+	a := newAutomatic(t, 3)
+	a.found()
+	replicas := a.addReplicas([]string{"r0", "r1"})
+	client, voter := Client(t, replicas[0]), Client(t, a.Members[0])
+
+	events := client.Watch(within(t), "key", clientv3.WithRev(1))
+	lease, err := client.Grant(within(t), 60)
+	Must(t, err)
+	_, err = client.KeepAliveOnce(within(t), lease.ID)
+	Must(t, err)
+	_, err = client.Put(within(t), "key", "first", clientv3.WithLease(lease.ID))
+	Must(t, err)
+	if got := <-events; len(got.Events) != 1 {
+		t.Fatalf("the watcher got %v", got)
+	}
+	for n := range 100 {
+		_, err := voter.Put(within(t), "key", strconv.Itoa(n))
+		Must(t, err)
+		got, err := client.Get(within(t), "key")
+		if Must(t, err); string(got.Kvs[0].Value) != strconv.Itoa(n) {
+			t.Fatalf("read %s after the write of %d", got.Kvs[0].Value, n)
+		}
+	}
+	if code, text := Page(t, replicas[0].ClientURL+"/readyz"); code != http.StatusOK {
+		t.Errorf("/readyz: %s", text)
+	}
+
+	old := hex(t, replicas[0])
+	for _, command := range [][]string{{"member", "promote", old}, {"member", "replace", old, "x", "--peer-urls", nowhere}} {
+		if said, code := control(t, a.Members[0], command...); code == 0 || !strings.Contains(said, "--quorate-replica") {
+			t.Errorf("%v: %s", command, said)
+		}
+	}
+
+	// Neither a lost volume nor a lost flag makes a voter of it, and a voter still finds room to come back.
+	a.wipe(replicas[0], a.Members[1])
+	replicas[0].AddFlags("--quorate-replica=false")
+	a.start(replicas[0], a.Members[1])
+	replicas[0].AwaitReady()
+	a.Members[1].AwaitReady()
+	awaitKinds(t, replicas[0], 2, "m0", "m1", "m2")
+	if hex(t, replicas[0]) == old {
+		t.Error("it has come back under its old id")
+	}
+
+	a.wipe(a.Members[2])
+	a.Members[2].AddFlags("--quorate-replica")
+	a.start(a.Members[2])
+	waitsFor(t, a.Members[2], "and is no replica")
+}
+
+func TestAReplicaThatIsCutOffServesWhatItHasAndShowsItsLag(t *testing.T) {
+	a := newAutomatic(t, 1, "--election-timeout=500")
+	a.found()
+	voter, replica := a.Members[0], a.addReplicas([]string{"r0"}, "--election-timeout=500")[0]
+	a.put(replica, "key/1")
+	if said, _ := control(t, voter, "top", "--once"); !strings.Contains(said, "replica") {
+		t.Errorf("top: %s", said)
+	}
+
+	voter.Pause()
+	Eventually(t, ReadyLimit, "the lag", func() error {
+		if lag := gauge(t, replica.ClientURL, "quorate_replica_lag_seconds"); lag < 2 {
+			return Wanted("it is %v", lag)
+		}
+		return nil
+	})
+	if _, err := Client(t, replica).Get(clientv3.WithRequireLeader(within(t)), "key/1"); err == nil {
+		t.Error("a linearizable read succeeds")
+	}
+	if code, _ := Page(t, replica.ClientURL+"/health"); code != http.StatusServiceUnavailable || a.count(replica, "key/") != 1 {
+		t.Errorf("/health gives %d, or the key is not served", code)
+	}
+
+	voter.Signal(syscall.SIGCONT)
+	Eventually(t, ReadyLimit, "the end of the lag", func() error {
+		if lag := gauge(t, replica.ClientURL, "quorate_replica_lag_seconds"); lag >= 2 {
+			return Wanted("it is %v", lag)
+		}
+		return nil
+	})
+}
+
+func TestAReplicaFoundsNoCluster(t *testing.T) {
+	a := newAutomatic(t, 2)
+	a.Members[1].AddFlags("--quorate-replica")
+	a.start(a.Members...)
+	waitsFor(t, a.Members[0], "take it out of --initial-cluster until the cluster is founded")
+	waitsFor(t, a.Members[1], "a leader must add this replica")
+}
+
+func TestTheLeadSettlesOnTheHighestPriorityUntilAnOperatorMovesIt(t *testing.T) {
+	a := newAutomatic(t, 3, "--election-timeout=500")
+	preferred, second := a.Members[2], a.Members[1]
+	preferred.AddFlags("--quorate-leader-priority=2")
+	a.Members[0].AddFlags("--quorate-leader-priority=-1")
+	a.found()
+	awaitLeader := func(wanted *Server) {
+		t.Helper()
+		Eventually(t, 2*ReadyLimit, wanted.Name+" to lead", func() error {
+			if status, err := wanted.Status(); err != nil || status.Leader != status.Header.MemberId {
+				return Wanted("%v, %v", status, err)
+			}
+			return nil
+		})
+	}
+
+	awaitLeader(preferred)
+	preferred.Kill()
+	awaitLeader(second)
+	a.start(preferred)
+	awaitLeader(preferred)
+
+	if said, code := control(t, preferred, "move-leader", hex(t, second)); code != 0 {
+		t.Fatal(said)
+	}
+	awaitLeader(second)
+}
+
+func TestTheSecondSiteTakesOverAndTheFirstIsFencedAndComesBack(t *testing.T) {
+	place := t.TempDir()
+	flags := []string{"--initial-cluster-token=recovery", "--quorate-backup-to=" + place}
+	a := newAutomatic(t, 3, flags...)
+	probes := "http://" + Address(t)
+	a.Members[0].AddFlags("--listen-metrics-urls", probes)
+	a.found()
+	first, second := a.Members, a.addReplicas([]string{"r0", "r1", "r2", "r3"}, flags...)
+	lease, err := Client(t, second[1]).Grant(within(t), 600)
+	Must(t, err)
+	a.put(second[0], "key/1")
+	awaitBackup(t, second[0])
+
+	for _, s := range first {
+		s.Kill()
+	}
+	own := []string{"--name=r0", "--initial-advertise-peer-urls=" + second[0].PeerURL, "--initial-cluster=" + a.first}
+	recovers := func(wanted string, flags ...string) { a.recovers(wanted, append(flags, own...)...) }
+	recovers("Votes: r0, r1, r2\n", "--dry-run", "--lost=m0,m1,m2", "--from=r0")
+	recovers("Kept: every write that was acknowledged before", "--dry-run", "--lost=m0,m1,m2")
+	recovers("The cluster serves again", "--yes", "--lost=m0,m1,m2", "--from=r0")
+	awaitKinds(t, second[0], 1, "r0", "r1", "r2")
+	a.put(second[3], "key/2")
+	if _, err := Client(t, second[1]).KeepAliveOnce(within(t), lease.ID); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
+		t.Errorf("the renewal of an old lease: %v", err)
+	}
+	awaitBackup(t, second[0])
+
+	// A member that got its vote from the recovery keeps it, although its flag is still set.
+	a.wipe(second[1])
+	a.start(second[1])
+	second[1].AwaitReady()
+	awaitKinds(t, second[1], 1, "r0", "r1", "r2")
+
+	// The first old member reaches only the backup's place. Then it has only its own memory, and the others have only it.
+	for _, s := range second {
+		s.Kill()
+	}
+	a.start(first[0])
+	first[0].AwaitLog(fenced)
+	Eventually(t, ReadyLimit, "the mark", func() error {
+		_, err := os.Stat(filepath.Join(first[0].DataDir, "member", "replaced"))
+		return err
+	})
+	first[0].Kill()
+	Must(t, os.RemoveAll(filepath.Join(place, "replaced")))
+	a.start(first...)
+	for _, s := range first[1:] {
+		s.AwaitLog(fenced)
+	}
+	if said, code := control(t, first[0], "--command-timeout=1s", "get", "--consistency=s", "key/1"); code == 0 {
+		t.Errorf("it still answers: %s", said)
+	}
+	live, _ := Page(t, probes+"/livez")
+	ready, _ := Page(t, probes+"/readyz")
+	if live != http.StatusOK || ready == http.StatusOK || gauge(t, probes, "quorate_history_replaced") != 1 {
+		t.Errorf("/livez gives %d and /readyz %d, or the metric is missing", live, ready)
+	}
+
+	// The old members' settings name no machine of the second site, and yet they find it, with or without their data.
+	a.wipe(first[2])
+	a.start(append(second, first[2])...)
+	second[0].AwaitReady()
+	recovers("The cluster serves again", "--yes")
+	awaitKinds(t, second[0], 1, "m0", "m1", "m2", "r0", "r1", "r2")
+	a.put(first[0], "key/3")
+	if found := a.count(first[0], "key/"); found != 3 {
+		t.Errorf("%d keys", found)
+	}
+}
+
+// The only voter needs nobody to stay in the lead, and a leader takes no step of a recovery.
+func TestASoleVoterThatWasReplacedGivesWay(t *testing.T) {
+	a := newAutomatic(t, 1, "--initial-cluster-token=recovery")
+	a.found()
+	old, replica := a.Members[0], a.addReplicas([]string{"r0"}, "--initial-cluster-token=recovery")[0]
+	own := []string{"--yes", "--name=r0", "--initial-advertise-peer-urls=" + replica.PeerURL}
+
+	old.Pause()
+	a.recovers("The cluster serves again", append(own, "--lost=m0")...)
+	old.Signal(syscall.SIGCONT)
+	old.AwaitLog(fenced)
+	a.recovers("m0 keeps its old data", own...)
+	awaitKinds(t, replica, 0, "m0", "r0")
+}
+
+func TestADrillInThePlaceOfTheBackupDoesNotStopTheCluster(t *testing.T) {
+	flags := []string{"--initial-cluster-token=recovery", "--quorate-backup-to=" + t.TempDir()}
+	a := newAutomatic(t, 1, flags...)
+	a.found()
+	serving := a.Members[0]
+	a.put(serving, "key/1")
+	awaitBackup(t, serving)
+
+	copied := NewServer(t, Programs(t).Server, "drill", flags...)
+	drill := &automatic{ClusterOf(t, copied), t, initial(copied)}
+	drill.start(copied)
+	drill.recovers("The cluster serves again", "--yes")
+	serving.AwaitLog("another cluster was recovered from this one's backup, and uses the same place. " +
+		"This one goes on: if that was no drill, stop it now")
+
+	serving.Kill()
+	a.start(serving)
+	serving.AwaitReady()
+	a.put(serving, "key/2")
+	awaitBackup(t, serving)
+}
