@@ -88,28 +88,21 @@ func (k *kubernetes) lists(t *testing.T, kind string) (count string) {
 	return count
 }
 
-// An API server moves from etcd to Quorate while it runs: its own clients' watches go on, and nobody has to list anything again.
-func TestTheClusterBehindAnAPIServerMoves(t *testing.T) {
-	programs := Programs(t)
-	old := Single(t, programs.Peer)
-	g, url := startGate(t, old.Endpoint())
-	k := start(t, []*Server{{ClientURL: url}})
-	Eventually(t, startLimit, "the default namespace", func() error { return k.ask("GET", "/api/v1/namespaces/default", nil, nil) })
-	for number := range 50 {
-		Must(t, k.ask("POST", maps, configMap(fmt.Sprint("before-", number), 1000), nil))
-	}
+// watchAdditions watches a collection from its current version. The returned function expects the next event.
+func (k *kubernetes) watchAdditions(t *testing.T, path string) (expect func(name string)) {
+	t.Helper()
 	var list struct {
 		Metadata struct{ ResourceVersion string }
 	}
-	Must(t, k.ask("GET", maps, nil, &list))
-	request, err := http.NewRequest("GET", k.url+maps+"?watch=1&resourceVersion="+list.Metadata.ResourceVersion, nil)
+	Must(t, k.ask("GET", path, nil, &list))
+	request, err := http.NewRequest("GET", k.url+path+"?watch=1&timeoutSeconds=300&resourceVersion="+list.Metadata.ResourceVersion, nil)
 	Must(t, err)
 	request.Header.Set("Authorization", "Bearer "+token)
 	watch, err := (&http.Client{Transport: k.client.Transport}).Do(request)
 	Must(t, err)
-	defer watch.Body.Close()
+	t.Cleanup(func() { watch.Body.Close() })
 	events := json.NewDecoder(watch.Body)
-	expect := func(name string) {
+	return func(name string) {
 		t.Helper()
 		var event struct {
 			Type   string
@@ -123,6 +116,19 @@ func TestTheClusterBehindAnAPIServerMoves(t *testing.T) {
 			t.Fatalf("%+v, not %s", event, name)
 		}
 	}
+}
+
+// An API server moves from etcd to Quorate while it runs: its own clients' watches go on, and nobody has to list anything again.
+func TestTheClusterBehindAnAPIServerMoves(t *testing.T) {
+	programs := Programs(t)
+	old := Single(t, programs.Peer)
+	g, url := startGate(t, old.Endpoint())
+	k := start(t, []*Server{{ClientURL: url}})
+	Eventually(t, startLimit, "the default namespace", func() error { return k.ask("GET", "/api/v1/namespaces/default", nil, nil) })
+	for number := range 50 {
+		Must(t, k.ask("POST", maps, configMap(fmt.Sprint("before-", number), 1000), nil))
+	}
+	expect := k.watchAdditions(t, maps)
 	listed := k.lists(t, "configmaps")
 	Must(t, k.ask("POST", maps, configMap("still-in-etcd", 10), nil))
 	expect("still-in-etcd")

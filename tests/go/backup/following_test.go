@@ -22,10 +22,9 @@ func oldEtcd(t *testing.T) string {
 	return path
 }
 
-// onEachRelease runs a test with etcd 3.4, 3.7 and 3.8, and with the programs that MORE_ETCDS lists like a PATH.
+// onEachRelease runs a test with each release of etcd, side by side.
 func onEachRelease(t *testing.T, test func(t *testing.T, binary string)) {
-	releases := []string{oldEtcd(t), Programs(t).Peer, Programs(t).Next}
-	for _, binary := range append(releases, filepath.SplitList(os.Getenv("MORE_ETCDS"))...) {
+	for _, binary := range Releases(t) {
 		t.Run(filepath.Base(binary), func(t *testing.T) {
 			t.Parallel()
 			test(t, binary)

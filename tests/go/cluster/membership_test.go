@@ -361,33 +361,6 @@ func TestAnOlderFolderIsRefused(t *testing.T) {
 	}
 }
 
-// A member that is started on the data folder of a real etcd leaves the folder as it is and says how to import it. It must not
-// start with an empty store beside the old files.
-func TestAFolderOfEtcdIsRefused(t *testing.T) {
-	etcd := NewServer(t, Programs(t).Peer, "m0")
-	etcd.Start("", "new")
-	etcd.AwaitReady()
-	_, err := Client(t, etcd).Put(within(t), "k", "of etcd")
-	Must(t, err)
-	etcd.CloseConn()
-	etcd.Signal(syscall.SIGTERM)
-	etcd.AwaitExit(ReadyLimit)
-	ours := NewServer(t, Programs(t).Server, "m0")
-	ours.DataDir, ours.PeerURL = etcd.DataDir, etcd.PeerURL
-	for _, flags := range [][]string{nil, {"--force-new-cluster"}} {
-		ours.AddFlags(flags...)
-		ours.Start("", "new")
-		if code := ours.AwaitExit(ReadyLimit); code != 1 || !strings.Contains(ours.LogText(), "utl import") {
-			t.Errorf("on a folder of etcd the server ended with %d:\n%s", code, ours.LogText())
-		}
-	}
-	etcd.Start("", "new")
-	etcd.AwaitReady()
-	if got, err := Client(t, etcd).Get(within(t), "k"); err != nil || got.Count != 1 {
-		t.Errorf("etcd finds %v, %v", got, err)
-	}
-}
-
 // A voter that was added, and is started as if it made a new cluster, says what to change and leaves no folder.
 func TestAnAddedMemberStartedAsNew(t *testing.T) {
 	first := Single(t, Programs(t).Server)

@@ -82,7 +82,7 @@ func newCluster(server *harness.Server) []string {
 }
 
 // TestImport takes over what a stopped or killed etcd 3.4 held of the v2 API: of its log alone, and of a snapshot with the
-// log behind it. A backup of ours holds it again, and etcd 3.7 passes it over.
+// log behind it. So does a start on etcd's folder. A backup of ours holds it again, and etcd 3.7 passes it over.
 func TestImport(t *testing.T) {
 	programs := harness.Programs(t)
 	for _, c := range []struct {
@@ -116,6 +116,12 @@ func TestImport(t *testing.T) {
 			ours.AwaitReady()
 			if got := contents(t, ours); got != want {
 				t.Errorf("etcd held\n%s\nhere is\n%s", want, got)
+			}
+			old.Install(programs.Server)
+			old.Start("", "new")
+			old.AwaitReady()
+			if got := contents(t, old); got != want {
+				t.Errorf("etcd held\n%s\nafter a start on its folder there is\n%s", want, got)
 			}
 			if c.signal == syscall.SIGKILL {
 				return

@@ -1,0 +1,437 @@
+package backup
+
+import (
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	. "quorate/tests/harness"
+)
+
+const importedMessage = "imported the data folder of etcd"
+
+var (
+	// quickElection shortens the many starts of etcd in these tests.
+	quickElection = []string{"--heartbeat-interval=10", "--election-timeout=100"}
+	// rareCommits leaves nearly all writes of a killed etcd in its log only.
+	rareCommits = []string{"--backend-batch-interval=1h", "--backend-batch-limit=1000000"}
+)
+
+// etcdAlone starts a cluster of one member of a real etcd.
+func etcdAlone(t *testing.T, binary string, flags ...string) *Server {
+	t.Helper()
+	return Single(t, binary, slices.Concat(quickElection, flags)...)
+}
+
+// become starts another program with the command line of a stopped member.
+func become(s *Server, binary string) *Server {
+	s.CloseConn()
+	s.Install(binary)
+	return begun(s)
+}
+
+// serves starts a program with the command line of a stopped member, and waits until it serves or ends.
+func serves(t *testing.T, s *Server, binary string) bool {
+	t.Helper()
+	s.CloseConn()
+	s.Install(binary)
+	s.Start("", "new")
+	Eventually(t, ReadyLimit, "the start or the end of "+binary, func() error {
+		if s.Ended() {
+			return nil
+		}
+		return s.Healthy()
+	})
+	return !s.Ended()
+}
+
+// ids are the cluster's id, the member's id, and the list of members.
+func ids(t *testing.T, s *Server) string {
+	t.Helper()
+	c, ctx := client(t, s)
+	list, err := c.MemberList(ctx)
+	Must(t, err)
+	text := fmt.Sprintf("cluster %x, member %x of", list.Header.ClusterId, list.Header.MemberId)
+	for _, member := range list.Members {
+		text += fmt.Sprintf(" %x %s %v", member.ID, member.Name, member.PeerURLs)
+	}
+	return text
+}
+
+// state is what every release of etcd tells about its data: the hash of the history, the keys and the leases.
+func state(t *testing.T, s *Server) string {
+	t.Helper()
+	c, ctx := client(t, s)
+	keys, err := c.Get(ctx, "", clientv3.WithPrefix())
+	Must(t, err)
+	leases, err := c.Leases(ctx)
+	Must(t, err)
+	granted := map[clientv3.LeaseID]string{}
+	for _, lease := range leases.Leases {
+		left, err := c.TimeToLive(ctx, lease.ID, clientv3.WithAttachedKeys())
+		Must(t, err)
+		granted[lease.ID] = fmt.Sprintf("%d s for %q", left.GrantedTTL, left.Keys)
+	}
+	return fmt.Sprint(hashOf(t, s), granted, keys.Kvs)
+}
+
+func term(t *testing.T, s *Server) uint64 {
+	t.Helper()
+	c, ctx := client(t, s)
+	reply, err := c.Get(ctx, "key")
+	Must(t, err)
+	return reply.Header.RaftTerm
+}
+
+// files lists everything below a folder, with a hash of each file.
+func files(t *testing.T, root string) string {
+	t.Helper()
+	var list strings.Builder
+	Must(t, fs.WalkDir(os.DirFS(root), ".", func(path string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() {
+			fmt.Fprintln(&list, path)
+			return err
+		}
+		content, err := os.ReadFile(filepath.Join(root, path))
+		fmt.Fprintf(&list, "%s %.6x\n", path, sha256.Sum256(content))
+		return err
+	}))
+	return list.String()
+}
+
+// kept finds the one folder in which an import has kept etcd's files.
+func kept(t *testing.T, root string) string {
+	t.Helper()
+	found, err := filepath.Glob(filepath.Join(root, "etcd-*"))
+	Must(t, err)
+	if len(found) != 1 || filepath.Base(found[0]) == "etcd-import" {
+		t.Fatalf("%s has %v, not one folder with etcd's files", root, found)
+	}
+	return found[0]
+}
+
+func dataFile(s *Server) string { return filepath.Join(s.DataDir, "member", "snap", "db") }
+
+func TestAStartOnEtcdsFolder(t *testing.T) {
+	t.Parallel()
+	onEachRelease(t, func(t *testing.T, binary string) {
+		for ending, flags := range map[syscall.Signal][]string{syscall.SIGTERM: {"--snapshot-count=50"}, syscall.SIGKILL: rareCommits} {
+			t.Run(ending.String(), func(t *testing.T) {
+				t.Parallel()
+				s := etcdAlone(t, binary, append(flags, "--bcrypt-cost=4")...)
+				// Each start raises the term, beyond the one that a new cluster has.
+				for range 2 {
+					stop(s)
+					begun(s)
+				}
+				live(t, s, true)
+				wantIDs, want, lastTerm := ids(t, s), state(t, s), term(t, s)
+				addRoot(t, s)
+				enableAuth(t, s)
+				s.Signal(ending)
+				s.AwaitExit(ReadyLimit)
+
+				become(s, Programs(t).Server).AwaitLog(importedMessage)
+				c, ctx := client(t, s)
+				if _, err := c.Get(ctx, "/last"); !errors.Is(err, rpctypes.ErrUserEmpty) {
+					t.Errorf("a read without a user: %v", err)
+				}
+				root, ctx := asRoot(t, s)
+				_, err := root.AuthDisable(ctx)
+				Must(t, err)
+				same(t, "the ids", ids(t, s), wantIDs)
+				same(t, "the data", state(t, s), want)
+				if got := term(t, s); got < lastTerm {
+					t.Errorf("the term fell from %d to %d", lastTerm, got)
+				}
+
+				put(t, s, "/after", "the move")
+				want = state(t, s)
+				s.Kill()
+				if serves(t, s, binary) {
+					t.Fatal("etcd serves the folder after the move")
+				}
+				same(t, "the data after a restart", state(t, become(s, Programs(t).Server)), want)
+				kept(t, s.DataDir)
+			})
+		}
+	})
+}
+
+// The log line of the import names the flags with which etcd serves its old data again.
+func TestTheWayBackToEtcdsFiles(t *testing.T) {
+	t.Parallel()
+	onEachRelease(t, func(t *testing.T, binary string) {
+		wal := "--wal-dir=" + filepath.Join(folder(t), "log")
+		s := etcdAlone(t, binary, wal, "--snapshot-count=5")
+		for number := range 12 {
+			put(t, s, "key", fmt.Sprint(number))
+		}
+		wantIDs, want := ids(t, s), state(t, s)
+		s.Kill()
+
+		before := files(t, s.DataDir)
+		s.AddFlags("--wal-dir=")
+		if serves(t, s, Programs(t).Server) || !strings.Contains(s.LogText(), "--wal-dir") {
+			t.Fatal("the member does not miss etcd's log")
+		}
+		same(t, "the files", files(t, s.DataDir), before)
+
+		s.AddFlags(wal)
+		same(t, "the data", state(t, become(s, Programs(t).Server)), want)
+		put(t, s, "key", "lost on the way back")
+		stop(s)
+
+		advice := regexp.MustCompile(`start etcd with (--data-dir \S+ --wal-dir \S+)\. `).FindStringSubmatch(s.LogText())
+		if advice == nil {
+			t.Fatal("the log names no way back")
+		}
+		s.AddFlags(strings.Fields(advice[1])...)
+		become(s, binary)
+		same(t, "etcd's ids", ids(t, s), wantIDs)
+		same(t, "etcd's data", state(t, s), want)
+	})
+}
+
+// These folders cover the releases whose programs the tests do not build.
+func TestAStartOnTheFoldersOfOlderEtcds(t *testing.T) {
+	t.Parallel()
+	for _, release := range []string{"etcd-3.5.36", "etcd-3.6.17"} {
+		t.Run(release, func(t *testing.T) {
+			t.Parallel()
+			s := NewServer(t, Programs(t).Server, "default")
+			succeed(t, "", "tar", "-xzf", "testdata/"+release+".tar.gz", "-C", filepath.Dir(s.DataDir))
+			var told []struct{ HashKV clientv3.HashKVResponse }
+			recorded, err := os.ReadFile("testdata/" + release + ".json")
+			Must(t, err)
+			Must(t, json.Unmarshal(recorded, &told))
+
+			c, ctx := client(t, begun(s))
+			got, err := c.HashKV(ctx, s.ClientURL, 0)
+			Must(t, err)
+			summary := func(r *clientv3.HashKVResponse) string {
+				return fmt.Sprint(r.Header.ClusterId, r.Header.MemberId, r.Header.Revision, r.CompactRevision, r.Hash)
+			}
+			same(t, "ids, revisions and hash", summary(got), summary(&told[0].HashKV))
+		})
+	}
+}
+
+// Talos restores with etcd's library, and then starts the server without any of the --initial flags.
+func TestAStartOnWhatEtcdRestored(t *testing.T) {
+	t.Parallel()
+	programs := Programs(t)
+	source := etcdAlone(t, programs.Peer)
+	live(t, source, true)
+	file := save(t, folder(t), "backup.db", source)
+	for name, flags := range map[string][]string{"plain": nil, "raised": {"--bump-revision=1000000", "--mark-compacted"}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := restored(t, programs.PeerUtility, programs.Peer, file, flags...)
+			wantIDs, want := ids(t, s), state(t, s)
+			stop(s)
+			Must(t, os.RemoveAll(s.DataDir))
+
+			succeed(t, "", programs.PeerUtility, slices.Concat([]string{"snapshot", "restore", file}, restoreFlags(s), flags)...)
+			Beside(t, programs.Server, "--name", s.Name, "--data-dir", s.DataDir, "--listen-peer-urls", s.PeerURL,
+				"--listen-client-urls", s.ClientURL, "--advertise-client-urls", s.ClientURL)
+			Eventually(t, ReadyLimit, "the start", s.Healthy)
+			same(t, "the ids", ids(t, s), wantIDs)
+			same(t, "the data", state(t, s), want)
+		})
+	}
+}
+
+func TestAStartWaitsForEtcdsEnd(t *testing.T) {
+	t.Parallel()
+	etcd := etcdAlone(t, Programs(t).Peer)
+	ours := NewServer(t, Programs(t).Server, etcd.Name)
+	ours.DataDir = etcd.DataDir
+	ours.Start("", "new")
+	if !ours.Logs("waiting for its end") {
+		t.Fatal("the member does not say that it waits")
+	}
+	put(t, etcd, "key", "written while the new member waits")
+	want := state(t, etcd)
+	stop(etcd)
+	ours.AwaitReady()
+	same(t, "the data", state(t, ours), want)
+}
+
+// withOlderDataFile runs a change, kills etcd, and puts back the data file from before. The change is then only in the log.
+func withOlderDataFile(t *testing.T, s *Server, change func()) {
+	t.Helper()
+	older := filepath.Join(folder(t), "db")
+	stop(s)
+	copyFile(t, dataFile(s), older)
+	begun(s)
+	change()
+	s.Kill()
+	copyFile(t, older, dataFile(s))
+}
+
+// addLearner adds a member that never starts.
+func addLearner(t *testing.T, s *Server) uint64 {
+	t.Helper()
+	c, ctx := client(t, s)
+	added, err := c.MemberAddAsLearner(ctx, []string{"http://" + Address(t)})
+	Must(t, err)
+	return added.Member.ID
+}
+
+func TestTheFolderOfALargerClusterIsRefused(t *testing.T) {
+	t.Parallel()
+	etcd := Programs(t).Peer
+	for name, prepare := range map[string]func(t *testing.T) *Server{
+		"three voters": func(t *testing.T) *Server {
+			cluster := StartCluster(t, etcd, 3)
+			s := cluster.Members[1]
+			put(t, s, "key", "value")
+			for _, member := range cluster.Members {
+				member.Kill()
+			}
+			return s
+		},
+		"a learner": func(t *testing.T) *Server {
+			s := etcdAlone(t, etcd)
+			put(t, s, "key", "value")
+			addLearner(t, s)
+			stop(s)
+			return s
+		},
+		"a voter in the log only": func(t *testing.T) *Server {
+			s := etcdAlone(t, etcd, "--strict-reconfig-check=false")
+			put(t, s, "key", "value")
+			withOlderDataFile(t, s, func() {
+				c, ctx := client(t, s)
+				_, err := c.MemberAdd(ctx, []string{"http://" + Address(t)})
+				Must(t, err)
+			})
+			return s
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := prepare(t)
+			before := files(t, s.DataDir)
+			if serves(t, s, Programs(t).Server) || s.AwaitExit(ReadyLimit) != 1 || !strings.Contains(s.LogText(), "quorate utl import") {
+				t.Fatal("the member does not end with the steps that move the cluster")
+			}
+			same(t, "the files", files(t, s.DataDir), before)
+
+			s.AddFlags("--force-new-cluster")
+			c, ctx := client(t, become(s, Programs(t).Server))
+			list, err := c.MemberList(ctx)
+			Must(t, err)
+			if len(list.Members) != 1 || list.Members[0].Name != s.Name {
+				t.Errorf("the forced cluster has the members %v", list.Members)
+			}
+			if revision := put(t, s, "key", "again"); revision != 3 {
+				t.Errorf("the second write has the revision %d", revision)
+			}
+		})
+	}
+}
+
+func TestAStartOnAClusterThatHasShrunkToOne(t *testing.T) {
+	t.Parallel()
+	onEachRelease(t, func(t *testing.T, binary string) {
+		cluster := StartCluster(t, binary, 2, "--strict-reconfig-check=false", "--heartbeat-interval=50", "--election-timeout=500")
+		s := cluster.Leader()
+		other, err := cluster.Followers()[0].Status()
+		Must(t, err)
+		remove := func(id uint64) {
+			c, ctx := client(t, s)
+			_, err := c.MemberRemove(ctx, id)
+			Must(t, err)
+		}
+		remove(other.Header.MemberId)
+		put(t, s, "key", "value")
+		wantIDs, want := ids(t, s), state(t, s)
+		learner := addLearner(t, s)
+		withOlderDataFile(t, s, func() { remove(learner) })
+
+		become(s, Programs(t).Server)
+		same(t, "the ids", ids(t, s), wantIDs)
+		same(t, "the data", state(t, s), want)
+	})
+}
+
+// This is what `kubeadm join` does for a further control plane node.
+func TestAClusterGrowsAfterAStartOnEtcdsFolder(t *testing.T) {
+	t.Parallel()
+	first := Single(t, Programs(t).Peer)
+	put(t, first, "key", "value")
+	stop(first)
+	c, ctx := client(t, become(first, Programs(t).Server))
+
+	second := NewServer(t, Programs(t).Server, "m1")
+	added, err := c.MemberAddAsLearner(ctx, []string{second.PeerURL})
+	Must(t, err)
+	second.Start(first.Name+"="+first.PeerURL+","+second.Name+"="+second.PeerURL, "existing")
+	Eventually(t, ReadyLimit, "the promotion", func() error {
+		_, err := c.MemberPromote(ctx, added.Member.ID)
+		return err
+	})
+	second.AwaitReady()
+	put(t, second, "key", "again")
+	ClusterOf(t, first, second).Equal()
+}
+
+// The disk grows until the member starts. Each refusal must come before any change, so a check that asks for too little fails here.
+func TestAStartOnEtcdsFolderNeedsFreeSpace(t *testing.T) {
+	t.Parallel()
+	s := etcdAlone(t, Programs(t).Peer)
+	for number := range 4 {
+		noise := make([]byte, 1<<20)
+		rand.Read(noise)
+		put(t, s, fmt.Sprint("key/", number), string(noise))
+	}
+	want := hashOf(t, s)
+	stop(s)
+
+	// A process holds the small disk in a mount namespace of its own.
+	disk := folder(t)
+	said := Beside(t, "unshare", "--map-root-user", "--mount", "sh", "-ec",
+		`mount -t tmpfs none "$1"; cp -a --sparse=always "$0" "$1/data"; echo $$ $(du -sm "$1"); exec sleep infinity`, s.DataDir, disk)
+	var holder, used int
+	Eventually(t, ReadyLimit, "the small disk", func() error {
+		_, err := fmt.Sscan(said.Text(), &holder, &used)
+		return err
+	})
+	s.Wrapper = []string{"nsenter", "--user", "--preserve-credentials", "--mount", "--target", fmt.Sprint(holder)}
+	s.DataDir = filepath.Join(disk, "data")
+	fromOutside := fmt.Sprintf("/proc/%d/root%s", holder, s.DataDir)
+	before := files(t, fromOutside)
+
+	free := 1
+	for ; ; free += 2 + free/2 {
+		succeed(t, "", "nsenter", slices.Concat(s.Wrapper[1:], []string{"mount", "-o", fmt.Sprintf("remount,size=%dm", used+free), disk})...)
+		logged := len(s.LogText())
+		if serves(t, s, Programs(t).Server) {
+			break
+		}
+		if said := s.LogText()[logged:]; !strings.Contains(said, " free") || free > 500 {
+			t.Fatalf("with %d MiB free: %s", free, said)
+		}
+		same(t, "the files", files(t, fromOutside), before)
+	}
+	if free == 1 {
+		t.Error("the disk was never too small")
+	}
+	same(t, "the hashes", hashOf(t, s), want)
+	put(t, s, "/after", "the move")
+}

@@ -1,0 +1,199 @@
+package backup
+
+import (
+	"bytes"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	. "quorate/tests/harness"
+)
+
+// outline lists the names below a folder with their inodes, so it changes with each step of a move. It leaves out the files of
+// Quorate's store, which move as one folder. Unless `isFine`, it also leaves out most of the import's work folder.
+func outline(root string, isFine bool) string {
+	var list strings.Builder
+	filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
+		var status unix.Stat_t
+		if err != nil || unix.Lstat(path, &status) != nil {
+			return nil
+		}
+		if isFine || !strings.Contains(path, "/etcd-import") || entry.Name() == "db" {
+			fmt.Fprintln(&list, path, status.Ino)
+		}
+		if entry.IsDir() && entry.Name() == "store" {
+			return fs.SkipDir
+		}
+		return nil
+	})
+	return list.String()
+}
+
+// isThorough tells whether ALL_KILLS=1 asks for every step in every case, which takes minutes.
+func isThorough(t *testing.T) bool { return Setting(t, "ALL_KILLS", 0) == 1 }
+
+// mayChangeNames tells whether a stopped thread is about to make a system call other than the frequent ones that change no name.
+// An outline at each call would take most of the test's time.
+func mayChangeNames(thread int) bool {
+	var call struct {
+		operation uint8
+		_         [23]byte
+		number    uint64
+	}
+	unix.Syscall6(unix.SYS_PTRACE, unix.PTRACE_GET_SYSCALL_INFO, uintptr(thread), unsafe.Sizeof(call), uintptr(unsafe.Pointer(&call)), 0, 0)
+	return call.operation == unix.PTRACE_SYSCALL_INFO_ENTRY && !slices.Contains([]uint64{
+		unix.SYS_FUTEX, unix.SYS_READ, unix.SYS_PREAD64, unix.SYS_WRITE, unix.SYS_PWRITE64, unix.SYS_LSEEK, unix.SYS_CLOSE,
+		unix.SYS_STATX, unix.SYS_MMAP, unix.SYS_MUNMAP, unix.SYS_MPROTECT, unix.SYS_MADVISE, unix.SYS_SCHED_YIELD,
+	}, call.number)
+}
+
+// killAtStep starts Quorate on a member's folder, and stops it at each system call. It kills the process when the outline has changed
+// `step` times, or when the import is logged. It returns the number of changes.
+func killAtStep(t *testing.T, s *Server, step int, flags []string) (steps int) {
+	t.Helper()
+	log, err := os.Create(filepath.Join(folder(t), "log"))
+	Must(t, err)
+	defer log.Close()
+	command := exec.Command(Programs(t).Server, slices.Concat(restoreFlags(s), flags, []string{
+		"--listen-peer-urls", s.PeerURL, "--listen-client-urls", s.ClientURL, "--advertise-client-urls", s.ClientURL,
+	})...)
+	command.Stderr = log
+	command.SysProcAttr = &syscall.SysProcAttr{Ptrace: true, Setpgid: true, Pdeathsig: syscall.SIGKILL}
+	root, isFine := filepath.Dir(s.DataDir), isThorough(t)
+	last := outline(root, isFine)
+
+	// Only the thread that starts a traced process may resume it.
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	Must(t, command.Start())
+	defer command.Process.Release()
+	defer time.AfterFunc(toolLimit, func() { command.Process.Kill() }).Stop()
+	pid := command.Process.Pid
+	_, err = unix.Wait4(pid, nil, unix.WALL, nil)
+	Must(t, err)
+	Must(t, unix.PtraceSetOptions(pid, unix.PTRACE_O_TRACECLONE|unix.PTRACE_O_TRACESYSGOOD))
+	Must(t, unix.PtraceSyscall(pid, 0))
+
+	for killed := false; ; {
+		var status unix.WaitStatus
+		thread, err := unix.Wait4(-pid, &status, unix.WALL, nil)
+		if err == unix.EINTR {
+			continue
+		}
+		Must(t, err)
+		said, err := os.ReadFile(log.Name())
+		Must(t, err)
+		if thread == pid && !status.Stopped() {
+			if !killed {
+				t.Fatalf("the member ended after %d steps:\n%s", steps, said)
+			}
+			return steps
+		}
+		if killed || !status.Stopped() {
+			continue
+		}
+
+		if mayChangeNames(thread) {
+			if now := outline(root, isFine); now != last {
+				last = now
+				steps++
+			}
+		}
+		if killed = steps == step || bytes.Contains(said, []byte(importedMessage)); killed {
+			Must(t, command.Process.Kill())
+		} else {
+			// This fails only for a thread that has just ended.
+			unix.PtraceSyscall(thread, 0)
+		}
+	}
+}
+
+// After a kill at any step, the next start of Quorate has all data. If etcd is started in between, it either refuses the folder,
+// or it has all data and its writes move, too.
+func TestAStartOnEtcdsFolderSurvivesAKillAtEachStep(t *testing.T) {
+	t.Parallel()
+	cases := []interruption{{hasWalDir: true, etcdReturns: true}, {}}
+	if isThorough(t) {
+		cases = append(cases, interruption{hasWalDir: true}, interruption{etcdReturns: true})
+	}
+	for _, c := range cases {
+		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {
+			t.Parallel()
+			c.killAtEachStep(t)
+		})
+	}
+}
+
+type interruption struct{ hasWalDir, etcdReturns bool }
+
+// member prepares an etcd whose folders are all in the parent of its data folder, and returns its further flags.
+func (c interruption) member(t *testing.T) (*Server, []string) {
+	s, flags := NewServer(t, Programs(t).Peer, "m0"), slices.Concat(quickElection, rareCommits)
+	if c.hasWalDir {
+		flags = append(flags, "--wal-dir", filepath.Join(filepath.Dir(s.DataDir), "log"))
+	}
+	s.AddFlags(flags...)
+	return s, flags
+}
+
+func (c interruption) killAtEachStep(t *testing.T) {
+	source, _ := c.member(t)
+	begun(source)
+	for number := range 5 {
+		put(t, source, "key", fmt.Sprint(number))
+	}
+	wantIDs, wantHash := ids(t, source), hashOf(t, source)
+	source.Kill()
+
+	etcdServed := map[bool]int{}
+	for step, more := 1, true; more && !t.Failed(); step++ {
+		more = false
+		t.Run(fmt.Sprint("step ", step), func(t *testing.T) {
+			s, flags := c.member(t)
+			s.PeerURL = source.PeerURL
+			succeed(t, "", "cp", "-a", "--sparse=always", filepath.Dir(source.DataDir)+"/.", filepath.Dir(s.DataDir))
+			more = killAtStep(t, s, step, flags) == step
+
+			want := wantHash
+			if c.etcdReturns {
+				served := serves(t, s, Programs(t).Peer)
+				etcdServed[served]++
+				if served {
+					same(t, "etcd's hashes", hashOf(t, s), want)
+					put(t, s, "/between", "two imports")
+					want = hashOf(t, s)
+					s.Kill()
+				}
+			}
+
+			become(s, Programs(t).Server)
+			same(t, "the ids", ids(t, s), wantIDs)
+			same(t, "the hashes", hashOf(t, s), want)
+			if !s.Logs("start etcd with --data-dir " + kept(t, s.DataDir)) {
+				t.Error("the log names no way back")
+			}
+			s.Kill()
+
+			// The kept files are whole.
+			s.AddFlags("--data-dir", kept(t, s.DataDir))
+			if c.hasWalDir {
+				s.AddFlags("--wal-dir", kept(t, flags[len(flags)-1]))
+			}
+			same(t, "the hashes of the kept files", hashOf(t, become(s, Programs(t).Peer)), want)
+		})
+	}
+	if c.etcdReturns && (etcdServed[true] == 0 || etcdServed[false] == 0) {
+		t.Errorf("the kills did not fall on both sides of the switch: etcd served %v", etcdServed)
+	}
+}
