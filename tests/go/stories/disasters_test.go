@@ -13,6 +13,21 @@ import (
 // site is the cluster of install.md with a backup, and the ways in which it can be lost.
 type site struct{ *shell }
 
+// newSite follows install.md, and starts the backup.
+func newSite(t *testing.T) site {
+	machines, err := filepath.Abs("machines.sh")
+	Must(t, err)
+	s := site{withPrograms(t, Programs(t).Control)}
+	s.succeeds(". " + machines + " && make_machines && mount -t tmpfs none /mnt && install -d -o 9999 /mnt/backup")
+	s.follow("install.md")
+	s.succeeds(". prod/env; openssl rand -hex 32 > backup.key")
+	s.install("prod")
+	s.succeeds(`for n in 1 2 3; do ssh 10.0.0.$n "systemctl stop quorate && systemctl start quorate"; done`)
+	s.await("quorate ctl backup status", "Everything is uploaded")
+	s.succeeds("quorate ctl backup start --keep=99h")
+	return s
+}
+
 // stop kills the members on some machines.
 func (s site) stop(numbers string) {
 	s.succeeds(`for n in ` + numbers + `; do for id in $(ip netns pids 10.0.0.$n); do
@@ -53,18 +68,9 @@ func (s site) has(value string) {
 // Each section of disasters.md runs as typed, after its disaster.
 func TestDisasters(t *testing.T) {
 	t.Parallel()
-	machines, err := filepath.Abs("machines.sh")
-	Must(t, err)
-	s := site{withPrograms(t, Programs(t).Control)}
+	s := newSite(t)
 	section := func(heading string) { s.followSection("disasters.md", heading) }
 
-	s.succeeds(". " + machines + " && make_machines && mount -t tmpfs none /mnt && install -d -o 9999 /mnt/backup")
-	s.follow("install.md")
-	s.succeeds(". prod/env; openssl rand -hex 32 > backup.key")
-	s.install("prod")
-	s.succeeds(`for n in 1 2 3; do ssh 10.0.0.$n "systemctl stop quorate && systemctl start quorate"; done`)
-	s.await("quorate ctl backup status", "Everything is uploaded")
-	s.succeeds("quorate ctl backup start --keep=99h")
 	s.write("first")
 	if said := s.run("ssh 10.0.0.1 quorate recover --yes; echo $?"); !strings.HasSuffix(said, "needs no recovery. Nothing was changed\n1\n\n") {
 		t.Errorf("while a quorum serves: %q", said)

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# Three machines, 10.0.0.1 to 10.0.0.3, as the Debian package leaves them. Source it in a shell with networks and mounts of its own.
+# Machines from 10.0.0.1 on, as the Debian package leaves them. Source it in a shell with networks and mounts of its own.
 #
 # Each machine has its own network, /etc, /var/lib and home folder. The functions stand in for ssh, scp, sudo and systemctl. The member
 # runs as the package's user, with the command and the first settings of the package; packaging/check runs it under systemd itself.
@@ -37,20 +37,25 @@ systemctl() {
 }
 export -f sudo systemctl
 
+# Makes the machines 10.0.0.1 to 10.0.0.3.
 make_machines() {
-  local number host
   # The package's user may not enter the folder in which the program was built.
   touch /run/netns/quorate
   mount --bind "$(command -v quorate)" /run/netns/quorate
   ip link add machines type bridge
   ip address add 10.0.0.100/24 dev machines
   ip link set machines up
+  add_machines machines 1 2 3
+}
 
-  for number in 1 2 3; do
+# add_machines BRIDGE NUMBER...
+add_machines() {
+  local number host
+  for number in "${@:2}"; do
     host=10.0.0.$number
     ip netns add "$host"
     ip link add "port$number" type veth peer name eth0 netns "$host"
-    ip link set "port$number" master machines up
+    ip link set "port$number" master "$1" up
     ip -n "$host" address add "$host/24" dev eth0
     ip -n "$host" link set eth0 up
     ip -n "$host" link set lo up

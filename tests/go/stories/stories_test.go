@@ -169,6 +169,8 @@ type shell struct {
 	input  io.WriteCloser
 	output *bufio.Reader
 	marks  int
+	// pid is a process in the shell's network.
+	pid int
 }
 
 func start(t *testing.T, programs string) *shell {
@@ -209,7 +211,7 @@ func start(t *testing.T, programs string) *shell {
 		syscall.Kill(-command.Process.Pid, syscall.SIGKILL)
 		command.Wait()
 	})
-	return &shell{t: t, input: input, output: bufio.NewReader(output)}
+	return &shell{t: t, input: input, output: bufio.NewReader(output), pid: command.Process.Pid}
 }
 
 // run runs a command in the shell and answers what it prints.
@@ -301,8 +303,9 @@ func TestManual(t *testing.T) {
 	for _, page := range pages {
 		text, err := os.ReadFile(page)
 		Must(t, err)
-		// TestInstalledCluster and TestDisasters have the machines that their pages need.
-		if !strings.Contains(string(text), "\n```console\n") || slices.Contains([]string{"install.md", "disasters.md"}, filepath.Base(page)) {
+		// TestInstalledCluster, TestDisasters and TestSites have the machines that their pages need.
+		hasOwnTest := slices.Contains([]string{"install.md", "disasters.md", "sites.md"}, filepath.Base(page))
+		if !strings.Contains(string(text), "\n```console\n") || hasOwnTest {
 			continue
 		}
 		told++
