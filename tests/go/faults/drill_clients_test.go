@@ -36,21 +36,24 @@ type applications struct {
 	lasting []*program
 	// isRecovering is set while sessions may end.
 	isRecovering atomic.Bool
+	recoveries   int
 	// writing is locked while the writer is to rest.
 	writing sync.Mutex
 
 	lock sync.Mutex
 	// acknowledged has the revision of each key of the ledger that was written since the last judgement.
 	acknowledged map[string]int64
-	cached       map[string]int64
-	holders      int
-	token        int64
-	counts       struct{ writes, locks, terms int }
+	// cached has the ledger as each cache knows it, by the cache's endpoints.
+	cached  map[string]map[string]int64
+	holders int
+	token   int64
+	counts  struct{ writes, locks, terms int }
 }
 
 func startApplications(s *site) *applications {
 	ctx, stop := context.WithCancel(context.Background())
-	a := &applications{site: s, ctx: ctx, client: s.connect(), acknowledged: map[string]int64{}}
+	a := &applications{site: s, ctx: ctx, client: s.connect(s.endpoints), acknowledged: map[string]int64{}}
+	a.cached = map[string]map[string]int64{}
 	s.t.Cleanup(func() {
 		stop()
 		a.done.Wait()
@@ -73,9 +76,9 @@ func startApplications(s *site) *applications {
 
 	a.repeat(20*time.Millisecond, a.writer())
 	a.repeat(50*time.Millisecond, func() { a.put("app/bulk/key", strings.Repeat("load ", 4_000)) })
-	a.repeat(200*time.Millisecond, a.cache(s.connect()))
+	a.repeat(200*time.Millisecond, a.cache(s.endpoints))
 	for _, name := range []string{"a", "b"} {
-		a.repeat(200*time.Millisecond, a.locker(s.connect()))
+		a.repeat(200*time.Millisecond, a.locker(s.connect(s.endpoints)))
 		a.repeat(time.Second, func() { a.stand(name, ttl) })
 	}
 	return a
@@ -138,21 +141,23 @@ func (a *applications) writer() func() {
 }
 
 // cache lists the ledger and then watches it, as Kubernetes does. It lists again only when its watch has ended.
-func (a *applications) cache(client *clientv3.Client) func() {
+func (a *applications) cache(endpoints string) func() {
+	client := a.connect(endpoints)
+	a.locked(func() { a.cached[endpoints] = nil })
 	return func() {
 		listed, revision, err := a.ledger(client)
 		if err != nil {
 			return
 		}
-		a.locked(func() { a.cached = listed })
+		a.locked(func() { a.cached[endpoints] = listed })
 
 		ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(a.ctx))
 		defer cancel()
 		for reply := range client.Watch(ctx, "app/ledger/", clientv3.WithPrefix(), clientv3.WithRev(revision+1)) {
 			a.locked(func() {
 				for _, event := range reply.Events {
-					if a.cached[string(event.Kv.Key)] = event.Kv.ModRevision; event.Type == clientv3.EventTypeDelete {
-						delete(a.cached, string(event.Kv.Key))
+					if listed[string(event.Kv.Key)] = event.Kv.ModRevision; event.Type == clientv3.EventTypeDelete {
+						delete(listed, string(event.Kv.Key))
 					}
 				}
 			})
@@ -237,7 +242,7 @@ func (a *applications) stand(name, ttl string) {
 // goOn waits for more writes.
 func (a *applications) goOn(what string) {
 	a.t.Helper()
-	a.awaitMore("writes "+what, &a.counts.writes, 100)
+	a.awaitMore("writes "+what, &a.counts.writes, 60)
 }
 
 func (a *applications) awaitMore(what string, count *int, more int) {
@@ -268,11 +273,13 @@ func (a *applications) judge() {
 	defer a.writing.Unlock()
 
 	var stored map[string]int64
-	a.await("the cache", func() (err error) {
+	a.await("the caches", func() (err error) {
 		if stored, _, err = a.ledger(a.client); err == nil {
 			a.locked(func() {
-				if !maps.Equal(a.cached, stored) {
-					err = Wanted("it has %d keys, and the store %d", len(a.cached), len(stored))
+				for endpoints, cached := range a.cached {
+					if !maps.Equal(cached, stored) {
+						err = Wanted("the cache of %s has %d keys, and the store %d", endpoints, len(cached), len(stored))
+					}
 				}
 			})
 		}

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -23,11 +24,14 @@ import (
 // patience bounds every wait of the drill. A recovery alone may take half of it on a busy machine.
 const patience = 2 * time.Minute
 
-// site is a cluster of three as docs/production.md asks for it, and the folder in which its operator works.
+// site is a cluster of three voters as docs/production.md asks for it, its replicas, and the folder in which its operator works.
 type site struct {
 	*field
 	folder    string
 	endpoints string
+	// The replicas are among the members from the upgrade on.
+	voters, replicas []*Server
+	priorities       map[*Server]int
 	// apps is the host of all applications.
 	apps *host
 }
@@ -35,7 +39,7 @@ type site struct {
 func newSite(t *testing.T, binary string, seed uint64) *site {
 	s := &site{field: emptyField(t, seed, nemesis{disks: true}), folder: t.TempDir()}
 	s.apps = s.net.host(firstClient)
-	s.must("init", "prod", "m0=10.0.0.1", "m1=10.0.0.2", "m2=10.0.0.3")
+	s.must("init", "prod", "m0=10.0.0.1", "m1=10.0.0.2", "m2=10.0.0.3", "m3=10.0.0.4", "m4=10.0.0.5")
 	s.must("cert", "user", "prod", "app", "--password-login")
 	s.write("backup.key", strings.Repeat("5e", 32))
 	s.write("app.txt", "secret")
@@ -44,10 +48,19 @@ func newSite(t *testing.T, binary string, seed uint64) *site {
 	Must(t, os.Mkdir(s.path("backup"), 0o700))
 
 	s.Cluster = StartClusterOf(t, binary, 3, s.equip)
-	s.endpoints = s.Members[0].ClientURL + "," + s.Members[1].ClientURL + "," + s.Members[2].ClientURL
+	s.voters, s.endpoints = slices.Clone(s.Members), endpointsOf(s.Members)
 	s.must(s.asRoot("auth", "apply", "users.json")...)
 	s.must(s.asRoot("limit", "set", "prefix:app/bulk/", "--requests=10")...)
+	s.drawReplicas()
 	return s
+}
+
+func endpointsOf(members []*Server) string {
+	var urls []string
+	for _, member := range members {
+		urls = append(urls, member.ClientURL)
+	}
+	return strings.Join(urls, ",")
 }
 
 func (s *site) equip(member *Server) {
@@ -99,10 +112,10 @@ func (s *site) trusting(user string) *tls.Config {
 }
 
 // connect opens etcd's own client as the application, which logs in with a password.
-func (s *site) connect() *clientv3.Client {
+func (s *site) connect(endpoints string) *clientv3.Client {
 	retries := backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.5, MaxDelay: 500 * time.Millisecond}
 	client, err := clientv3.New(clientv3.Config{
-		Endpoints: strings.Split(s.endpoints, ","), TLS: s.trusting("app"), Username: "app", Password: "secret", Logger: zap.NewNop(),
+		Endpoints: strings.Split(endpoints, ","), TLS: s.trusting("app"), Username: "app", Password: "secret", Logger: zap.NewNop(),
 		DialOptions: []grpc.DialOption{
 			grpc.WithContextDialer(s.apps.dial),
 			grpc.WithConnectParams(grpc.ConnectParams{Backoff: retries, MinConnectTimeout: 5 * time.Second}),
@@ -184,21 +197,6 @@ func (s *site) await(what string, condition func() error) {
 		err := condition()
 		if err != nil {
 			<-pace.C
-		}
-		return err
-	})
-}
-
-// awaitVoters waits until all three members serve and vote.
-func (s *site) awaitVoters() {
-	s.t.Helper()
-	for _, member := range s.Members {
-		s.await(member.Name+" healthy", member.Healthy)
-	}
-	s.await("three voters", func() error {
-		said, err := s.operate(s.asRoot("member", "list")...)
-		if err == nil && (strings.Count(said, ", started, ") != 3 || strings.Count(said, ", false\n") != 3 || strings.Contains(said, "true")) {
-			err = Wanted("%s", said)
 		}
 		return err
 	})

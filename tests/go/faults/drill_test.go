@@ -24,16 +24,17 @@ type event struct {
 var events = []event{
 	{"a rolling restart", (*applications).restartAll},
 	{"new certificates", (*applications).replaceAuthority},
-	{"a lost volume", (*applications).loseOneVolume},
-	{"a partition", (*applications).cutOneOff},
+	{"lost volumes", (*applications).loseTwoVolumes},
+	{"a partition", (*applications).cutTwoOff},
 	{"a slow disk", (*applications).slowOneDisk},
 	{"an outage of the backup's storage", (*applications).loseStorage},
 	{"an audit log that fails", (*applications).loseAuditLog},
 	{"a recovery", (*applications).recoverCluster},
 }
 
-// TestDrill takes the cluster of the production checklist through an upgrade from LAST_RELEASE and then through all events, in rounds
-// whose order DRILL_SEED draws. It ends after one round, or after DRILL_SECONDS. Only what clients see is judged.
+// TestDrill takes the cluster of the production checklist through an upgrade from LAST_RELEASE and then through all events, in rounds.
+// DRILL_SEED draws their order, the replicas and the leader priorities. It ends after one round, or after DRILL_SECONDS. Only what
+// clients see is judged.
 func TestDrill(t *testing.T) {
 	old := os.Getenv("LAST_RELEASE")
 	if old == "" || !OursIsQuorate(t) {
@@ -47,7 +48,7 @@ func TestDrill(t *testing.T) {
 	var uses []use
 	pass := func(e event) {
 		e.happen(a)
-		a.awaitVoters()
+		a.awaitRoles()
 		a.judge()
 		a.isRecovering.Store(false)
 		a.judgeHealth()
@@ -80,16 +81,29 @@ func TestDrill(t *testing.T) {
 func (a *applications) upgrade() {
 	for _, member := range a.Members {
 		member.Install(Programs(a.t).Server)
+		member.AddFlags(a.priorityFlag(member))
 	}
-	a.restartAll()
+	a.restartVoters()
 	a.awaitLevel("4", a.Members...)
+	a.addReplicas()
+	a.awaitPreferredLeader()
 }
 
-func (a *applications) restartAll() {
-	for _, number := range a.random.Perm(len(a.Members)) {
-		a.restart(a.Members[number])
+// restartVoters also starts members that are down.
+func (a *applications) restartVoters() {
+	for _, number := range a.random.Perm(len(a.voters)) {
+		a.restart(a.voters[number])
+		a.StartAll()
 		a.goOn("after a restart")
 	}
+}
+
+// restartAll kills a replica, which is down during the first restart and catches up during the others.
+func (a *applications) restartAll() {
+	replica := a.anyOf(a.replicas)
+	replica.Kill()
+	replica.CloseConn()
+	a.restartVoters()
 }
 
 // replaceAuthority makes every certificate of before worthless. Clients then need their new files for the next connection.
@@ -102,24 +116,33 @@ func (a *applications) replaceAuthority() {
 	a.restart(a.Members[0])
 }
 
-func (a *applications) loseOneVolume() {
-	victim := a.any()
-	a.loseVolume(victim)
-	a.goOn("without a member")
-	a.Start(victim)
+// loseTwoVolumes lets a voter and a replica join at the same time. Each must get its own role back.
+func (a *applications) loseTwoVolumes() {
+	a.loseVolume(a.anyOf(a.voters))
+	a.loseVolume(a.anyOf(a.replicas))
+	a.goOn("without a voter and a replica")
+	a.StartAll()
 }
 
-// cutOneOff leaves a member to its clients alone.
-func (a *applications) cutOneOff() {
-	victim := a.any()
-	alone := a.number(victim)
+// cutTwoOff leaves a voter and a replica to each other and their clients. They are no quorum.
+func (a *applications) cutTwoOff() {
+	victim, replica := a.anyOf(a.voters), a.anyOf(a.replicas)
+	apart := map[int]bool{a.number(victim): true, a.number(replica): true}
 	a.net.set(func(from, to int) link {
-		return link{cut: member(from) && member(to) && (from == alone) != (to == alone)}
+		return link{cut: member(from) && member(to) && apart[from] != apart[to]}
 	})
 	defer a.net.calm()
 
 	a.goOn("in a partition")
+
+	// The probes of both members wait for their timeouts side by side.
+	isReady := make(chan bool, 1)
+	go func() { isReady <- a.isReady(replica) }()
 	a.awaitUnhealthy(victim)
+	if <-isReady {
+		a.t.Errorf("%s is ready without a quorum", replica.Name)
+	}
+	a.await("the instances at "+replica.Name, func() error { return a.isPublished(replica) })
 }
 
 func (a *applications) slowOneDisk() {
@@ -153,38 +176,14 @@ func (a *applications) loseAuditLog() {
 
 var announcement = regexp.MustCompile(`the data of revision (\d+) with .*, as revision (\d+)`)
 
-// recoverCluster loses two or three volumes, and follows docs/disasters.md.
+// recoverCluster takes two disasters in turn. The longer one comes second, so a single round leaves it to the story of docs/sites.md.
 func (a *applications) recoverCluster() {
 	a.isRecovering.Store(true)
-	order := a.random.Perm(len(a.Members))
-	for _, number := range order[:2+a.random.IntN(2)] {
-		a.loseVolume(a.Members[number])
+	if a.recoveries++; a.recoveries%2 == 0 {
+		a.loseFirstSite()
+	} else {
+		a.loseMostVolumes()
 	}
-	a.StartAll()
-
-	own, peers := a.Members[0], []string{}
-	for _, member := range a.Members {
-		peers = append(peers, member.Name+"="+member.PeerURL)
-	}
-	line := append([]string{"recover", "--yes", fmt.Sprintf("--lock-pause=%ds", sessionSeconds), "--name", own.Name, "--initial-cluster-token=tests",
-		"--initial-advertise-peer-urls", own.PeerURL, "--initial-cluster", strings.Join(peers, ",")}, a.memberFlags(own)...)
-
-	// It changes nothing while a member is still starting, or has not noticed the loss.
-	var said string
-	a.await("the recovery", func() (err error) {
-		said, err = a.launch(a.hosts[own], line...).outcome()
-		if err != nil && !strings.Contains(said, "Nothing was changed") && !strings.Contains(said, "no answer") {
-			a.t.Fatal(err)
-		}
-		return err
-	})
-	revisions := announcement.FindStringSubmatch(said)
-	if revisions == nil {
-		a.t.Fatalf("the recovery does not say what it has kept: %s", said)
-	}
-	kept, _ := strconv.ParseInt(revisions[1], 10, 64)
-	begun, _ := strconv.ParseInt(revisions[2], 10, 64)
-	a.forgive(kept, begun)
 
 	for _, member := range a.Members {
 		member.CloseConn()
@@ -195,12 +194,65 @@ func (a *applications) recoverCluster() {
 	}
 }
 
+// loseMostVolumes empties two or three voters and perhaps a replica, and follows docs/disasters.md.
+func (a *applications) loseMostVolumes() {
+	for _, number := range a.random.Perm(len(a.voters))[:2+a.random.IntN(2)] {
+		a.loseVolume(a.voters[number])
+	}
+	if a.random.IntN(2) == 0 {
+		a.loseVolume(a.anyOf(a.replicas))
+	}
+	a.StartAll()
+
+	said := a.recoverAt(a.voters[0])
+	a.forgiveAnnounced(said)
+	a.takeVotesBack(said)
+}
+
+// recoverAt runs the command on a member's host, and returns what it prints.
+func (a *applications) recoverAt(own *Server, flags ...string) (said string) {
+	var peers []string
+	for _, member := range a.Members {
+		peers = append(peers, member.Name+"="+member.PeerURL)
+	}
+	line := slices.Concat([]string{"recover", "--yes", fmt.Sprintf("--lock-pause=%ds", sessionSeconds), "--name", own.Name, "--initial-cluster-token=tests",
+		"--initial-advertise-peer-urls", own.PeerURL, "--initial-cluster", strings.Join(peers, ",")}, a.memberFlags(own), flags)
+
+	// It changes nothing while a member is still starting, or has not noticed the loss.
+	a.await("the recovery", func() (err error) {
+		said, err = a.launch(a.hosts[own], line...).outcome()
+		if err != nil && !strings.Contains(said, "Nothing was changed") && !strings.Contains(said, "no answer") {
+			a.t.Fatal(err)
+		}
+		return err
+	})
+	a.t.Log(said)
+	return said
+}
+
+func (a *applications) forgiveAnnounced(said string) {
+	revisions := announcement.FindStringSubmatch(said)
+	if revisions == nil {
+		a.t.Fatalf("the recovery does not say what it has kept: %s", said)
+	}
+	kept, _ := strconv.ParseInt(revisions[1], 10, 64)
+	begun, _ := strconv.ParseInt(revisions[2], 10, 64)
+	a.forgive(kept, begun)
+}
+
+func (a *applications) isReady(member *Server) bool {
+	reply, err := member.HTTP().Get(member.ClientURL + "/readyz")
+	if err != nil {
+		return false
+	}
+	reply.Body.Close()
+	return reply.StatusCode == 200
+}
+
 // verdicts are what the probes and `ctl health` say of a member.
 func (a *applications) verdicts(member *Server) (healthy []string) {
-	if reply, err := member.HTTP().Get(member.ClientURL + "/readyz"); err == nil {
-		if reply.Body.Close(); reply.StatusCode == 200 {
-			healthy = append(healthy, "/readyz")
-		}
+	if a.isReady(member) {
+		healthy = append(healthy, "/readyz")
 	}
 	if member.Healthy() == nil {
 		healthy = append(healthy, "/health")
