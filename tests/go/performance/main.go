@@ -42,8 +42,8 @@ var parts = []part{
 	{"pods", largeStore, 0.33},
 }
 
-// These parts run only if they are named, because they need root and valgrind.
-var askedParts = []part{{"costs", costs, 0}}
+// These parts run only if they are named: costs needs root and valgrind, and the budget has no room for replicas.
+var askedParts = []part{{"costs", costs, 0}, {"replicas", readReplicas, 0}}
 
 // These are the measured programs, and Quorate under the name that offers its tools.
 var (
@@ -62,7 +62,7 @@ func main() {
 		chosen = slices.DeleteFunc(slices.Concat(askedParts, parts), func(p part) bool { return !slices.Contains(flag.Args(), p.name) })
 	}
 	if len(chosen) < flag.NArg() || os.Getenv("QUORATE_BIN") == "" {
-		log.Fatal("usage: QUORATE_BIN=FILE PEER_BIN=FILE performance [FLAG...] [costs] [kubernetes] [calls] [keys] [pods] [others]")
+		log.Fatal("usage: QUORATE_BIN=FILE PEER_BIN=FILE performance [FLAG...] [costs] [replicas] [kubernetes] [calls] [keys] [pods] [others]")
 	}
 
 	// The load shares the processors with the members, so it trades memory for fewer collections.

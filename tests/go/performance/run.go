@@ -92,10 +92,12 @@ func (r *run) await(condition func() bool) {
 	}
 }
 
+const largeQuota = "--quota-backend-bytes=8000000000"
+
 // start returns fresh members. Earlier work is flushed first, so that it does not slow their disk.
 func (r *run) start(size int, flags ...string) *harness.Cluster {
 	syscall.Sync()
-	return harness.StartCluster(r, r.binary, size, append([]string{"--quota-backend-bytes=8000000000"}, flags...)...)
+	return harness.StartCluster(r, r.binary, size, append([]string{largeQuota}, flags...)...)
 }
 
 // clients returns official clients, each with a connection to every given member.
