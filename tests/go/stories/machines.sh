@@ -28,8 +28,9 @@ systemctl() {
         >> "$MACHINES/../$ADDRESS.log" 2>&1 &
       ;;
     stop)
+      # A member that was removed may end by itself meanwhile.
       ip netns pids "$ADDRESS" | while read -r id; do
-        if [ "$(cat "/proc/$id/comm" 2> /dev/null)" = quorate ]; then kill "$id"; fi
+        if [ "$(cat "/proc/$id/comm" 2> /dev/null)" = quorate ]; then kill "$id" 2> /dev/null; fi
       done
       flock /var/lib/running true
       ;;
