@@ -52,8 +52,8 @@ const ALL: [Tool; 1] = [GO];
 
 /// What single parts need beyond that.
 const PARTS: [(&str, &[Tool]); 20] = [
-    ("apiserver", &[ROOT, CURL, command!("kube-apiserver", ""), command!("helm", "")]),
-    ("backup", &[OLD_SERVER]),
+    ("apiserver", &[ROOT, CURL, OLD_SERVER, command!("kube-apiserver", ""), command!("helm", "")]),
+    ("backup", &[OLD_SERVER, command!("unshare", "util-linux"), command!("nsenter", "util-linux")]),
     ("cluster", &[ROOT, IP]),
     ("dashboard", &[command!("chromium", "chromium"), command!("certutil", "libnss3-tools"), OPENSSL]),
     ("etcdctl", &[OLD_CLIENT, command!("zsh", "zsh"), command!("fish", "fish")]),

@@ -11,13 +11,15 @@ use crate::disk::{Durability, create_folder_durably, free_bytes};
 use crate::import::{Imported, Source};
 use crate::initial_cluster::NewCluster;
 use crate::layout::{Folders, STORE, WAL_SEGMENT_BYTES, is_vacant};
-use crate::lock::{LOCK, is_found_at};
+use crate::lock::{LOCK, RETRY_PAUSE, is_found_at};
 use crate::switch::{move_files, sync, unless_absent};
 use anyhow::{Context, ensure};
 use quorate_etcd_files::bbolt::Usage;
 use quorate_go_compat::{Moment, size_text};
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::meta::history::Beginning;
+use rustix::fs::{FlockOperation, fcntl_lock};
+use rustix::io::Errno;
 use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -53,29 +55,17 @@ pub struct Adoption<'a> {
 
 impl<'a> Adoption<'a> {
     /// Locks and reads the folders, if they are etcd's. It calls `waiting` if another process holds them, and waits for its end.
-    pub fn begin(folders: &'a Folders, waiting: impl Fn()) -> anyhow::Result<Option<Self>> {
+    pub fn begin(folders: &'a Folders, waiting: impl FnOnce()) -> anyhow::Result<Option<Self>> {
+        let (name, mut waiting) = (folders.data.display(), Some(waiting));
         while let Some(file) = folders.etcd_file().filter(|_| !folders.has_store()) {
-            // etcd holds the same lock while it runs.
-            let lock = File::options()
-                .read(true)
-                .write(true)
-                .open(&file)
-                .with_context(|| format!("open {}", file.display()))?;
-            if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
-                waiting();
-            }
-            lock.lock().with_context(|| format!("cannot lock {}", file.display()))?;
-
-            // A defragmentation or another adoption may have replaced the file meanwhile.
-            if is_found_at(&lock, &file) {
+            if let Some(lock) = lock_out(&file, &folders.wal_folder())? {
                 let source = Source::open(&file, &folders.wal_folder()).with_context(|| {
-                    format!(
-                        "{} is a data folder of etcd, and was left as it is. Is this its --wal-dir?",
-                        folders.data.display()
-                    )
+                    format!("{name} is a data folder of etcd, and was left as it is. Is this its --wal-dir?")
                 })?;
                 return Ok(Some(Self { folders, file, source, _lock: lock }));
             }
+            waiting.take().into_iter().for_each(|waiting| waiting());
+            std::thread::sleep(RETRY_PAUSE);
         }
         Ok(None)
     }
@@ -101,6 +91,7 @@ impl<'a> Adoption<'a> {
         let Self { folders, file, source, _lock } = self;
         discard(folders)?;
         ensure_room(folders, &source)?;
+        ensure_movable(folders)?;
 
         let (member_id, cluster_id) = (source.tail.member_id, source.tail.cluster_id);
         ensure!(
@@ -132,6 +123,39 @@ impl<'a> Adoption<'a> {
         sync(&folders.snapshots())?;
         Ok(imported)
     }
+}
+
+/// Takes the lock on etcd's data file, which keeps etcd from starting. Returns `None` if etcd or another adoption runs.
+fn lock_out(file: &Path, wal_folder: &Path) -> anyhow::Result<Option<File>> {
+    let lock = File::options().read(true).write(true).open(file).with_context(|| format!("open {}", file.display()))?;
+    match lock.try_lock() {
+        Ok(()) => {}
+        Err(TryLockError::WouldBlock) => return Ok(None),
+        Err(TryLockError::Error(error)) => {
+            return Err(error).with_context(|| format!("cannot lock {}", file.display()));
+        }
+    }
+
+    // etcd lets go of its data file while it defragments, and replaces the file. It never lets go of its log.
+    let is_held = |log: File| {
+        matches!(fcntl_lock(&log, FlockOperation::NonBlockingLockShared), Err(Errno::AGAIN | Errno::ACCESS))
+    };
+    let mut logs =
+        fs::read_dir(wal_folder).into_iter().flatten().flatten().filter_map(|entry| File::open(entry.path()).ok());
+    Ok((!logs.any(is_held) && is_found_at(&lock, file)).then_some(lock))
+}
+
+/// Refuses a log in a folder from which no file can be renamed into the work folder, since that would fail after the commit.
+fn ensure_movable(folders: &Folders) -> anyhow::Result<()> {
+    // The kernel compares the mounts before it looks for the file.
+    let (log, absent) = (folders.wal_folder(), "etcd-import.absent");
+    let tried = fs::rename(log.join(absent), folders.data.join(absent));
+    ensure!(
+        folders.wal.is_some() || !tried.is_err_and(|error| error.kind() == io::ErrorKind::CrossesDevices),
+        "its log is on another file system. Nothing was changed: add --wal-dir={}",
+        log.display()
+    );
+    Ok(())
 }
 
 /// Removes the work folders. Before the rename, they hold nothing but copies.

@@ -229,6 +229,12 @@ impl Folders {
                  command again"
             );
         }
+        if self.has_store() && self.etcd_file().is_some() && has_file(&self.wal_folder(), is_etcd_log) {
+            bail!(
+                "{name} has the data of both Quorate and etcd, and etcd's may be newer. To import that, move member/store away, and \
+                 the files of the log whose names have one number. Otherwise move member/snap/db away"
+            );
+        }
         if !self.has_store() && self.is_of_etcd() {
             bail!(
                 "{name} is a data folder of etcd, and was left as it is. Stop etcd, make a folder for Quorate of it with \

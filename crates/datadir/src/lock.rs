@@ -16,7 +16,7 @@ pub(crate) const LOCK: &str = "lock";
 /// How long a tool waits for an older process to let go of the folder.
 const LOCK_WAIT: Duration = Duration::from_secs(1);
 /// Pause between two attempts.
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Creates a folder, and locks it until the returned file is dropped. Fails if another process holds the lock for more
 /// than a second.

@@ -195,15 +195,77 @@ func TestTheWayBackToEtcdsFiles(t *testing.T) {
 		put(t, s, "key", "lost on the way back")
 		stop(s)
 
-		advice := regexp.MustCompile(`start etcd with (--data-dir \S+ --wal-dir \S+)\. `).FindStringSubmatch(s.LogText())
-		if advice == nil {
-			t.Fatal("the log names no way back")
-		}
-		s.AddFlags(strings.Fields(advice[1])...)
+		goBack(t, s, strings.TrimPrefix(wal, "--wal-dir="))
 		become(s, binary)
 		same(t, "etcd's ids", ids(t, s), wantIDs)
 		same(t, "etcd's data", state(t, s), want)
+
+		put(t, s, "key", "written between two moves")
+		want = state(t, s)
+		stop(s)
+		same(t, "the data of the second move", state(t, become(s, Programs(t).Server)), want)
 	})
+}
+
+// goBack puts the kept files back with the commands of the manual, and wants that the log has named them.
+func goBack(t *testing.T, s *Server, wal string) {
+	t.Helper()
+	name := filepath.Base(kept(t, s.DataDir))
+	if !s.Logs("with " + filepath.Join(s.DataDir, name, "member")) {
+		t.Error("the log names no way back")
+	}
+	manual, err := os.ReadFile("../../../docs/moving.md")
+	Must(t, err)
+	commands := regexp.MustCompile(`(?m)^cd \S+ .*etcd-TIME.*$`).FindAllString(string(manual), -1)
+	if wal == "" {
+		commands = commands[:1]
+	}
+	for _, command := range commands {
+		succeed(t, "", "sh", "-c", strings.NewReplacer("/var/lib/etcd", s.DataDir, "WAL-DIR", wal, "etcd-TIME", name).Replace(command))
+	}
+}
+
+func TestAFolderWithTheDataOfBothIsRefused(t *testing.T) {
+	t.Parallel()
+	s := etcdAlone(t, Programs(t).Peer)
+	stop(s)
+	stop(become(s, Programs(t).Server))
+	succeed(t, "", "cp", "-a", filepath.Join(kept(t, s.DataDir), "member"), s.DataDir)
+	if serves(t, s, Programs(t).Server) || !s.Logs("both Quorate and etcd") {
+		t.Error("the member does not refuse the folder")
+	}
+}
+
+func TestALogOnAnotherDiskMustBeNamed(t *testing.T) {
+	t.Parallel()
+	s := etcdAlone(t, Programs(t).Peer)
+	put(t, s, "key", "value")
+	want := state(t, s)
+	stop(s)
+	disk, err := os.MkdirTemp("/dev/shm", "quorate-test-")
+	Must(t, err)
+	t.Cleanup(func() { os.RemoveAll(disk) })
+	link := filepath.Join(s.DataDir, "member", "wal")
+	succeed(t, "", "sh", "-c", `cp "$0"/*.wal "$1" && rm -r "$0" && ln -s "$1" "$0"`, link, disk)
+
+	if serves(t, s, Programs(t).Server) || !s.Logs("add --wal-dir="+link) {
+		t.Fatal("the member does not ask for the flag")
+	}
+	s.AddFlags("--wal-dir", link)
+	same(t, "the data", state(t, become(s, Programs(t).Server)), want)
+}
+
+func TestAnAdditionThatEtcdRefusedIsNoMember(t *testing.T) {
+	t.Parallel()
+	s := etcdAlone(t, Releases(t)[0])
+	c, ctx := client(t, s)
+	if _, err := c.MemberAddAsLearner(ctx, []string{s.PeerURL}); err == nil {
+		t.Fatal("etcd has added a second member at its own URL")
+	}
+	put(t, s, "key", "value")
+	want := state(t, s)
+	stop(s)
+	same(t, "the data", state(t, become(s, Programs(t).Server)), want)
 }
 
 // These folders cover the releases whose programs the tests do not build.
@@ -264,6 +326,20 @@ func TestAStartWaitsForEtcdsEnd(t *testing.T) {
 	if !ours.Logs("waiting for its end") {
 		t.Fatal("the member does not say that it waits")
 	}
+
+	// etcd lets go of its data file for a moment when it defragments. Here a copy without the lock stays in its place.
+	copyFile(t, dataFile(etcd), dataFile(etcd)+".copy")
+	Must(t, os.Link(dataFile(etcd), dataFile(etcd)+".own"))
+	Must(t, os.Rename(dataFile(etcd)+".copy", dataFile(etcd)))
+	second := NewServer(t, Programs(t).Server, etcd.Name)
+	second.DataDir = etcd.DataDir
+	second.Start("", "new")
+	if !second.Logs("waiting for its end") {
+		t.Fatal("the member takes the folder of an etcd that runs")
+	}
+	second.Kill()
+	Must(t, os.Rename(dataFile(etcd)+".own", dataFile(etcd)))
+
 	put(t, etcd, "key", "written while the new member waits")
 	want := state(t, etcd)
 	stop(etcd)

@@ -180,16 +180,14 @@ func (c interruption) killAtEachStep(t *testing.T) {
 			become(s, Programs(t).Server)
 			same(t, "the ids", ids(t, s), wantIDs)
 			same(t, "the hashes", hashOf(t, s), want)
-			if !s.Logs("start etcd with --data-dir " + kept(t, s.DataDir)) {
-				t.Error("the log names no way back")
-			}
 			s.Kill()
 
 			// The kept files are whole.
-			s.AddFlags("--data-dir", kept(t, s.DataDir))
+			wal := ""
 			if c.hasWalDir {
-				s.AddFlags("--wal-dir", kept(t, flags[len(flags)-1]))
+				wal = flags[len(flags)-1]
 			}
+			goBack(t, s, wal)
 			same(t, "the hashes of the kept files", hashOf(t, become(s, Programs(t).Peer)), want)
 		})
 	}
