@@ -4,7 +4,7 @@
 //! reaches an old site that has no connection to the new one.
 //!
 //! A recovery from the backup alone may be a drill beside a cluster that serves. So its notice holds only for a cluster that
-//! was away, and one that serves withdraws it.
+//! was away, and one that serves withdraws it. The notice needs no key, so any member writes it, even if none can upload.
 
 use crate::names;
 use crate::storage::{ObjectStorage, StorageError};
@@ -22,7 +22,7 @@ const REPLACED_IF_AWAY: &[u8] = b"replaced, unless it serves\n";
 const WITHDRAWN: &[u8] = b"withdrawn\n";
 
 /// Writes the notice for the parent of a history, if a recovery began that history.
-pub(crate) fn announce(storage: &dyn ObjectStorage, history: &History) -> Result<(), StorageError> {
+fn announce(storage: &dyn ObjectStorage, history: &History) -> Result<(), StorageError> {
     if !history.is_recovery || history.parent == 0 {
         return Ok(());
     }
@@ -42,32 +42,40 @@ pub enum Sighting {
     Nothing,
     /// A cluster was recovered from this one's backup while this one served. The notice is withdrawn.
     Drill,
+    /// A cluster was recovered from this one's backup while this member was away.
+    ProbablyReplaced,
     /// A recovery has replaced this cluster.
     Replaced,
 }
 
-/// One member's watch for the notice of its history.
-#[derive(Default)]
+/// One member's watch for the notice of its history. It also writes the notice that its cluster owes.
 pub struct Lookout {
+    owes_notice: bool,
     next_ms: u64,
     /// When it last found no notice while its cluster had a leader.
     served_ms: Option<u64>,
 }
 
 impl Lookout {
+    /// `is_new_order`: no member has worked on the order yet, so its place may lack the notice.
+    pub fn new(is_new_order: bool) -> Self {
+        Self { owes_notice: is_new_order, next_ms: 0, served_ms: None }
+    }
+
     /// Looks, if it is time. A storage that fails is left to the uploader's reports.
-    pub fn look(&mut self, now_ms: u64, history: u64, has_leader: bool, storage: &dyn ObjectStorage) -> Sighting {
-        if history == 0 || now_ms < self.next_ms {
+    pub fn look(&mut self, now_ms: u64, history: &History, has_leader: bool, storage: &dyn ObjectStorage) -> Sighting {
+        if history.id == 0 || now_ms < self.next_ms {
             return Sighting::Nothing;
         }
         self.next_ms = now_ms + LOOK_INTERVAL_MS;
+        self.owes_notice = self.owes_notice && announce(storage, history).is_err();
 
-        let name = names::notice(history);
+        let name = names::notice(history.id);
         let Ok(notice) = storage.get(&name) else { return Sighting::Nothing };
         let was_away = self.served_ms.is_none_or(|served_ms| now_ms > served_ms + AWAY_MS);
         match notice.as_deref() {
             Some(REPLACED) => Sighting::Replaced,
-            Some(REPLACED_IF_AWAY) if was_away => Sighting::Replaced,
+            Some(REPLACED_IF_AWAY) if was_away => Sighting::ProbablyReplaced,
             Some(REPLACED_IF_AWAY) if !has_leader => Sighting::Nothing,
             Some(REPLACED_IF_AWAY) => {
                 self.served_ms = Some(now_ms);
@@ -93,13 +101,15 @@ mod tests {
 
     /// The sightings of the parent's member at these times after the notice, in s, with or without a leader.
     fn sightings(histories: &[History], has_looked_before: bool, looks: &[(u64, bool)]) -> Vec<Sighting> {
-        let (storage, mut lookout) = (MemoryStorage::default(), Lookout::default());
+        let (storage, mut lookout) = (MemoryStorage::default(), Lookout::new(false));
+        let parent = History { id: 7, ..History::default() };
         if has_looked_before {
-            assert_eq!(lookout.look(0, 7, true, &storage), Sighting::Nothing);
+            assert_eq!(lookout.look(0, &parent, true, &storage), Sighting::Nothing);
         }
-        histories.iter().for_each(|history| announce(&storage, history).unwrap());
-        assert_eq!(Lookout::default().look(0, 8, false, &storage), Sighting::Nothing);
-        looks.iter().map(|&(at_s, has_leader)| lookout.look(at_s * 1_000, 7, has_leader, &storage)).collect()
+        for history in histories {
+            assert_eq!(Lookout::new(true).look(0, history, false, &storage), Sighting::Nothing);
+        }
+        looks.iter().map(|&(at_s, has_leader)| lookout.look(at_s * 1_000, &parent, has_leader, &storage)).collect()
     }
 
     #[test]
@@ -116,7 +126,10 @@ mod tests {
     fn a_recovery_from_the_backup_alone_stops_only_a_cluster_that_was_away() {
         let drill = [recovery(false)];
         assert_eq!(sightings(&drill, true, &[(10, true), (900, false)]), [Sighting::Drill, Sighting::Nothing]);
-        assert_eq!(sightings(&drill, false, &[(0, false)]), [Sighting::Replaced]);
-        assert_eq!(sightings(&drill, true, &[(10, false), (70, false)]), [Sighting::Nothing, Sighting::Replaced]);
+        assert_eq!(sightings(&drill, false, &[(0, false)]), [Sighting::ProbablyReplaced]);
+        assert_eq!(
+            sightings(&drill, true, &[(10, false), (70, false)]),
+            [Sighting::Nothing, Sighting::ProbablyReplaced]
+        );
     }
 }

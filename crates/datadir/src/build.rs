@@ -15,12 +15,12 @@ use anyhow::{Context, bail};
 use quorate_etcd_files::wal::WalEntry;
 use quorate_node::api::{HardState, Persist, SnapshotPoint};
 use quorate_node::wal::{Identity, Wal};
-use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
+use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 use quorate_proto::quoratepb::{Checkpoint, ConfState, LeaseRecord};
 use quorate_store::auth::AuthError;
 use quorate_store::error::Error;
 use quorate_store::meta::history::{self, Beginning};
-use quorate_store::meta::members::Membership;
+use quorate_store::meta::members::{Membership, is_plain_learner};
 use quorate_store::storage::disk::Disk;
 use quorate_store::store::seed::{StoreSeed, amend};
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
@@ -175,14 +175,18 @@ fn make<'a>(
         store.close()?;
     }
     i64::try_from(plan.beginning.revision_bump).ok().context("--bump-revision is too large")?;
-    let voters: Vec<u64> = cluster.members.iter().map(|member| member.id).collect();
+    let ids = |is_wanted: fn(&Member) -> bool| -> Vec<u64> {
+        cluster.members.iter().filter(|member| is_wanted(member)).map(|member| member.id).collect()
+    };
+    let voters = ids(|member| !member.is_learner);
     assert!(voters.contains(&cluster.member_id), "the new member is a voter of its cluster");
-    let conf_state = ConfState { voters, ..ConfState::default() };
+    let conf_state = ConfState { voters, learners: ids(|member| member.is_learner), ..ConfState::default() };
     let mut latest_revision = 0;
     let mut begun = Ok(());
     let checkpoint = amend(disk, STORE, |checkpoint| {
         latest_revision = checkpoint.revision;
         Membership::new(cluster.members.iter().cloned()).save(checkpoint);
+        checkpoint.auto_promoted = ids(is_plain_learner);
         checkpoint.conf_state = Some(conf_state.clone());
         // The first leader says which version its cluster speaks.
         checkpoint.cluster_version = String::new();

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The members of a new cluster, and the one whose folder is being built.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewCluster {
-    /// All members, sorted by id.
+    /// All members, sorted by id. Learners that are no replicas get a vote when they have caught up.
     pub members: Vec<Member>,
     /// Id of the member whose folder is being built. It must be among `members`.
     pub member_id: u64,

@@ -15,12 +15,20 @@ pub(crate) const DOUBLED: &str = "another process runs as this member";
 /// The answer to a member whose cluster has been replaced by a recovery.
 pub(crate) const SUPERSEDED: &str = "history mismatch: `quorate recover` has replaced the cluster of this member";
 
+/// How sure a member is that a recovery has replaced its cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Certainty {
+    /// The recovery may have been a drill. The member stops, but neither tells its peers nor remembers it.
+    Likely,
+    Certain,
+}
+
 /// The notice that this member was removed, or that its whole cluster was replaced.
 #[derive(Default)]
 pub struct Removal {
     /// The members that have said so. Each has durably applied the removal.
     confirmed_by: watch::Sender<BTreeSet<u64>>,
-    is_superseded: watch::Sender<bool>,
+    superseded: watch::Sender<Option<Certainty>>,
 }
 
 impl Removal {
@@ -36,18 +44,18 @@ impl Removal {
     }
 
     /// A peer or the backup's place says that a recovery has replaced this member's cluster.
-    pub fn supersede(&self) {
-        self.is_superseded.send_replace(true);
+    pub fn supersede(&self, certainty: Certainty) {
+        self.superseded.send_modify(|known| *known = Some(certainty).max(*known));
     }
 
-    /// Returns whether anybody has said so.
-    pub fn is_superseded(&self) -> bool {
-        *self.is_superseded.borrow()
+    /// Returns whether that is certain.
+    pub fn is_certainly_superseded(&self) -> bool {
+        *self.superseded.borrow() == Some(Certainty::Certain)
     }
 
     /// Returns when anybody has said so.
     pub async fn superseded(&self) {
-        let _ = self.is_superseded.subscribe().wait_for(|is_superseded| *is_superseded).await;
+        let _ = self.superseded.subscribe().wait_for(Option::is_some).await;
     }
 
     /// Returns when a quorum of these voters has said so. They can then elect a leader without this member's vote.

@@ -252,7 +252,8 @@ impl Server {
                 self.publishing.abort();
                 self.backup.abandon();
                 self.part_from_clients().await;
-                if let Err(error) = self.folders.mark_superseded() {
+                let is_certain = self.member.peers().config().removal.is_certainly_superseded();
+                if is_certain && let Err(error) = self.folders.mark_superseded() {
                     tracing::error!(error = reason(&error), "after a restart, this member must learn of the recovery again");
                 }
                 tracing::info!(signal = signals.next().await, "received signal; shutting down");

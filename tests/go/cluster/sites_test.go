@@ -203,6 +203,9 @@ func TestTheSecondSiteTakesOverAndTheFirstIsFencedAndComesBack(t *testing.T) {
 	recovers := func(wanted string, flags ...string) { a.recovers(wanted, append(flags, own...)...) }
 	recovers("Votes: r0, r1, r2\n", "--dry-run", "--lost=m0,m1,m2", "--from=r0")
 	recovers("Kept: every write that was acknowledged before", "--dry-run", "--lost=m0,m1,m2")
+	a.wipe(second[2])
+	second[2].Start(initial(append(first, second...)...), "auto")
+	waitsFor(t, second[2], "a leader must add this replica")
 	recovers("The cluster serves again", "--yes", "--lost=m0,m1,m2", "--from=r0")
 	awaitKinds(t, second[0], 1, "r0", "r1", "r2")
 	a.put(second[3], "key/2")
@@ -252,6 +255,21 @@ func TestTheSecondSiteTakesOverAndTheFirstIsFencedAndComesBack(t *testing.T) {
 	if found := a.count(first[0], "key/"); found != 3 {
 		t.Errorf("%d keys", found)
 	}
+}
+
+// The quorum would otherwise need both sites, without anybody having asked for that.
+func TestALostVoterThatReturnsEmptyTakesNoVoteByItself(t *testing.T) {
+	a := newAutomatic(t, 1, "--initial-cluster-token=recovery")
+	a.found()
+	old, replica := a.Members[0], a.addReplicas([]string{"r0"}, "--initial-cluster-token=recovery")[0]
+	own := []string{"--yes", "--name=r0", "--initial-advertise-peer-urls=" + replica.PeerURL}
+	a.wipe(old)
+	a.recovers("The cluster serves again", append(own, "--lost=m0")...)
+
+	old.Start(initial(old, replica), "auto")
+	waitsFor(t, old, "has given this member's vote to a replica")
+	a.recovers("Votes: m0, r0", own...)
+	awaitKinds(t, replica, 0, "m0", "r0")
 }
 
 // The only voter needs nobody to stay in the lead, and a leader takes no step of a recovery.

@@ -15,7 +15,6 @@ use crate::object::{PART_BYTES, ReadBack};
 use crate::piece::PieceError;
 use crate::retention::{self, Pruned, Pruning};
 use crate::storage::StorageError;
-use crate::succession;
 use quorate_go_compat::counted;
 use quorate_proto::quoratepb::{BackupCopy, BackupManifest, BackupMark, BackupOrder, BackupRetention};
 use quorate_store::meta::backup::{note_set_back, note_unwatched};
@@ -348,7 +347,6 @@ impl Uploader {
         }
         (self.moved_until_ms, self.done.home, self.is_surveyed) = (None, work.member.home, true);
         if self.done.checked_unix_s == 0 {
-            succession::announce(work.storage, &work.view.history)?;
             // Without the knock, a parent that runs shows with its next manifest.
             let _ = hold::knock_at_kin(work);
         }

@@ -19,7 +19,7 @@ use super::reminder::Reminder;
 use super::{CONTROL_PATH, STREAM_PATH};
 use crate::cluster_clock::{ClusterClock, SteadyReading};
 use crate::mailbox::Mailbox;
-use crate::membership::DOUBLED;
+use crate::membership::{Certainty, DOUBLED};
 use crate::shutdown::die;
 use parking_lot::Mutex;
 use quorate_go_compat::{duration_text, urls::Address};
@@ -406,7 +406,7 @@ impl Link {
             match error {
                 DialError::Connect(ConnectError::Refused) => self.report_gone(),
                 DialError::Removed => config.removal.post(self.peer),
-                DialError::Superseded => config.removal.supersede(),
+                DialError::Superseded => config.removal.supersede(Certainty::Certain),
                 DialError::Doubled => {
                     if doubled_since.get_or_insert_with(Instant::now).elapsed() > DOUBLED_MAX {
                         die(

@@ -7,6 +7,7 @@ use crate::config::{FOUNDING_TERM, FRAME_BYTES_MAX, MemberConfig, Storage};
 use crate::handle::{HandleParts, Identity, MemberHandle};
 use crate::lag::Lag;
 use crate::mailbox::Mailbox;
+use crate::membership::Certainty;
 use crate::peer::{PeerConfig, Transport, Trust};
 use crate::tasks::queue::{self, Sender};
 use crate::tasks::snapshots::SnapshotRoom;
@@ -107,7 +108,7 @@ impl RunningMember {
         if is_superseded {
             // A sole voter would lead, and expire leases, in its first turn.
             node.handle(wiring.clock.now_ms(), Input::Superseded);
-            peers.config().removal.supersede();
+            peers.config().removal.supersede(Certainty::Certain);
             peers.stop();
         }
 

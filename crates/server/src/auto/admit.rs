@@ -10,7 +10,7 @@ use quorate_proto::quoratepb::join_reply::State;
 use quorate_proto::quoratepb::{JoinReply, JoinRequest, RunningCluster};
 use quorate_store::error::Error;
 use quorate_store::meta::feature_level::FeatureLevel;
-use quorate_store::meta::members::share_url;
+use quorate_store::meta::members::{Membership, share_url};
 use quorate_store::store::EMPTY_SEED;
 use std::sync::Arc;
 use tokio::sync::Mutex;
@@ -99,6 +99,8 @@ impl Admitter {
             return Ok(awaited.id);
         }
 
+        self.ensure_not_displaced(&arrival, &table)?;
+
         let step =
             table.step_for(&arrival, self.learners_max, cluster_level).map_err(|conflict| conflict.to_string())?;
         if let Some(id) = step.predecessors.iter().find(|&&id| self.answers(id)) {
@@ -123,6 +125,21 @@ impl Admitter {
             "added a member that asked for a place"
         );
         Ok(arrival.id)
+    }
+
+    /// Refuses a vote to a member of a lost site, because the quorum would then need both sites. Once `quorate recover` has brought
+    /// one of them back, the others may follow.
+    fn ensure_not_displaced(&self, arrival: &Member, table: &Membership) -> Result<(), &'static str> {
+        let displaced = self.handle.reader().cluster().succession().displaced;
+        let has_returned = table.iter().any(|member| displaced.contains(&member.name) && !member.is_replica);
+        let is_known = table.iter().any(|member| member.name == arrival.name);
+        if displaced.contains(&arrival.name) && !arrival.is_replica && !is_known && !has_returned {
+            return Err(
+                "a recovery has given this member's vote to a replica. Run `quorate recover` to go back (docs/sites.md), or start it \
+                 with --quorate-replica",
+            );
+        }
+        Ok(())
     }
 
     fn check_own_part(&self) -> Result<(), &'static str> {

@@ -7,9 +7,10 @@ use quorate_backup::names;
 use quorate_backup::ship::{End, Now, Shipper, Turn};
 use quorate_backup::succession::{Lookout, Sighting};
 use quorate_datadir::reading_disk::ReadingDisk;
+use quorate_member::Certainty;
 use quorate_node::wal::LogReader;
 use quorate_object_storage::{Objects, Purpose};
-use quorate_proto::quoratepb::{BackupMark, BackupOrder};
+use quorate_proto::quoratepb::{BackupMark, BackupOrder, History};
 use rand::rngs::StdRng;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -55,7 +56,7 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
     let mut shipper = Shipper::new(backup.member.clone(), order, log, rand::make_rng::<StdRng>());
     let storage = Objects::new(&url, Purpose::Upload);
     let (mut chores, mut told, mut pause) = (Chores::default(), None, Duration::ZERO);
-    let mut lookout = Lookout::default();
+    let mut lookout = Lookout::new(reader.backup().state.mark.is_none_or(|mark| mark.checked_unix_s == 0));
 
     loop {
         let stopping = backup.bell.wait(std::mem::replace(&mut pause, TURN_INTERVAL));
@@ -68,9 +69,11 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
         let end = stopping.or((!shipper.is_wanted(&view)).then_some(End::Order));
 
         // This comes before any upload, which would make a replaced history look alive.
-        if end.is_none() && is_replaced(backup, &mut lookout, now, view.history.id, &storage) {
+        if end.is_none()
+            && let Some(certainty) = look_out(backup, &mut lookout, now, &view.history, &storage)
+        {
             backup.abandon();
-            backup.peers.config().removal.supersede();
+            backup.peers.config().removal.supersede(certainty);
             return End::Superseded;
         }
 
@@ -104,22 +107,31 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
 }
 
 /// Looks for the notice that a recovery has replaced this member's history, and logs what it finds.
-fn is_replaced(backup: &Backup, lookout: &mut Lookout, now: Now, history: u64, storage: &Objects) -> bool {
-    let sighting = lookout.look(now.ms, history, backup.handle.status().leader != 0, storage);
-    match sighting {
-        Sighting::Nothing => {}
-        Sighting::Drill => tracing::warn!(
+fn look_out(
+    backup: &Backup,
+    lookout: &mut Lookout,
+    now: Now,
+    history: &History,
+    storage: &Objects,
+) -> Option<Certainty> {
+    let (message, certainty) = match lookout.look(now.ms, history, backup.handle.status().leader != 0, storage) {
+        Sighting::Nothing => return None,
+        Sighting::Drill => (
             "another cluster was recovered from this one's backup, and uses the same place. This one goes on: if that was no drill, \
-             stop it now"
+             stop it now",
+            None,
+        ),
+        Sighting::ProbablyReplaced => (
+            "a cluster was recovered from this one's backup while this member was away. If that was a drill, delete the object and \
+             restart this member",
+            Some(Certainty::Likely),
         ),
         Sighting::Replaced => {
-            tracing::warn!(
-                object = names::notice(history),
-                "the backup's place says that a recovery has replaced this cluster"
-            )
+            ("the backup's place says that a recovery has replaced this cluster", Some(Certainty::Certain))
         }
-    }
-    sighting == Sighting::Replaced
+    };
+    tracing::warn!(object = names::notice(history.id), "{message}");
+    certainty
 }
 
 fn surroundings(backup: &Backup, mark: &BackupMark, begun: Instant) -> Now {

@@ -17,6 +17,8 @@ use std::fmt::Write;
 /// The key that the checks read; whether it exists does not matter.
 const HEALTH_KEY: &[u8] = b"health";
 
+const SUPERSEDED: &str = "quorate: a recovery has replaced this member's cluster";
+
 /// `/health`.
 pub(super) async fn health(server: &ServerState, query: &str) -> Response<ReplyBody> {
     let serializable = parameters(query, "serializable").next() == Some("true");
@@ -56,6 +58,9 @@ async fn unhealthy(server: &ServerState, serializable: bool, excluded: &[&str]) 
         tracing::warn!(error = text, "serving /health false; Range fails");
         format!("RANGE ERROR:{text}")
     };
+    if server.handle.status().is_superseded {
+        return Some(SUPERSEDED.to_owned());
+    }
     if serializable {
         return serializable_read(server).err().map(failed);
     }
@@ -169,7 +174,7 @@ fn serializable_read(server: &ServerState) -> Result<(), String> {
 async fn linearizable_read(server: &ServerState) -> Result<(), String> {
     let handle = &server.handle;
     if handle.status().is_superseded {
-        return Err("quorate: a recovery has replaced this member's cluster".to_owned());
+        return Err(SUPERSEDED.to_owned());
     }
 
     let leader_before = handle.status().leader;

@@ -174,7 +174,8 @@ impl Recovery {
             .into_iter()
             .chain(replicas)
             .filter_map(|member| Some(Candidate { name: member.name(), holding: member.holding()? }));
-        let mut candidates: Vec<Candidate<'_>> = survivors.collect();
+        // A member that still waits for its first copy has an empty store, without users.
+        let mut candidates: Vec<Candidate<'_>> = survivors.filter(|survivor| survivor.holding.index > 0).collect();
         let backup = inspected.as_ref().ok().and_then(Option::as_ref);
         let (survivor_count, of_backup) =
             (candidates.len(), backup.map(|backup| Candidate { name: BACKUP, holding: &backup.holding }));
@@ -210,7 +211,11 @@ impl Recovery {
         let builder = from_backup.map(|backup| backup.reader).or(survivor).expect("each candidate is one of the two");
         let holdings = || candidates.iter().map(|candidate| candidate.holding);
         let history_of = |candidate: &Candidate<'_>| candidate.holding.history.map(|history| history.id);
+        let voters = votes::voters(seen, [builder.name()]);
+        let displaced = seen.iter().filter(|member| member.answer.is_err() && votes::include_replica(seen, &voters));
         let plan = RecoveryPlan {
+            invited: votes::invited(seen.iter().filter(|member| member.name() != builder.name()), &voters),
+            displaced: displaced.map(|member| member.name().to_owned()).collect(),
             is_witnessed: candidates[..survivor_count]
                 .iter()
                 .any(|survivor| history_of(survivor) == history_of(&chosen)),
@@ -220,7 +225,8 @@ impl Recovery {
             lock_pause_s: (self.options.lock_pause.as_secs().cast_signed() - choice::leaderless_s(seen)).max(0),
         };
         report::losses(seen, &candidates, chosen, to.is_some_and(|to| to != Target::End));
-        report::votes(seen, &votes::voters(seen, [builder.name()]), builder);
+        report::votes(seen, &voters);
+        report::spare_vote(seen, builder);
         Ok((builder, plan))
     }
 
@@ -345,6 +351,7 @@ impl Recovery {
     }
 
     async fn gather_if_agreed(&self, question: &str, seen: &[Seen], serving: &Seen) -> Result<(), String> {
+        report::votes(seen, &votes::after_joining(seen, serving));
         if self.options.is_dry_run {
             return Ok(());
         }
@@ -352,23 +359,15 @@ impl Recovery {
         self.gather(seen, serving).await
     }
 
-    /// Has the cluster keep a place for each member that answers and has none.
-    async fn invite(&self, seen: &[Seen], serving: &Seen) -> Result<(), String> {
-        let present = serving.table().iter().filter(|listed| !listed.is_learner).map(|listed| listed.name.as_str());
-        let voters = votes::voters(seen, present);
-        for member in choice::placeless(seen, serving) {
-            let own = member.reply().and_then(|reply| reply.member.clone()).unwrap_or_default();
-            let invited = Member { is_replica: !voters.contains(member.name()), ..own };
-            let answer = self.asker.ask(&serving.member, Some(Step::Invite(invited))).await;
-            answer.map_err(|reason| format!("cannot add {}: {reason}", member.name()))?;
-        }
-        Ok(())
-    }
-
     /// Has the members with old data give way, and waits until all that answer have their place.
     async fn gather(&self, seen: &[Seen], serving: &Seen) -> Result<(), String> {
         let unfinished = |reason: String| format!("{reason}. {} serves; repeat this command", serving.name());
-        self.invite(seen, serving).await.map_err(unfinished)?;
+        let voters = votes::after_joining(seen, serving);
+        for invited in votes::invited(choice::placeless(seen, serving), &voters) {
+            let name = invited.name.clone();
+            let answer = self.asker.ask(&serving.member, Some(Step::Invite(invited))).await;
+            answer.map_err(|reason| unfinished(format!("cannot add {name}: {reason}")))?;
+        }
         for stranger in choice::strangers(seen, serving) {
             self.switch(stranger, Step::GiveWay(true)).await.map_err(unfinished)?;
         }
@@ -390,13 +389,7 @@ impl Recovery {
         if !waiting.is_empty() {
             say(&format!("Still joining: {}. Their logs say what they wait for.", names(waiting, ", ")));
         }
-        let silent: Vec<&Seen> = seen.iter().filter(|member| member.answer.is_err()).collect();
-        if !silent.is_empty() {
-            say(&format!(
-                "Not in it yet: {}. Start them without data, or run `quorate recover` once they run.",
-                names(silent, ", ")
-            ));
-        }
+        report::absent(seen, &voters);
         if serving.reply().is_some_and(|reply| !reply.is_auto) {
             say("Members can only join by themselves if all run with --initial-cluster-state=auto.");
         }

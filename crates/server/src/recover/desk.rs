@@ -2,7 +2,7 @@
 //!
 //! Invariant: a member that knows a leader takes no step that changes its data folder.
 
-use super::source;
+use super::{source, votes};
 use crate::config::{Config, InitialClusterState};
 use parking_lot::Mutex;
 use quorate_datadir::switch;
@@ -70,7 +70,9 @@ impl Desk {
 
     /// Notes since when a running member has no leader, and names the command in its log. Runs for ever.
     pub(crate) async fn watch(self: Arc<Self>, handle: MemberHandle) {
-        let mut advice_due = ADVICE_PAUSES.0;
+        // The start may have taken long, for example with an import.
+        let starting = self.state.lock().leaderless_since.map_or(Duration::ZERO, |since| since.elapsed());
+        let mut advice_due = starting + ADVICE_PAUSES.0;
         let mut leader_changes = 0;
         loop {
             let (status, now) = (handle.status(), Instant::now());
@@ -248,15 +250,13 @@ impl Desk {
 async fn invite(handle: Option<&MemberHandle>, invited: Member) -> Result<(), String> {
     let handle = handle.filter(|handle| handle.reader().cluster().history().is_recovery);
     let handle = handle.ok_or("it is no member of a recovered cluster with --initial-cluster-state=auto")?;
-    let Member { peer_ur_ls, is_replica, .. } = invited;
-    peer_ur_ls.iter().try_for_each(|url| parse_url(url).map(drop))?;
+    invited.peer_ur_ls.iter().try_for_each(|url| parse_url(url).map(drop))?;
 
-    let id = rand::random::<u64>().max(1);
     let change = MemberChange {
-        member: Some(Member { id, peer_ur_ls, is_learner: true, is_replica, ..Member::default() }),
+        member: Some(votes::placeholder(&invited)),
         action: Action::Add as i32,
         learners_max: u32::MAX,
-        auto_promote: !is_replica,
+        auto_promote: !invited.is_replica,
         ..MemberChange::default()
     };
     match handle.propose(None, Operation::MemberChange(change)).await {

@@ -2,6 +2,7 @@
 
 use super::choice::{self, Candidate, describe, names};
 use super::survey::Seen;
+use super::votes::include_replica;
 use quorate_backup::choice::time;
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -42,7 +43,9 @@ pub(super) fn losses(seen: &[Seen], candidates: &[Candidate<'_>], chosen: Candid
     let mut confirmed_unix_s = 0;
     for other in candidates {
         match choice::compare(other.holding, chosen.holding) {
-            Some(order) if order.is_le() => confirmed_unix_s = confirmed_unix_s.max(other.holding.confirmed_unix_s),
+            Some(order) if order.is_le() => {
+                confirmed_unix_s = confirmed_unix_s.max(other.holding.confirmed_unix_s).max(other.holding.unix_s);
+            }
             Some(_) => {
                 say(&format!("Lost: the later changes that {} has, up to {}", other.name, describe(other.holding)))
             }
@@ -61,18 +64,35 @@ pub(super) fn losses(seen: &[Seen], candidates: &[Candidate<'_>], chosen: Candid
 }
 
 /// Prints the voters of the new cluster, if a replica is among them.
-pub(super) fn votes(seen: &[Seen], voters: &BTreeSet<&str>, builder: &Seen) {
-    if seen.iter().any(|member| member.is_replica() && voters.contains(member.name())) {
+pub(super) fn votes(seen: &[Seen], voters: &BTreeSet<&str>) {
+    if include_replica(seen, voters) {
         say(&format!("Votes: {}", Vec::from_iter(voters.iter().copied()).join(", ")));
     }
-    if builder.is_replica()
-        && seen.iter().all(|member| member.answer.is_ok())
-        && seen.iter().any(|member| !member.is_replica())
-    {
+}
+
+/// Prints how to take back the vote of a replica that begins the cluster although no voter is lost.
+pub(super) fn spare_vote(seen: &[Seen], builder: &Seen) {
+    let is_none_lost =
+        seen.iter().all(|member| member.answer.is_ok()) && seen.iter().any(|member| !member.is_replica());
+    if builder.is_replica() && is_none_lost {
         let name = builder.name();
         say(&format!(
             "  {name} begins the cluster. To make it a replica again, remove it afterwards and start it without data"
         ));
+    }
+}
+
+/// Prints what the operator must still do about the members that did not answer.
+pub(super) fn absent(seen: &[Seen], voters: &BTreeSet<&str>) {
+    let silent: Vec<&Seen> = seen.iter().filter(|member| member.answer.is_err()).collect();
+    let advice = match include_replica(seen, voters) {
+        true => {
+            "Replicas have the votes now. To go back to these members, start them and run `quorate recover` (docs/sites.md)."
+        }
+        false => "Start them without data, or run `quorate recover` once they run.",
+    };
+    if !silent.is_empty() {
+        say(&format!("Not in it yet: {}. {advice}", names(silent, ", ")));
     }
 }
 

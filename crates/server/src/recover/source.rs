@@ -1,5 +1,6 @@
 //! A member's work on the data of a recovery: to look at a backup, and to build the new history. Both may take long.
 
+use super::votes;
 use crate::config::Config;
 use crate::join::first_members;
 use anyhow::{Context, ensure};
@@ -110,6 +111,7 @@ pub(super) fn prepare(
     let beginning = |url| Beginning {
         parent_term: plan.known_term,
         loss: Some(loss),
+        displaced: plan.displaced.clone(),
         backup: Some(NextOrder { unix_s, ..next_order(config, url) }),
         ..Beginning::default()
     };
@@ -117,12 +119,12 @@ pub(super) fn prepare(
     let built = match &plan.source {
         None => {
             let survivor = survey_in_use(&folders)?;
-            survivor.copy(&prepared, &alone(config, survivor.cluster_id()), beginning(None), progress)?
+            survivor.copy(&prepared, &new_cluster(config, plan, survivor.cluster_id()), beginning(None), progress)?
         }
         Some(source) if is_file(source)? => restore(
             Path::new(&source.place),
             &prepared,
-            &alone(config, 0),
+            &new_cluster(config, plan, 0),
             HashCheck::Required,
             Beginning {
                 retention: known.iter().rev().find_map(|run| run.manifest.as_ref()?.retention),
@@ -132,7 +134,8 @@ pub(super) fn prepare(
         )?,
         Some(source) => {
             let mut found = find(config, source, Purpose::Read)?;
-            let cluster = alone(config, found.plan.run.manifest.as_ref().map_or(0, |manifest| manifest.cluster_id));
+            let cluster =
+                new_cluster(config, plan, found.plan.run.manifest.as_ref().map_or(0, |manifest| manifest.cluster_id));
             let tell = &mut |note| notes.push(note);
             let (built, outcome) =
                 found.build(&prepared, &cluster, beginning(Some(source.place.clone())), tell, &mut |bytes, _| {
@@ -155,12 +158,15 @@ fn known_orders(config: &Config, plan: &RecoveryPlan) -> Vec<Run> {
     places.into_iter().filter_map(|place| survey(&open(place, Purpose::Upload).ok()?).ok()).flatten().collect()
 }
 
-/// The cluster of this member alone. It has a new id, since its old one may have voted. A `cluster_id` of 0 is not known.
-fn alone(config: &Config, cluster_id: u64) -> NewCluster {
+/// The cluster with this member as its only voter, and a place for each other one. All have new ids, since the old ones may have
+/// voted. A `cluster_id` of 0 is not known.
+fn new_cluster(config: &Config, plan: &RecoveryPlan, cluster_id: u64) -> NewCluster {
     let (member_id, peer_ur_ls) = (rand::random::<u64>().max(1), config.cluster.initial_advertise_peer_urls.clone());
     let member = Member { id: member_id, name: config.cluster.name.clone(), peer_ur_ls, ..Member::default() };
+    let mut members: Vec<Member> = plan.invited.iter().map(votes::placeholder).chain([member]).collect();
+    members.sort_by_key(|member| member.id);
     NewCluster {
-        members: vec![member],
+        members,
         member_id,
         cluster_id: if cluster_id == 0 { first_members(&config.cluster).1 } else { cluster_id },
     }

@@ -1,6 +1,7 @@
 //! Decides which members have a vote after a recovery. Replicas take the votes of the voters that are lost.
 
 use super::survey::Seen;
+use quorate_proto::etcdserverpb::Member;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -28,10 +29,34 @@ pub(super) fn voters<'a>(seen: &'a [Seen], present: impl IntoIterator<Item = &'a
     voters
 }
 
+/// Returns the names of the voters once all members that answer have joined a serving cluster.
+pub(super) fn after_joining<'a>(seen: &'a [Seen], serving: &'a Seen) -> BTreeSet<&'a str> {
+    voters(seen, serving.table().iter().filter(|listed| !listed.is_learner).map(|listed| listed.name.as_str()))
+}
+
+/// Returns the members as a recovered cluster with these voters is to add them.
+pub(super) fn invited<'a>(members: impl IntoIterator<Item = &'a Seen>, voters: &BTreeSet<&str>) -> Vec<Member> {
+    let invite = |member: &Seen| {
+        let own = member.reply()?.member.clone()?;
+        Some(Member { is_replica: !voters.contains(member.name()), ..own })
+    };
+    members.into_iter().filter_map(invite).collect()
+}
+
+/// Returns the learner that keeps the place of an invited member. It has no name until that member has run.
+pub(super) fn placeholder(invited: &Member) -> Member {
+    let (id, peer_ur_ls) = (rand::random::<u64>().max(1), invited.peer_ur_ls.clone());
+    Member { id, peer_ur_ls, is_learner: true, is_replica: invited.is_replica, ..Member::default() }
+}
+
+/// Returns whether a replica is among these voters.
+pub(super) fn include_replica(seen: &[Seen], voters: &BTreeSet<&str>) -> bool {
+    seen.iter().any(|member| member.is_replica() && voters.contains(member.name()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_proto::etcdserverpb::Member;
     use quorate_proto::quoratepb::{Holding, RecoveryReply};
 
     /// A letter for each member: `v` is a voter that answers, `s` a silent one, `r` a replica, and `R` one of high priority.

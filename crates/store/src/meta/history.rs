@@ -10,7 +10,7 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{
-    BackupMark, BackupOrder, BackupRetention, BackupState, Checkpoint, CommandBatch, History, LeaseRecord,
+    BackupMark, BackupOrder, BackupRetention, BackupState, Checkpoint, CommandBatch, History, LeaseRecord, Succession,
 };
 
 /// While this lease is left from a recovery, no transaction puts a key on a lease. Its digits spell "pause".
@@ -24,6 +24,8 @@ const REVISIONS_PER_S: i64 = 1_000_000;
 const FALLBACK_BUMP: i64 = 1_000_000_000;
 /// The lost members may have held so many elections that nobody has seen.
 const TERM_BUMP: u64 = 1_000;
+/// A recovered cluster remembers so many histories that it has replaced.
+const REPLACED_MAX: usize = 32;
 
 /// The arguments in which the beginnings of histories differ.
 #[derive(Clone, Debug, Default)]
@@ -34,6 +36,8 @@ pub struct Beginning {
     pub revision_bump: u64,
     /// Set if clients must be protected from writes that were acknowledged and are lost.
     pub loss: Option<Loss>,
+    /// With a `loss`: the lost voters whose votes go to replicas.
+    pub displaced: Vec<String>,
     /// Set if a backup that runs is to go on. Otherwise only its retention is kept, for the next one.
     pub backup: Option<NextOrder>,
     /// Replaces the retention in the data, which may be that of an old moment.
@@ -87,7 +91,12 @@ pub fn begin(checkpoint: &mut Checkpoint, beginning: &Beginning) -> Result<(), R
         let raised = revision.checked_add_unsigned(beginning.revision_bump).ok_or(RevisionOverflow(revision))?;
         (checkpoint.revision, checkpoint.compact_revision) = (raised, raised);
     }
+    let mut replaced = checkpoint.succession.take().unwrap_or_default().histories;
     if let Some(loss) = beginning.loss {
+        replaced.extend(Some(history.parent).filter(|&parent| parent != 0));
+        replaced.drain(..replaced.len().saturating_sub(REPLACED_MAX));
+        checkpoint.succession = Some(Succession { histories: replaced, displaced: beginning.displaced.clone() });
+
         protect_clients(checkpoint, loss)?;
         history.first_term = history.first_term.saturating_add(TERM_BUMP);
         (history.is_recovery, history.frozen_leases) = (true, checkpoint.lease_count);
@@ -235,6 +244,14 @@ mod tests {
         assert!(after_loss(parent(), 35, NOW_S + 1).revision > first.revision + 100_000);
         assert!(after_loss(parent(), first.revision, NOW_S - 3_600).revision >= first.revision + FALLBACK_BUMP);
         assert!(after_loss(parent(), 35, 0).revision > FALLBACK_BUMP);
+    }
+
+    #[test]
+    fn a_recovery_replaces_all_that_its_parent_had_replaced_and_a_restore_replaces_nothing() {
+        let mut first = after_loss(parent(), 35, NOW_S);
+        first.history.as_mut().unwrap().id = 8;
+        assert_eq!(after_loss(first.clone(), 35, NOW_S).succession.unwrap().histories, [7, 8]);
+        assert_eq!(begun(first, Beginning::default()).succession, None);
     }
 
     #[test]

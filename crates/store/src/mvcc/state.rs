@@ -26,8 +26,8 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
 use quorate_proto::mvccpb::KeyValue;
-use quorate_proto::quoratepb::History;
 use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::{History, Succession};
 use quorate_proto::shape;
 use quorate_proto::shape::MVCCPB_KEYVALUE;
 use std::collections::BTreeSet;
@@ -112,6 +112,8 @@ pub(crate) struct State {
     pub(crate) seed: u64,
     /// The history that this store belongs to.
     pub(crate) history: History,
+    /// Whom this history has replaced, if a recovery began it.
+    pub(crate) succession: Option<Succession>,
     /// The revision of the empty record that etcd's `snapshot restore --bump-revision` writes to raise the revision, or
     /// 0 if there is none. HashKV must include that record to match etcd. The value is at most `compact_revision`.
     pub(crate) bump_marker: i64,

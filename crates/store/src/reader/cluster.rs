@@ -5,7 +5,7 @@ use crate::meta::downgrade;
 use crate::meta::feature_level::FeatureLevel;
 use crate::mvcc::state::Core;
 use quorate_proto::etcdserverpb::Member;
-use quorate_proto::quoratepb::History;
+use quorate_proto::quoratepb::{History, Succession};
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Reads the cluster's members, versions and origin. Each call sees the newest applied state.
@@ -44,6 +44,11 @@ impl ClusterReader<'_> {
     /// Returns the history that the store belongs to.
     pub fn history(&self) -> History {
         self.core.state.read().history
+    }
+
+    /// Returns whom this history has replaced. It is empty unless a recovery began the history.
+    pub fn succession(&self) -> Succession {
+        self.core.state.read().succession.clone().unwrap_or_default()
     }
 
     /// Returns the cluster version, for example "3.7.0". It is empty until the first leader has set it.

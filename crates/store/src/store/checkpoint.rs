@@ -148,6 +148,7 @@ impl Store {
             digest: state.digest,
             seed: state.seed,
             history: Some(state.history).filter(|history| *history != History::default()),
+            succession: state.succession.clone(),
             bump_marker: state.bump_marker,
             live_bytes: self.log.live_bytes(),
             lease_count: state.leases.count(),

@@ -241,6 +241,7 @@ fn state_of(checkpoint: &Checkpoint, log: &RevLog, index: KeyIndex, leases: Leas
         digest: checkpoint.digest,
         seed: checkpoint.seed,
         history: checkpoint.history.unwrap_or_default(),
+        succession: checkpoint.succession.clone(),
         bump_marker: checkpoint.bump_marker,
         applied_index: checkpoint.applied_index,
         applied_term: checkpoint.applied_term,
