@@ -211,18 +211,16 @@ func TestTheWayBackToEtcdsFiles(t *testing.T) {
 func goBack(t *testing.T, s *Server, wal string) {
 	t.Helper()
 	name := filepath.Base(kept(t, s.DataDir))
-	if !s.Logs("with " + filepath.Join(s.DataDir, name, "member")) {
+	if !s.Logs(filepath.Join(s.DataDir, name)) || !s.Logs("put the kept files back") {
 		t.Error("the log names no way back")
 	}
 	manual, err := os.ReadFile("../../../docs/moving.md")
 	Must(t, err)
-	commands := regexp.MustCompile(`(?m)^cd \S+ .*etcd-TIME.*$`).FindAllString(string(manual), -1)
-	if wal == "" {
-		commands = commands[:1]
+	commands := regexp.MustCompile("(?s)cd /var/lib/etcd; [^`]*").FindString(string(manual))
+	if wal != "" {
+		commands = strings.Replace(commands, "# with --wal-dir:", ";", 1)
 	}
-	for _, command := range commands {
-		succeed(t, "", "sh", "-c", strings.NewReplacer("/var/lib/etcd", s.DataDir, "WAL-DIR", wal, "etcd-TIME", name).Replace(command))
-	}
+	succeed(t, "", "sh", "-c", strings.NewReplacer("/var/lib/etcd", s.DataDir, "WAL-DIR", wal, "etcd-TIME", name).Replace(commands))
 }
 
 func TestAFolderWithTheDataOfBothIsRefused(t *testing.T) {
@@ -252,7 +250,14 @@ func TestALogOnAnotherDiskMustBeNamed(t *testing.T) {
 		t.Fatal("the member does not ask for the flag")
 	}
 	s.AddFlags("--wal-dir", link)
-	same(t, "the data", state(t, become(s, Programs(t).Server)), want)
+	for range 2 {
+		same(t, "the data", state(t, become(s, Programs(t).Server)), want)
+		stop(s)
+		goBack(t, s, link)
+		put(t, become(s, Programs(t).Peer), "key", "etcd has its log again")
+		want = state(t, s)
+		stop(s)
+	}
 }
 
 func TestAnAdditionThatEtcdRefusedIsNoMember(t *testing.T) {

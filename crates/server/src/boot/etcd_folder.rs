@@ -60,17 +60,10 @@ pub(super) fn finish(folders: &Folders) -> anyhow::Result<()> {
     let has_imported = adopt::finish(folders)?;
     let Some(kept) = adopt::kept(folders) else { return Ok(()) };
 
-    // etcd must return to the folder that this member's flags name. Otherwise a second move would serve the data of the first.
-    let wal = kept
-        .wal
-        .as_ref()
-        .map(|wal| format!(", and the files of --wal-dir with those in {}", wal.display()))
-        .unwrap_or_default();
     let advice = format!(
-        "to go back with all later writes, save a snapshot and restore it with etcdutl (docs/moving.md). To go back without them, \
-         stop this member, and replace {} with {}{wal}",
-        folders.member().display(),
-        kept.member().display()
+        "to go back with all later writes, save a snapshot and restore it with etcdutl. To go back without them, stop this member, and \
+         put the kept files back; their log is in {}. \"Return to etcd\" in docs/moving.md has the commands",
+        kept.wal_folder().display()
     );
     let message = if has_imported {
         "imported the data folder of etcd"
