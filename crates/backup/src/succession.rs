@@ -6,10 +6,11 @@
 //! A recovery from the backup alone may be a drill beside a cluster that serves. So its notice holds only for a cluster that
 //! was away, and one that serves withdraws it. The notice needs no key, so any member writes it, even if none can upload.
 
+use crate::catalog::Run;
 use crate::names;
 use crate::storage::{ObjectStorage, StorageError};
 use bytes::Bytes;
-use quorate_proto::quoratepb::History;
+use quorate_proto::quoratepb::Replaced;
 
 /// Between two looks, ms. It is well below the time for which a recovery keeps new locks back.
 const LOOK_INTERVAL_MS: u64 = 10_000;
@@ -21,18 +22,26 @@ const REPLACED: &[u8] = b"replaced\n";
 const REPLACED_IF_AWAY: &[u8] = b"replaced, unless it serves\n";
 const WITHDRAWN: &[u8] = b"withdrawn\n";
 
-/// Writes the notice for the parent of a history, if a recovery began that history.
-fn announce(storage: &dyn ObjectStorage, history: &History) -> Result<(), StorageError> {
-    if !history.is_recovery || history.parent == 0 {
-        return Ok(());
-    }
-
+/// Writes the notice for a history that a recovery has replaced.
+fn announce(storage: &dyn ObjectStorage, replaced: Replaced) -> Result<(), StorageError> {
     // A drill must not weaken the notice of a real recovery.
-    let name = names::notice(history.parent);
+    let name = names::notice(replaced.id);
     if storage.get(&name)?.as_deref() == Some(REPLACED) {
         return Ok(());
     }
-    storage.put(&name, Bytes::from_static(if history.is_witnessed { REPLACED } else { REPLACED_IF_AWAY }))
+    storage.put(&name, Bytes::from_static(if replaced.is_witnessed { REPLACED } else { REPLACED_IF_AWAY }))
+}
+
+/// Returns the histories of a place that recoveries have made from one of these, directly or not. `runs` has its oldest first.
+pub fn descendants(runs: &[Run], ancestors: &[u64]) -> Vec<u64> {
+    let mut found = Vec::new();
+    for history in runs.iter().filter_map(|run| run.manifest.as_ref()?.history) {
+        let is_child = ancestors.contains(&history.parent) || found.contains(&history.parent);
+        if history.is_recovery && history.parent != 0 && is_child && !found.contains(&history.id) {
+            found.push(history.id);
+        }
+    }
+    found
 }
 
 /// The result of a look.
@@ -48,29 +57,31 @@ pub enum Sighting {
     Replaced,
 }
 
-/// One member's watch for the notice of its history. It also writes the notice that its cluster owes.
+/// One member's watch for the notice of its history. It also writes the notices that its cluster owes.
 pub struct Lookout {
-    owes_notice: bool,
+    owed: Vec<Replaced>,
     next_ms: u64,
     /// When it last found no notice while its cluster had a leader.
     served_ms: Option<u64>,
 }
 
 impl Lookout {
-    /// `is_new_order`: no member has worked on the order yet, so its place may lack the notice.
-    pub fn new(is_new_order: bool) -> Self {
-        Self { owes_notice: is_new_order, next_ms: 0, served_ms: None }
+    /// `owed`: the histories whose notices the place may lack.
+    pub fn new(owed: Vec<Replaced>) -> Self {
+        Self { owed, next_ms: 0, served_ms: None }
     }
 
     /// Looks, if it is time. A storage that fails is left to the uploader's reports.
-    pub fn look(&mut self, now_ms: u64, history: &History, has_leader: bool, storage: &dyn ObjectStorage) -> Sighting {
-        if history.id == 0 || now_ms < self.next_ms {
+    pub fn look(&mut self, now_ms: u64, history: u64, has_leader: bool, storage: &dyn ObjectStorage) -> Sighting {
+        if history == 0 || now_ms < self.next_ms {
             return Sighting::Nothing;
         }
         self.next_ms = now_ms + LOOK_INTERVAL_MS;
-        self.owes_notice = self.owes_notice && announce(storage, history).is_err();
+        while self.owed.last().is_some_and(|&replaced| announce(storage, replaced).is_ok()) {
+            self.owed.pop();
+        }
 
-        let name = names::notice(history.id);
+        let name = names::notice(history);
         let Ok(notice) = storage.get(&name) else { return Sighting::Nothing };
         let was_away = self.served_ms.is_none_or(|served_ms| now_ms > served_ms + AWAY_MS);
         match notice.as_deref() {
@@ -94,42 +105,44 @@ impl Lookout {
 mod tests {
     use super::*;
     use crate::memory_storage::MemoryStorage;
+    use quorate_proto::quoratepb::{BackupManifest, History};
 
-    fn recovery(is_witnessed: bool) -> History {
-        History { id: 8, parent: 7, is_recovery: true, is_witnessed, ..History::default() }
-    }
-
-    /// The sightings of the parent's member at these times after the notice, in s, with or without a leader.
-    fn sightings(histories: &[History], has_looked_before: bool, looks: &[(u64, bool)]) -> Vec<Sighting> {
-        let (storage, mut lookout) = (MemoryStorage::default(), Lookout::new(false));
-        let parent = History { id: 7, ..History::default() };
+    /// The sightings of a member at these times after some recoveries, in s, with or without a leader.
+    fn sightings(witnessed: &[bool], has_looked_before: bool, looks: &[(u64, bool)]) -> Vec<Sighting> {
+        let (storage, mut lookout) = (MemoryStorage::default(), Lookout::new(Vec::new()));
         if has_looked_before {
-            assert_eq!(lookout.look(0, &parent, true, &storage), Sighting::Nothing);
+            assert_eq!(lookout.look(0, 7, true, &storage), Sighting::Nothing);
         }
-        for history in histories {
-            assert_eq!(Lookout::new(true).look(0, history, false, &storage), Sighting::Nothing);
+        for &is_witnessed in witnessed {
+            let owed = [6, 7, 8].map(|id| Replaced { id, is_witnessed }).to_vec();
+            assert_eq!(Lookout::new(owed).look(0, 9, false, &storage), Sighting::Nothing);
         }
-        looks.iter().map(|&(at_s, has_leader)| lookout.look(at_s * 1_000, &parent, has_leader, &storage)).collect()
+        looks.iter().map(|&(at_s, has_leader)| lookout.look(at_s * 1_000, 7, has_leader, &storage)).collect()
     }
 
     #[test]
     fn a_recovery_with_a_witness_stops_even_a_cluster_that_serves() {
-        assert_eq!(sightings(&[recovery(true)], true, &[(10, true)]), [Sighting::Replaced]);
-        assert_eq!(sightings(&[recovery(true), recovery(false)], true, &[(10, true)]), [Sighting::Replaced]);
-        assert_eq!(
-            sightings(&[History { is_recovery: false, ..recovery(true) }], false, &[(0, true)]),
-            [Sighting::Nothing]
-        );
+        assert_eq!(sightings(&[true], true, &[(10, true)]), [Sighting::Replaced]);
+        assert_eq!(sightings(&[true, false], true, &[(10, true)]), [Sighting::Replaced]);
     }
 
     #[test]
     fn a_recovery_from_the_backup_alone_stops_only_a_cluster_that_was_away() {
-        let drill = [recovery(false)];
-        assert_eq!(sightings(&drill, true, &[(10, true), (900, false)]), [Sighting::Drill, Sighting::Nothing]);
-        assert_eq!(sightings(&drill, false, &[(0, false)]), [Sighting::ProbablyReplaced]);
+        assert_eq!(sightings(&[false], true, &[(10, true), (900, false)]), [Sighting::Drill, Sighting::Nothing]);
+        assert_eq!(sightings(&[false], false, &[(0, false)]), [Sighting::ProbablyReplaced]);
         assert_eq!(
-            sightings(&drill, true, &[(10, false), (70, false)]),
+            sightings(&[false], true, &[(10, false), (70, false)]),
             [Sighting::Nothing, Sighting::ProbablyReplaced]
         );
+    }
+
+    #[test]
+    fn only_recoveries_descend_and_a_restored_copy_does_not() {
+        let run = |(id, parent, is_recovery)| {
+            let history = Some(History { id, parent, is_recovery, ..History::default() });
+            Run { manifest: Some(BackupManifest { history, ..BackupManifest::default() }), ..Run::default() }
+        };
+        let runs = [(1, 0, false), (2, 1, true), (3, 1, false), (4, 2, true), (5, 3, true), (6, 0, true)].map(run);
+        assert_eq!(descendants(&runs, &[1, 0]), [2, 4]);
     }
 }

@@ -268,6 +268,7 @@ func TestALostVoterThatReturnsEmptyTakesNoVoteByItself(t *testing.T) {
 
 	old.Start(initial(old, replica), "auto")
 	waitsFor(t, old, "has given this member's vote to a replica")
+	a.recovers("needs no recovery", append(own, "--lost=m0")...)
 	a.recovers("Votes: m0, r0", own...)
 	awaitKinds(t, replica, 0, "m0", "r0")
 }

@@ -323,7 +323,8 @@ fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Re
     }
     let (own, history) = (transport.history(), history_of(headers));
     let fits_seed = transport.accepts_seed(id(SEED_HEADER).unwrap_or(0));
-    let is_replaced = transport.config().reader.cluster().succession().histories.contains(&history.id);
+    let is_replaced =
+        transport.config().reader.cluster().succession().histories.iter().any(|replaced| replaced.id == history.id);
     // A superseded member tells the others of its cluster, which may reach neither the new one nor the backup.
     let shares_fate = transport.config().removal.is_certainly_superseded() && own.id != 0 && own.id == history.id;
     if is_replaced || shares_fate {

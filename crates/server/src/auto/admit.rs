@@ -127,13 +127,11 @@ impl Admitter {
         Ok(arrival.id)
     }
 
-    /// Refuses a vote to a member of a lost site, because the quorum would then need both sites. Once `quorate recover` has brought
-    /// one of them back, the others may follow.
+    /// Refuses a vote to a member of a lost site, because the quorum would then need both sites.
     fn ensure_not_displaced(&self, arrival: &Member, table: &Membership) -> Result<(), &'static str> {
         let displaced = self.handle.reader().cluster().succession().displaced;
-        let has_returned = table.iter().any(|member| displaced.contains(&member.name) && !member.is_replica);
         let is_known = table.iter().any(|member| member.name == arrival.name);
-        if displaced.contains(&arrival.name) && !arrival.is_replica && !is_known && !has_returned {
+        if displaced.contains(&arrival.name) && !arrival.is_replica && !is_known {
             return Err(
                 "a recovery has given this member's vote to a replica. Run `quorate recover` to go back (docs/sites.md), or start it \
                  with --quorate-replica",

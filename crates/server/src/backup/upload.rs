@@ -10,7 +10,7 @@ use quorate_datadir::reading_disk::ReadingDisk;
 use quorate_member::Certainty;
 use quorate_node::wal::LogReader;
 use quorate_object_storage::{Objects, Purpose};
-use quorate_proto::quoratepb::{BackupMark, BackupOrder, History};
+use quorate_proto::quoratepb::{BackupMark, BackupOrder};
 use rand::rngs::StdRng;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -56,7 +56,8 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
     let mut shipper = Shipper::new(backup.member.clone(), order, log, rand::make_rng::<StdRng>());
     let storage = Objects::new(&url, Purpose::Upload);
     let (mut chores, mut told, mut pause) = (Chores::default(), None, Duration::ZERO);
-    let mut lookout = Lookout::new(reader.backup().state.mark.is_none_or(|mark| mark.checked_unix_s == 0));
+    let is_new_order = reader.backup().state.mark.is_none_or(|mark| mark.checked_unix_s == 0);
+    let mut lookout = Lookout::new(if is_new_order { reader.cluster().succession().histories } else { Vec::new() });
 
     loop {
         let stopping = backup.bell.wait(std::mem::replace(&mut pause, TURN_INTERVAL));
@@ -70,7 +71,7 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
 
         // This comes before any upload, which would make a replaced history look alive.
         if end.is_none()
-            && let Some(certainty) = look_out(backup, &mut lookout, now, &view.history, &storage)
+            && let Some(certainty) = look_out(backup, &mut lookout, now, view.history.id, &storage)
         {
             backup.abandon();
             backup.peers.config().removal.supersede(certainty);
@@ -107,13 +108,7 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
 }
 
 /// Looks for the notice that a recovery has replaced this member's history, and logs what it finds.
-fn look_out(
-    backup: &Backup,
-    lookout: &mut Lookout,
-    now: Now,
-    history: &History,
-    storage: &Objects,
-) -> Option<Certainty> {
+fn look_out(backup: &Backup, lookout: &mut Lookout, now: Now, history: u64, storage: &Objects) -> Option<Certainty> {
     let (message, certainty) = match lookout.look(now.ms, history, backup.handle.status().leader != 0, storage) {
         Sighting::Nothing => return None,
         Sighting::Drill => (
@@ -130,7 +125,7 @@ fn look_out(
             ("the backup's place says that a recovery has replaced this cluster", Some(Certainty::Certain))
         }
     };
-    tracing::warn!(object = names::notice(history.id), "{message}");
+    tracing::warn!(object = names::notice(history), "{message}");
     certainty
 }
 

@@ -3,9 +3,12 @@
 use super::survey::Seen;
 use quorate_backup::choice::time;
 use quorate_go_compat::counted;
-use quorate_proto::quoratepb::Holding;
+use quorate_proto::quoratepb::{Holding, RecoveryReply};
 use quorate_store::meta::history::HistoryId;
 use std::cmp::Ordering;
+
+/// Members with data connect to one that has started within this time, s.
+const LISTENING_S: i64 = 2;
 
 /// Data that a new history could begin with.
 #[derive(Clone, Copy)]
@@ -30,6 +33,22 @@ fn is_stranger(other: &Seen, member: &Seen) -> bool {
 /// The members with data that a serving cluster does not count among its own.
 pub(super) fn strangers<'a>(seen: &'a [Seen], serving: &Seen) -> Vec<&'a Seen> {
     seen.iter().filter(|other| is_stranger(other, serving)).collect()
+}
+
+/// Whether a survey shows a lasting state. A few members may still believe in a leader that has just gone. And a member without
+/// data learns of those that its settings do not name, such as replicas, only while it listens.
+pub(super) fn is_settled(seen: &[Seen]) -> bool {
+    let followers = seen.iter().filter(|member| member.has_leader()).count();
+    let is_listening = |reply: &RecoveryReply| reply.holding.is_none() && reply.leaderless_s < LISTENING_S;
+    followers > seen.len() / 2 || followers == 0 && !seen.iter().filter_map(Seen::reply).any(is_listening)
+}
+
+/// Takes the members of these names for silent. One that the operator has called lost must not join because it happens to answer.
+pub(super) fn without(mut seen: Vec<Seen>, lost: &[String]) -> Vec<Seen> {
+    for member in seen.iter_mut().filter(|member| !member.has_leader() && lost.contains(&member.member.name)) {
+        member.answer = Err("it is named in --lost".to_owned());
+    }
+    seen
 }
 
 /// The members that could join a serving cluster by themselves, and whose names it does not know.
@@ -158,7 +177,7 @@ pub(super) fn describe(holding: &Holding) -> String {
 mod tests {
     use super::*;
     use quorate_proto::etcdserverpb::Member;
-    use quorate_proto::quoratepb::{History, RecoveryReply};
+    use quorate_proto::quoratepb::History;
 
     fn holding(id: u64, parent: u64, term: u64, index: u64) -> Holding {
         Holding {

@@ -65,12 +65,10 @@ struct Inspected<'a> {
 
 impl Recovery {
     async fn run(&self) -> Result<(), String> {
-        // A few members may still believe in a leader that has just gone.
-        let followers = |seen: &[Seen]| seen.iter().filter(|member| member.has_leader()).count();
-        let seen = self.survey_until(&[], |seen| followers(seen) == 0 || followers(seen) > seen.len() / 2).await;
+        let seen = self.survey_until(&[], choice::is_settled).await;
         show(&seen);
         if let Some(serving) = seen.iter().find(|member| member.has_leader()) {
-            return self.finish_earlier(&seen, serving).await;
+            return self.finish_earlier(&choice::without(seen.clone(), &self.options.lost), serving).await;
         }
 
         let has_answer = seen.iter().any(|member| member.answer.is_ok());
@@ -98,8 +96,11 @@ impl Recovery {
         self.await_leader(&builder.member).await?;
 
         // A member closes its port for a moment when it joins.
-        let answering = |seen: &[Seen]| seen.iter().filter(|member| member.answer.is_ok()).count();
-        let seen = self.survey_until(&seen, |now| answering(now) >= answering(&seen)).await;
+        let are_back =
+            |now: &[Seen]| seen.iter().zip(now).all(|(then, now)| then.answer.is_err() || now.answer.is_ok());
+        let lost: Vec<String> =
+            seen.iter().filter(|member| member.answer.is_err()).map(|member| member.name().to_owned()).collect();
+        let seen = choice::without(self.survey_until(&seen, are_back).await, &lost);
         let serving = seen.iter().find(|member| member.name() == builder.name() && member.has_leader());
         self.gather(
             &seen,
@@ -210,15 +211,14 @@ impl Recovery {
             seen.iter().find(|member| member.holding().is_some_and(|holding| std::ptr::eq(chosen.holding, holding)));
         let builder = from_backup.map(|backup| backup.reader).or(survivor).expect("each candidate is one of the two");
         let holdings = || candidates.iter().map(|candidate| candidate.holding);
-        let history_of = |candidate: &Candidate<'_>| candidate.holding.history.map(|history| history.id);
+        let history_of = |candidate: &Candidate<'_>| candidate.holding.history.map_or(0, |history| history.id);
         let voters = votes::voters(seen, [builder.name()]);
         let displaced = seen.iter().filter(|member| member.answer.is_err() && votes::include_replica(seen, &voters));
         let plan = RecoveryPlan {
             invited: votes::invited(seen.iter().filter(|member| member.name() != builder.name()), &voters),
             displaced: displaced.map(|member| member.name().to_owned()).collect(),
-            is_witnessed: candidates[..survivor_count]
-                .iter()
-                .any(|survivor| history_of(survivor) == history_of(&chosen)),
+            witnessed: candidates[..survivor_count].iter().map(history_of).collect(),
+            taken_history: history_of(&chosen),
             source: from_backup.map(|backup| backup.source.clone()),
             known_revision: holdings().map(|holding| holding.revision.max(holding.highest_revision)).max().unwrap_or(0),
             known_term: holdings().map(|holding| holding.term.max(holding.current_term)).max().unwrap_or(0),

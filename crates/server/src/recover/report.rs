@@ -10,6 +10,9 @@ use std::io::Write;
 /// The name of the backup among those of the members.
 pub(super) const BACKUP: &str = "backup";
 
+/// A backup's time is rounded up, and its uploader's last confirmation may be a second old, s.
+const BACKUP_DOUBT_S: i64 = 2;
+
 /// Prints a line. A terminal that is gone must not end the recovery half-way.
 pub(super) fn say(line: &str) {
     let _ = writeln!(std::io::stdout(), "{}", printable(line));
@@ -44,7 +47,8 @@ pub(super) fn losses(seen: &[Seen], candidates: &[Candidate<'_>], chosen: Candid
     for other in candidates {
         match choice::compare(other.holding, chosen.holding) {
             Some(order) if order.is_le() => {
-                confirmed_unix_s = confirmed_unix_s.max(other.holding.confirmed_unix_s).max(other.holding.unix_s);
+                confirmed_unix_s =
+                    confirmed_unix_s.max(other.holding.confirmed_unix_s).max(other.holding.unix_s - BACKUP_DOUBT_S);
             }
             Some(_) => {
                 say(&format!("Lost: the later changes that {} has, up to {}", other.name, describe(other.holding)))

@@ -7,6 +7,7 @@ use anyhow::{Context, ensure};
 use quorate_backup::catalog::{Run, survey};
 use quorate_backup::choice::{Selector, owner};
 use quorate_backup::key::{describe, fits, id_of};
+use quorate_backup::succession::descendants;
 use quorate_backup::target::Target;
 use quorate_datadir::build::Built;
 use quorate_datadir::from_backup::RestorePoint;
@@ -17,7 +18,7 @@ use quorate_datadir::switch;
 use quorate_go_compat::{Moment, counted};
 use quorate_object_storage::{Purpose, open};
 use quorate_proto::etcdserverpb::Member;
-use quorate_proto::quoratepb::{Holding, RecoveryPlan, RecoverySource};
+use quorate_proto::quoratepb::{Holding, RecoveryPlan, RecoverySource, Replaced, Succession};
 use quorate_store::meta::history::{Beginning, Loss, NextOrder, PAUSE_LEASE};
 use std::path::Path;
 use std::time::SystemTime;
@@ -104,14 +105,13 @@ pub(super) fn prepare(
         known_revision: revisions.fold(plan.known_revision, i64::max),
         unix_s: now_s(),
         lock_pause_s: plan.lock_pause_s,
-        is_witnessed: plan.is_witnessed,
     };
     let begun = known.iter().filter_map(|run| Moment::unix_s_of_file_name(&run.folder));
     let unix_s = begun.map(|begun_s| begun_s + 1).fold(loss.unix_s, i64::max);
     let beginning = |url| Beginning {
         parent_term: plan.known_term,
         loss: Some(loss),
-        displaced: plan.displaced.clone(),
+        succession: succession(plan, &known),
         backup: Some(NextOrder { unix_s, ..next_order(config, url) }),
         ..Beginning::default()
     };
@@ -147,6 +147,14 @@ pub(super) fn prepare(
     };
     notes.extend(result_lines(config, &built, loss));
     Ok(notes)
+}
+
+/// Whom the recovery replaces. A history that an earlier recovery made of the same data must stop, too, if it returns.
+fn succession(plan: &RecoveryPlan, known: &[Run]) -> Succession {
+    let ancestors: Vec<u64> = plan.witnessed.iter().copied().chain([plan.taken_history]).collect();
+    let later = descendants(known, &ancestors).into_iter().map(|id| Replaced { id, is_witnessed: false });
+    let witnessed = plan.witnessed.iter().map(|&id| Replaced { id, is_witnessed: true });
+    Succession { histories: witnessed.chain(later).collect(), displaced: plan.displaced.clone() }
 }
 
 /// The orders in the place of the flags and in that of the source, as far as they can be read now. Each place has its oldest first.

@@ -2,6 +2,7 @@
 
 use super::survey::Seen;
 use quorate_proto::etcdserverpb::Member;
+use quorate_store::meta::members::share_url;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -31,7 +32,12 @@ pub(super) fn voters<'a>(seen: &'a [Seen], present: impl IntoIterator<Item = &'a
 
 /// Returns the names of the voters once all members that answer have joined a serving cluster.
 pub(super) fn after_joining<'a>(seen: &'a [Seen], serving: &'a Seen) -> BTreeSet<&'a str> {
-    voters(seen, serving.table().iter().filter(|listed| !listed.is_learner).map(|listed| listed.name.as_str()))
+    // A place that is kept for a voter counts, even if its member does not answer at the moment.
+    let name_of = |listed: &'a Member| match listed.name.as_str() {
+        "" => seen.iter().find(|member| share_url(&member.member, listed)).map(Seen::name),
+        name => (!listed.is_learner).then_some(name),
+    };
+    voters(seen, serving.table().iter().filter(|listed| !listed.is_replica).filter_map(name_of))
 }
 
 /// Returns the members as a recovered cluster with these voters is to add them.
@@ -78,6 +84,26 @@ mod tests {
         };
         let seen: Vec<Seen> = members.iter().zip(states.chars()).map(seen).collect();
         voters(&seen, [builder]).into_iter().collect()
+    }
+
+    #[test]
+    fn a_late_replica_does_not_take_the_place_of_a_voter_that_is_restarting() {
+        let at = |name: &str| Member { name: name.to_owned(), peer_ur_ls: vec![name.to_owned()], ..Member::default() };
+        let seen = |own: Member, members: Vec<Member>| {
+            let reply = RecoveryReply {
+                member: Some(own.clone()),
+                members,
+                holding: Some(Holding::default()),
+                ..RecoveryReply::default()
+            };
+            Seen { member: own, answer: Ok(reply) }
+        };
+        let all = [
+            seen(at("a"), vec![at("a"), placeholder(&at("b"))]),
+            Seen { member: at("b"), answer: Err(String::new()) },
+            seen(Member { id: 9, is_replica: true, ..at("r") }, vec![at("a"), at("b")]),
+        ];
+        assert_eq!(after_joining(&all, &all[0]), BTreeSet::from(["a", "b"]));
     }
 
     #[test]

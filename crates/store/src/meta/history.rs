@@ -10,7 +10,8 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{
-    BackupMark, BackupOrder, BackupRetention, BackupState, Checkpoint, CommandBatch, History, LeaseRecord, Succession,
+    BackupMark, BackupOrder, BackupRetention, BackupState, Checkpoint, CommandBatch, History, LeaseRecord, Replaced,
+    Succession,
 };
 
 /// While this lease is left from a recovery, no transaction puts a key on a lease. Its digits spell "pause".
@@ -36,8 +37,8 @@ pub struct Beginning {
     pub revision_bump: u64,
     /// Set if clients must be protected from writes that were acknowledged and are lost.
     pub loss: Option<Loss>,
-    /// With a `loss`: the lost voters whose votes go to replicas.
-    pub displaced: Vec<String>,
+    /// With a `loss`: whom the recovery replaces. The parent, and those that it had replaced, are added.
+    pub succession: Succession,
     /// Set if a backup that runs is to go on. Otherwise only its retention is kept, for the next one.
     pub backup: Option<NextOrder>,
     /// Replaces the retention in the data, which may be that of an old moment.
@@ -53,8 +54,6 @@ pub struct Loss {
     pub unix_s: i64,
     /// For how long holders of lost locks may still believe in them.
     pub lock_pause_s: i64,
-    /// Whether a member of the parent takes part in the recovery.
-    pub is_witnessed: bool,
 }
 
 /// The order with which the backup goes on.
@@ -91,21 +90,30 @@ pub fn begin(checkpoint: &mut Checkpoint, beginning: &Beginning) -> Result<(), R
         let raised = revision.checked_add_unsigned(beginning.revision_bump).ok_or(RevisionOverflow(revision))?;
         (checkpoint.revision, checkpoint.compact_revision) = (raised, raised);
     }
-    let mut replaced = checkpoint.succession.take().unwrap_or_default().histories;
+    let inherited = checkpoint.succession.take().unwrap_or_default().histories;
     if let Some(loss) = beginning.loss {
-        replaced.extend(Some(history.parent).filter(|&parent| parent != 0));
-        replaced.drain(..replaced.len().saturating_sub(REPLACED_MAX));
-        checkpoint.succession = Some(Succession { histories: replaced, displaced: beginning.displaced.clone() });
-
+        checkpoint.succession = Some(succession(inherited, history.parent, &beginning.succession));
         protect_clients(checkpoint, loss)?;
         history.first_term = history.first_term.saturating_add(TERM_BUMP);
         (history.is_recovery, history.frozen_leases) = (true, checkpoint.lease_count);
-        history.is_witnessed = loss.is_witnessed;
     }
 
     checkpoint.backup = next_backup(checkpoint.backup.take().unwrap_or_default(), beginning, checkpoint.applied_index);
     checkpoint.history = Some(history);
     Ok(())
+}
+
+/// Joins the lists of replaced histories, each id once.
+fn succession(mut histories: Vec<Replaced>, parent: u64, given: &Succession) -> Succession {
+    let parent = Replaced { id: parent, is_witnessed: false };
+    for replaced in given.histories.iter().chain([&parent]).filter(|replaced| replaced.id != 0) {
+        match histories.iter_mut().find(|known| known.id == replaced.id) {
+            Some(known) => known.is_witnessed |= replaced.is_witnessed,
+            None => histories.push(*replaced),
+        }
+    }
+    histories.drain(..histories.len().saturating_sub(REPLACED_MAX));
+    Succession { histories, displaced: given.displaced.clone() }
 }
 
 /// Ends every watch with "compacted", repeats no revision or v2 index, and keeps new locks back.
@@ -228,10 +236,7 @@ mod tests {
     fn after_loss(checkpoint: Checkpoint, known_revision: i64, unix_s: i64) -> Checkpoint {
         begun(
             checkpoint,
-            Beginning {
-                loss: Some(Loss { known_revision, unix_s, lock_pause_s: 60, is_witnessed: true }),
-                ..Beginning::default()
-            },
+            Beginning { loss: Some(Loss { known_revision, unix_s, lock_pause_s: 60 }), ..Beginning::default() },
         )
     }
 
@@ -250,7 +255,11 @@ mod tests {
     fn a_recovery_replaces_all_that_its_parent_had_replaced_and_a_restore_replaces_nothing() {
         let mut first = after_loss(parent(), 35, NOW_S);
         first.history.as_mut().unwrap().id = 8;
-        assert_eq!(after_loss(first.clone(), 35, NOW_S).succession.unwrap().histories, [7, 8]);
+        let replaced = |id, is_witnessed| Replaced { id, is_witnessed };
+        let succession = Succession { histories: vec![replaced(8, true), replaced(0, true)], ..Succession::default() };
+        let second =
+            begun(first.clone(), Beginning { loss: Some(Loss::default()), succession, ..Beginning::default() });
+        assert_eq!(second.succession.unwrap().histories, [replaced(7, false), replaced(8, true)]);
         assert_eq!(begun(first, Beginning::default()).succession, None);
     }
 
