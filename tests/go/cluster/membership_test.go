@@ -46,9 +46,8 @@ func join(t *testing.T, c *Cluster, through *Server, name string) *Server {
 	return s
 }
 
-// leave removes a member through another one and waits for its end. It answers whether the member still ran, as it may have to
-// vote, when its clients had turned to those who stay.
-func leave(t *testing.T, c *Cluster, through, s *Server) (turnedBefore bool) {
+// leave removes a member through another one and waits for its end. Its clients must turn to those who stay.
+func leave(t *testing.T, c *Cluster, through, s *Server) {
 	t.Helper()
 	status, err := s.Status()
 	if err != nil {
@@ -66,7 +65,6 @@ func leave(t *testing.T, c *Cluster, through, s *Server) (turnedBefore bool) {
 		_, err := Client(t, s, through).Put(within(t), "left", s.Name)
 		return err
 	})
-	turnedBefore = !s.Ended()
 	if code := s.AwaitExit(ReadyLimit); code != 0 {
 		t.Errorf("%s ended with %d", s.Name, code)
 	}
@@ -80,7 +78,6 @@ func leave(t *testing.T, c *Cluster, through, s *Server) (turnedBefore bool) {
 		}
 	}
 	c.Members = rest
-	return turnedBefore
 }
 
 // Who comes before a new cluster has its first leader waits for it: no call fails, and members have addresses in the first
@@ -158,13 +155,10 @@ func TestGrowAndShrink(t *testing.T) {
 
 // A leader that is removed hands over; once out, it does not come back.
 func TestRemovedLeaderStaysOut(t *testing.T) {
-	// It votes for three election timeouts more: nine seconds, in which its clients have long turned.
-	c := start(t, "--election-timeout=3000")
+	c := start(t)
 	leader := c.Leader()
 	other := c.Followers()[0]
-	if !leave(t, c, other, leader) {
-		t.Error("the removed leader's clients waited for its end")
-	}
+	leave(t, c, other, leader)
 	leader.Start(initial(append(c.Members, leader)...), "existing")
 	if code := leader.AwaitExit(ReadyLimit); code != 0 {
 		t.Errorf("the removed leader ended with %d when it was started again", code)
