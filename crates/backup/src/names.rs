@@ -14,6 +14,8 @@
 use quorate_go_compat::Moment;
 use quorate_proto::quoratepb::BackupOrder;
 
+/// The folder of the notices for replaced histories.
+pub const NOTICES: &str = "replaced";
 const BASE: &str = "base";
 const LOG: &str = "log";
 const DIGITS: usize = 20;
@@ -73,7 +75,7 @@ pub(crate) fn knock(folder: &str) -> String {
 
 /// The name of the notice that a recovery has replaced a history.
 pub fn notice(history: u64) -> String {
-    format!("replaced/{history:016x}")
+    format!("{NOTICES}/{history:016x}")
 }
 
 /// Parses the run out of a folder's name. Returns `None` if the folder is not that of an order.

@@ -11,6 +11,7 @@ use crate::names;
 use crate::storage::{ObjectStorage, StorageError};
 use bytes::Bytes;
 use quorate_proto::quoratepb::Replaced;
+use std::collections::BTreeSet;
 
 /// Between two looks, ms. It is well below the time for which a recovery keeps new locks back.
 const LOOK_INTERVAL_MS: u64 = 10_000;
@@ -32,16 +33,20 @@ fn announce(storage: &dyn ObjectStorage, replaced: Replaced) -> Result<(), Stora
     storage.put(&name, Bytes::from_static(if replaced.is_witnessed { REPLACED } else { REPLACED_IF_AWAY }))
 }
 
-/// Returns the histories of a place that recoveries have made from one of these, directly or not. `runs` has its oldest first.
-pub fn descendants(runs: &[Run], ancestors: &[u64]) -> Vec<u64> {
-    let mut found = Vec::new();
-    for history in runs.iter().filter_map(|run| run.manifest.as_ref()?.history) {
-        let is_child = ancestors.contains(&history.parent) || found.contains(&history.parent);
-        if history.is_recovery && history.parent != 0 && is_child && !found.contains(&history.id) {
-            found.push(history.id);
-        }
+/// Returns these histories, and all others of a place that recoveries connect with them: parents, children and their kin.
+pub fn family(runs: &[Run], ids: impl IntoIterator<Item = u64>) -> BTreeSet<u64> {
+    let histories = runs.iter().filter_map(|run| run.manifest.as_ref()?.history);
+    let links: Vec<[u64; 2]> = histories
+        .filter(|history| history.is_recovery)
+        .map(|history| [history.id, history.parent])
+        .filter(|link| !link.contains(&0))
+        .collect();
+
+    let mut family: BTreeSet<u64> = ids.into_iter().filter(|&id| id != 0).collect();
+    while let Some(link) = links.iter().find(|[child, parent]| family.contains(child) != family.contains(parent)) {
+        family.extend(link);
     }
-    found
+    family
 }
 
 /// The result of a look.
@@ -137,12 +142,13 @@ mod tests {
     }
 
     #[test]
-    fn only_recoveries_descend_and_a_restored_copy_does_not() {
+    fn recoveries_make_a_family_and_a_restored_copy_leaves_it() {
         let run = |(id, parent, is_recovery)| {
             let history = Some(History { id, parent, is_recovery, ..History::default() });
             Run { manifest: Some(BackupManifest { history, ..BackupManifest::default() }), ..Run::default() }
         };
-        let runs = [(1, 0, false), (2, 1, true), (3, 1, false), (4, 2, true), (5, 3, true), (6, 0, true)].map(run);
-        assert_eq!(descendants(&runs, &[1, 0]), [2, 4]);
+        let runs = [(1, 0, false), (2, 1, true), (3, 1, false), (4, 2, true), (5, 3, true), (6, 0, true), (7, 1, true)]
+            .map(run);
+        assert_eq!(family(&runs, [4, 0]), BTreeSet::from([1, 2, 4, 7]));
     }
 }

@@ -15,6 +15,10 @@ pub(crate) const DOUBLED: &str = "another process runs as this member";
 /// The answer to a member whose cluster has been replaced by a recovery.
 pub(crate) const SUPERSEDED: &str = "history mismatch: `quorate recover` has replaced the cluster of this member";
 
+/// The same, if no member of that cluster took part in the recovery.
+pub(crate) const RECOVERED_BESIDE: &str =
+    "history mismatch: this address serves a cluster that was recovered from this member's backup";
+
 /// How sure a member is that a recovery has replaced its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Certainty {

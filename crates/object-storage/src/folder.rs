@@ -3,7 +3,7 @@
 use crate::{Purpose, failure};
 use bytes::Bytes;
 use object_store::local::LocalFileSystem;
-use quorate_backup::names::run_of;
+use quorate_backup::names::{NOTICES, run_of};
 use quorate_backup::storage::{Listed, SMALL_BYTES_MAX, StorageError};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read};
@@ -25,7 +25,7 @@ impl Folder {
             return Err(StorageError::Refused(format!("{path}: a folder needs its whole path, from / on")));
         }
         let names = names_in(Path::new(path)).map_err(|error| failure::of_folder(path, &error))?;
-        let is_ours = |name: &String| name == "lost+found" || run_of(name).is_some();
+        let is_ours = |name: &String| name == "lost+found" || name == NOTICES || run_of(name).is_some();
         if purpose == Purpose::Upload && !names.is_empty() && !names.iter().any(is_ours) {
             return Err(StorageError::Refused(format!(
                 "{path}: this folder holds other things; make an empty one for backups"

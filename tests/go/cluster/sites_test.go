@@ -271,6 +271,37 @@ func TestALostVoterThatReturnsEmptyTakesNoVoteByItself(t *testing.T) {
 	a.recovers("needs no recovery", append(own, "--lost=m0")...)
 	a.recovers("Votes: m0, r0", own...)
 	awaitKinds(t, replica, 0, "m0", "r0")
+
+	// Once it has been back, it is a member like any other.
+	if said, code := changed(t, replica, "member", "remove", hex(t, old)); code != 0 {
+		t.Fatal(said)
+	}
+	a.wipe(old)
+	old.Start(initial(old, replica), "auto")
+	old.AwaitReady()
+}
+
+func TestADrillAtTheAddressOfAReplicaDoesNotStopTheCluster(t *testing.T) {
+	place := t.TempDir()
+	a := newAutomatic(t, 1, "--initial-cluster-token=recovery", "--quorate-backup-to="+place)
+	a.found()
+	serving, copied := a.Members[0], a.addReplicas([]string{"r0"}, "--initial-cluster-token=recovery")[0]
+	a.put(serving, "key/1")
+	awaitBackup(t, serving)
+
+	// The pause stands for a cut line.
+	serving.Pause()
+	a.wipe(copied)
+	copied.AddFlags("--quorate-backup-to=" + t.TempDir())
+	drill := &automatic{ClusterOf(t, copied), t, initial(copied) + ",x=" + nowhere}
+	drill.start(copied)
+	drill.recovers("The cluster serves again", "--yes", "--lost=x", "--from="+place)
+	awaitBackup(t, copied)
+	serving.Signal(syscall.SIGCONT)
+	if !serving.Logs("a cluster that was recovered from this member's backup") {
+		t.Fatal("the member has not met the drill")
+	}
+	a.put(serving, "key/2")
 }
 
 // The only voter needs nobody to stay in the lead, and a leader takes no step of a recovery.

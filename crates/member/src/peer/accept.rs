@@ -15,7 +15,7 @@ use super::{
     RECOVERY_PATH, REVERSE_PATH, RUNS_DIGEST, SEED_HEADER, SNAPSHOT_PATH, STREAM_PATH, TO_HEADER, URLS_HEADER,
     VERSION_HEADER, snapshot,
 };
-use crate::membership::{DOUBLED, REMOVED, SUPERSEDED};
+use crate::membership::{DOUBLED, RECOVERED_BESIDE, REMOVED, SUPERSEDED};
 use bytes::Bytes;
 use http::header::{ALLOW, CONNECTION, UPGRADE};
 use http::{Method, Request, StatusCode};
@@ -254,6 +254,7 @@ fn refused(reason: &str, headers: &http::HeaderMap, transport: &Transport) -> Pe
         OTHER_CLUSTER => (StatusCode::PRECONDITION_FAILED, "request cluster ID mismatch"),
         OTHER_SEED => (StatusCode::PRECONDITION_FAILED, "refused a member that started from other data"),
         SUPERSEDED => (StatusCode::LOCKED, "refused a member with the data from before the recovery"),
+        RECOVERED_BESIDE => (StatusCode::FAILED_DEPENDENCY, "refused a member with the data from before the recovery"),
         OTHER_HISTORY => (StatusCode::PRECONDITION_FAILED, "refused a member with the data of another history"),
         _ => (StatusCode::PRECONDITION_FAILED, "ignored streaming request"),
     };
@@ -323,12 +324,15 @@ fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Re
     }
     let (own, history) = (transport.history(), history_of(headers));
     let fits_seed = transport.accepts_seed(id(SEED_HEADER).unwrap_or(0));
-    let is_replaced =
-        transport.config().reader.cluster().succession().histories.iter().any(|replaced| replaced.id == history.id);
+    let replaced =
+        transport.config().reader.cluster().succession().histories.into_iter().find(|known| known.id == history.id);
     // A superseded member tells the others of its cluster, which may reach neither the new one nor the backup.
     let shares_fate = transport.config().removal.is_certainly_superseded() && own.id != 0 && own.id == history.id;
-    if is_replaced || shares_fate {
+    if replaced.is_some_and(|replaced| replaced.is_witnessed) || shares_fate {
         return Err(SUPERSEDED);
+    }
+    if replaced.is_some() {
+        return Err(RECOVERED_BESIDE);
     }
     // The advice on seeds is for members that have not run together yet.
     if !own.fits(history) && (fits_seed || own.id != 0 && history.id != 0) {

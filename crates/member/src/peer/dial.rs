@@ -4,7 +4,7 @@ use super::{
     CERTIFICATE_HEADER, CLUSTER_HEADER, FROM_HEADER, HISTORY_HEADER, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER,
     PROOF_HEADER, PROTOCOL, SEED_HEADER, TO_HEADER, URLS_HEADER, VERSION_HEADER,
 };
-use crate::membership::{DOUBLED, REMOVED, SUPERSEDED};
+use crate::membership::{DOUBLED, RECOVERED_BESIDE, REMOVED, SUPERSEDED};
 use parking_lot::Mutex;
 use quorate_go_compat::urls::Address;
 use quorate_net::client::connect::{ConnectError, classify, host_name, open};
@@ -48,6 +48,9 @@ pub(super) enum DialError {
     /// The other side belongs to the cluster that was recovered from this member's.
     #[error("{SUPERSEDED}")]
     Superseded,
+    /// The same, but the recovery may have been a drill.
+    #[error("{RECOVERED_BESIDE}")]
+    RecoveredBeside,
     /// The other side hears from another process that is this member.
     #[error("{DOUBLED}")]
     Doubled,
@@ -62,7 +65,7 @@ impl From<io::Error> for DialError {
 impl DialError {
     /// Whether the member itself said it, so that no other way to it is any better.
     pub(super) fn is_final(&self) -> bool {
-        matches!(self, Self::Removed | Self::Superseded | Self::Doubled)
+        matches!(self, Self::Removed | Self::Superseded | Self::RecoveredBeside | Self::Doubled)
     }
 }
 
@@ -200,6 +203,7 @@ pub(super) async fn upgrade(
             Some("101") => Ok((text.into_owned(), rest.to_vec())),
             Some("410") => Err(DialError::Removed),
             Some("423") => Err(DialError::Superseded),
+            Some("424") => Err(DialError::RecoveredBeside),
             Some("409") => Err(DialError::Doubled),
             _ => Err(DialError::Rejected {
                 status: status.to_owned(),

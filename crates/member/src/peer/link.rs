@@ -383,14 +383,14 @@ impl Link {
     pub async fn run(self: Arc<Self>, route: Route, config: Arc<PeerConfig>) {
         let mut backoff = BACKOFF_MIN;
         let mut last_rejection = String::new();
-        let mut doubled_since = None;
+        let (mut doubled_since, mut has_connected) = (None, false);
         let mut unreachable = Reminder::new(UNREACHABLE_DELAY, UNREACHABLE_INTERVAL);
         loop {
             let error = match self.dial_main(&route, &config).await {
                 Ok((stream, release)) => {
                     backoff = BACKOFF_MIN;
                     last_rejection.clear();
-                    doubled_since = None;
+                    (doubled_since, has_connected) = (None, true);
                     unreachable.reset();
                     self.serve(stream, release, &route, &config.dialer).await;
                     continue;
@@ -407,6 +407,8 @@ impl Link {
                 DialError::Connect(ConnectError::Refused) => self.report_gone(),
                 DialError::Removed => config.removal.post(self.peer),
                 DialError::Superseded => config.removal.supersede(Certainty::Certain),
+                // A process that has known the real peer at this address did not miss a disaster, so this is a drill.
+                DialError::RecoveredBeside if !has_connected => config.removal.supersede(Certainty::Likely),
                 DialError::Doubled => {
                     if doubled_since.get_or_insert_with(Instant::now).elapsed() > DOUBLED_MAX {
                         die(
@@ -416,7 +418,9 @@ impl Link {
                         );
                     }
                 }
-                DialError::Rejected { .. } | DialError::Connect(ConnectError::Handshake(_)) => {
+                DialError::RecoveredBeside
+                | DialError::Rejected { .. }
+                | DialError::Connect(ConnectError::Handshake(_)) => {
                     let text = error.to_string();
                     if text != last_rejection {
                         let cause =

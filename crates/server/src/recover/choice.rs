@@ -45,8 +45,11 @@ pub(super) fn is_settled(seen: &[Seen]) -> bool {
 
 /// Takes the members of these names for silent. One that the operator has called lost must not join because it happens to answer.
 pub(super) fn without(mut seen: Vec<Seen>, lost: &[String]) -> Vec<Seen> {
-    for member in seen.iter_mut().filter(|member| !member.has_leader() && lost.contains(&member.member.name)) {
-        member.answer = Err("it is named in --lost".to_owned());
+    for member in seen
+        .iter_mut()
+        .filter(|member| member.answer.is_ok() && !member.has_leader() && lost.contains(&member.member.name))
+    {
+        member.answer = Err("it answers, but is left out, because --lost names it".to_owned());
     }
     seen
 }

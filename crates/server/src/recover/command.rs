@@ -65,15 +65,16 @@ struct Inspected<'a> {
 
 impl Recovery {
     async fn run(&self) -> Result<(), String> {
-        let seen = self.survey_until(&[], choice::is_settled).await;
+        let found = self.survey_until(&[], choice::is_settled).await;
+        let seen = choice::without(found.clone(), &self.options.lost);
         show(&seen);
         if let Some(serving) = seen.iter().find(|member| member.has_leader()) {
-            return self.finish_earlier(&choice::without(seen.clone(), &self.options.lost), serving).await;
+            return self.finish_earlier(&seen, serving).await;
         }
 
         let has_answer = seen.iter().any(|member| member.answer.is_ok());
         let inspected = if has_answer { self.inspect(&seen).await } else { Ok(None) };
-        choice::ensure_lost(&seen, &self.options.lost)?;
+        choice::ensure_lost(&found, &self.options.lost)?;
         let (builder, plan) = self.plan(&seen, inspected)?;
         if self.options.is_dry_run {
             return Ok(());
@@ -98,9 +99,7 @@ impl Recovery {
         // A member closes its port for a moment when it joins.
         let are_back =
             |now: &[Seen]| seen.iter().zip(now).all(|(then, now)| then.answer.is_err() || now.answer.is_ok());
-        let lost: Vec<String> =
-            seen.iter().filter(|member| member.answer.is_err()).map(|member| member.name().to_owned()).collect();
-        let seen = choice::without(self.survey_until(&seen, are_back).await, &lost);
+        let seen = choice::without(self.survey_until(&seen, are_back).await, &self.options.lost);
         let serving = seen.iter().find(|member| member.name() == builder.name() && member.has_leader());
         self.gather(
             &seen,

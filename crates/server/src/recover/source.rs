@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use quorate_backup::catalog::{Run, survey};
 use quorate_backup::choice::{Selector, owner};
 use quorate_backup::key::{describe, fits, id_of};
-use quorate_backup::succession::descendants;
+use quorate_backup::succession::family;
 use quorate_backup::target::Target;
 use quorate_datadir::build::Built;
 use quorate_datadir::from_backup::RestorePoint;
@@ -151,10 +151,13 @@ pub(super) fn prepare(
 
 /// Whom the recovery replaces. A history that an earlier recovery made of the same data must stop, too, if it returns.
 fn succession(plan: &RecoveryPlan, known: &[Run]) -> Succession {
-    let ancestors: Vec<u64> = plan.witnessed.iter().copied().chain([plan.taken_history]).collect();
-    let later = descendants(known, &ancestors).into_iter().map(|id| Replaced { id, is_witnessed: false });
-    let witnessed = plan.witnessed.iter().map(|&id| Replaced { id, is_witnessed: true });
-    Succession { histories: witnessed.chain(later).collect(), displaced: plan.displaced.clone() }
+    let ids = family(known, plan.witnessed.iter().copied().chain([plan.taken_history]));
+    let mut histories: Vec<Replaced> =
+        ids.into_iter().map(|id| Replaced { id, is_witnessed: plan.witnessed.contains(&id) }).collect();
+
+    // A long list loses its beginning.
+    histories.sort_by_key(|replaced| (replaced.is_witnessed, replaced.id == plan.taken_history));
+    Succession { histories, displaced: plan.displaced.clone() }
 }
 
 /// The orders in the place of the flags and in that of the source, as far as they can be read now. Each place has its oldest first.

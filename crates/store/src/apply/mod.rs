@@ -501,6 +501,10 @@ impl<'a> Applier<'a> {
 
     fn publish(&mut self, request: &MemberPublish) -> ReplyBody {
         if let Some(member) = self.state.members.get_mut(request.member_id) {
+            // A voter whose vote a recovery gave away has come back.
+            if let Some(succession) = self.state.succession.as_mut().filter(|_| !member.is_replica) {
+                succession.displaced.retain(|name| *name != request.name);
+            }
             member.name.clone_from(&request.name);
             member.client_ur_ls.clone_from(&request.client_urls);
             self.outcome.members_changed = true;
