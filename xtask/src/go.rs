@@ -58,7 +58,7 @@ fn folder(suite: &str) -> PathBuf {
 pub(crate) fn suite(name: &str) -> Command {
     let bin = test_bin();
     let mut command = Command::new(bin.join(format!("{name}.test")));
-    command.args(["-test.v", "-test.timeout=20m"]).current_dir(folder(name)).envs([
+    command.args(["-test.v", "-test.timeout=15m"]).current_dir(folder(name)).envs([
         ("QUORATE_BIN", bin.join("etcd")),
         ("QUORATE_CTL", bin.join("etcdctl")),
         ("PEER_BIN", bin.join("etcd-peer")),
