@@ -168,6 +168,42 @@ func TestRemovedLeaderStaysOut(t *testing.T) {
 	}
 }
 
+// A removed member runs on while the others may need its vote. Its clients do not wait for its end.
+func TestClientsLeaveARemovedMemberThatStillVotes(t *testing.T) {
+	// The paused voter cannot confirm the removal, so the removed member stays for three election timeouts: nine seconds.
+	c := start(t, "--election-timeout=3000", "--strict-reconfig-check=false")
+	leader, followers := c.Leader(), c.Followers()
+	removed, paused := followers[0], followers[1]
+	status, err := removed.Status()
+	if err != nil {
+		t.Fatal(err)
+	}
+	id, client := status.Header.MemberId, Client(t, removed, leader)
+
+	paused.Pause()
+	defer paused.Kill()
+	if _, err := Client(t, leader).MemberRemove(within(t), id); err != nil {
+		t.Fatal(err)
+	}
+
+	// The client asks its endpoints in turn, so a single answer could come from the leader by chance.
+	Eventually(t, ReadyLimit, "ten answers in a row from the member that stays", func() error {
+		for range 10 {
+			reply, err := client.Get(within(t), "k", clientv3.WithSerializable())
+			if err != nil {
+				return err
+			}
+			if reply.Header.MemberId == id {
+				return Wanted("the removed member %x answers", id)
+			}
+		}
+		return nil
+	})
+	if removed.Ended() {
+		t.Error("the removed member's clients waited for its end")
+	}
+}
+
 // A learner serves what it holds, counts for nothing, and is promoted by the leader when it asked for that.
 func TestLearnersLife(t *testing.T) {
 	c := StartCluster(t, Programs(t).Server, 1)
