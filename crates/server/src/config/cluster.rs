@@ -78,7 +78,7 @@ impl ClusterSettings {
         self.verify_distinct_urls()
     }
 
-    /// What a replica without data must fulfil. It can only join, so it must know of another member.
+    /// Checks the settings of a replica without data. It can only join, so it must know of another member.
     pub fn verify_replica(&self) -> Result<(), &'static str> {
         let knows_nobody = self.initial_cluster.keys().all(|name| *name == self.name);
         match self.finding {

@@ -43,7 +43,7 @@ pub(super) fn is_settled(seen: &[Seen]) -> bool {
     followers > seen.len() / 2 || followers == 0 && !seen.iter().filter_map(Seen::reply).any(is_listening)
 }
 
-/// Takes the members of these names for silent. One that the operator has called lost must not join because it happens to answer.
+/// Treats the members that `--lost` names as unreachable, so that none joins because it happens to answer.
 pub(super) fn without(mut seen: Vec<Seen>, lost: &[String]) -> Vec<Seen> {
     for member in seen
         .iter_mut()

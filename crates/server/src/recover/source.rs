@@ -149,7 +149,7 @@ pub(super) fn prepare(
     Ok(notes)
 }
 
-/// Whom the recovery replaces. A history that an earlier recovery made of the same data must stop, too, if it returns.
+/// Lists the histories that the recovery replaces, including those that earlier recoveries made of the same data.
 fn succession(plan: &RecoveryPlan, known: &[Run]) -> Succession {
     let ids = family(known, plan.witnessed.iter().copied().chain([plan.taken_history]));
     let mut histories: Vec<Replaced> =

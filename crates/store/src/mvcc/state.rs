@@ -112,7 +112,7 @@ pub(crate) struct State {
     pub(crate) seed: u64,
     /// The history that this store belongs to.
     pub(crate) history: History,
-    /// Whom this history has replaced, if a recovery began it.
+    /// The histories and voters that this history has replaced, if a recovery began it.
     pub(crate) succession: Option<Succession>,
     /// The revision of the empty record that etcd's `snapshot restore --bump-revision` writes to raise the revision, or
     /// 0 if there is none. HashKV must include that record to match etcd. The value is at most `compact_revision`.
