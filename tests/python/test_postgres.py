@@ -8,7 +8,6 @@ import os
 import pathlib
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import urllib.error
@@ -17,7 +16,7 @@ import urllib.request
 import psycopg
 import pytest
 
-from harness import CALL_LIMIT, Pair, eventually
+from harness import CALL_LIMIT, Pair, _address, eventually
 
 TAKE_OVER_LIMIT = 60.0
 """Seconds until another database leads: the dead one's time to live, and PostgreSQL's own start, on a busy machine."""
@@ -32,30 +31,25 @@ def bin_dir():
     return str(pathlib.Path(found[-1]).parent)
 
 
-def free_port(host):
-    with socket.socket() as listener:
-        listener.bind((host, 0))
-        return listener.getsockname()[1]
-
-
 class Database:
     """One PostgreSQL and the Patroni that keeps it."""
 
     def __init__(self, side, interface, name):
-        self.name, self.host = name, side.server.host
-        self.port, self.page = free_port(self.host), free_port(self.host)
+        self.name = name
+        # Each listener has a host of its own, because a port is free again until its server has started.
+        self.address, self.page = _address(), _address()
         self.folder = side.server.folder / name
         self.folder.mkdir()
         self.process = None
         settings = {
             "scope": "pg",
             "name": name,
-            "restapi": {"listen": f"{self.host}:{self.page}", "connect_address": f"{self.host}:{self.page}"},
+            "restapi": {"listen": self.page, "connect_address": self.page},
             interface: {"host": side.server.endpoint},
             "bootstrap": {"dcs": SETTINGS, "initdb": ["no-sync", {"encoding": "UTF8"}]},
             "postgresql": {
-                "listen": f"{self.host}:{self.port}",
-                "connect_address": f"{self.host}:{self.port}",
+                "listen": self.address,
+                "connect_address": self.address,
                 "data_dir": str(self.folder / "data"),
                 "bin_dir": bin_dir(),
                 "pgpass": str(self.folder / "pgpass"),
@@ -91,7 +85,7 @@ class Database:
         """What Patroni tells of itself; nothing while it does not answer."""
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         try:
-            with opener.open(f"http://{self.host}:{self.page}/patroni", timeout=CALL_LIMIT) as reply:
+            with opener.open(f"http://{self.page}/patroni", timeout=CALL_LIMIT) as reply:
                 return json.load(reply)
         except urllib.error.HTTPError as refused:
             return json.load(refused)
@@ -99,14 +93,16 @@ class Database:
             return {}
 
     def leads(self):
-        return self.state().get("role") == "primary"
+        # Patroni names the role before PostgreSQL listens.
+        state = self.state()
+        return state.get("role") == "primary" and state.get("state") == "running"
 
     def follows(self):
         state = self.state()
         return state.get("role") == "replica" and state.get("replication_state") == "streaming"
 
     def ask(self, statement):
-        with psycopg.connect(host=self.host, port=self.port, user="postgres", autocommit=True) as connection:
+        with psycopg.connect(f"postgresql://postgres@{self.address}", autocommit=True) as connection:
             cursor = connection.execute(statement)
             return cursor.fetchall() if cursor.description else None
 
