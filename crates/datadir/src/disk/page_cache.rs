@@ -28,12 +28,17 @@ pub(super) fn forget(file: &File) {
 /// Writes the blocks again that only the cache can deliver, and returns their number.
 fn rewrite_unreadable(file: &File) -> io::Result<usize> {
     let length = file.metadata()?.len();
-    let (mut buffer, mut probe) = (vec![0; PIECE_BYTES], [0; BLOCK_BYTES]);
+    let (mut buffer, mut probe) = (vec![0; PIECE_BYTES], vec![0; PIECE_BYTES]);
     let mut rewritten = 0;
     for start in (0..length).step_by(PIECE_BYTES) {
         let cached = &mut buffer[..(length - start).min(PIECE_BYTES as u64) as usize];
         file.read_exact_at(cached, start)?;
         fadvise(file, start, NonZeroU64::new(PIECE_BYTES as u64), Advice::DontNeed)?;
+
+        // A file system over a network or FUSE may need a round trip for each read.
+        if file.read_exact_at(&mut probe[..cached.len()], start).is_ok() {
+            continue;
+        }
         for (block, offset) in cached.chunks(BLOCK_BYTES).zip((start..).step_by(BLOCK_BYTES)) {
             if file.read_exact_at(&mut probe[..block.len()], offset).is_err() {
                 file.write_all_at(block, offset)?;
@@ -42,4 +47,27 @@ fn rewrite_unreadable(file: &File) -> io::Result<usize> {
         }
     }
     Ok(rewritten)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reads_of_this_thread() -> u64 {
+        let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+        counters.lines().find_map(|line| line.strip_prefix("syscr: ")).unwrap().parse().unwrap()
+    }
+
+    #[test]
+    fn a_sound_file_is_not_read_block_by_block() {
+        let path = std::env::temp_dir().join(format!("quorate-page-cache-{}", std::process::id()));
+        let file = File::options().read(true).write(true).create(true).truncate(true).open(&path).unwrap();
+        std::fs::remove_file(path).unwrap();
+        file.write_all_at(&vec![7; 2 * PIECE_BYTES + 1], 0).unwrap();
+
+        let before = reads_of_this_thread();
+        assert_eq!(rewrite_unreadable(&file).unwrap(), 0);
+        let reads = reads_of_this_thread() - before;
+        assert!(reads < 20, "{reads} reads");
+    }
 }
