@@ -203,6 +203,7 @@ func TestTheSecondSiteTakesOverAndTheFirstIsFencedAndComesBack(t *testing.T) {
 	recovers := func(wanted string, flags ...string) { a.recovers(wanted, append(flags, own...)...) }
 	recovers("Votes: r0, r1, r2\n", "--dry-run", "--lost=m0,m1,m2", "--from=r0")
 	recovers("Kept: every write that was acknowledged before", "--dry-run", "--lost=m0,m1,m2")
+	recovers("Risk: a cluster that still runs or was recovered on m0, m1, m2 takes writes", "--dry-run", "--lost=m0,m1,m2")
 	a.wipe(second[2])
 	second[2].Start(initial(append(first, second...)...), "auto")
 	waitsFor(t, second[2], "a leader must add this replica")

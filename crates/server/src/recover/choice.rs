@@ -10,6 +10,9 @@ use std::cmp::Ordering;
 /// Members with data connect to one that has started within this time, s.
 const LISTENING_S: i64 = 2;
 
+/// A backup's time is rounded up, and its uploader's last confirmation may be a second old, s.
+const BACKUP_DOUBT_S: i64 = 2;
+
 /// Data that a new history could begin with.
 #[derive(Clone, Copy)]
 pub(super) struct Candidate<'a> {
@@ -138,6 +141,24 @@ pub(super) fn compare(one: &Holding, other: &Holding) -> Option<Ordering> {
     identity(one).fits(identity(other)).then(|| by_term.then(one.index.cmp(&other.index)))
 }
 
+/// The members whose data could be taken. That member gets a vote, so replicas come last.
+pub(super) fn survivors(seen: &[Seen]) -> Vec<Candidate<'_>> {
+    let (replicas, others): (Vec<&Seen>, Vec<&Seen>) = seen.iter().partition(|member| member.is_replica());
+    let holders = others
+        .into_iter()
+        .chain(replicas)
+        .filter_map(|member| Some(Candidate { name: member.name(), holding: member.holding()? }));
+    // A member that still waits for its first copy has an empty store, without users.
+    holders.filter(|holder| holder.holding.index > 0).collect()
+}
+
+/// The time before which every acknowledged write is in the chosen data. `None`: no candidate can tell.
+pub(super) fn kept_until_unix_s(candidates: &[Candidate<'_>], chosen: Candidate<'_>) -> Option<i64> {
+    let holdings = candidates.iter().map(|candidate| candidate.holding);
+    let covered = holdings.filter(|holding| compare(holding, chosen.holding).is_some_and(Ordering::is_le));
+    covered.map(|holding| holding.confirmed_unix_s.max(holding.unix_s - BACKUP_DOUBT_S)).max().filter(|time| *time > 0)
+}
+
 /// The first of the candidates that is at least as new as all others.
 pub(super) fn newest<'a>(candidates: &[Candidate<'a>]) -> Result<Candidate<'a>, String> {
     if candidates.is_empty() {
@@ -231,6 +252,28 @@ mod tests {
             assert!(ensure_lost(&cluster(states), &[]).unwrap_err().contains(reason), "{states}");
         }
         assert_eq!((ensure_lost(&cluster("des"), &["m3".to_owned()]), leaderless_s(&cluster("des"))), (Ok(()), 0));
+    }
+
+    #[test]
+    fn a_replica_is_the_last_source_and_none_before_its_first_copy() {
+        let mut seen = cluster("dddes");
+        for (replica, index) in seen.iter_mut().zip([9, 0]) {
+            let reply = replica.answer.as_mut().unwrap();
+            reply.member.as_mut().unwrap().is_replica = true;
+            reply.holding.as_mut().unwrap().index = index;
+        }
+        assert_eq!(Vec::from_iter(survivors(&seen).iter().map(|survivor| survivor.name)), ["m3", "m1"]);
+    }
+
+    #[test]
+    fn only_data_that_the_chosen_data_covers_tells_what_is_kept() {
+        let replica = Holding { confirmed_unix_s: 100, ..holding(7, 0, 2, 40) };
+        let backup = Holding { unix_s: 110, ..holding(7, 0, 2, 50) };
+        let (restarted, stranger) = (holding(7, 0, 2, 30), Holding { confirmed_unix_s: 200, ..holding(8, 0, 2, 9) });
+        let candidates = [&replica, &backup, &restarted, &stranger].map(|holding| Candidate { name: "", holding });
+
+        let kept = candidates.map(|chosen| kept_until_unix_s(&candidates, chosen));
+        assert_eq!(kept, [Some(100), Some(108), None, Some(200)]);
     }
 
     #[test]

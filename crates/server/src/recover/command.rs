@@ -168,14 +168,7 @@ impl Recovery {
         seen: &'a [Seen],
         inspected: Result<Option<Inspected<'a>>, String>,
     ) -> Result<(&'a Seen, RecoveryPlan), String> {
-        // The member whose data is taken gets a vote, so a replica is the last choice among equals.
-        let (replicas, others): (Vec<&Seen>, Vec<&Seen>) = seen.iter().partition(|member| member.is_replica());
-        let survivors = others
-            .into_iter()
-            .chain(replicas)
-            .filter_map(|member| Some(Candidate { name: member.name(), holding: member.holding()? }));
-        // A member that still waits for its first copy has an empty store, without users.
-        let mut candidates: Vec<Candidate<'_>> = survivors.filter(|survivor| survivor.holding.index > 0).collect();
+        let mut candidates = choice::survivors(seen);
         let backup = inspected.as_ref().ok().and_then(Option::as_ref);
         let (survivor_count, of_backup) =
             (candidates.len(), backup.map(|backup| Candidate { name: BACKUP, holding: &backup.holding }));
@@ -224,6 +217,7 @@ impl Recovery {
             lock_pause_s: (self.options.lock_pause.as_secs().cast_signed() - choice::leaderless_s(seen)).max(0),
         };
         report::losses(seen, &candidates, chosen, to.is_some_and(|to| to != Target::End));
+        report::rivals(seen);
         report::votes(seen, &voters);
         report::spare_vote(seen, builder);
         Ok((builder, plan))

@@ -10,9 +10,6 @@ use std::io::Write;
 /// The name of the backup among those of the members.
 pub(super) const BACKUP: &str = "backup";
 
-/// A backup's time is rounded up, and its uploader's last confirmation may be a second old, s.
-const BACKUP_DOUBT_S: i64 = 2;
-
 /// Prints a line. A terminal that is gone must not end the recovery half-way.
 pub(super) fn say(line: &str) {
     let _ = writeln!(std::io::stdout(), "{}", printable(line));
@@ -43,13 +40,9 @@ pub(super) fn losses(seen: &[Seen], candidates: &[Candidate<'_>], chosen: Candid
         say("Lost: every change after the moment of --to");
     }
 
-    let mut confirmed_unix_s = 0;
     for other in candidates {
         match choice::compare(other.holding, chosen.holding) {
-            Some(order) if order.is_le() => {
-                confirmed_unix_s =
-                    confirmed_unix_s.max(other.holding.confirmed_unix_s).max(other.holding.unix_s - BACKUP_DOUBT_S);
-            }
+            Some(order) if order.is_le() => {}
             Some(_) => {
                 say(&format!("Lost: the later changes that {} has, up to {}", other.name, describe(other.holding)))
             }
@@ -60,11 +53,21 @@ pub(super) fn losses(seen: &[Seen], candidates: &[Candidate<'_>], chosen: Candid
     let unseen: Vec<&Seen> = seen.iter().filter(|member| member.holding().is_none()).collect();
     if !unseen.is_empty() && !is_moment {
         say(&format!("Lost: any later changes that only {} had, even if they were acknowledged", names(unseen, ", ")));
-        if confirmed_unix_s != 0 {
-            say(&format!("Kept: every write that was acknowledged before {}", time(confirmed_unix_s)));
+        if let Some(unix_s) = choice::kept_until_unix_s(candidates, chosen) {
+            say(&format!("Kept: every write that was acknowledged before {}", time(unix_s)));
         }
     }
     say("Changed: the revision jumps, all watches end as compacted, and no old lease can be renewed");
+}
+
+/// Warns of the members that `--lost` names. Two recoveries from the same data do not replace each other.
+pub(super) fn rivals(seen: &[Seen]) {
+    let silent = names(seen.iter().filter(|member| member.answer.is_err()), ", ");
+    if !silent.is_empty() {
+        say(&format!(
+            "Risk: a cluster that still runs or was recovered on {silent} takes writes beside this one. Keep clients away from it"
+        ));
+    }
 }
 
 /// Prints the voters of the new cluster, if a replica is among them.
