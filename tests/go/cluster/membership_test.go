@@ -170,23 +170,32 @@ func TestRemovedLeaderStaysOut(t *testing.T) {
 
 // A removed member runs on while the others may need its vote. Its clients do not wait for its end.
 func TestClientsLeaveARemovedMemberThatStillVotes(t *testing.T) {
+	t.Run("Follower", func(t *testing.T) { clientsLeaveARemovedMember(t, false) })
+	t.Run("Leader", func(t *testing.T) { clientsLeaveARemovedMember(t, true) })
+}
+
+func clientsLeaveARemovedMember(t *testing.T, isLeader bool) {
 	// The paused voter cannot confirm the removal, so the removed member stays for three election timeouts: nine seconds.
 	c := start(t, "--election-timeout=3000", "--strict-reconfig-check=false")
-	leader, followers := c.Leader(), c.Followers()
+	staying, followers := c.Leader(), c.Followers()
 	removed, paused := followers[0], followers[1]
+	if isLeader {
+		removed, staying = staying, removed
+	}
 	status, err := removed.Status()
 	if err != nil {
 		t.Fatal(err)
 	}
-	id, client := status.Header.MemberId, Client(t, removed, leader)
+	id, client := status.Header.MemberId, Client(t, removed, staying)
 
 	paused.Pause()
 	defer paused.Kill()
-	if _, err := Client(t, leader).MemberRemove(within(t), id); err != nil {
+	// A leader may first try to hand over to the paused voter. That delays the removal, and the nine seconds begin after it.
+	if _, err := Client(t, staying).MemberRemove(within(t), id); err != nil {
 		t.Fatal(err)
 	}
 
-	// The client asks its endpoints in turn, so a single answer could come from the leader by chance.
+	// The client asks its endpoints in turn, so a single answer could come from the right one by chance.
 	Eventually(t, ReadyLimit, "ten answers in a row from the member that stays", func() error {
 		for range 10 {
 			reply, err := client.Get(within(t), "k", clientv3.WithSerializable())
