@@ -1,7 +1,7 @@
 //! The election service: the leader is the oldest key of a queue, its word that key's value.
 
 use crate::api::errors;
-use crate::api::queue::{CallPlace, commit, session};
+use crate::api::queue::{CallPlace, commit, session, take_place};
 use crate::request::{Authorized, Ending, Reply};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
@@ -29,7 +29,7 @@ pub(super) async fn campaign(call: &Authorized, request: CampaignRequest) -> Res
     let lease = session(call, request.lease).await?;
     let queue = Queue::new(&request.name);
     let key = queue.key(lease);
-    let response = commit(call, Place::take(&key, request.value.clone(), lease)).await?;
+    let response = take_place(call, &queue, &key, Place::take(&key, request.value.clone(), lease)).await?;
     let (place, known) = Place::taken(key.clone(), &response);
     let own = place.revision;
     let place = CallPlace::new(call, place);

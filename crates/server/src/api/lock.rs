@@ -2,7 +2,7 @@
 
 use crate::api::header::header_only;
 use crate::api::kv::unexpected;
-use crate::api::queue::{CallPlace, commit, session};
+use crate::api::queue::{CallPlace, session, take_place};
 use crate::request::Authorized;
 use bytes::Bytes;
 use quorate_net::grpc::request::framed;
@@ -22,7 +22,7 @@ pub(super) async fn lock(call: &Authorized, request: LockRequest) -> Result<Byte
     for operations in [&mut taking.success, &mut taking.failure] {
         operations.push(range(queue.oldest()));
     }
-    let response = commit(call, taking).await?;
+    let response = take_place(call, &queue, &key, taking).await?;
     let (place, _) = Place::taken(key.clone(), &response);
     let granted = |revision: i64| framed(&LockResponse { header: Some(call.header(revision)), key });
     if found(&response, 1).first().is_none_or(|owner| owner.create_revision == place.revision) {

@@ -19,8 +19,9 @@ use quorate_proto::mvccpb::{Event, KeyValue};
 use quorate_proto::quoratepb::Command;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::{Act, cluster_caller};
-use quorate_store::kv::lock_queue::{Access, Changes, Place, Queue};
+use quorate_store::kv::lock_queue::{Access, Changes, Place, Queue, get};
 use quorate_store::kv::range::KeyRange;
+use quorate_store::reader::Ranged;
 use quorate_store::watch::{Delivery, StreamLimits, WatchSpec, WatchStream};
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -157,19 +158,73 @@ impl<'a> CallPlace<'a> {
 
 impl Drop for CallPlace<'_> {
     fn drop(&mut self) {
-        if self.is_kept {
-            return;
+        if !self.is_kept {
+            give_up(self.call, &self.place);
         }
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else {
-            return;
-        };
-        let member = self.call.member().clone();
-        let (operation, author) = (Some(Operation::Txn(self.place.leave())), self.call.request().author());
-        let command = Command { operation, author, caller: Some(cluster_caller()), ..Command::default() };
-        // Nobody waits for the outcome; should it fail, the lease ends the place. It is the server that tidies up: the
-        // client may have lost its right to the key while it waited.
-        runtime.spawn(async move {
-            let _ = member.propose_noted(None, None, command).await;
-        });
     }
+}
+
+/// Runs the transaction that puts `key` into `queue`. The store shows the key before the call has its answer, so a call that
+/// ends in between gives its place up here.
+pub(super) async fn take_place(
+    call: &Authorized,
+    queue: &Queue,
+    key: &Bytes,
+    request: TxnRequest,
+) -> Result<TxnResponse, Status> {
+    let unanswered = Unanswered { call, queue, key, since: call.reader().revision() };
+    let response = commit(call, request).await;
+    std::mem::forget(unanswered);
+    response
+}
+
+/// A call whose write of its key has no answer yet.
+struct Unanswered<'a> {
+    call: &'a Authorized,
+    queue: &'a Queue,
+    key: &'a Bytes,
+    /// The store's revision before the write.
+    since: i64,
+}
+
+impl Unanswered<'_> {
+    /// Returns the call's place, if the store shows that the call has made its key and has to wait.
+    ///
+    /// Any other key stays, also one that is written later. The caller may ask again with the same lease, at any member, and
+    /// be told that it holds the key. To delete it then would make two holders.
+    fn waiting_place(&self) -> Option<Place> {
+        let revision = self.create_revision(get(self.key)).filter(|&revision| revision > self.since)?;
+        (self.create_revision(self.queue.oldest())? < revision).then(|| Place { key: self.key.clone(), revision })
+    }
+
+    /// Returns the create revision of the first key that a read finds, unless the read would hold up this thread.
+    fn create_revision(&self, request: RangeRequest) -> Option<i64> {
+        match self.call.reader().begin_range(&RangeRequest { keys_only: true, ..request }).ok()? {
+            Ranged::Done(reply) => Some(reply.items.decode().ok()?.first()?.create_revision),
+            Ranged::Long(_) => None,
+        }
+    }
+}
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        if let Some(place) = self.waiting_place() {
+            give_up(self.call, &place);
+        }
+    }
+}
+
+/// Removes the key of a call that has ended.
+fn give_up(call: &Authorized, place: &Place) {
+    let Ok(runtime) = tokio::runtime::Handle::try_current() else {
+        return;
+    };
+    let member = call.member().clone();
+    let (operation, author) = (Some(Operation::Txn(place.leave())), call.request().author());
+    let command = Command { operation, author, caller: Some(cluster_caller()), ..Command::default() };
+    // Nobody waits for the outcome; should it fail, the lease ends the place. It is the server that tidies up: the
+    // client may have lost its right to the key while it waited.
+    runtime.spawn(async move {
+        let _ = member.propose_noted(None, None, command).await;
+    });
 }

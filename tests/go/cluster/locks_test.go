@@ -1,0 +1,71 @@
+package cluster
+
+import (
+	"context"
+	"syscall"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	lockpb "go.etcd.io/etcd/server/v3/etcdserver/api/v3lock/v3lockpb"
+
+	. "quorate/tests/harness"
+)
+
+// A caller that asks again with the same lease relies on the key that it finds. So a call that ends before its write is
+// committed removes no key: neither its own, nor that of an earlier call.
+func TestALockCallThatEndsInAnOutageRemovesNoKey(t *testing.T) {
+	t.Parallel()
+	c := StartCluster(t, Programs(t).Server, 3, "--election-timeout=10000")
+	leader, followers := c.Leader(), c.Followers()
+	client, locks := Client(t, leader), lockpb.NewLockClient(leader.Conn())
+	const holder, waiter, newcomer = 1, 2, 3
+	for _, lease := range []int64{holder, waiter, newcomer} {
+		_, err := pb.NewLeaseClient(leader.Conn()).LeaseGrant(within(t), &pb.LeaseGrantRequest{ID: lease, TTL: 1000})
+		Must(t, err)
+	}
+	_, err := locks.Lock(within(t), &lockpb.LockRequest{Name: []byte("l"), Lease: holder})
+	Must(t, err)
+	_, err = client.Put(within(t), "l/2", "", clientv3.WithLease(waiter))
+	Must(t, err)
+	pending := func(wanted string) {
+		Eventually(t, 10*time.Second, wanted+" pending writes", func() error {
+			_, page := Page(t, leader.ClientURL+"/metrics")
+			if found := Samples(page)["etcd_server_proposals_pending"]; found != wanted {
+				return Wanted("%s", found)
+			}
+			return nil
+		})
+	}
+
+	for _, s := range followers {
+		s.Pause()
+	}
+	for _, lease := range []int64{holder, waiter, newcomer} {
+		ctx, leave := context.WithCancel(t.Context())
+		left := make(chan error)
+		go func() {
+			_, err := locks.Lock(ctx, &lockpb.LockRequest{Name: []byte("l"), Lease: lease})
+			left <- err
+		}()
+		pending("1")
+		leave()
+		if <-left == nil {
+			t.Fatal("a lock is granted without a quorum")
+		}
+		pending("0")
+	}
+	for _, s := range followers {
+		s.Signal(syscall.SIGCONT)
+	}
+
+	// This write follows whatever the leader has proposed for the calls.
+	_, err = client.Put(within(t), "later", "")
+	Must(t, err)
+	reply, err := client.Get(within(t), "l/", clientv3.WithPrefix())
+	Must(t, err)
+	if reply.Count != 3 {
+		t.Errorf("the keys of the lock: %v", reply.Kvs)
+	}
+}
