@@ -190,7 +190,14 @@ func clientsLeaveARemovedMember(t *testing.T, isLeader bool) {
 
 	paused.Pause()
 	defer paused.Kill()
-	// A leader may first try to hand over to the paused voter. That delays the removal, and the nine seconds begin after it.
+	// A leader hands over to the voter that has applied the most, which must not be the paused one. The first read waits
+	// until the other voter has applied the write, and the second makes a leader ask for its report.
+	_, err = Client(t, staying).Put(within(t), "k", "v")
+	Must(t, err)
+	for _, s := range []*Server{staying, removed} {
+		_, err = Client(t, s).Get(within(t), "k")
+		Must(t, err)
+	}
 	if _, err := Client(t, staying).MemberRemove(within(t), id); err != nil {
 		t.Fatal(err)
 	}
