@@ -21,8 +21,9 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::{Act, cluster_caller};
 use quorate_store::kv::lock_queue::{Access, Changes, Place, Queue, get};
 use quorate_store::kv::range::KeyRange;
-use quorate_store::reader::Ranged;
+use quorate_store::reader::{Ranged, StoreReader};
 use quorate_store::watch::{Delivery, StreamLimits, WatchSpec, WatchStream};
+use scopeguard::ScopeGuard;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
@@ -172,45 +173,30 @@ pub(super) async fn take_place(
     key: &Bytes,
     request: TxnRequest,
 ) -> Result<TxnResponse, Status> {
-    let unanswered = Unanswered { call, queue, key, since: call.reader().revision() };
+    let unanswered = scopeguard::guard(call.reader().revision(), |since| {
+        if let Some(place) = waiting_place(call.reader(), queue, key, since) {
+            give_up(call, &place);
+        }
+    });
     let response = commit(call, request).await;
-    std::mem::forget(unanswered);
+    ScopeGuard::into_inner(unanswered);
     response
 }
 
-/// A call whose write of its key has no answer yet.
-struct Unanswered<'a> {
-    call: &'a Authorized,
-    queue: &'a Queue,
-    key: &'a Bytes,
-    /// The store's revision before the write.
-    since: i64,
+/// Returns the place of `key`, if the store shows that it was made after the revision `since` and has to wait.
+///
+/// Any other key must stay, also one that is written later. The caller may ask again with the same lease, at any member, and
+/// be told that it holds the key. To delete it then would make two holders.
+fn waiting_place(reader: &StoreReader, queue: &Queue, key: &Bytes, since: i64) -> Option<Place> {
+    let revision = create_revision(reader, get(key)).filter(|&revision| revision > since)?;
+    (create_revision(reader, queue.oldest())? < revision).then(|| Place { key: key.clone(), revision })
 }
 
-impl Unanswered<'_> {
-    /// Returns the call's place, if the store shows that the call has made its key and has to wait.
-    ///
-    /// Any other key stays, also one that is written later. The caller may ask again with the same lease, at any member, and
-    /// be told that it holds the key. To delete it then would make two holders.
-    fn waiting_place(&self) -> Option<Place> {
-        let revision = self.create_revision(get(self.key)).filter(|&revision| revision > self.since)?;
-        (self.create_revision(self.queue.oldest())? < revision).then(|| Place { key: self.key.clone(), revision })
-    }
-
-    /// Returns the create revision of the first key that a read finds, unless the read would hold up this thread.
-    fn create_revision(&self, request: RangeRequest) -> Option<i64> {
-        match self.call.reader().begin_range(&RangeRequest { keys_only: true, ..request }).ok()? {
-            Ranged::Done(reply) => Some(reply.items.decode().ok()?.first()?.create_revision),
-            Ranged::Long(_) => None,
-        }
-    }
-}
-
-impl Drop for Unanswered<'_> {
-    fn drop(&mut self) {
-        if let Some(place) = self.waiting_place() {
-            give_up(self.call, &place);
-        }
+/// Returns the create revision of the first key that a read finds, unless the read would hold up this thread.
+fn create_revision(reader: &StoreReader, request: RangeRequest) -> Option<i64> {
+    match reader.begin_range(&RangeRequest { keys_only: true, ..request }).ok()? {
+        Ranged::Done(reply) => Some(reply.items.decode().ok()?.first()?.create_revision),
+        Ranged::Long(_) => None,
     }
 }
 
