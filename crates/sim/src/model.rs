@@ -422,6 +422,9 @@ fn answer(request: &RangeRequest, mut records: Vec<KeyValue>) -> RangeResponse {
         within(record.mod_revision, request.min_mod_revision, request.max_mod_revision)
             && within(record.create_revision, request.min_create_revision, request.max_create_revision)
     });
+    if request.sort_target() == range_request::SortTarget::Create {
+        records.sort_by_key(|record| record.create_revision);
+    }
     if request.sort_order() == range_request::SortOrder::Descend {
         records.reverse();
     }

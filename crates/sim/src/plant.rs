@@ -45,6 +45,8 @@ pub enum Plant {
     ExpireRenewed,
     /// Transactions ignore comparisons of the create revision, except those with 0.
     ForgetTokens,
+    /// The clean-up after a lock call removes its key even if that key has the turn.
+    CleanUpHolder,
     /// The store is compacted and checkpointed while an entry is partly applied.
     Overtake,
     /// Members upload what is in their logs, committed or not.
@@ -55,7 +57,7 @@ pub enum Plant {
 
 impl Plant {
     /// All of them.
-    pub const ALL: [Self; 24] = [
+    pub const ALL: [Self; 25] = [
         Self::AcknowledgeBeforeSync,
         Self::LogWithoutSync,
         Self::SkipEntry,
@@ -77,6 +79,7 @@ impl Plant {
         Self::ForgeRecords,
         Self::ExpireRenewed,
         Self::ForgetTokens,
+        Self::CleanUpHolder,
         Self::Overtake,
         Self::UploadUncommitted,
         Self::RenewLocally,
@@ -107,6 +110,7 @@ impl Plant {
             Self::ExpireRenewed => "expire-renewed",
             Self::Overtake => "overtake",
             Self::ForgetTokens => "forget-tokens",
+            Self::CleanUpHolder => "clean-up-holder",
             Self::UploadUncommitted => "upload-uncommitted",
             Self::RenewLocally => "renew-locally",
         }

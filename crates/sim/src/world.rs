@@ -38,6 +38,7 @@ use crate::scenario::{FAULTS, Fault, Scenario};
 use crate::trace::Trace;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::Member;
+use quorate_store::kv::lock_queue::Place;
 use quorate_store::meta::quota::Quota;
 use quorate_testing::MemoryDisk;
 use std::cmp::Reverse;
@@ -287,6 +288,7 @@ enum Event {
     SnapshotSent { member: usize, life: u64, to: u64, delivered: bool },
     ClientTurn { client: usize },
     LockTurn { client: usize },
+    LockCleanUp { member: usize, place: Place },
     RequestArrives { call: usize, member: usize },
     Admitted { member: usize, life: u64, call: usize },
     AnswerArrives { call: usize, outcome: Outcome },
@@ -633,6 +635,7 @@ impl World {
             Event::SnapshotSent { member, to, delivered, .. } => self.snapshot_sent(member, to, delivered),
             Event::ClientTurn { client } => self.client_turn(client),
             Event::LockTurn { client } => self.lock_turn(client),
+            Event::LockCleanUp { member, place } => self.clean_up_lock_call(member, &place),
             Event::RequestArrives { call, member } => self.request_arrives(call, member),
             Event::Admitted { member, call, .. } => self.admitted(call, member),
             Event::AnswerArrives { call, outcome } => self.answer_arrives(call, outcome),

@@ -139,6 +139,12 @@ fn two_holders_of_a_lock_are_found() {
 }
 
 #[test]
+fn a_clean_up_that_removes_a_holders_key_is_found() {
+    let options = Options { plant: Some(Plant::CleanUpHolder), locks: true, ..Options::default() };
+    found_with(options, 200, &["lock"]);
+}
+
+#[test]
 fn a_write_with_an_old_token_is_found() {
     let options = Options { plant: Some(Plant::ForgetTokens), locks: true, ..Options::default() };
     found_with(options, 200, &["lock"]);

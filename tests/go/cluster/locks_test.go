@@ -69,3 +69,54 @@ func TestALockCallThatEndsInAnOutageRemovesNoKey(t *testing.T) {
 		t.Errorf("the keys of the lock: %v", reply.Kvs)
 	}
 }
+
+// queued starts a call that waits for the lock "l", and returns when its key is in the queue.
+func queued(t *testing.T, ctx context.Context, s *Server, lease int64, length int64) chan error {
+	ended := make(chan error, 1)
+	locks, client := lockpb.NewLockClient(s.Conn()), Client(t, s)
+	go func() {
+		_, err := locks.Lock(ctx, &lockpb.LockRequest{Name: []byte("l"), Lease: lease})
+		ended <- err
+	}()
+	Eventually(t, ReadyLimit, "the key", func() error {
+		if reply, err := client.Get(within(t), "l/", clientv3.WithPrefix()); err != nil || reply.Count != length {
+			return Wanted("%v, %v", reply, err)
+		}
+		return nil
+	})
+	return ended
+}
+
+// A member that stops removes the keys of its waiters, except for one that has become the holder through another member.
+func TestAMemberThatStopsRemovesOnlyKeysThatWait(t *testing.T) {
+	needsQuorate(t)
+	t.Parallel()
+	c := StartCluster(t, Programs(t).Server, 3, "--election-timeout=3000")
+	leader, late := c.Leader(), c.Followers()[0]
+	client, locks := Client(t, leader), lockpb.NewLockClient(leader.Conn())
+	const first, second, last = 1, 2, 9
+	var calls []chan error
+	for lease := int64(first); lease <= last; lease++ {
+		_, err := pb.NewLeaseClient(leader.Conn()).LeaseGrant(within(t), &pb.LeaseGrantRequest{ID: lease, TTL: 1000})
+		Must(t, err)
+		calls = append(calls, queued(t, t.Context(), late, lease, lease))
+	}
+	Must(t, <-calls[0])
+
+	late.Pause()
+	_, err := locks.Unlock(within(t), &lockpb.UnlockRequest{Key: []byte("l/1")})
+	Must(t, err)
+	_, err = locks.Lock(within(t), &lockpb.LockRequest{Name: []byte("l"), Lease: second})
+	Must(t, err)
+	late.Signal(syscall.SIGTERM)
+	late.Signal(syscall.SIGCONT)
+	late.AwaitExit(ReadyLimit)
+
+	Eventually(t, ReadyLimit, "the holder alone", func() error {
+		reply, err := client.Get(within(t), "l/", clientv3.WithPrefix())
+		if err != nil || reply.Count != 1 || string(reply.Kvs[0].Key) != "l/2" {
+			return Wanted("%v, %v", reply, err)
+		}
+		return nil
+	})
+}

@@ -53,9 +53,6 @@ pub(super) async fn answer(request: &Arc<Request>, method: Method, bytes: Bytes)
         (change $operation:path) => {
             handle!(|call, message| auth::change(call, $operation(message)).await)
         };
-        (waits $handler:path) => {
-            handle!(|call, message| request.unless_stopped($handler(call, message)).await)
-        };
         ($handler:path) => {
             handle!(|call, message| $handler(call, message).await)
         };
@@ -115,9 +112,9 @@ pub(super) async fn answer(request: &Arc<Request>, method: Method, bytes: Bytes)
         Method::RoleGrantPermission => handle!(change Operation::AuthRoleGrantPermission),
         Method::RoleRevokePermission => handle!(change Operation::AuthRoleRevokePermission),
 
-        Method::Lock => handle!(waits lock::lock),
+        Method::Lock => handle!(lock::lock),
         Method::Unlock => handle!(lock::unlock),
-        Method::Campaign => handle!(waits election::campaign),
+        Method::Campaign => handle!(election::campaign),
         Method::Proclaim => handle!(election::proclaim),
         Method::Leader => handle!(election::leader),
         Method::Observe => handle!(|call, message| Ok::<_, Status>(election::observe(call, message))),

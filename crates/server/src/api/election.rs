@@ -32,11 +32,11 @@ pub(super) async fn campaign(call: &Authorized, request: CampaignRequest) -> Res
     let response = take_place(call, &queue, &key, Place::take(&key, request.value.clone(), lease)).await?;
     let (place, known) = Place::taken(key.clone(), &response);
     let own = place.revision;
-    let place = CallPlace::new(call, place);
+    let place = CallPlace::new(call, &queue, place);
     if known.is_some_and(|known| known.value != request.value) {
         say(call, &key, own, lease, request.value).await?;
     }
-    if place.wait(&queue).await?.is_none() {
+    if place.wait().await?.is_none() {
         return Err(not_leader());
     }
     Ok(framed(&CampaignResponse {

@@ -29,7 +29,7 @@ pub(super) async fn lock(call: &Authorized, request: LockRequest) -> Result<Byte
         return Ok(granted(revision(response.header.as_ref())));
     }
     drop(response);
-    let turn = CallPlace::new(call, place).wait(&queue).await?;
+    let turn = CallPlace::new(call, &queue, place).wait().await?;
     turn.map(granted).ok_or_else(|| Status::new(Code::Unknown, "mutex: session is expired"))
 }
 

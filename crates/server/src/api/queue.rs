@@ -9,6 +9,7 @@ use crate::api::lease::run_grant;
 use crate::request::Authorized;
 use bytes::Bytes;
 use prost::Message;
+use quorate_net::grpc::failure::STOPPED;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::turns;
 use quorate_proto::etcdserverpb::response_op::Response;
@@ -19,7 +20,7 @@ use quorate_proto::mvccpb::{Event, KeyValue};
 use quorate_proto::quoratepb::Command;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::{Act, cluster_caller};
-use quorate_store::kv::lock_queue::{Access, Changes, Place, Queue, get};
+use quorate_store::kv::lock_queue::{Access, Changes, Place, Queue, get, revision};
 use quorate_store::kv::range::KeyRange;
 use quorate_store::reader::{Ranged, StoreReader};
 use quorate_store::watch::{Delivery, StreamLimits, WatchSpec, WatchStream};
@@ -140,27 +141,38 @@ impl Changes for KeyEvents {
 /// The place of a call. Dropped before its turn came, it is given up.
 pub(super) struct CallPlace<'a> {
     call: &'a Authorized,
+    queue: &'a Queue,
     place: Place,
-    is_kept: bool,
+    is_settled: bool,
 }
 
 impl<'a> CallPlace<'a> {
-    pub(super) fn new(call: &'a Authorized, place: Place) -> Self {
-        Self { call, place, is_kept: false }
+    pub(super) fn new(call: &'a Authorized, queue: &'a Queue, place: Place) -> Self {
+        Self { call, queue, place, is_settled: false }
     }
 
     /// Waits for its turn and keeps it. Answers the revision at which the own key was seen to be there still; `None`: it is gone.
-    pub(super) async fn wait(mut self, queue: &Queue) -> Result<Option<i64>, Status> {
-        let own = self.place.await_turn(queue, &mut self.call.clone()).await?;
-        self.is_kept = own.is_some();
-        Ok(own.map(|own| quorate_store::kv::lock_queue::revision(own.header.as_ref())))
+    pub(super) async fn wait(mut self) -> Result<Option<i64>, Status> {
+        let mut store = self.call.clone();
+        let own = match self.call.request().unless_stopped(self.place.await_turn(self.queue, &mut store)).await {
+            // A member that stops waits for its calls, but not for a task that a call leaves behind. The caller then also
+            // finds its key gone before it retries at another member.
+            Err(status) if status == STOPPED => {
+                give_up(self.call, self.queue, &self.place).await;
+                Err(status)
+            }
+            own => Ok(own?),
+        };
+
+        self.is_settled = true;
+        Ok(own?.map(|own| revision(own.header.as_ref())))
     }
 }
 
 impl Drop for CallPlace<'_> {
     fn drop(&mut self) {
-        if !self.is_kept {
-            give_up(self.call, &self.place);
+        if !self.is_settled {
+            give_up_later(self.call, self.queue, &self.place);
         }
     }
 }
@@ -174,8 +186,8 @@ pub(super) async fn take_place(
     request: TxnRequest,
 ) -> Result<TxnResponse, Status> {
     let unanswered = scopeguard::guard(call.reader().revision(), |since| {
-        if let Some(place) = waiting_place(call.reader(), queue, key, since) {
-            give_up(call, &place);
+        if let Some(place) = place_made_since(call.reader(), key, since) {
+            give_up_later(call, queue, &place);
         }
     });
     let response = commit(call, request).await;
@@ -183,34 +195,28 @@ pub(super) async fn take_place(
     response
 }
 
-/// Returns the place of `key`, if the store shows that it was made after the revision `since` and has to wait.
-///
-/// Any other key must stay, also one that is written later. The caller may ask again with the same lease, at any member, and
-/// be told that it holds the key. To delete it then would make two holders.
-fn waiting_place(reader: &StoreReader, queue: &Queue, key: &Bytes, since: i64) -> Option<Place> {
-    let revision = create_revision(reader, get(key)).filter(|&revision| revision > since)?;
-    (create_revision(reader, queue.oldest())? < revision).then(|| Place { key: key.clone(), revision })
+/// Returns the place of `key`, if this member's store shows that it was made after the revision `since`.
+fn place_made_since(reader: &StoreReader, key: &Bytes, since: i64) -> Option<Place> {
+    let Ranged::Done(reply) = reader.begin_range(&RangeRequest { keys_only: true, ..get(key) }).ok()? else {
+        return None;
+    };
+    let revision = reply.items.decode().ok()?.first()?.create_revision;
+    (revision > since).then(|| Place { key: key.clone(), revision })
 }
 
-/// Returns the create revision of the first key that a read finds, unless the read would hold up this thread.
-fn create_revision(reader: &StoreReader, request: RangeRequest) -> Option<i64> {
-    match reader.begin_range(&RangeRequest { keys_only: true, ..request }).ok()? {
-        Ranged::Done(reply) => Some(reply.items.decode().ok()?.first()?.create_revision),
-        Ranged::Long(_) => None,
+/// Removes the key of a call that has ended, unless that key has the turn. If this fails, the lease ends the place.
+fn give_up(call: &Authorized, queue: &Queue, place: &Place) -> impl Future<Output = ()> + use<> {
+    let member = call.member().clone();
+    let (operation, author) = (Some(Operation::Txn(place.abandon(queue))), call.request().author());
+    // The server is the caller, because the client may have lost its permission for the key while it waited.
+    let command = Command { operation, author, caller: Some(cluster_caller()), ..Command::default() };
+    async move {
+        let _ = member.propose_noted(None, None, command).await;
     }
 }
 
-/// Removes the key of a call that has ended.
-fn give_up(call: &Authorized, place: &Place) {
-    let Ok(runtime) = tokio::runtime::Handle::try_current() else {
-        return;
-    };
-    let member = call.member().clone();
-    let (operation, author) = (Some(Operation::Txn(place.leave())), call.request().author());
-    let command = Command { operation, author, caller: Some(cluster_caller()), ..Command::default() };
-    // Nobody waits for the outcome; should it fail, the lease ends the place. It is the server that tidies up: the
-    // client may have lost its right to the key while it waited.
-    runtime.spawn(async move {
-        let _ = member.propose_noted(None, None, command).await;
-    });
+fn give_up_later(call: &Authorized, queue: &Queue, place: &Place) {
+    if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+        runtime.spawn(give_up(call, queue, place));
+    }
 }

@@ -1,8 +1,8 @@
 //! Checks that a lock never has two holders at once, and that no earlier holder writes after a later one.
 //!
 //! The check uses the simulator's time. A client holds the lock from the reply that grants it until it unlocks, or
-//! until its lease may have expired by its own clock. Two holders are allowed only if another client deleted the lock's
-//! key. Writes with a fencing token have no such exception.
+//! until its lease may have expired by its own clock. Two holders are allowed only if another client deleted the holder's
+//! key, which a member's clean-up must not do. Writes with a fencing token have no such exception.
 
 use crate::check::log::{Committed, CommittedLog};
 use crate::history::{Call, Violation};
@@ -10,6 +10,9 @@ use crate::model::Body;
 use quorate_proto::mvccpb::event::EventType;
 
 const NAME: &str = "lock";
+
+/// The client number of the commands with which members clean up after a call.
+pub const CLEANER: usize = usize::MAX - 2;
 
 /// The time in which a client relied on the lock.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +36,7 @@ pub struct GuardedWrite {
     pub call: usize,
 }
 
-/// Checks all holders of the lock with this key, in the order in which they got it, and their writes.
+/// Checks all holders of the lock whose keys begin with `key`, in the order in which they got it, and their writes.
 pub fn check(
     log: &CommittedLog,
     calls: &[Call],
@@ -62,8 +65,9 @@ fn committed<'a>(log: &'a CommittedLog, call: &Call) -> Option<&'a Committed> {
 /// Whether the log shows that another client ended a holder's key, by name or by its lease.
 fn was_taken_away(log: &CommittedLog, calls: &[Call], key: &[u8], tenure: &Tenure) -> bool {
     let ends_it = |event: &quorate_proto::mvccpb::Event| {
-        let is_of_token =
-            |record: &quorate_proto::mvccpb::KeyValue| record.key == key && record.create_revision == tenure.token;
+        let is_of_token = |record: &quorate_proto::mvccpb::KeyValue| {
+            record.key.starts_with(key) && record.create_revision == tenure.token
+        };
         event.r#type() == EventType::Delete && event.prev_kv.as_ref().is_some_and(is_of_token)
     };
     let Some((revision, _)) = log.model().events_from(tenure.token).find(|(_, events)| events.iter().any(ends_it))
@@ -71,7 +75,7 @@ fn was_taken_away(log: &CommittedLog, calls: &[Call], key: &[u8], tenure: &Tenur
         return false;
     };
     calls.iter().any(|call| {
-        call.client != tenure.client
+        ![tenure.client, CLEANER].contains(&call.client)
             && committed(log, call)
                 .is_some_and(|found| found.revision_before < revision && revision <= found.revision_after)
     })
@@ -144,6 +148,7 @@ mod tests {
         check(&log(), &[], KEY, &tenures(50), &[]).unwrap();
         assert!(check(&log(), &[], KEY, &tenures(51), &[]).is_err());
         assert!(check(&log(), &deleted_by(1), KEY, &tenures(51), &[]).is_err());
+        assert!(check(&log(), &deleted_by(CLEANER), KEY, &tenures(51), &[]).is_err());
         check(&log(), &deleted_by(3), KEY, &tenures(51), &[]).unwrap();
         // Who has the lock still, and whom nobody took it from.
         let last = [Tenure { client: 1, token: 4, from_us: 10, until_us: 90 }, tenures(0)[1]];

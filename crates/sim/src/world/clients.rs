@@ -4,6 +4,7 @@ use super::administrator::ADMINISTRATOR;
 use super::locks::LOCK_CLIENTS;
 use super::operator::OPERATOR;
 use super::{Event, Phase, World};
+use crate::check::lock::CLEANER;
 use crate::history::{Call, Observed, Outcome, Request};
 use crate::hostile;
 use crate::random::Random;
@@ -167,7 +168,7 @@ impl World {
     }
 
     fn next_turn(&mut self, client: usize, member: u64) {
-        if client == OPERATOR {
+        if client == OPERATOR || client == CLEANER {
             return;
         }
         if client == ADMINISTRATOR {

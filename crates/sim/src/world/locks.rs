@@ -1,4 +1,7 @@
-//! Clients that compete for one lock as etcd's clients do: each puts the lock's key on its own lease.
+//! Clients that compete for one lock as callers of the lock service do: each puts a key on its own lease into the lock's queue.
+//!
+//! A client that has to wait asks again with the same lease, often at another member. Its earlier call is cleaned up as a member
+//! does it, at any later time. That must never remove a key that has the turn.
 //!
 //! Each client has its own random generator, so it does not affect seeds that run without it. Invariant: a client
 //! relies on the lock only while its lease is certain to live despite clock drift, and until it asks to unlock. Some
@@ -7,22 +10,21 @@
 use super::clients::CALLS_MAX;
 use super::{Event, Phase, World};
 use crate::check::lease;
-use crate::check::lock::{GuardedWrite, Tenure};
+use crate::check::lock::{CLEANER, GuardedWrite, Tenure};
 use crate::history::{Observed, Outcome, Request};
 use crate::model::Body;
+use crate::plant::Plant;
 use crate::random::Random;
 use crate::scenario::Scenario;
 use bytes::Bytes;
-use quorate_proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp,
-    TxnRequest, TxnResponse, compare, request_op, response_op,
-};
+use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, TxnRequest};
 use quorate_proto::quoratepb::{LeaseRenew, command::Operation};
 use quorate_store::error::Error;
+use quorate_store::kv::lock_queue::{Place, Queue, found, made_at, put, range};
 
-/// The client number of the first lock client. Only the administrator and the operator come after the lock clients.
+/// The client number of the first lock client. Only the administrator, the operator and the clean-ups come after the lock clients.
 pub(super) const LOCK_CLIENTS: usize = 1_000;
-/// The lock's key. Like the next one, it sorts before all that other clients delete.
+/// The lock's name. Like the next one, it sorts before all that other clients delete.
 pub(super) const LOCK: &[u8] = b"a-lock";
 /// What only the holder writes.
 const GUARDED: &[u8] = b"a-guarded";
@@ -32,6 +34,10 @@ const LEASES_FROM: i64 = 1_000;
 const PAUSE_US: u64 = 10_000;
 /// Who stands still does so for up to this much longer than its lease may last, us.
 const SLEEP_MORE_US: u64 = 300_000;
+/// A call is cleaned up at most so long after its end, us.
+const CLEAN_UP_US: u64 = 100_000;
+/// One in so many calls that have to wait is cleaned up.
+const CLEAN_UP_ODDS: u64 = 8;
 /// Writes of one holder, at the most.
 const WRITES_MAX: u64 = 4;
 
@@ -91,38 +97,11 @@ pub(super) struct Locks {
     pub(super) writes: Vec<GuardedWrite>,
 }
 
-fn operation(request: request_op::Request) -> RequestOp {
-    RequestOp { request: Some(request) }
-}
-
-/// Something that happens only while the lock's key was created at this revision; 0: while there is none.
-fn guarded(token: i64, success: request_op::Request, failure: Option<request_op::Request>) -> Operation {
-    let comparison = Compare {
-        result: compare::CompareResult::Equal as i32,
-        target: compare::CompareTarget::Create as i32,
-        key: Bytes::from_static(LOCK),
-        range_end: Bytes::new(),
-        target_union: Some(compare::TargetUnion::CreateRevision(token)),
-    };
-    Operation::Txn(TxnRequest {
-        compare: vec![comparison],
-        success: vec![operation(success)],
-        failure: failure.into_iter().map(operation).collect(),
-    })
-}
-
-fn put(key: &'static [u8], value: i64, lease: i64) -> request_op::Request {
-    let (key, value) = (Bytes::from_static(key), Bytes::from(value.to_string()));
-    request_op::Request::RequestPut(PutRequest { key, value, lease, ..PutRequest::default() })
-}
-
-/// The token of who finds the lock's key on its own lease: an answer that never came said so before.
-fn own_token(response: &TxnResponse, lease: i64) -> Option<i64> {
-    let Some(response_op::Response::ResponseRange(range)) = &response.responses.first()?.response else { return None };
-    range.kvs.iter().find(|record| record.lease == lease).map(|record| record.create_revision)
-}
-
 impl LockClient {
+    fn key(&self) -> Bytes {
+        Queue::new(LOCK).key(self.lease)
+    }
+
     fn operation(&self, step: Step, ttl_s: i64) -> Operation {
         let id = self.lease;
         let held = || self.held.expect("only a holder writes and gives back");
@@ -130,15 +109,19 @@ impl LockClient {
             Step::Grant => Operation::LeaseGrant(LeaseGrantRequest { ttl: ttl_s, id }),
             Step::Renew => Operation::LeaseRenew(LeaseRenew { id }),
             Step::Take => {
-                let look = RangeRequest { key: Bytes::from_static(LOCK), ..RangeRequest::default() };
-                guarded(0, put(LOCK, id, id), Some(request_op::Request::RequestRange(look)))
+                let mut taking = Place::take(&self.key(), Bytes::new(), id);
+                for operations in [&mut taking.success, &mut taking.failure] {
+                    operations.push(range(Queue::new(LOCK).oldest()));
+                }
+                Operation::Txn(taking)
             }
-            Step::Write => guarded(held().token, put(GUARDED, held().token, 0), None),
+            Step::Write => Operation::Txn(TxnRequest {
+                compare: vec![made_at(&self.key(), held().token)],
+                success: vec![put(&Bytes::from_static(GUARDED), held().token.to_string().into(), 0)],
+                failure: Vec::new(),
+            }),
             Step::GiveBack if held().leaving == Leaving::Revoke => Operation::LeaseRevoke(LeaseRevokeRequest { id }),
-            Step::GiveBack => {
-                let delete = DeleteRangeRequest { key: Bytes::from_static(LOCK), ..DeleteRangeRequest::default() };
-                guarded(held().token, request_op::Request::RequestDeleteRange(delete), None)
-            }
+            Step::GiveBack => Operation::Txn(Place { key: self.key(), revision: held().token }.leave()),
         }
     }
 
@@ -224,6 +207,7 @@ impl World {
         let Locks { clients, tenures, .. } = &mut self.locks;
         let client = &mut clients[number];
         let call = &self.calls[client.call];
+        let mut clean_up = None;
         match (client.step, &call.outcome) {
             (Step::GiveBack, Outcome::Answered(_)) => {
                 if client.held.take().is_some_and(|held| held.leaving == Leaving::Revoke) {
@@ -247,8 +231,15 @@ impl World {
                 }
             }
             (Step::Take, Outcome::Answered(Observed::Command { revision, body: Body::Txn(response) })) => {
-                let token = if response.succeeded { Some(*revision) } else { own_token(response, client.lease) };
-                if let Some(token) = token.filter(|_| now_us < client.until_us) {
+                let token = found(response, 0).first().map_or(*revision, |own| own.create_revision);
+                if found(response, 1).first().is_some_and(|oldest| oldest.create_revision != token) {
+                    if client.random.below(CLEAN_UP_ODDS) == 0 {
+                        let place = Place { key: client.key(), revision: token };
+                        let event = Event::LockCleanUp { member: client.member, place };
+                        clean_up = Some((client.random.below(CLEAN_UP_US), event));
+                        client.member = client.random.below(self.machines.len() as u64) as usize;
+                    }
+                } else if now_us < client.until_us {
                     let leaving = [Leaving::Delete, Leaving::Delete, Leaving::Delete, Leaving::Revoke, Leaving::Sleep];
                     client.held = Some(Held {
                         token,
@@ -279,5 +270,20 @@ impl World {
             delay_us = client.until_us.saturating_sub(now_us) + client.random.below(SLEEP_MORE_US);
         }
         self.after(delay_us, Event::LockTurn { client: number });
+        if let Some((delay_us, event)) = clean_up {
+            self.after(delay_us, event);
+        }
+    }
+
+    /// A member cleans up after a call that has ended while it waited.
+    pub(super) fn clean_up_lock_call(&mut self, member: usize, place: &Place) {
+        if self.phase != Phase::Chaos || self.calls.len() >= CALLS_MAX {
+            return;
+        }
+
+        let is_planted = self.options.plant == Some(Plant::CleanUpHolder);
+        self.planted += u64::from(is_planted);
+        let request = if is_planted { place.leave() } else { place.abandon(&Queue::new(LOCK)) };
+        self.invoke(CLEANER, member, Request::Command(Operation::Txn(request)));
     }
 }

@@ -168,6 +168,20 @@ impl Place {
         }
     }
 
+    /// Gives the place up, if it is still the same and still waits. A place that has the turn stays.
+    ///
+    /// This is the only way to clean up after a call that has ended. Its caller may have asked again with the same lease, at any
+    /// member, and been told that it has the turn. The store decides when it applies the transaction, however late that is.
+    pub fn abandon(&self, queue: &Queue) -> TxnRequest {
+        let none_is_older = Compare {
+            result: CompareResult::Greater as i32,
+            range_end: prefix_end(&queue.prefix).into(),
+            ..made_at(&queue.prefix, self.revision - 1)
+        };
+        let leave = RequestOp { request: Some(Request::RequestTxn(self.leave())) };
+        TxnRequest { compare: vec![none_is_older], success: Vec::new(), failure: vec![leave] }
+    }
+
     /// Waits until every older key of the queue is gone, and answers with the place's own key as it is then. `None`: that is gone,
     /// and another one may have the turn.
     ///
