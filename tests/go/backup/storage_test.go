@@ -85,3 +85,29 @@ func TestTheBackupGoesOnInEachNewHistory(t *testing.T) {
 	p.await(restored, 0, "everything for 99h")
 	p.expect(p.value(), 0, "restored")
 }
+
+func TestAChangeOfTheLeaderMovesNoBackupBack(t *testing.T) {
+	p := newPlace(t)
+	c := StartCluster(t, Programs(t).Server, 3, "--quorate-backup-to", folder(t))
+	old, changed := c.Leader(), c.Followers()[0]
+	p.await(old, 0, "Everything is uploaded")
+	lead := func(s *Server) {
+		Eventually(t, ReadyLimit, "the leadership of "+s.Name, func() error {
+			status, err := s.Status()
+			if err == nil {
+				_, err = Client(t, c.Leader()).MoveLeader(t.Context(), status.Header.MemberId)
+			}
+			return err
+		})
+	}
+
+	restart(changed, "--quorate-backup-to", p.path)
+	lead(changed)
+	p.await(old, 0, "Backup to "+p.path)
+	lead(old)
+	old.AwaitLog(flagOverruled)
+	p.write(old, "later")
+	p.expect(p.value(), 0, "later")
+}
+
+const flagOverruled = "the cluster has followed another member's --quorate-backup-to; this member's flag has no effect until its next start"

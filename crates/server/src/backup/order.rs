@@ -191,11 +191,26 @@ async fn find_end(order: &BackupOrder, index: u64) -> Result<(), String> {
     is_there.then_some(()).ok_or_else(|| "objects of it are missing; `quorate backup list` shows the rest".to_owned())
 }
 
-/// Has the leader order what its flags say, once. Whoever changes or stops the backup later is not overruled.
+/// Has the leader order what its flags say, once. A later change of the backup is not overruled.
+///
+/// The flag is an order that was given when this process started. It is spent once the cluster has followed any flag since, or
+/// members with different flags would move the backup at each change of the leader.
 pub(super) async fn follow_settings(backup: Arc<Backup>) {
-    let mut logged = String::new();
+    let (mut logged, mut followed_at_start, mut is_spent) = (String::new(), None, false);
     while !backup.settings.to.is_empty() {
-        if backup.handle.is_leader() && backup.handle.read_barrier().await.is_ok() {
+        let is_due = followed_at_start.is_none() || backup.handle.is_leader();
+        if is_due && backup.handle.read_barrier().await.is_ok() {
+            let followed = current(&backup).0.flag_url;
+            is_spent |= *followed_at_start.get_or_insert_with(|| followed.clone()) != followed;
+            if is_spent && followed != backup.settings.to {
+                tracing::warn!(
+                    url = followed,
+                    "the cluster has followed another member's --quorate-backup-to; this member's flag has no effect until its \
+                     next start"
+                );
+                return;
+            }
+
             match follow_once(&backup).await {
                 Ok(()) => backup.wake(),
                 Err(error) if error == logged => {}
@@ -212,7 +227,8 @@ pub(super) async fn follow_settings(backup: Arc<Backup>) {
 async fn follow_once(backup: &Backup) -> Result<(), String> {
     let (last, url) = (current(backup).0, &backup.settings.to);
     let is_moving = *url != last.url;
-    if *url == last.flag_url || !is_moving && !backup.handle.reader().backup().has_tokens {
+    let is_due = backup.handle.is_leader() && *url != last.flag_url;
+    if !is_due || !is_moving && !backup.handle.reader().backup().has_tokens {
         return Ok(());
     }
 
