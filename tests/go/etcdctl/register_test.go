@@ -18,6 +18,7 @@ func register(t *testing.T, server *Server, words ...string) *exec.Cmd {
 	t.Helper()
 	command := exec.Command(Programs(t).Control, append([]string{"ctl", "--endpoints", server.ClientURL, "register", "--ttl", "10"}, words...)...)
 	command.Args[0] = "quorate"
+	command.Stderr = &Log{}
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := command.Start(); err != nil {
 		t.Fatal(err)
@@ -64,6 +65,32 @@ func TestARegistrationOutlivesItsNamesake(t *testing.T) {
 		t.Error(err)
 	}
 	awaitInstance(t, client, "")
+}
+
+// A process that has lost its lease may have been replaced meanwhile. It must not send clients back to its own address.
+func TestARegistrationThatReturnsLeavesItsSuccessorAlone(t *testing.T) {
+	t.Parallel()
+	server := Single(t, Programs(t).Server)
+	client := Client(t, server)
+	old := register(t, server, "s", "i", "old:1")
+	awaitInstance(t, client, "old:1")
+	found, err := client.Get(t.Context(), "s/i")
+	Must(t, err)
+	_, err = client.Put(t.Context(), "s/i", "new:2")
+	Must(t, err)
+	_, err = client.Revoke(t.Context(), clientv3.LeaseID(found.Kvs[0].Lease))
+	Must(t, err)
+
+	Eventually(t, ReadyLimit, "the return", func() error {
+		if _, since, _ := strings.Cut(old.Stderr.(*Log).Text(), "registering again"); !strings.Contains(since, "waiting for its end") {
+			return Wanted("%q", since)
+		}
+		return nil
+	})
+	awaitInstance(t, client, "new:2")
+	_, err = client.Delete(t.Context(), "s/i")
+	Must(t, err)
+	awaitInstance(t, client, "old:1")
 }
 
 // On SIGTERM `ctl register` passes the signal on to its command and waits for it. The instance stays registered until the

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::health::State;
-use super::{put_on_lease, restore};
+use super::{Takeover, put_on_lease, restore};
 use crate::ctl::client::{Client, Session};
 use crate::notice;
 
@@ -80,7 +80,9 @@ impl Report {
 
     async fn keep(&mut self, value: &str) -> Infallible {
         loop {
-            match put_on_lease(&mut self.session, &self.client, self.ttl_seconds, &self.key, value).await {
+            match put_on_lease(&mut self.session, &self.client, self.ttl_seconds, &self.key, value, Takeover::Always)
+                .await
+            {
                 Ok(session) => {
                     let (key, lease) = (&self.key, session.lease);
                     tokio::select! {

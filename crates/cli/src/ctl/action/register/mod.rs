@@ -15,10 +15,14 @@ pub(super) use value::tags;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use quorate_go_compat::word;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::mvccpb::event::EventType;
+use quorate_store::kv::lock_queue::{Place, made_at, put};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use tonic::Code;
@@ -228,8 +232,9 @@ impl Registration {
     /// Writes the key on a new lease. A refusal at the first time is probably a mistake of the user, so it ends the
     /// command. With checks the service may already run, and a refusal that can pass is retried.
     async fn list(&mut self) -> Result<(), Failure> {
+        let takeover = if self.was_listed { Takeover::OwnValue } else { Takeover::Always };
         while let Err(error) =
-            put_on_lease(&mut self.session, &self.client, self.ttl_seconds, &self.key, &self.value).await
+            put_on_lease(&mut self.session, &self.client, self.ttl_seconds, &self.key, &self.value, takeover).await
         {
             // The lease ends by itself if this fails.
             let _ = self.withdraw().await;
@@ -272,6 +277,14 @@ impl Registration {
     }
 }
 
+/// Which existing key a write replaces.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Takeover {
+    Always,
+    /// Only one with the same value. While this process was cut off or unhealthy, a successor may have taken its name.
+    OwnValue,
+}
+
 /// Writes a key on the lease of a session, which is started if there is none.
 async fn put_on_lease<'a>(
     session: &'a mut Option<Session>,
@@ -279,6 +292,7 @@ async fn put_on_lease<'a>(
     ttl_seconds: i64,
     key: &str,
     value: &str,
+    takeover: Takeover,
 ) -> Result<&'a mut Session, CallError> {
     let session = match session {
         Some(session) => session,
@@ -286,9 +300,28 @@ async fn put_on_lease<'a>(
     };
     let mut client = session.client();
 
-    let (key, value) = (word::bytes(key).into(), word::bytes(value).into());
+    let (key, value): (Bytes, Bytes) = (word::bytes(key).into(), word::bytes(value).into());
+    if takeover == Takeover::OwnValue {
+        match client.insist(put_unless_taken(&key, value.clone(), session.lease), client.command_deadline()).await {
+            // A user who may only write the key cannot compare it.
+            Err(error) if error.code == Code::PermissionDenied => {}
+            written => return written.map(|_| session),
+        }
+    }
+
     let put = pb::PutRequest { key, value, lease: session.lease, ..Default::default() };
     client.insist(put, client.command_deadline()).await.map(|_| session)
+}
+
+/// Returns the transaction that writes a key, unless it exists with another value.
+fn put_unless_taken(key: &Bytes, value: Bytes, lease: i64) -> pb::TxnRequest {
+    let is_own = pb::Compare {
+        target: CompareTarget::Value as i32,
+        target_union: Some(TargetUnion::Value(value.clone())),
+        ..made_at(key, 0)
+    };
+    let create = pb::RequestOp { request: Some(Request::RequestTxn(Place::take(key, value.clone(), lease))) };
+    pb::TxnRequest { compare: vec![is_own], success: vec![put(key, value, lease)], failure: vec![create] }
 }
 
 /// Writes the key again whenever it is missing: a client may delete it, or another process of the same name may replace
