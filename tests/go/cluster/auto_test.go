@@ -204,6 +204,11 @@ func TestAutoGrowsAndTheOnlyFirstMemberFindsItsClusterAgain(t *testing.T) {
 	if text, code := control(t, a.Members[2], "member", "keep", "m0", "m7"); code == 0 || !strings.Contains(text, "Nothing was removed") {
 		t.Errorf("a mistyped name: %d %s", code, text)
 	}
+	if text, code := control(t, first, "member", "keep", "m0", "--only-pods-of=m,quorate"); code != 0 {
+		t.Errorf("members that are no pods: %d %s", code, text)
+	}
+	a.awaitVoters(first, "m0", "m1", "m2")
+
 	for range 2 {
 		if text, code := control(t, first, "member", "keep", "m0"); code != 0 {
 			t.Fatalf("%d %s", code, text)

@@ -10,7 +10,7 @@
 {{- if and $present (or (gt $newVoters 0) (gt $newReplicas 0)) }}
 {{- fail "one upgrade cannot both add and remove members: change replicas and readReplicas.count in separate upgrades" }}
 {{- end }}
-{{- $args := list "member" "keep" }}
+{{- $args := list "member" "keep" (printf "--only-pods-of=%s,%s" $name $replicaName) }}
 {{- range until (int .Values.replicas) }}
 {{- $args = append $args (printf "%s-%d" $name .) }}
 {{- end }}

@@ -23,9 +23,12 @@ pub(crate) async fn keep(mut run: Invocation) -> Result<(), Failure> {
     if names.is_empty() {
         return Err(Failure::arguments("the names of the members that stay are needed"));
     }
+    let sets = run.values.texts("only-pods-of");
     let (mut client, printer) = run.client().await?;
     let pb::MemberListResponse { header, members } = client.ask(pb::MemberListRequest { linearizable: true }).await?;
-    let (kept, leaving): (Vec<_>, Vec<_>) = members.iter().partition(|member| names.contains(&member.name));
+    let is_spared = |name: &str| !sets.is_empty() && !sets.iter().any(|set| is_pod_of(set, name));
+    let (kept, leaving): (Vec<_>, Vec<_>) =
+        members.iter().partition(|member| names.contains(&member.name) || is_spared(&member.name));
 
     // A mistyped name would remove the member that was meant.
     let unknown = names
@@ -61,6 +64,11 @@ pub(crate) async fn keep(mut run: Invocation) -> Result<(), Failure> {
         printer.print(Printable::MemberChanged(id, "removed from", &list))?;
     }
     Ok(())
+}
+
+/// Returns whether `name` has the form that a StatefulSet gives to its pods.
+fn is_pod_of(set: &str, name: &str) -> bool {
+    name.rsplit_once('-').is_some_and(|(owner, number)| owner == set && number.parse::<u32>().is_ok())
 }
 
 /// Whether this very member answers at its client URLs.

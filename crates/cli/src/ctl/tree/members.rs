@@ -57,6 +57,7 @@ pub(super) const OWN_MEMBER: Command<Action> = MEMBER.children(&[
         .lesson("PROGRAM member add node4 --peer-urls=http://10.0.0.4:2380 --auto-promote"),
     leaf("keep <memberName>...", "Removes all members but the named ones", &keep::keep)
         .long("Makes a cluster smaller, one member at a time. It can be repeated, and stops before it would cost the quorum.")
+        .flags(&[Flag::new("only-pods-of", Kind::Text, "remove only members that are pods of these StatefulSets (comma-separated)")])
         .lesson("PROGRAM member keep node1 node2 node3"),
     MEMBER_LIST,
     MEMBER_PROMOTE,
