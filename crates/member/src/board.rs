@@ -1,6 +1,7 @@
 //! State that every thread of a member can read at any time: the clock and the node's latest status. This module also
 //! defines the errors with which a call can fail.
 
+use parking_lot::Mutex;
 use quorate_net::grpc::failure::{LEARNER_NOT_READY, NO_LEADER, STOPPED, TOO_MANY_REQUESTS};
 use quorate_net::grpc::status::{Code, Status};
 use quorate_node::api::{NodeStatus, Refusal};
@@ -79,6 +80,7 @@ impl Clock {
 pub struct StatusBoard {
     view: watch::Sender<NodeStatus>,
     figures: Arc<Figures>,
+    lagging: Arc<Mutex<Vec<u64>>>,
 }
 
 /// Status fields that are read or written so often that they are kept in atomics.
@@ -99,7 +101,7 @@ impl StatusBoard {
             commit: AtomicU64::new(status.commit),
             last_index: AtomicU64::new(status.last_index),
         };
-        Self { view: watch::Sender::new(status), figures: Arc::new(figures) }
+        Self { view: watch::Sender::new(status), figures: Arc::new(figures), lagging: Arc::default() }
     }
 
     /// Publishes a new view of the cluster and wakes the subscribers.
@@ -115,6 +117,15 @@ impl StatusBoard {
     pub fn publish_log(&self, status: &NodeStatus) {
         self.figures.commit.store(status.commit, Ordering::Relaxed);
         self.figures.last_index.store(status.last_index, Ordering::Relaxed);
+    }
+
+    /// Publishes the result of [`quorate_node::Node::lagging_members`].
+    pub(crate) fn publish_lagging(&self, members: Vec<u64>) {
+        *self.lagging.lock() = members;
+    }
+
+    pub(crate) fn is_lagging(&self, member: u64) -> bool {
+        self.lagging.lock().contains(&member)
     }
 
     pub fn read(&self) -> NodeStatus {

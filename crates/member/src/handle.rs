@@ -309,6 +309,11 @@ impl MemberHandle {
         self.status().leader == self.identity().member_id
     }
 
+    /// Returns whether this member leads, and sees that `member` does not keep up with the log.
+    pub(crate) fn sees_lagging(&self, member: u64) -> bool {
+        self.inner.parts.status.is_lagging(member)
+    }
+
     /// Returns the highest log index that is known to be committed. The commit index in the node's published status can
     /// lag behind the store's applied index. Only committed entries are applied, so the higher of the two is used.
     pub fn commit_index(&self) -> u64 {

@@ -2,7 +2,8 @@
 //!
 //! Owns when to look. The stages are [`quorate_store::meta::quota`]'s; raising is `request/space`'s, where the growing write comes
 //! by. Invariant: only alarms that the quota raised are taken back; what somebody raised by hand stays until somebody
-//! disarms it. Of a member that is gone the leader takes it back, by its own store: nobody else could.
+//! disarms it. A member that is gone or lags cannot see that there is room again, so the leader takes its alarm back. The member
+//! raises it again if it is still full when it has caught up.
 
 use crate::handle::MemberHandle;
 use crate::peer::Transport;
@@ -52,7 +53,8 @@ fn over(handle: &MemberHandle, peers: &Transport) -> Vec<AlarmMember> {
     let leads = handle.is_leader();
     let mut alarms = handle.reader().health().own_alarms();
     alarms.retain(|alarm| {
-        let is_mine = alarm.member_id == own_id || (leads && peers.active_since(alarm.member_id).is_none());
+        let is_behind = peers.active_since(alarm.member_id).is_none() || handle.sees_lagging(alarm.member_id);
+        let is_mine = alarm.member_id == own_id || (leads && is_behind);
         [AlarmType::Nospace as i32, SHORTAGE].contains(&alarm.alarm) && is_mine
     });
     alarms

@@ -317,6 +317,12 @@ pub enum Effect {
         /// The first entry that is known to differ.
         index: u64,
     },
+    /// The snapshot that [`Effect::BuildSnapshot`] built is not sent again. Release it, because it keeps the store's files open.
+    /// Transfers that have begun go on.
+    ReleaseSnapshot {
+        /// Index of the last log entry that the snapshot contains.
+        index: u64,
+    },
     /// The store is broken ([`Input::StoreBroken`]), and no other member has the data to replace it.
     NoRepairSource,
     /// This leader has begun to hand over to a voter of a higher priority.

@@ -17,6 +17,7 @@ mod failover;
 mod handover;
 mod integrity;
 mod leases;
+mod links;
 mod members;
 mod priority;
 mod read_index;
@@ -326,6 +327,17 @@ impl Node {
         }
     }
 
+    /// Returns the other members that are silent, hang, or lack entries that were committed an election timeout ago. Only a
+    /// leader knows that, so the list is empty on other members.
+    pub fn lagging_members(&self) -> Vec<u64> {
+        if !self.replica.role.leads || self.handover.caught_up_index().is_none() {
+            return Vec::new();
+        }
+        let ids = self.replica.consensus.members().iter().map(|member| member.id);
+        ids.filter(|&id| id != self.replica.config.id && self.handover.priority_if_current(&self.replica, id).is_none())
+            .collect()
+    }
+
     fn tick(&mut self, now_ms: u64) {
         self.replica.ticks += 1;
         self.failover.tick_consensus(&mut self.replica, &self.writes, &mut self.handover);
@@ -350,6 +362,7 @@ impl Node {
         self.integrity.tick(&mut self.replica, &mut self.handover, now_ms);
         self.record_repair.ask_for_records(&mut self.replica);
         self.snapshots.unpin_unneeded(&self.replica);
+        self.snapshots.release_built(&mut self.replica);
         self.snapshots.truncate_log(&mut self.replica);
         self.writes.write_commit(&mut self.replica);
     }
@@ -430,6 +443,7 @@ impl Node {
                 self.leases.hear_deadlines_request(&mut self.replica, &self.writes, now_ms, from, request)
             }
             Some(Kind::DeadlinesReply(reply)) => self.leases.hear_deadlines(now_ms, from, reply),
+            Some(Kind::LinkTest(test)) => self.priority.hear_link_test(&mut self.replica, test),
             // A probe measures the round trip to a peer. The transport layer answers it, so the node has nothing to do.
             Some(Kind::Probe(_)) | None => {}
         }

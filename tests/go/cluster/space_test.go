@@ -110,3 +110,37 @@ func TestKubernetesCanCompactWhenTheReserveIsFull(t *testing.T) {
 	Must(t, err)
 	Eventually(t, ReadyLimit, "the end of the alarm", func() error { return noAlarms(t, s) })
 }
+
+func TestAFullReplicaStopsNoWritesAtTheVoters(t *testing.T) {
+	a := newAutomatic(t, 1)
+	a.found()
+	replica := a.addReplicas([]string{"small"}, "--quota-backend-bytes=1048576")[0]
+	fill(t, Client(t, replica))
+
+	Must(t, noAlarms(t, a.Members[0]))
+	_, err := Client(t, a.Members[0]).Put(within(t), "large", strings.Repeat("v", 100<<10))
+	Must(t, err)
+}
+
+func TestASnapshotThatWasSentKeepsNoDeletedFileOpen(t *testing.T) {
+	a := newAutomatic(t, 1)
+	a.found()
+	sender, client := a.Members[0], Client(t, a.Members[0])
+	_, err := client.Put(within(t), "quota/secret", "secret")
+	Must(t, err)
+	a.addReplicas([]string{"receiver"})
+	sender.AwaitLog("sent database snapshot")
+
+	compactAll(t, client)
+	_, err = client.Defragment(within(t), sender.ClientURL)
+	Must(t, err)
+	Eventually(t, ReadyLimit, "closed files", func() error {
+		links, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", sender.PID()))
+		for _, link := range links {
+			if target, _ := os.Readlink(link); strings.HasSuffix(target, ".seg (deleted)") {
+				return Wanted("%s is open", target)
+			}
+		}
+		return nil
+	})
+}

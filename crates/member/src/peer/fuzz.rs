@@ -8,9 +8,9 @@ use prost::Message;
 use quorate_node::wire;
 use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op::Request};
 use quorate_proto::quoratepb::{
-    Command, CommandBatch, ConfState, Forward, ForwardRefused, ForwardRejected, LogDiffers, LogEntry, PeerMessage,
-    PeerProbe, RaftMessage, RecordName, RecordsReply, RecordsRequest, RepairRequest, SnapshotMeta, command::Operation,
-    peer_message::Kind,
+    Command, CommandBatch, ConfState, Forward, ForwardRefused, ForwardRejected, LinkTest, LogDiffers, LogEntry,
+    PeerMessage, PeerProbe, RaftMessage, RecordName, RecordsReply, RecordsRequest, RepairRequest, SnapshotMeta,
+    command::Operation, peer_message::Kind,
 };
 use quorate_proto::quoratepb::{DeadlinesReply, DeadlinesRequest, LeaseDeadline, LeaseUpdate, LeaseUpdateAck};
 use quorate_proto::quoratepb::{LeaseReplies, LeaseReply, LeaseRequest, LeaseRequests};
@@ -79,6 +79,7 @@ fn messages() -> Vec<PeerMessage> {
         }),
         Kind::RecordsReply(RecordsReply { format_version: 1, records: vec!["record".into(), Bytes::new()] }),
         Kind::LogDiffers(LogDiffers { term: 3, last_index: 300 }),
+        Kind::LinkTest(LinkTest { leader: 1, successor: 2, other: u64::MAX, is_answer: true }),
     ]
     .map(|kind| PeerMessage { kind: Some(kind) })
     .to_vec()

@@ -37,6 +37,7 @@ impl Queued {
                 | peer_message::Kind::LeaseReplies(_)
                 | peer_message::Kind::LeaseUpdate(_)
                 | peer_message::Kind::LeaseUpdateAck(_)
+                | peer_message::Kind::LinkTest(_)
                 | peer_message::Kind::DeadlinesRequest(_)
                 | peer_message::Kind::DeadlinesReply(_),
             ) => QueuedKind::Raft,

@@ -39,6 +39,12 @@ impl SnapshotRoom {
         self.state.lock().built.clone().filter(|built| built.checkpoint.applied_index == index)
     }
 
+    /// Removes the latest built snapshot, if its applied index is exactly `index`. Returns it, so that the caller chooses where
+    /// its files are closed.
+    pub(crate) fn take_built(&self, index: u64) -> Option<Arc<BuiltSnapshot>> {
+        self.state.lock().built.take_if(|built| built.checkpoint.applied_index == index)
+    }
+
     /// Claims the right to receive a snapshot. Returns `None` while another snapshot is arriving or waits to be
     /// installed, because a new transfer deletes the files of the previous transfer.
     pub fn begin_receiving(self: &Arc<Self>) -> Option<Receiving> {

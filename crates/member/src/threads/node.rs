@@ -201,6 +201,9 @@ impl Turns {
             parts.peers.flush();
         }
         parts.status.publish_log(&parts.node.status());
+        if ticks > 0 {
+            parts.status.publish_lagging(parts.node.lagging_members());
+        }
     }
 }
 
@@ -232,6 +235,11 @@ impl NodeParts {
             Effect::RepairRecords { from, reply } => self.to_apply(ApplyTask::RepairRecords { from, reply }),
             Effect::RecordsLost => self.to_apply(ApplyTask::RecordsLost),
             Effect::BuildSnapshot => self.to_apply(ApplyTask::BuildSnapshot),
+            Effect::ReleaseSnapshot { index } => {
+                // Closing files may wait for the disk, which this thread must not do.
+                let built = self.snapshots.take_built(index);
+                self.peers.config().bulk_runtime.spawn_blocking(move || drop(built));
+            }
             Effect::InstallSnapshot(point) => self.to_apply(ApplyTask::Install(point)),
             Effect::LogTooShort { acknowledged, last_index } => die(
                 "this member's log lacks entries that it had acknowledged: its data folder was replaced by an older copy, or \

@@ -2,13 +2,16 @@
 //!
 //! Priorities play no part in elections, so any voter can win. Followers name theirs in their replies to heartbeats,
 //! and the leader hands over. Writes pause during a transfer, so the leader first watches the voter keep up for some
-//! rounds, and for twice as many after each transfer to it. A round lasts one election timeout.
+//! rounds, and for twice as many after each transfer to it. A round lasts one election timeout. The voter must also reach
+//! every member that the leader serves, or the transfer would cut that member off.
 
 use super::handover::Handover;
+use super::links::Links;
 use super::replica::Replica;
 use crate::api::Effect;
 use crate::consensus::Joint;
 use bytes::Bytes;
+use quorate_proto::quoratepb::LinkTest;
 use std::collections::BTreeMap;
 
 /// The rounds for which a voter must keep up before the first transfer to it.
@@ -30,6 +33,7 @@ pub(super) struct Priority {
     /// The index of the empty entry that the successor must apply just before a transfer.
     probe: Option<u64>,
     chosen: Option<Chosen>,
+    links: Links,
 }
 
 /// An operator's choice of this member as the leader.
@@ -59,6 +63,11 @@ impl Priority {
     /// Records that an operator has chosen this member to lead in `term`.
     pub(super) fn choose(&mut self, replica: &Replica, term: u64) {
         self.chosen = Some(Chosen { term, until_round: round_of(replica) + CHOSEN_ROUNDS });
+    }
+
+    /// Handles a test of the link between two members.
+    pub(super) fn hear_link_test(&mut self, replica: &mut Replica, test: LinkTest) {
+        self.links.hear(replica, test);
     }
 
     /// Watches the voters of a higher priority, and hands over when one has proven itself. Runs once per tick.
@@ -93,19 +102,23 @@ impl Priority {
         }
     }
 
-    fn end_round(&mut self, replica: &Replica, handover: &Handover) {
+    fn end_round(&mut self, replica: &mut Replica, handover: &Handover) {
         self.transfers.retain(|_, transfers| round_of(replica) < transfers.last_round + MEMORY_ROUNDS);
 
         let is_preferred = |&id: &u64| handover.priority_if_current(replica, id) > Some(replica.config.leader_priority);
         let preferred = replica.consensus.other_voters().into_iter().filter(is_preferred);
         self.streaks = preferred.map(|id| (id, self.streaks.get(&id).map_or(1, |rounds| rounds + 1))).collect();
+
+        for &id in self.streaks.keys() {
+            self.links.test(replica, handover, id);
+        }
     }
 
-    /// Returns the voter of the highest priority among those that have kept up for long enough.
+    /// Returns the voter of the highest priority among those that have kept up for long enough, and reach all members.
     fn best_proven(&self, replica: &Replica, handover: &Handover) -> Option<u64> {
         let is_proven = |&(id, rounds): &(&u64, &u64)| {
             let doublings = self.transfers.get(id).map_or(0, |transfers| transfers.count.min(DOUBLINGS_MAX));
-            *rounds >= PROOF_ROUNDS << doublings
+            *rounds >= PROOF_ROUNDS << doublings && self.links.reaches_all(replica, handover, *id)
         };
         let proven = self.streaks.iter().filter(is_proven).map(|(&id, _)| id);
         proven.max_by_key(|&id| handover.priority_if_current(replica, id))

@@ -67,9 +67,6 @@ impl Snapshots {
     /// A follower that was sent a snapshot needs the entries after it, so a `Pin` keeps `trim` from dropping them. The
     /// pin is removed when the follower has caught up, has left the cluster, or has been silent for two election
     /// timeouts.
-    ///
-    /// A newly built snapshot may not have been sent to any follower yet. The entries after it are kept for two
-    /// election timeouts.
     pub(super) fn unpin_unneeded(&mut self, replica: &Replica) {
         let consensus = &replica.consensus;
         let ticks = replica.ticks;
@@ -83,7 +80,19 @@ impl Snapshots {
             pin.index = pin.index.max(matched);
             matched < committed && ticks <= pin.heard + keep_ticks
         });
-        self.built.take_if(|built| ticks > built.tick + keep_ticks);
+    }
+
+    /// Releases the newest snapshot, and the entries after it, two election timeouts after it was built. The followers that
+    /// waited for it have had their turn by then, and a later follower gets a new one. Runs once per tick.
+    pub(super) fn release_built(&mut self, replica: &mut Replica) {
+        // A build that is under way replaces this snapshot, perhaps with one of the same index.
+        let is_old = |built: &mut BuiltSnapshot| replica.ticks > built.tick + 2 * replica.config.election_ticks as u64;
+        if !self.building
+            && let Some(BuiltSnapshot { index, .. }) = self.built.take_if(is_old)
+        {
+            replica.consensus.withdraw_snapshot(index);
+            replica.effects.push(Effect::ReleaseSnapshot { index });
+        }
     }
 
     /// Lets the write-ahead log delete old entries from disk. An entry may go once the store's checkpoint includes it

@@ -403,6 +403,7 @@ impl Cluster {
                 }
                 Effect::Apply(entries) => member.applies.push_back(entries),
                 Effect::BuildSnapshot => member.wants_build = true,
+                Effect::ReleaseSnapshot { index } => drop(member.built.take_if(|built| built.index == index)),
                 Effect::InstallSnapshot(point) => member.install = Some(point),
                 Effect::TruncateLog { up_to } => {
                     assert!(up_to <= member.checkpoint.index, "the log is still needed for start-up");

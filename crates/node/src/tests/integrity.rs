@@ -158,3 +158,21 @@ fn a_snapshot_that_cannot_be_read_is_built_again() {
     cluster.input(1, Input::SnapshotUnreadable { index });
     assert_eq!(builds_after_ticks(&mut cluster), 2);
 }
+
+/// A snapshot keeps files open that a compaction has deleted.
+#[test]
+fn a_snapshot_is_released_after_its_use_and_built_again_for_the_next_follower() {
+    let mut cluster = Cluster::new(&[1, 2, 3], &[], |config| config.log_bytes_max = 2_000);
+    cluster.elect(1);
+    for (round, writes) in [(1, 1..20), (2, 20..40)] {
+        cluster.crash(3);
+        write(&mut cluster, writes);
+        cluster.start(3);
+        pass(&mut cluster, 30);
+
+        let index = cluster.member(1).store.index;
+        assert_eq!(cluster.member(3).store.index, index);
+        assert_eq!(count(&cluster, "1: build a snapshot"), round);
+        assert!(cluster.member(1).built.is_none());
+    }
+}

@@ -299,6 +299,7 @@ pub(super) fn words(id: u64, effect: &Effect) -> String {
         Effect::LogDiffers { index } => format!("{id}: entry {index} is not the leader's"),
         Effect::RecordsLost => format!("{id}: give the records up"),
         Effect::BuildSnapshot => format!("{id}: build a snapshot"),
+        Effect::ReleaseSnapshot { index } => format!("{id}: release the snapshot {index}"),
         Effect::InstallSnapshot(point) => format!("{id}: install the snapshot {}/{}", point.index, point.term),
         Effect::TruncateLog { up_to } => format!("{id}: truncate the log up to {up_to}"),
         Effect::ReadReady { tickets } => format!("{id}: read {tickets:?}"),
@@ -378,6 +379,7 @@ fn message_words(message: &PeerMessage) -> String {
         Some(Kind::ForwardRejected(rejected)) => {
             format!("forward {} rejected {:?} leader={}", rejected.sequence, rejected.ids, rejected.leader)
         }
+        Some(Kind::LinkTest(test)) => format!("tests the link {}-{}", test.successor, test.other),
         Some(Kind::Probe(_)) => "probe".to_owned(),
         Some(Kind::ForwardRefused(refused)) => format!("refused {} {:?}", refused.id, refused.reason()),
         Some(Kind::RecordsRequest(request)) => format!("asks for {}", record_words(request)),

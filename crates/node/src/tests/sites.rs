@@ -44,6 +44,43 @@ fn a_member_that_is_cut_off_now_and_then_never_gets_the_lead() {
 }
 
 #[test]
+fn a_member_that_cannot_reach_another_gets_the_lead_only_when_it_can() {
+    for broken in [(3, 2), (2, 3)] {
+        let mut cluster = with_priorities([0, 0, 1]);
+        cluster.cut = vec![broken];
+        assert_eq!(leaders(&mut cluster, 50), [1]);
+
+        cluster.cut.clear();
+        assert_eq!(leaders(&mut cluster, 3), [1, 3]);
+    }
+}
+
+#[test]
+fn a_replica_that_would_be_cut_off_holds_the_lead_back_and_one_that_is_down_does_not() {
+    let mut cluster = with_priorities([0, 0, 1]);
+    let replica = Member { is_replica: true, ..member(4, true) };
+    cluster.input(1, Input::Propose(vec![change(1, Action::Add, replica, false)]));
+    cluster.settle();
+    add_member(&mut cluster, 4);
+    cluster.cut = vec![(3, 4)];
+    assert_eq!(leaders(&mut cluster, 50), [1]);
+
+    cluster.crash(4);
+    assert_eq!(leaders(&mut cluster, 4), [1, 3]);
+}
+
+#[test]
+fn a_leader_names_the_members_that_lag() {
+    let mut cluster = with_priorities([0; 3]);
+    leaders(&mut cluster, 2);
+    assert_eq!(cluster.node(1).lagging_members(), []);
+
+    cluster.cut = vec![(1, 3)];
+    leaders(&mut cluster, 2);
+    assert_eq!((cluster.node(1).lagging_members(), cluster.node(2).lagging_members()), (vec![3], vec![]));
+}
+
+#[test]
 fn a_member_that_dies_whenever_it_leads_gets_the_lead_ever_more_rarely() {
     let mut cluster = with_priorities([1, 0, 2]);
     let mut crashes = 0;

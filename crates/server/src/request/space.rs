@@ -1,6 +1,6 @@
 //! Enforces `--quota-backend-bytes`. Each write reserves the bytes that it will store (its "room") until it is applied,
-//! so that concurrent writes cannot exceed the quota together. A write that does not fit is refused and raises the
-//! space alarm.
+//! so that concurrent writes cannot exceed the quota together. A write that does not fit is refused. On a voter, it
+//! also raises the space alarm.
 //!
 //! [`quorate_store::meta::quota`] decides whether a write fits. Some small writes, such as heartbeats, may exceed the
 //! quota by a fixed margin. [`quorate_store::reader::upkeep`] recognizes them.
@@ -65,7 +65,7 @@ impl Space {
         }
 
         let ceiling = LazyCell::new(|| if limits.sticky_nospace { Ceiling::Quota } else { ceiling() });
-        let attempt = move || {
+        let mut attempt = move || {
             if may_grow(member, bytes) {
                 return self.take(member, limits.quota, bytes);
             }
@@ -76,9 +76,19 @@ impl Space {
             }
         };
 
-        match timeout(member.call_timeout(), self.wait_in_line(bytes, attempt)).await {
-            Ok(Some(reserved)) => Ok(reserved),
-            Ok(None) => Err(raise_alarm(member).await.into()),
+        let reserving = async {
+            if let Some(reserved) = self.wait_in_line(bytes, &mut attempt).await {
+                return Ok(Some(reserved));
+            }
+
+            // This member may lag behind the deletion and the compaction that have made room. Only current data may refuse a write.
+            member.read_barrier().await?;
+            Ok::<_, CallError>(self.wait_in_line(bytes, &mut attempt).await)
+        };
+        match timeout(member.call_timeout(), reserving).await {
+            Ok(Ok(Some(reserved))) => Ok(reserved),
+            Ok(Ok(None)) => Err(raise_alarm(member).await.into()),
+            Ok(Err(error)) => Err(error),
             Err(_) => Err(CallError::Refused(Refusal::TooManyRequests)),
         }
     }
@@ -143,10 +153,13 @@ fn may_grow(member: &MemberHandle, bytes: u64) -> bool {
 ///
 /// By default the alarm is `SHORTAGE`. It still admits small writes that applications need on a full store, such as
 /// heartbeats. With `--quorate-sticky-nospace`, the alarm is etcd's NOSPACE, which refuses every put.
+///
+/// The alarm stops writes at all members, so a replica raises none: its quota says nothing about the voters.
 async fn raise_alarm(member: &MemberHandle) -> Error {
     let member_id = member.identity().member_id;
     let alarm = if member.limits().sticky_nospace { AlarmType::Nospace as i32 } else { SHORTAGE };
-    if !member.reader().health().own_alarms().contains(&AlarmMember { member_id, alarm }) {
+    let is_raised = member.reader().health().own_alarms().contains(&AlarmMember { member_id, alarm });
+    if !is_raised && !member.status().is_learner {
         tracing::warn!(
             "quota-size-bytes" = member.limits().quota.shown(),
             error = Error::NoSpace.to_string(),

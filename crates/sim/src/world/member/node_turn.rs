@@ -135,6 +135,9 @@ impl World {
             Effect::RepairRecords { from, reply } => self.hand_over(member, Task::RepairRecords { from, reply }),
             Effect::RecordsLost => self.hand_over(member, Task::RecordsLost),
             Effect::BuildSnapshot => self.hand_over(member, Task::BuildSnapshot),
+            Effect::ReleaseSnapshot { index } => {
+                self.process(member).built.take_if(|built| built.checkpoint.applied_index == index);
+            }
             Effect::InstallSnapshot(point) => {
                 let process = self.process(member);
                 process.installing = process.arrived.take();

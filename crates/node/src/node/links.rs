@@ -1,0 +1,62 @@
+//! Finds out whether a voter could serve every member that this leader serves.
+//!
+//! Followers do not talk to each other, so a broken link between two of them shows only once one of them leads. The leader
+//! therefore sends a [`LinkTest`] over that link, in both directions. Followers pass it on, and keep no state.
+
+use super::handover::Handover;
+use super::replica::Replica;
+use quorate_proto::quoratepb::LinkTest;
+use quorate_proto::quoratepb::peer_message::Kind;
+use std::collections::BTreeMap;
+
+/// A member counts as served for so many election timeouts after its last reply.
+const SERVED_TIMEOUTS: u64 = 2;
+
+/// The results of a leader's tests.
+#[derive(Default)]
+pub(super) struct Links {
+    /// The tick at which a test last returned, by successor and other member.
+    returned: BTreeMap<(u64, u64), u64>,
+}
+
+impl Links {
+    /// Tests the links between `successor` and all other members that this leader serves.
+    pub(super) fn test(&mut self, replica: &mut Replica, handover: &Handover, successor: u64) {
+        self.returned.retain(|_, tick| is_recent(replica, *tick));
+
+        for other in served(replica, handover, successor) {
+            let test = LinkTest { leader: replica.config.id, successor, other, is_answer: false };
+            replica.send_kind(successor, Kind::LinkTest(test));
+        }
+    }
+
+    /// Passes a test on to its next stop, or records that it has returned.
+    pub(super) fn hear(&mut self, replica: &mut Replica, test: LinkTest) {
+        let id = replica.config.id;
+        if id == test.other {
+            replica.send_kind(test.successor, Kind::LinkTest(LinkTest { is_answer: true, ..test }));
+        } else if id == test.successor {
+            replica.send_kind(if test.is_answer { test.leader } else { test.other }, Kind::LinkTest(test));
+        } else if [test.successor, test.other].iter().all(|&member| replica.consensus.matched(member).is_some()) {
+            self.returned.insert((test.successor, test.other), replica.ticks);
+        }
+    }
+
+    /// Returns whether all tests of `successor` have returned within the last election timeout.
+    pub(super) fn reaches_all(&self, replica: &Replica, handover: &Handover, successor: u64) -> bool {
+        let has_returned = |other| self.returned.get(&(successor, other)).is_some_and(|&tick| is_recent(replica, tick));
+        served(replica, handover, successor).into_iter().all(has_returned)
+    }
+}
+
+fn is_recent(replica: &Replica, tick: u64) -> bool {
+    replica.ticks <= tick + replica.config.election_ticks as u64
+}
+
+/// Returns the voters, learners and replicas that this leader serves, apart from `successor`.
+fn served(replica: &Replica, handover: &Handover, successor: u64) -> Vec<u64> {
+    let others = replica.consensus.members().iter().map(|member| member.id);
+    others
+        .filter(|&id| id != replica.config.id && id != successor && handover.is_heard(replica, id, SERVED_TIMEOUTS))
+        .collect()
+}
