@@ -10,7 +10,7 @@
 use crate::disk::{Durability, create_folder_durably, free_bytes};
 use crate::import::{Imported, Source};
 use crate::initial_cluster::NewCluster;
-use crate::layout::{Folders, STORE, WAL_SEGMENT_BYTES, is_vacant};
+use crate::layout::{Folders, KEPT_OF_ETCD, STORE, WAL_SEGMENT_BYTES, is_vacant};
 use crate::lock::{LOCK, RETRY_PAUSE, is_found_at};
 use crate::switch::{move_files, sync, unless_absent};
 use anyhow::{Context, ensure};
@@ -27,8 +27,6 @@ use std::path::{Path, PathBuf};
 
 /// The work folder, in the data folder and in the log's.
 const WORK: &str = "etcd-import";
-/// The beginning of the name under which etcd's files are kept.
-const KEPT: &str = "etcd-";
 /// The room that a new log and its spare segments take.
 const LOG_BYTES: u64 = 3 * WAL_SEGMENT_BYTES;
 
@@ -104,7 +102,7 @@ impl<'a> Adoption<'a> {
         let members = vec![Member { id: member_id, name: given.name, peer_ur_ls, ..Member::default() }];
         let beginning = Beginning { parent_term: source.tail.term, ..Beginning::default() };
 
-        let kept = Folders::new(folders.data.join(WORK).join(format!("{KEPT}{}", now.for_file_name())));
+        let kept = Folders::new(folders.data.join(WORK).join(format!("{KEPT_OF_ETCD}{}", now.for_file_name())));
         let steps = || {
             // The link comes first, so that a file system without links fails before the long work.
             create_folder_durably(&kept.snapshots(), Durability::Synced)?;
@@ -223,7 +221,7 @@ pub fn kept(folders: &Folders) -> Option<Folders> {
 /// Finds etcd's files below `parent`. Their log lies in a folder of the same name below `--wal-dir`.
 fn kept_in(parent: &Path, folders: &Folders) -> Option<Folders> {
     let names = fs::read_dir(parent).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
-    let name = names.filter(|name| name.strip_prefix(KEPT).is_some_and(Moment::is_for_file_name)).max()?;
+    let name = names.filter(|name| name.strip_prefix(KEPT_OF_ETCD).is_some_and(Moment::is_for_file_name)).max()?;
     Some(Folders { data: parent.join(&name), wal: folders.wal.as_ref().map(|wal| wal.join(name)) })
 }
 

@@ -60,7 +60,7 @@ pub struct Built {
 /// count.
 pub fn ensure_vacant(folders: &Folders) -> anyhow::Result<()> {
     let is_unfinished = folders.is_unfinished();
-    if !is_unfinished && !is_vacant(&folders.data) {
+    if !is_unfinished && !folders.holds_at_most(|_| false) {
         bail!(occupied(&folders.data));
     }
     match &folders.wal {
@@ -375,6 +375,23 @@ mod tests {
             assert!(build(&folders, &cluster, one_key).is_err() && folders.has_log());
             fs::remove_dir_all(&folder).expect("removed");
         }
+    }
+
+    /// Runbooks for etcd move `member` away, and restore into the same directory.
+    #[test]
+    fn data_that_was_put_aside_stays_and_blocks_no_restore() {
+        let (folder, cluster) = scene("kept");
+        let folders = Folders::new(&folder);
+        let kept = ["etcd-2026-01-02T03-04-05.678", "before-recovery-1"].map(|name| folder.join(name).join("member"));
+        kept.iter().for_each(|path| fs::create_dir_all(path).expect("a folder"));
+
+        assert!(build(&folders, &cluster, |_| bail!("no")).is_err());
+        build(&folders, &cluster, one_key).expect("restored");
+        assert!(folders.has_store() && kept.iter().all(|path| path.exists()));
+
+        fs::rename(folders.member(), folder.join("etcd-old")).expect("moved");
+        assert!(build(&folders, &cluster, one_key).is_err(), "anything else blocks it, as in etcd");
+        fs::remove_dir_all(&folder).expect("removed");
     }
 
     #[test]

@@ -6,28 +6,29 @@
 //! Clients wait for the log's fsync, which in turn waits for other work of the disk. To keep that wait short, large
 //! writes start their write-back at once, and a background thread frees deleted files in small steps.
 
+mod directories;
 #[cfg(target_os = "linux")]
 mod page_cache;
 
+pub use directories::{create_folder_durably, create_new_folder_durably};
+
 use quorate_store::storage::disk::{Disk, DiskFile, DiskTimer};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, linkat, openat, renameat, unlinkat};
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{File, TryLockError};
 use std::io;
 #[cfg(target_os = "linux")]
 use std::num::NonZeroU64;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::MetadataExt;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Mode of every folder that holds data.
-const FOLDER_MODE: u32 = 0o700;
 /// Mode of every file that holds data.
-const FILE_MODE: u32 = 0o600;
+const FILE_MODE: Mode = Mode::RUSR.union(Mode::WUSR);
 
 /// A write of so many bytes is sent on to the disk at once, instead of with the sync that follows some time.
 const SENT_ON_BYTES_MIN: usize = 64 << 10;
@@ -52,15 +53,29 @@ pub enum Durability {
 /// The files below one root folder.
 #[derive(Debug)]
 pub struct RealDisk {
-    root: PathBuf,
+    root: Root,
     durability: Durability,
     times: Option<Arc<dyn DiskTimer>>,
+}
+
+/// How the paths of a disk lead to files.
+#[derive(Debug)]
+enum Root {
+    /// They lie below the directory that has this path at the moment.
+    Path(PathBuf),
+    /// They lie in this directory, wherever it is moved. Each path begins with `name`, which stands for the directory.
+    Open { directory: File, name: PathBuf },
 }
 
 impl RealDisk {
     /// A disk below `root`, which need not exist yet.
     pub fn new(root: impl Into<PathBuf>, durability: Durability) -> Self {
-        Self { root: root.into(), durability, times: None }
+        Self { root: Root::Path(root.into()), durability, times: None }
+    }
+
+    /// Creates a disk that never leaves an open directory. Its paths begin with `name`, which may be empty.
+    pub(crate) fn within(directory: File, name: &Path, durability: Durability) -> Self {
+        Self { root: Root::Open { directory, name: name.to_owned() }, durability, times: None }
     }
 
     /// Makes the disk report the durations of its writes and syncs to `times`.
@@ -68,29 +83,38 @@ impl RealDisk {
         Self { times: Some(times), ..self }
     }
 
-    pub(crate) fn path(&self, path: &str) -> PathBuf {
-        self.root.join(path)
+    /// Returns the directory from which the results of [`Self::path`] lead to their files.
+    fn base(&self) -> BorrowedFd<'_> {
+        match &self.root {
+            Root::Path(_) => CWD,
+            Root::Open { directory, .. } => directory.as_fd(),
+        }
     }
 
-    fn names(&self, folder: &str, wanted: impl Fn(fs::FileType) -> bool) -> io::Result<Vec<String>> {
-        let entries = match fs::read_dir(self.path(folder)) {
-            Ok(entries) => entries,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            Err(error) => return Err(error),
-        };
-        let mut names = Vec::new();
-        for entry in entries {
-            let entry = entry?;
-            if wanted(entry.file_type()?) {
-                // A name that is no text is not one of ours.
-                names.extend(entry.file_name().into_string().ok());
+    pub(crate) fn path(&self, path: &str) -> PathBuf {
+        match &self.root {
+            Root::Path(root) => root.join(path),
+            Root::Open { name, .. } => {
+                Path::new(".").join(Path::new(path).strip_prefix(name).expect("a disk's paths lie in its directory"))
             }
         }
+    }
+
+    fn names(&self, folder: &str, wanted: FileType) -> io::Result<Vec<String>> {
+        let entries = directories::entries(self.base(), &self.path(folder))?.into_iter();
+        // A name that is no text is not one of ours.
+        let mut names: Vec<String> =
+            entries.filter(|(_, kind)| *kind == wanted).filter_map(|(name, _)| name.into_string().ok()).collect();
         names.sort();
         Ok(names)
     }
 
-    fn opened(&self, file: File) -> io::Result<Arc<dyn DiskFile>> {
+    /// Opens a file for reading and writing, with further `flags`.
+    pub(crate) fn open_file(&self, path: &str, flags: OFlags) -> io::Result<File> {
+        Ok(openat(self.base(), self.path(path), flags | OFlags::RDWR | OFlags::CLOEXEC, FILE_MODE)?.into())
+    }
+
+    pub(crate) fn opened(&self, file: File) -> io::Result<Arc<dyn DiskFile>> {
         let id = file_id(&file)?;
         *handles().entry(id).or_default() += 1;
         Ok(Arc::new(RealFile { file: Some(file), id, durability: self.durability, times: self.times.clone() }))
@@ -99,69 +123,11 @@ impl RealDisk {
 
 /// Returns the bytes that this process may still write to a folder's disk, if the system says.
 pub fn free_bytes(folder: &Path) -> Option<u64> {
-    rustix::fs::statvfs(folder).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+    rustix::fs::statvfs(folder).ok().map(available_bytes)
 }
 
-/// Creates a folder and its missing ancestors with mode 0700, and syncs the parent of each.
-pub fn create_folder_durably(folder: &Path, durability: Durability) -> io::Result<()> {
-    if folder.as_os_str().is_empty() || folder.is_dir() {
-        return Ok(());
-    }
-    match create_new_folder_durably(folder, durability) {
-        // Another process was faster, and may not have synced the parent yet.
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => sync_parent(folder, durability),
-        created => created,
-    }
-}
-
-/// Works like [`create_folder_durably`], but fails if the folder exists. So only one of several processes succeeds.
-pub fn create_new_folder_durably(folder: &Path, durability: Durability) -> io::Result<()> {
-    create_folder_durably(folder.parent().unwrap_or(Path::new("")), durability)?;
-    fs::DirBuilder::new().mode(FOLDER_MODE).create(folder)?;
-    sync_parent(folder, durability)
-}
-
-fn sync_parent(folder: &Path, durability: Durability) -> io::Result<()> {
-    let parent = folder.parent().filter(|parent| !parent.as_os_str().is_empty());
-    sync_folder(parent.unwrap_or(Path::new(".")), durability)
-}
-
-fn sync_folder(folder: &Path, durability: Durability) -> io::Result<()> {
-    match durability {
-        Durability::Synced => File::open(folder)?.sync_all(),
-        Durability::Unsynced => Ok(()),
-    }
-}
-
-/// Removes a folder with everything in it, and goes on behind what cannot be removed. Of several errors it answers the
-/// one that says most: `ResourceBusy` means that nothing is in the way but files that are open.
-fn remove_tree(folder: &Path, remove_file: &dyn Fn(&Path) -> io::Result<()>) -> io::Result<()> {
-    // The whole list first: in some file systems names are passed over when others go meanwhile.
-    let entries = match fs::read_dir(folder).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries?,
-    };
-    let mut outcome = Ok(());
-    for entry in entries {
-        let is_folder = entry.file_type()?.is_dir();
-        let removed = if is_folder { remove_tree(&entry.path(), remove_file) } else { remove_file(&entry.path()) };
-        outcome = graver(outcome, removed);
-    }
-    graver(outcome, fs::remove_dir(folder))
-}
-
-fn graver(first: io::Result<()>, second: io::Result<()>) -> io::Result<()> {
-    let second = match second {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        // On NFS, files that are open keep a name in the folder. If a file could not be removed for another reason, `first` has it.
-        Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Err(io::ErrorKind::ResourceBusy.into()),
-        second => second,
-    };
-    match (first, second) {
-        (Err(first), Err(second)) if first.kind() == io::ErrorKind::ResourceBusy => Err(second),
-        (Err(first), _) => Err(first),
-        (Ok(()), second) => second,
-    }
+fn available_bytes(disk: rustix::fs::StatVfs) -> u64 {
+    disk.f_bavail.saturating_mul(disk.f_frsize)
 }
 
 /// Creates an empty marker file durably, and returns its open parent folder.
@@ -173,47 +139,54 @@ pub(crate) fn create_mark(path: &Path) -> io::Result<File> {
 
 impl Disk for RealDisk {
     fn create(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(true).mode(FILE_MODE);
-        self.opened(options.open(self.path(path))?)
+        self.opened(self.open_file(path, OFlags::CREATE | OFlags::TRUNC)?)
     }
     fn open(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
-        self.opened(OpenOptions::new().read(true).write(true).open(self.path(path))?)
+        self.opened(self.open_file(path, OFlags::empty())?)
     }
     fn list(&self, folder: &str) -> io::Result<Vec<String>> {
-        self.names(folder, |kind| kind.is_file())
+        self.names(folder, FileType::RegularFile)
     }
     fn list_folders(&self, folder: &str) -> io::Result<Vec<String>> {
-        self.names(folder, |kind| kind.is_dir())
+        self.names(folder, FileType::Directory)
     }
     fn create_folder(&self, folder: &str) -> io::Result<()> {
-        create_folder_durably(&self.path(folder), self.durability)
+        directories::create(self.base(), &self.path(folder), self.durability)
     }
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.path(from), self.path(to))
+        Ok(renameat(self.base(), self.path(from), self.base(), self.path(to))?)
     }
     fn link(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::hard_link(self.path(from), self.path(to))
+        Ok(linkat(self.base(), self.path(from), self.base(), self.path(to), AtFlags::empty())?)
     }
     fn remove(&self, path: &str) -> io::Result<()> {
-        fs::remove_file(self.path(path))
+        Ok(unlinkat(self.base(), self.path(path), AtFlags::empty())?)
     }
     fn remove_folder(&self, folder: &str) -> io::Result<()> {
-        remove_tree(&self.path(folder), &|file| fs::remove_file(file))
+        let remove_file = |file: &Path| Ok(unlinkat(self.base(), file, AtFlags::empty())?);
+        directories::remove_tree(self.base(), &self.path(folder), &remove_file)
     }
     fn sync_dir(&self, folder: &str) -> io::Result<()> {
-        sync_folder(&self.path(folder), self.durability)
+        directories::sync(self.base(), &self.path(folder), self.durability)
     }
     fn free_bytes(&self) -> Option<u64> {
-        free_bytes(&self.root)
+        match &self.root {
+            Root::Path(root) => free_bytes(root),
+            Root::Open { directory, .. } => rustix::fs::fstatvfs(directory).ok().map(available_bytes),
+        }
     }
 }
 
 /// A file's device and number.
-type FileId = (u64, u64);
+pub(crate) type FileId = (u64, u64);
 
-fn file_id(file: &File) -> io::Result<FileId> {
+pub(crate) fn file_id(file: &File) -> io::Result<FileId> {
     file.metadata().map(|metadata| (metadata.dev(), metadata.ino()))
+}
+
+/// Returns whether a disk of this process has the file open.
+pub(crate) fn is_open(id: FileId) -> bool {
+    handles().contains_key(&id)
 }
 
 /// How many open files each file on the disk is.
@@ -346,9 +319,6 @@ impl DiskFile for RealFile {
     fn forget_cached(&self) {
         page_cache::forget(self.file());
     }
-    fn identity(&self) -> Option<(u64, u64)> {
-        self.file().metadata().ok().map(|metadata| (metadata.dev(), metadata.ino()))
-    }
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         self.time(|times, took| times.wrote(took), || self.file().write_all_at(data, offset))?;
         if data.len() >= SENT_ON_BYTES_MIN && self.durability == Durability::Synced {
@@ -373,6 +343,7 @@ impl DiskFile for RealFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::fs;
     use std::os::unix::fs::PermissionsExt;
     use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -532,7 +503,7 @@ mod tests {
                 Some(&(_, error)) => Err(io::Error::from_raw_os_error(error)),
                 None => fs::remove_file(path),
             };
-            let error = remove_tree(&folder.0.join("x"), &remove).expect_err("something is left");
+            let error = directories::remove_tree(CWD, &folder.0.join("x"), &remove).expect_err("something is left");
             let left = [disk.list("x").expect("list"), disk.list("x/y").expect("list")].concat();
             assert_eq!(left, refused.iter().map(|&(name, _)| name).collect::<Vec<_>>(), "the rest is gone");
             error

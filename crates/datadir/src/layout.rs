@@ -3,6 +3,7 @@
 use crate::disk::create_mark;
 use crate::lock::LOCK;
 use anyhow::{Context, bail};
+use quorate_go_compat::Moment;
 use quorate_go_compat::io_text::reason;
 use quorate_node::wal::WalConfig;
 use quorate_store::storage::revlog::RevLogConfig;
@@ -16,6 +17,14 @@ pub const MEMBER: &str = "member";
 pub const STORE: &str = "store";
 /// The log, in the member's folder; `--wal-dir` is that folder itself, wherever it lies.
 const WAL: &str = "wal";
+/// Name of the file in the member's folder that reserves disk space.
+pub(crate) const RESERVE: &str = "reserve";
+/// Name of the file in the member's folder that says that a recovery has replaced its cluster.
+pub(crate) const SUPERSEDED: &str = "replaced";
+/// The beginning of the name under which a start on etcd's data directory keeps etcd's files.
+pub(crate) const KEPT_OF_ETCD: &str = "etcd-";
+/// The beginning of the name under which a recovery keeps the member's earlier data.
+pub(crate) const KEPT_BY_RECOVERY: &str = "before-recovery-";
 
 /// The text of the file `member/snap/db`.
 const NOTE_FOR_SCRIPTS: &str = "This file only tells start scripts that a member of Quorate has data in this folder. It holds no data, \
@@ -95,20 +104,12 @@ impl Folders {
 
     /// The file that says that a recovery has replaced the member's cluster.
     fn superseded(&self) -> PathBuf {
-        self.member().join("replaced")
+        self.member().join(SUPERSEDED)
     }
 
     /// Returns whether the member has learned that a recovery replaced its cluster.
     pub fn is_superseded(&self) -> bool {
         self.superseded().exists()
-    }
-
-    /// Records that durably.
-    pub fn mark_superseded(&self) -> anyhow::Result<()> {
-        if !self.is_superseded() {
-            create_mark(&self.superseded()).with_context(|| format!("cannot write {}", self.superseded().display()))?;
-        }
-        Ok(())
     }
 
     /// Removes the record, when the data begins a history of its own.
@@ -159,7 +160,7 @@ impl Folders {
 
     /// Returns the path of the file that reserves disk space. A member that starts on a full disk gives it up.
     pub fn reserve(&self) -> PathBuf {
-        self.member().join("reserve")
+        self.member().join(RESERVE)
     }
 
     /// Whether there is a log of ours.
@@ -201,14 +202,24 @@ impl Folders {
         self.member().join("unfinished")
     }
 
+    /// Returns whether the data directory is absent, or holds nothing but paths that `is_allowed` accepts and data that Quorate has
+    /// put aside there. Runbooks for etcd know nothing of that data, and clear the directory by moving `member` away.
+    pub(crate) fn holds_at_most(&self, is_allowed: impl Fn(PathBuf) -> bool) -> bool {
+        match std::fs::read_dir(&self.data) {
+            Ok(mut entries) => {
+                entries.all(|entry| entry.is_ok_and(|entry| is_kept(&entry.file_name()) || is_allowed(entry.path())))
+            }
+            Err(error) => error.kind() == ErrorKind::NotFound,
+        }
+    }
+
     /// Whether the data folder holds only what a restore or an import has begun. Its lock tells whether that process
     /// still runs.
     pub(crate) fn is_unfinished(&self) -> bool {
         let member = self.member();
         let is_own = |path: PathBuf| path == member || self.wal.as_ref().is_some_and(|wal| is_same_folder(wal, &path));
-        let mut entries = std::fs::read_dir(&self.data).into_iter().flatten();
         member.is_dir()
-            && entries.all(|entry| entry.is_ok_and(|entry| is_own(entry.path())))
+            && self.holds_at_most(is_own)
             && (self.unfinished().exists() || is_vacant(&member) || holds_only(&member, LOCK))
     }
 
@@ -257,6 +268,12 @@ pub fn ensure_no_note(path: &Path) -> anyhow::Result<()> {
         );
     }
     Ok(())
+}
+
+/// Returns whether Quorate keeps earlier data under this name.
+fn is_kept(name: &OsStr) -> bool {
+    let stamp = |prefix| name.to_str()?.strip_prefix(prefix);
+    stamp(KEPT_OF_ETCD).is_some_and(Moment::is_for_file_name) || stamp(KEPT_BY_RECOVERY).is_some()
 }
 
 fn is_note_for_scripts(path: &Path) -> bool {

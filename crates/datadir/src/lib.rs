@@ -11,6 +11,7 @@ pub mod disk;
 mod fingerprint;
 pub mod follow;
 pub mod from_backup;
+pub mod held;
 mod history_digest;
 pub mod import;
 pub mod initial_cluster;

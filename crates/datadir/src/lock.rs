@@ -34,7 +34,7 @@ pub fn lock_folder_while(
     let began = Instant::now();
     loop {
         create_folder_durably(folder, durability).with_context(|| format!("cannot create {}", folder.display()))?;
-        let file = match File::options().create(true).truncate(false).write(true).open(&path) {
+        let file = match File::options().create(true).truncate(false).read(true).write(true).open(&path) {
             // A tool that failed has just removed the folder.
             Err(error) if error.kind() == ErrorKind::NotFound && goes_on(began.elapsed()) => continue,
             file => file.with_context(|| format!("cannot open {}", path.display()))?,

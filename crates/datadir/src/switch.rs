@@ -5,7 +5,7 @@
 //! data is removed.
 
 use crate::disk::{Durability, create_folder_durably, create_mark};
-use crate::layout::Folders;
+use crate::layout::{Folders, KEPT_BY_RECOVERY};
 use crate::lock::{LOCK, ensure_unused, lock_folder};
 use anyhow::Context;
 use std::fs::{self, File};
@@ -14,8 +14,6 @@ use std::path::{Path, PathBuf};
 
 /// The folder of a switch, in the data folder and in the log's.
 const SWITCH: &str = "recovery";
-/// The beginning of the name under which data is kept. A mark of the same name orders the switch.
-const KEPT: &str = "before-recovery-";
 /// The mark that says that the present data is aside.
 const VACATED: &str = "vacated";
 
@@ -26,22 +24,32 @@ pub fn prepared(folders: &Folders) -> Folders {
 
 /// Removes what was prepared. Only the process that has locked the member's folder may call this.
 pub fn discard(folders: &Folders) -> anyhow::Result<()> {
-    for folder in
-        folders.wal.iter().chain([&folders.data]).map(|folder| folder.join(SWITCH)).filter(|folder| folder.is_dir())
-    {
-        // An operator may have a folder of this name, too.
-        let is_ours = |name: &str| ["new", LOCK, VACATED].contains(&name) || name.starts_with(KEPT);
-        let mut names = fs::read_dir(&folder)?.flatten().map(|entry| entry.file_name());
-        if folder.parent() != Some(&folders.data) || names.all(|name| name.to_str().is_some_and(is_ours)) {
-            fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {}", folder.display()))?;
-        }
+    // An operator may have directories of this name, too. The one in the log's directory is made after the one in the data
+    // directory, and removed before it.
+    let is_mark = |name: &str| ["new", LOCK, VACATED].contains(&name) || name.starts_with(KEPT_BY_RECOVERY);
+    let is_log = |name: &str| name == LOCK || name.ends_with(".wal") || name.ends_with(".spare");
+    let switch = folders.data.join(SWITCH);
+    if !holds_only(&switch, is_mark) {
+        return Ok(());
+    }
+
+    let log = prepared(folders).wal.filter(|log| holds_only(log, is_log));
+    for folder in log.iter().chain([&switch]) {
+        fs::remove_dir_all(folder).with_context(|| format!("cannot remove {}", folder.display()))?;
     }
     Ok(())
 }
 
-/// Orders the switch, durably. Returns the data folder that will keep the present data, if there is any.
+/// Returns whether a directory exists, and `is_ours` accepts all names in it.
+fn holds_only(folder: &Path, is_ours: impl Fn(&str) -> bool) -> bool {
+    let is_accepted =
+        |entry: io::Result<fs::DirEntry>| entry.is_ok_and(|entry| entry.file_name().to_str().is_some_and(&is_ours));
+    fs::read_dir(folder).is_ok_and(|mut entries| entries.all(is_accepted))
+}
+
+/// Orders the switch, durably, by a mark with the name under which the present data will be kept. Returns the data folder that will keep the present data, if there is any.
 pub fn order(folders: &Folders, stamp: &str) -> anyhow::Result<Option<PathBuf>> {
-    let (switch, name) = (folders.data.join(SWITCH), format!("{KEPT}{stamp}"));
+    let (switch, name) = (folders.data.join(SWITCH), format!("{KEPT_BY_RECOVERY}{stamp}"));
     let marked = create_folder_durably(&switch, Durability::Synced).and_then(|()| create_mark(&switch.join(&name)));
     marked.with_context(|| format!("cannot write in {}", switch.display()))?;
     Ok(folders.has_store().then(|| folders.data.join(name)))
@@ -52,7 +60,7 @@ pub fn carry_out(folders: &Folders) -> anyhow::Result<bool> {
     let switch = folders.data.join(SWITCH);
     let names =
         fs::read_dir(&switch).into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok());
-    let Some(name) = names.filter(|name| name.starts_with(KEPT)).min() else { return Ok(false) };
+    let Some(name) = names.filter(|name| name.starts_with(KEPT_BY_RECOVERY)).min() else { return Ok(false) };
     let _lock = lock_folder(&switch, Durability::Synced)?;
     ensure_unused(&folders.member())?;
 
@@ -134,6 +142,19 @@ mod tests {
     fn contents(folders: &Folders) -> [String; 2] {
         [folders.member().join("store/CURRENT"), folders.wal_folder().join(SEGMENT)]
             .map(|path| fs::read_to_string(path).unwrap())
+    }
+
+    #[test]
+    fn an_operators_directories_of_the_same_name_stay() {
+        let root = std::env::temp_dir().join(format!("quorate-discard-{}", std::process::id()));
+        let folders = Folders { data: root.join("data"), wal: Some(root.join("wal")) };
+        for saved in ["wal/recovery/0000000000000001.wal", "data/recovery/snapshot.db"].map(|path| root.join(path)) {
+            fs::create_dir_all(saved.parent().unwrap()).unwrap();
+            fs::write(&saved, "saved").unwrap();
+            discard(&folders).unwrap();
+            assert!(saved.exists());
+        }
+        fs::remove_dir_all(&root).unwrap();
     }
 
     #[test]

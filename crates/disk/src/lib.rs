@@ -43,6 +43,11 @@ pub trait Disk: Send + Sync {
     fn free_bytes(&self) -> Option<u64> {
         None
     }
+    /// Returns whether someone else has removed, moved or replaced files that are in use. From then on the disk refuses every
+    /// call by name. Open files stay readable, but a restart may not find what is written to them.
+    fn is_displaced(&self) -> bool {
+        false
+    }
 }
 
 /// The prefix that an NFS client gives to the name of a file that was removed while it was open.
@@ -63,10 +68,6 @@ pub trait DiskFile: Send + Sync {
     /// Lets the next reads come from the disk itself, as far as the system can. After a write-back that failed, Linux goes on reading
     /// from memory what the disk never got, and writes to the same place may get lost, too.
     fn forget_cached(&self) {}
-    /// Returns the numbers of the device and the inode, if known. They tell whether two handles are of the same file.
-    fn identity(&self) -> Option<(u64, u64)> {
-        None
-    }
     /// Writes all of `data` at `offset`, growing the file where needed.
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()>;
     /// Makes everything written so far durable (data and length).

@@ -25,6 +25,11 @@ pub enum CallError {
     /// The call timed out. Its command may still take effect.
     #[error("etcdserver: request timed out")]
     TimedOut,
+    /// Someone has removed, moved or replaced this member's files. Nothing was changed.
+    #[error(
+        "quorate: this member refuses writes, because its data directory was removed, moved or replaced while it ran"
+    )]
+    Displaced,
     /// The command is too new for the cluster's feature level, so a member with an older release might not understand
     /// it. Nothing was changed.
     #[error("quorate: {}{obstacles}", needed.requirement())]
@@ -47,6 +52,7 @@ impl From<CallError> for Status {
             CallError::Refused(Refusal::Stopped) => STOPPED,
             CallError::Refused(Refusal::LearnerNotReady) => LEARNER_NOT_READY,
             CallError::Refused(Refusal::MemberNotFound) => StoreError::MemberNotFound.into(),
+            CallError::Displaced => Self::new(Code::Unavailable, error.to_string()),
             CallError::LevelTooLow { .. } => Self::new(Code::FailedPrecondition, error.to_string()),
             CallError::TimedOut => Self::new(Code::Unavailable, "etcdserver: request timed out"),
         }

@@ -6,7 +6,9 @@ use crate::waiting::{COMMANDS_MAX, READS_MAX};
 use quorate_node::api::NodeConfig;
 use quorate_node::wal::{self, Wal};
 use quorate_proto::quoratepb::LeaseRecord;
+use quorate_store::storage::disk::Disk;
 use quorate_store::store::Store;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The largest request, whatever `--max-request-bytes` says. The queues between threads and members must hold two of them.
@@ -55,6 +57,8 @@ pub struct MemberConfig {
 
 /// The open store and write-ahead log of a member.
 pub struct Storage {
+    /// The directory `member`, which holds the store.
+    pub disk: Arc<dyn Disk>,
     /// The store, as of its last checkpoint.
     pub store: Store,
     /// The log, ready for appends.

@@ -24,6 +24,7 @@ use quorate_store::apply::outcome::Reply;
 use quorate_store::auth::cluster_caller;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::reader::StoreReader;
+use quorate_store::storage::disk::Disk;
 use quorate_store::storage::export::Moment;
 use quorate_telemetry::metrics::Metrics;
 use quorate_telemetry::spans::{self, FollowedCommand};
@@ -167,6 +168,7 @@ impl Drop for Awaited<'_> {
 
 /// The components from which a [`MemberHandle`] is built.
 pub struct HandleParts {
+    pub disk: Arc<dyn Disk>,
     pub reader: StoreReader,
     pub identity: Identity,
     pub limits: Limits,
@@ -314,6 +316,11 @@ impl MemberHandle {
         self.inner.parts.status.is_lagging(member)
     }
 
+    /// Returns whether someone has removed, moved or replaced this member's files, so that it writes nothing more.
+    pub fn is_displaced(&self) -> bool {
+        self.inner.parts.disk.is_displaced()
+    }
+
     /// Returns the highest log index that is known to be committed. The commit index in the node's published status can
     /// lag behind the store's applied index. Only committed entries are applied, so the higher of the two is used.
     pub fn commit_index(&self) -> u64 {
@@ -385,6 +392,9 @@ impl MemberHandle {
         mut command: Command,
     ) -> Result<Awaited<'_>, CallError> {
         let parts = &self.inner.parts;
+        if self.is_displaced() {
+            return Err(CallError::Displaced);
+        }
         let operation = command.operation.as_ref().expect("a member proposes only what it knows");
         let needed = FeatureLevel::of(operation);
         if needed > parts.reader.cluster().feature_level() {

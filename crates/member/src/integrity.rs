@@ -13,6 +13,7 @@ use quorate_node::wal::Recovered;
 use quorate_store::error::Error;
 use quorate_store::mvcc::scrub::Scrubbed;
 use quorate_store::reader::StoreReader;
+use quorate_store::storage::disk::Disk;
 use quorate_store::store::record_repair::Examined;
 use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
@@ -31,12 +32,15 @@ const STEP_BYTES: u64 = 1 << 20;
 const PASS_PAUSE: Duration = Duration::from_secs(60);
 
 /// Looks into what readers find broken, for as long as the member runs: single records are asked of other members, anything
-/// else is the store's owner's matter.
-pub(crate) async fn watch(reader: StoreReader, apply: Sender<ApplyTask>, mailbox: Arc<Mailbox>) {
+/// else is the store's owner's matter. It ends if the disk is displaced, because a repair could overwrite someone else's files.
+pub(crate) async fn watch(reader: StoreReader, disk: Arc<dyn Disk>, apply: Sender<ApplyTask>, mailbox: Arc<Mailbox>) {
     let mut told = false;
     let mut next_look: Option<Instant> = None;
     loop {
         beat::next(LOOK_INTERVAL).await;
+        if disk.is_displaced() {
+            return;
+        }
         let Some(reason) = reader.repair().doubt() else {
             // It is whole again, or another store.
             (told, next_look) = (false, None);
@@ -84,15 +88,16 @@ pub(crate) async fn watch(reader: StoreReader, apply: Sender<ApplyTask>, mailbox
     }
 }
 
-/// Reads all records again and again, `bytes_per_second` at the most.
-pub(crate) async fn scrub(reader: StoreReader, metrics: Arc<Metrics>, bytes_per_second: u64) {
+/// Reads all records again and again, `bytes_per_second` at the most. A scrub also repairs, so it ends if the disk is displaced.
+pub(crate) async fn scrub(reader: StoreReader, disk: Arc<dyn Disk>, metrics: Arc<Metrics>, bytes_per_second: u64) {
     loop {
         tokio::time::sleep(PASS_PAUSE).await;
         if reader.health().is_quarantined() {
             continue;
         }
         let started = Instant::now();
-        match pass(&reader, &metrics, bytes_per_second).await {
+        match pass(&reader, &*disk, &metrics, bytes_per_second).await {
+            _ if disk.is_displaced() => return,
             Ok(bytes) => {
                 metrics.scrub.passes.increment();
                 tracing::debug!(
@@ -107,10 +112,10 @@ pub(crate) async fn scrub(reader: StoreReader, metrics: Arc<Metrics>, bytes_per_
 }
 
 /// One pass; answers how much it read. Reading the disk is not for the network thread.
-async fn pass(reader: &StoreReader, metrics: &Metrics, bytes_per_second: u64) -> Result<u64, Error> {
+async fn pass(reader: &StoreReader, disk: &dyn Disk, metrics: &Metrics, bytes_per_second: u64) -> Result<u64, Error> {
     let mut scrub = reader.health().scrub();
     let (mut total, mut outcome) = (0, Ok(()));
-    loop {
+    while !disk.is_displaced() {
         let stepped = tokio::task::spawn_blocking(move || (scrub.step(STEP_BYTES), scrub)).await;
         let Ok((step, rest)) = stepped else { return Ok(total) };
         scrub = rest;
@@ -130,6 +135,7 @@ async fn pass(reader: &StoreReader, metrics: &Metrics, bytes_per_second: u64) ->
         }
         tokio::time::sleep(Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64)).await;
     }
+    Ok(total)
 }
 
 /// Returns whether this is a lone member that raised CORRUPT before it stopped. It forgot which record is broken, and

@@ -23,7 +23,7 @@ use format::{FIRST_FRAME_OFFSET, FRAME_ALIGNMENT, FRAME_HEADER_BYTES, Frame, Rec
 use held::Held;
 use quorate_proto::quoratepb::LogEntry;
 use quorate_store::error::DiskError;
-use quorate_store::storage::disk::{Disk, DiskFile, put_back};
+use quorate_store::storage::disk::{Disk, DiskFile};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::io;
@@ -393,11 +393,9 @@ impl Wal {
         Ok(number)
     }
 
-    /// Writes a record that marks a clean shutdown. Recovery reports it in [`Recovered::clean`]. If the newest file
-    /// was removed behind the member's back, this writes it again.
+    /// Writes a record that marks a clean shutdown. Recovery reports it in [`Recovered::clean`].
     pub fn mark_clean(&mut self) -> Result<(), DiskError> {
-        self.write(&[Record::Clean])?;
-        put_back(&*self.disk, &segment_path(&self.folder, self.active.sequence), &*self.active.file).map(drop)
+        self.write(&[Record::Clean])
     }
 
     /// Removes the oldest segments from the log, as long as they have no entry after `up_to`. Each file is kept for a

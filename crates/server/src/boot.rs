@@ -5,6 +5,7 @@
 //! stop hands the leadership over, fails the waiting callers, completes the backup and writes a last checkpoint.
 
 mod data;
+mod displacement;
 mod etcd_folder;
 mod notices;
 mod ports;
@@ -24,15 +25,16 @@ use crate::recover::Desk;
 use crate::request::{Gate, Observers};
 use crate::state::ServerState;
 use anyhow::Context;
-use data::{Data, ensure_can_begin, find_start_first, lock_folders, open_data, with_advice};
+use data::{Data, ensure_can_begin, find_start_first, hold_folders, lock_folders, open_data, with_advice};
 use ports::{Claims, Clients, Tls};
 use quorate_backup::key::Key;
 use quorate_backup::ship;
 use quorate_daemon::{StopSignals, reason};
-use quorate_datadir::layout::Folders;
+use quorate_datadir::held::HeldFolders;
 use quorate_datadir::switch;
 use quorate_member::RunningMember;
 use quorate_member::peer::Token;
+use quorate_member::shutdown::die;
 use quorate_net::client_threads::{self, ClientThreads};
 use quorate_net::listen::ensure_files;
 use quorate_net::load::Loads;
@@ -75,7 +77,7 @@ struct Server {
     backup: Arc<Backup>,
     clients: Clients,
     audit: Option<Arc<AuditLog>>,
-    folders: Folders,
+    held: HeldFolders,
     /// Becomes true when clients are served.
     readiness: watch::Receiver<bool>,
     /// Asks listeners and connections to end.
@@ -120,19 +122,26 @@ fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
     let prepared = runtime.block_on(async { Prepared::new(&config) })?;
     etcd_folder::import(&config)?;
     let start = find_start_first(&config, &runtime, &prepared.tls.dialer)?;
-    let _locks = lock_folders(&config)?;
+    let locks = lock_folders(&config)?;
     switch::discard(&config.folders)?;
     etcd_folder::finish(&config.folders)?;
+    let held = hold_folders(&config, locks, &prepared.metrics)?;
 
     let ports = || Claims::while_waiting(&config, &prepared.tls, prepared.desk.clone());
-    let data = open_data(&config, start, &prepared.metrics, &runtime, &prepared.tls.dialer, &ports)
+    let data = open_data(&config, start, &held, &runtime, &prepared.tls.dialer, &ports)
         .map_err(|error| with_advice(&config, error))?;
     let threads = ClientThreads::start(client_threads::count(config.clients.threads), runtime.handle().clone())
         .context("cannot start the threads for clients")?;
 
     runtime.block_on(async {
         let signals = StopSignals::listen().context("cannot listen for signals")?;
-        Server::start(config, prepared, data, threads, greeting)?.run(signals).await;
+        Server::start(config, prepared, data, held.clone(), threads, greeting)?.run(signals).await;
+        if let Some(change) = held.change() {
+            die(
+                "stopped without saving the store, because the data directory was changed while this member ran",
+                &change,
+            );
+        }
         Ok(())
     })
 }
@@ -166,6 +175,7 @@ impl Server {
         config: Config,
         prepared: Prepared,
         data: Data,
+        held: HeldFolders,
         threads: ClientThreads,
         greeting: Greeting,
     ) -> anyhow::Result<Self> {
@@ -189,7 +199,7 @@ impl Server {
         tokio::spawn(notices::log_changes(handle.reader().clone()));
         tokio::spawn(desk.clone().watch(handle.clone()));
         tokio::spawn(notices::watch_open_files());
-        tokio::spawn(room::keep_reserve(config.folders.clone()));
+        tokio::spawn(room::keep_reserve(config.folders.clone(), held.clone()));
         tokio::spawn(history::keep(metrics.clone(), handle.reader().clone(), config.folders.data.clone()));
 
         let (stop, stopped) = watch::channel(false);
@@ -230,16 +240,16 @@ impl Server {
             dns.start(&handle, server.metrics.clone(), readiness.clone())?;
         }
 
-        let folders = config.folders.clone();
         let served = std::mem::take(&mut clients.served);
         let publishing = tokio::spawn(become_ready(handle, config, served, greeting, ready, peers, rights_are_certain));
-        Ok(Self { member, backup, clients, audit, folders, readiness, stop, publishing, exporting })
+        Ok(Self { member, backup, clients, audit, held, readiness, stop, publishing, exporting })
     }
 
     /// Serves until a signal arrives or the cluster removes this member, and then stops.
     async fn run(self, mut signals: StopSignals) {
         tokio::select! {
             signal = signals.next() => tracing::info!(signal, "received signal; shutting down"),
+            () = self.withdraw_if_displaced() => {}
             () = self.member.removed() => {
                 // Clients turn to the remaining members at once.
                 self.part_from_clients().await;
@@ -253,8 +263,8 @@ impl Server {
                 self.backup.abandon();
                 self.part_from_clients().await;
                 let is_certain = self.member.peers().config().removal.is_certainly_superseded();
-                if is_certain && let Err(error) = self.folders.mark_superseded() {
-                    tracing::error!(error = reason(&error), "after a restart, this member must learn of the recovery again");
+                if is_certain && let Err(error) = self.held.mark_superseded() {
+                    tracing::error!(%error, "after a restart, this member must learn of the recovery again");
                 }
                 tracing::info!(signal = signals.next().await, "received signal; shutting down");
             }
@@ -270,7 +280,21 @@ impl Server {
         tracing::info!("closed etcd server");
     }
 
+    /// Leaves the backup and the leadership to other members once this one is displaced. Never returns: after an exit, a
+    /// supervisor would start a member on a directory that the operator is still working on.
+    async fn withdraw_if_displaced(&self) {
+        displacement::noticed(&self.held).await;
+        self.backup.abandon();
+        self.member.hand_over().await;
+        std::future::pending().await
+    }
+
     async fn stop(self) {
+        // The backup reads the log by its path, where another log may lie by now.
+        if displacement::check_before_stop(&self.held).await {
+            self.backup.abandon();
+        }
+
         let deadline = Instant::now() + STOP_TIMEOUT;
         self.publishing.abort();
         self.member.begin_stop().await;

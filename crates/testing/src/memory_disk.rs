@@ -717,10 +717,6 @@ impl DiskFile for MemoryFile {
         })
     }
 
-    fn identity(&self) -> Option<(u64, u64)> {
-        Some((0, self.inode))
-    }
-
     fn forget_cached(&self) {
         // A handle of a process that ended reads nothing more.
         let _ = self.with(|state| {

@@ -11,9 +11,9 @@ use super::transport::{Task, Transport};
 use super::trust::{Caller, Claim, Sender};
 use super::{
     CERTIFICATE_HEADER, CLUSTER_HEADER, CLUSTER_LEVEL_HEADER, CONTROL_PATH, ETCD_CLUSTER_HEADER, FROM_HEADER,
-    HEARD_HEADER, HISTORY_HEADER, JOIN_PATH, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER, PROOF_HEADER, PROTOCOL,
-    RECOVERY_PATH, REVERSE_PATH, RUNS_DIGEST, SEED_HEADER, SNAPSHOT_PATH, STREAM_PATH, TO_HEADER, URLS_HEADER,
-    VERSION_HEADER, snapshot,
+    HEARD_HEADER, HISTORY_HEADER, JOIN_PATH, KEY_HEADER, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER, PROOF_HEADER,
+    PROTOCOL, RECOVERY_PATH, REVERSE_PATH, RUNS_DIGEST, SEED_HEADER, SIGNATURE_HEADER, SNAPSHOT_PATH, STREAM_PATH,
+    TO_HEADER, URLS_HEADER, VERSION_HEADER, snapshot,
 };
 use crate::membership::{DOUBLED, RECOVERED_BESIDE, REMOVED, SUPERSEDED};
 use bytes::Bytes;
@@ -100,7 +100,13 @@ async fn respond(
 
     let from = hex_header(request.headers(), FROM_HEADER).unwrap_or(0);
     let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let sender = Sender { id: from, urls: header(URLS_HEADER), proof: header(PROOF_HEADER) };
+    let sender = Sender {
+        id: from,
+        urls: header(URLS_HEADER),
+        proof: header(PROOF_HEADER),
+        signature: header(SIGNATURE_HEADER),
+        key: config.keyring.as_ref().and_then(|keyring| keyring.key_of(from)),
+    };
     let claim = match path {
         REVERSE_PATH => Claim::Reverse(sender),
         _ if PUBLIC_PATHS.contains(&path) => Claim::Public,
@@ -143,6 +149,7 @@ fn presented(answer: PeerResponse, transport: &Transport) -> PeerResponse {
     let config = transport.config();
     let vouched = [
         (CERTIFICATE_HEADER, config.dialer.separate_certificate().map(|own| own.digest())),
+        (KEY_HEADER, config.keyring.as_ref().map(|keyring| keyring.public_key())),
         (LISTED_HEADER, config.trust.vouched_urls(&config.reader.cluster().members())),
     ];
     let answer = vouched.into_iter().fold(answer, |answer, (name, value)| match value {

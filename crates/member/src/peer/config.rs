@@ -1,5 +1,6 @@
 //! The settings and shared parts that connections between members need.
 
+use super::keyring::Keyring;
 use super::trust::Trust;
 use crate::cluster_clock::ClusterClock;
 use crate::mailbox::Mailbox;
@@ -42,6 +43,8 @@ pub struct PeerConfig {
     pub dialer: Arc<TlsDialer>,
     /// Decides who may act as a member.
     pub trust: Arc<Trust>,
+    /// The keys by which members recognize each other. A member without TLS on its peer port has none.
+    pub(crate) keyring: Option<Arc<Keyring>>,
     /// Where connections between members are read and written: the node's own thread, so that a message wakes no other.
     pub runtime: Handle,
     /// Where snapshots are streamed, so that they keep the node from nothing.

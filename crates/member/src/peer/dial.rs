@@ -1,8 +1,9 @@
 //! Connects to a peer, and asks it to upgrade the connection to the members' protocol.
 
+use super::keyring::Keyring;
 use super::{
-    CERTIFICATE_HEADER, CLUSTER_HEADER, FROM_HEADER, HISTORY_HEADER, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER,
-    PROOF_HEADER, PROTOCOL, SEED_HEADER, TO_HEADER, URLS_HEADER, VERSION_HEADER,
+    CERTIFICATE_HEADER, CLUSTER_HEADER, FROM_HEADER, HISTORY_HEADER, KEY_HEADER, LEVEL_HEADER, LISTED_HEADER,
+    PROCESS_HEADER, PROOF_HEADER, PROTOCOL, SEED_HEADER, SIGNATURE_HEADER, TO_HEADER, URLS_HEADER, VERSION_HEADER,
 };
 use crate::membership::{DOUBLED, RECOVERED_BESIDE, REMOVED, SUPERSEDED};
 use parking_lot::Mutex;
@@ -70,7 +71,7 @@ impl DialError {
 }
 
 /// Who connects to whom.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct Route {
     pub cluster_id: u64,
     pub from: u64,
@@ -85,6 +86,7 @@ pub struct Route {
     /// Shows that this member knows the cluster's token.
     pub proof: String,
     pub references: References,
+    pub(super) keyring: Option<Arc<Keyring>>,
 }
 
 /// The latest reference of each member, by id. It comes from an answer at the member's peer URL, where TLS proves the host.
@@ -140,7 +142,20 @@ pub(super) async fn dial(
     dialer: &TlsDialer,
 ) -> Result<Upgraded, DialError> {
     let (stream, address) = open(addresses, dialer).await?;
-    upgrade(stream, Some(address), path, more, route).await
+    let Some(keyring) = route.keyring.clone().filter(|_| address.is_encrypted()) else {
+        return upgrade(stream, Some(address), path, more, route).await;
+    };
+
+    let signature = dialer.certificate().map(|own| keyring.sign(route.from, &own)).unwrap_or_default();
+    let more = format!("{SIGNATURE_HEADER}: {signature}\r\n{more}");
+    let upgraded = upgrade(stream, Some(address), path, &more, route).await?;
+
+    // TLS has proven the host, and only the member `route.to` of this cluster upgrades the connection. A refusal may come from
+    // another member that has taken over the address.
+    if header_in(&upgraded.head, KEY_HEADER).is_some_and(|key| keyring.learn(route.to, key)) {
+        tokio::task::spawn_blocking(move || keyring.save());
+    }
+    Ok(upgraded)
 }
 
 /// Asks for the upgrade over an open connection. `address`: none for a connection that the peer opened.

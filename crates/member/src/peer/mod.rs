@@ -13,6 +13,7 @@ mod fetch;
 mod frame;
 #[cfg(test)]
 mod fuzz;
+mod keyring;
 mod lane;
 mod link;
 mod offers;
@@ -31,6 +32,7 @@ mod tests;
 
 pub(crate) use config::PeerConfig;
 pub use fetch::post;
+pub(crate) use keyring::Keyring;
 pub use questions::{Admission, Promotion, Recovery, Services, read_join, read_recovery};
 use quorate_net::listen::Listener;
 pub use release::Release;
@@ -89,6 +91,10 @@ const CERTIFICATE_HEADER: &str = "x-quorate-certificate";
 const LISTED_HEADER: &str = "x-quorate-listed";
 /// Header with the proof that the sender knows the cluster's token.
 const PROOF_HEADER: &str = "x-quorate-proof";
+/// Response header with the member's public key.
+const KEY_HEADER: &str = "x-quorate-key";
+/// Header with the sender's signature of the certificate with which it connects.
+const SIGNATURE_HEADER: &str = "x-quorate-signature";
 /// Response header with the cluster's feature level.
 pub const CLUSTER_LEVEL_HEADER: &str = "x-quorate-cluster-level";
 

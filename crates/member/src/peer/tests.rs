@@ -94,6 +94,7 @@ async fn peer_given(id: u64, tls: &TlsSettings, given: impl FnOnce(&str) -> Vec<
     let trust = Trust { peer_tls, verifies_peers: tls.verifies_others(), ..Trust::of_plain_port("token") };
     let transport = Transport::new(PeerConfig {
         trust: Arc::new(trust),
+        keyring: None,
         cluster_id: CLUSTER,
         first_history: Default::default(),
         member_id: id,

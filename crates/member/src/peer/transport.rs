@@ -420,6 +420,7 @@ impl Transport {
             own_urls,
             proof,
             references,
+            keyring: config.keyring.clone(),
         }
     }
 }

@@ -7,9 +7,11 @@
 //! client does not.
 //!
 //! A member that was down may not know that host, and only the leader can update its table. So it also believes the tables of the
-//! members that it knows, and a caller with the secret token.
+//! members that it knows, and a caller with the secret token. A member that has moved to a new host proves itself with its key
+//! (see `keyring`).
 
 use super::dial::References;
+use super::keyring::{Key, is_signed};
 use super::token::Token;
 use quorate_go_compat::urls::parse as parse_url;
 use quorate_net::client::connect::host_name;
@@ -75,13 +77,17 @@ pub enum Claim<'a> {
     Existence(&'a [String]),
 }
 
-/// The id, URLs and token proof in the head of a running member's request.
+/// The id, URLs and proofs in the head of a running member's request.
 #[derive(Clone, Copy)]
 pub struct Sender<'a> {
     pub(super) id: u64,
     /// Its peer URLs, separated by commas.
     pub(super) urls: &'a str,
     pub(super) proof: &'a str,
+    /// Its signature of its certificate.
+    pub(super) signature: &'a str,
+    /// The public key that this member remembers for the id. It is not part of the request.
+    pub(super) key: Option<Key>,
 }
 
 /// A way in which the settings leave the peer port less protected than the client port.
@@ -143,9 +149,11 @@ impl Trust {
                 let named = references.get(&sender.id).and_then(|reference| reference.certificate.as_ref());
                 let is_known = named == Some(&credential.digest()) || known.any(|url| serves(credential, url));
 
+                let has_key = members.iter().any(|member| member.id == sender.id)
+                    && sender.key.is_some_and(|key| is_signed(&key, sender.id, credential, sender.signature));
                 let has_token = self.token.is_secret() && self.token.is_id_proven(sender.id, sender.proof);
                 require(
-                    is_known || has_token && sender.urls.split(',').any(|url| serves(credential, url)),
+                    is_known || has_key || has_token && sender.urls.split(',').any(|url| serves(credential, url)),
                     NOT_A_MEMBER,
                 )
             }

@@ -143,6 +143,8 @@ impl RunningMember {
         match timeout(deadline.saturating_duration_since(Instant::now()), joined).await {
             Ok(Ok(true)) => self.peers.stop(),
             Ok(_) => die("a thread ended in disorder", &"see above"),
+            // No checkpoint is being written, and the caller reports why.
+            Err(_) if self.handle.is_displaced() => {}
             Err(_) => {
                 tracing::warn!("saving the store takes too long: nothing is lost, but the next start takes longer");
                 std::process::exit(0);

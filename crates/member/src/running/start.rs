@@ -8,7 +8,7 @@ use crate::handle::{HandleParts, Identity, MemberHandle};
 use crate::lag::Lag;
 use crate::mailbox::Mailbox;
 use crate::membership::Certainty;
-use crate::peer::{PeerConfig, Transport, Trust};
+use crate::peer::{Keyring, PeerConfig, Transport, Trust};
 use crate::tasks::queue::{self, Sender};
 use crate::tasks::snapshots::SnapshotRoom;
 use crate::tasks::{ApplyTask, TASKS_MAX};
@@ -31,6 +31,7 @@ use quorate_node::wal::Recovered;
 use quorate_node::wal::{self, Wal};
 use quorate_store::meta::history::{HistoryId, named_by};
 use quorate_store::reader::StoreReader;
+use quorate_store::storage::disk::Disk;
 use quorate_store::store::Store;
 use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
@@ -42,6 +43,8 @@ use tokio::runtime::Handle;
 struct Wiring<'a> {
     config: &'a MemberConfig,
     identity: wal::Identity,
+    /// The directory `member`.
+    files: Arc<dyn Disk>,
     reader: StoreReader,
     metrics: Arc<Metrics>,
     clock: Clock,
@@ -67,7 +70,8 @@ impl RunningMember {
         metrics: Arc<Metrics>,
         client_threads: &ClientThreads,
     ) -> anyhow::Result<Self> {
-        let Storage { store, wal, mut recovered, identity, incarnation, imported_leases, is_superseded } = storage;
+        let Storage { disk: files, store, wal, mut recovered, identity, incarnation, imported_leases, is_superseded } =
+            storage;
         recovered.hard_state.term = recovered.hard_state.term.max(FOUNDING_TERM);
         let mut position = store.position();
         position.leases = imported_leases.unwrap_or(position.leases);
@@ -77,6 +81,7 @@ impl RunningMember {
         let wiring = Wiring {
             config,
             identity,
+            files,
             reader: store.reader(),
             metrics,
             clock: Clock::start(),
@@ -158,6 +163,9 @@ impl Wiring<'_> {
         trust: Arc<Trust>,
         runtime: Handle,
     ) -> Transport {
+        let open_keyring = || Keyring::open(self.files.clone(), |id| self.reader.cluster().is_removed(id));
+        let keyring = trust.peer_tls.is_some().then(|| Arc::new(open_keyring()));
+
         let peers = Transport::new(PeerConfig {
             cluster_id: self.identity.cluster_id,
             member_id: self.identity.member_id,
@@ -173,6 +181,7 @@ impl Wiring<'_> {
             metrics: self.metrics.clone(),
             dialer,
             trust,
+            keyring,
             runtime,
             bulk_runtime: Handle::current(),
             removal: Arc::default(),
@@ -205,9 +214,11 @@ impl Wiring<'_> {
         tasks: queue::Receiver<DiskTask>,
         node: Arc<NodeDriver>,
     ) -> anyhow::Result<JoinHandle<()>> {
-        let metrics = self.metrics.clone();
-        thread::spawn("disk", move || threads::disk::run(wal, &tasks, |input| node.handle_or_post(input), &metrics))
-            .context("cannot start the disk thread")
+        let (files, metrics) = (self.files.clone(), self.metrics.clone());
+        thread::spawn("disk", move || {
+            threads::disk::run(wal, &*files, &tasks, |input| node.handle_or_post(input), &metrics)
+        })
+        .context("cannot start the disk thread")
     }
 
     fn spawn_apply_thread(
@@ -222,6 +233,7 @@ impl Wiring<'_> {
             threads::compress::start(self.apply.clone()).context("cannot start the thread for compression")?;
         let apply = ApplyThread {
             apply_loop: ApplyLoop::new(store, self.identity.member_id),
+            disk: self.files.clone(),
             tasks,
             mailbox: self.mailbox.clone(),
             waiting: self.waiting.clone(),
@@ -248,6 +260,7 @@ impl Wiring<'_> {
     fn handle(&self, client_threads: usize) -> MemberHandle {
         let wal::Identity { cluster_id, member_id } = self.identity;
         MemberHandle::new(HandleParts {
+            disk: self.files.clone(),
             reader: self.reader.clone(),
             identity: Identity { cluster_id, member_id, name: self.config.name.clone() },
             limits: self.config.limits,
@@ -273,11 +286,17 @@ impl Wiring<'_> {
         tokio::spawn(feature_level::run(handle.clone(), peers.clone()));
         tokio::spawn(time_marks::run(handle.clone()));
         tokio::spawn(quota_watch::run(handle.clone(), peers.clone()));
-        tokio::spawn(integrity::watch(self.reader.clone(), self.apply.clone(), self.mailbox.clone()));
+        tokio::spawn(integrity::watch(
+            self.reader.clone(),
+            self.files.clone(),
+            self.apply.clone(),
+            self.mailbox.clone(),
+        ));
 
         let config = self.config;
         if config.scrub_bytes_per_second > 0 {
-            tokio::spawn(integrity::scrub(self.reader.clone(), self.metrics.clone(), config.scrub_bytes_per_second));
+            let (reader, files) = (self.reader.clone(), self.files.clone());
+            tokio::spawn(integrity::scrub(reader, files, self.metrics.clone(), config.scrub_bytes_per_second));
         }
         if let Some(retention) = config.auto_compaction {
             tokio::spawn(compactor::run(handle.clone(), retention));

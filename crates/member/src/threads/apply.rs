@@ -10,12 +10,14 @@
 //! A separate thread (`checkpoints`) writes the checkpoint while the apply thread continues. If `UNSAVED_BYTES_MAX` of
 //! new changes accumulate before the checkpoint is written, the apply thread waits for it. This bounds how much of the
 //! log a restart has to replay.
+//!
+//! Once the disk is displaced, the thread only applies the entries that it has and serves snapshots.
 
 use crate::board::CallError;
 use crate::mailbox::Mailbox;
 use crate::membership::log_changes;
 use crate::peer::Transport;
-use crate::shutdown::{die, or_die};
+use crate::shutdown::{die, or_die, unless_displaced};
 use crate::tasks::queue::{Receiver, Sender, TakeError};
 use crate::tasks::snapshots::SnapshotRoom;
 use crate::tasks::{ApplyTask, Defragmented, StoreWork};
@@ -30,6 +32,7 @@ use quorate_node::apply::{ApplyLoop, Step, Task};
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::apply::outcome::{LeaseChange, Outcome, Reply};
 use quorate_store::error::{DiskError, advice};
+use quorate_store::storage::disk::Disk;
 use quorate_store::storage::revlog::{Compressed, Compression, Shortage};
 use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
@@ -65,6 +68,7 @@ const ANSWERS_MAX: usize = 512;
 /// The state of the apply thread.
 pub(crate) struct ApplyThread {
     pub apply_loop: ApplyLoop<StoreWork>,
+    pub disk: Arc<dyn Disk>,
     pub tasks: Receiver<ApplyTask>,
     pub mailbox: Arc<Mailbox>,
     pub waiting: Arc<Waiting>,
@@ -195,11 +199,14 @@ impl ApplyThread {
         self.await_checkpoint();
         // A quarantined store holds data that cannot be trusted, so it gets no final checkpoint. The next start detects
         // the damage again, from the CORRUPT alarm or from a failed checksum.
-        if !self.apply_loop.is_quarantined() {
-            for path in or_die(self.apply_loop.store.close(), "cannot write the last checkpoint") {
-                tracing::warn!(path, "a data file was removed or replaced while it was in use; wrote it again");
-            }
+        if !self.apply_loop.is_quarantined() && !self.disk.is_displaced() {
+            unless_displaced(&*self.disk, self.apply_loop.store.close(), "cannot write the last checkpoint");
         }
+    }
+
+    /// Returns whether the store may begin background work that changes its files.
+    fn may_change_files(&self) -> bool {
+        self.apply_loop.is_at_rest() && !self.disk.is_displaced()
     }
 
     /// Returns the thread's next wake-up time for background work, or `None` if it can sleep until the next task.
@@ -229,7 +236,7 @@ impl ApplyThread {
 
     /// Runs one step of the store's background work, such as compaction, and returns whether more work is left.
     fn maintain(&mut self) -> Upkeep {
-        if !self.apply_loop.is_at_rest() {
+        if !self.may_change_files() {
             return Upkeep::Nothing;
         }
 
@@ -237,6 +244,7 @@ impl ApplyThread {
         let upkeep = match self.apply_loop.store.maintain(self.pace.step_bytes()) {
             Ok(true) => Upkeep::More,
             Ok(false) => Upkeep::Nothing,
+            Err(_) if self.disk.is_displaced() => return Upkeep::Nothing,
             Err(error @ DiskError::Corrupt { .. }) if self.apply_loop.has_others() => {
                 self.apply_loop.admit(Task::FoundBroken(error.to_string()));
                 self.report_news();
@@ -263,7 +271,7 @@ impl ApplyThread {
 
         let store = &self.apply_loop.store;
         let is_due = if upkeep == Upkeep::Nothing { store.awaits_checkpoint() } else { store.has_files_to_release() };
-        if is_due && !self.checkpoints.is_under_way() && self.apply_loop.is_at_rest() {
+        if is_due && !self.checkpoints.is_under_way() && self.may_change_files() {
             self.checkpoint();
         }
         self.begin_compression();
@@ -295,7 +303,7 @@ impl ApplyThread {
 
     /// Sends the next segment to the compress thread, if that thread is idle and a segment is ready for compression.
     fn begin_compression(&mut self) {
-        if self.apply_loop.is_at_rest()
+        if self.may_change_files()
             && let Some(task) = self.apply_loop.store.begin_compression(self.forecast.revisions())
         {
             assert!(self.compressions.send_at_once(task).is_ok(), "the compress thread outlives the apply thread");
@@ -380,7 +388,7 @@ impl ApplyThread {
         self.report_applied(leases, &mut answers);
         self.apply_loop.conclude();
         self.report_news();
-        if !self.apply_loop.is_at_rest() {
+        if !self.may_change_files() {
             return;
         }
 
@@ -469,7 +477,8 @@ impl ApplyThread {
     }
 
     fn end_checkpoint(&mut self, written: Result<u64, DiskError>) {
-        let index = or_die(self.apply_loop.store.end_checkpoint(written), "cannot write a checkpoint");
+        let ended = self.apply_loop.store.end_checkpoint(written);
+        let Some(index) = unless_displaced(&*self.disk, ended, "cannot write a checkpoint") else { return };
         tracing::info!("snapshot-index" = index, "saved snapshot to disk");
         self.mailbox.post(Input::Checkpointed { index });
     }

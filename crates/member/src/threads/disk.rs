@@ -3,12 +3,16 @@
 //!
 //! After each successful fsync, the thread reports to the node with [`Input::Persisted`]. These reports are in the
 //! order of the appends. A failed write or fsync ends the process, so nothing is written after a failure.
+//!
+//! Once the disk is displaced, the thread writes and reports nothing, because a restart would not find what it wrote. To the
+//! node that is a disk that hangs: the member acknowledges no entry and casts no vote.
 
-use crate::shutdown::or_die;
+use crate::shutdown::unless_displaced;
 use crate::tasks::queue::Receiver;
 use quorate_go_compat::duration_text;
 use quorate_node::api::{Input, Persist};
 use quorate_node::wal::Wal;
+use quorate_store::storage::disk::Disk;
 use quorate_telemetry::metrics::Metrics;
 use std::time::{Duration, Instant};
 
@@ -38,7 +42,13 @@ pub(crate) enum DiskTask {
 }
 
 /// Runs the disk thread until a [`DiskTask::Stop`] arrives, or all senders are dropped. `report` passes an input to the node.
-pub(crate) fn run(mut wal: Wal, tasks: &Receiver<DiskTask>, report: impl Fn(Input), metrics: &Metrics) {
+pub(crate) fn run(
+    mut wal: Wal,
+    disk: &dyn Disk,
+    tasks: &Receiver<DiskTask>,
+    report: impl Fn(Input),
+    metrics: &Metrics,
+) {
     let mut counted_bytes = wal.written_bytes();
     let mut batch: Vec<Persist> = Vec::new();
     while let Ok(first) = tasks.recv() {
@@ -58,11 +68,17 @@ pub(crate) fn run(mut wal: Wal, tasks: &Receiver<DiskTask>, report: impl Fn(Inpu
             }
         }
 
+        if disk.is_displaced() {
+            (truncate, hold) = (None, None);
+            batch.clear();
+        }
+
         if let Some(last) = batch.last() {
             let number = last.number;
             let started = Instant::now();
             let written = wal.append(&batch);
-            or_die(written, "cannot write the log: this member stops, since a failed write leaves nothing certain");
+            let failure = "cannot write the log: this member stops, since a failed write leaves nothing certain";
+            let is_durable = unless_displaced(disk, written, failure).is_some();
 
             let took = started.elapsed();
             metrics.wal_latest_microseconds.set(i64::try_from(took.as_micros()).unwrap_or(i64::MAX));
@@ -77,19 +93,23 @@ pub(crate) fn run(mut wal: Wal, tasks: &Receiver<DiskTask>, report: impl Fn(Inpu
             batch.clear();
             metrics.counts.wal_write_bytes.add((wal.written_bytes() - counted_bytes).cast_signed());
             counted_bytes = wal.written_bytes();
-            report(Input::Persisted { number });
+            if is_durable {
+                report(Input::Persisted { number });
+            }
         }
 
         // Call `hold` before `truncate`, so that truncation keeps the log files that a backup still needs.
         if let Some((from, bytes_max)) = hold {
-            or_die(wal.hold(from, bytes_max), "cannot remove old parts of the log");
+            unless_displaced(disk, wal.hold(from, bytes_max), "cannot remove old parts of the log");
         }
         if let Some(up_to) = truncate {
-            or_die(wal.truncate(up_to), "cannot remove old parts of the log");
+            unless_displaced(disk, wal.truncate(up_to), "cannot remove old parts of the log");
         }
 
         if is_stopping {
-            or_die(wal.mark_clean(), "cannot mark the log as cleanly ended");
+            if !disk.is_displaced() {
+                unless_displaced(disk, wal.mark_clean(), "cannot mark the log as cleanly ended");
+            }
             return;
         }
     }

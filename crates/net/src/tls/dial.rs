@@ -62,7 +62,11 @@ impl TlsDialer {
 
     /// Returns the certificate with which this side connects, unless that is the certificate of its listener.
     pub fn separate_certificate(&self) -> Option<Credential> {
-        self.settings.client_cert_file.as_ref()?;
+        self.settings.client_cert_file.as_ref().and_then(|_| self.certificate())
+    }
+
+    /// Returns the certificate with which this side connects, if it has one.
+    pub fn certificate(&self) -> Option<Credential> {
         Credential::of_chain(&Option::as_ref(&self.made().ok()?.own())?.cert)
     }
 

@@ -378,19 +378,3 @@ fn a_start_takes_the_value_for_a_comparison_from_the_log() {
     crate::replay::apply(&mut store, log.entries.pop().unwrap()).unwrap();
     assert_eq!(keys_at(&store, 0), existing(lone.model()));
 }
-
-#[test]
-fn a_stop_writes_removed_files_again() {
-    let (mut random, mut lone) = (SeededRandom::new(1), Lone::new());
-    (0..200).for_each(|_| lone.write_at_random(&mut random));
-    lone.settle(0);
-    lone.write(&key(0), false, true, vec![put(&key(0), "buffered")]);
-    let expected = existing(lone.model());
-
-    lone.disk.paths().iter().for_each(|path| lone.disk.remove(path).unwrap());
-    assert!(lone.store.close().unwrap().len() > 2);
-    lone.wal.mark_clean().unwrap();
-    lone.disk.crash(1);
-    assert_eq!(keys_at(&open(&lone.disk), 0), expected);
-    assert!(Wal::read(&lone.disk, "wal").unwrap().unwrap().1.clean);
-}

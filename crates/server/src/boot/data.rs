@@ -9,7 +9,8 @@ use crate::join::{self, Beginning, first_members};
 use crate::recover::next_order;
 use anyhow::{Context, Error, bail, ensure};
 use quorate_datadir::adopt;
-use quorate_datadir::disk::{Durability, RealDisk};
+use quorate_datadir::disk::Durability;
+use quorate_datadir::held::{HeldFolders, Locks};
 use quorate_datadir::layout::{Folders, REVISION_LOG, STORE, WAL_SEGMENT_BYTES};
 use quorate_datadir::lock::lock_folder_while;
 use quorate_datadir::reading_disk::ReadingDisk;
@@ -107,8 +108,14 @@ fn verify_auto(config: &Config) -> anyhow::Result<()> {
 }
 
 /// Creates the folders and keeps every other process out of them while the answer lives.
-pub(super) fn lock_folders(config: &Config) -> anyhow::Result<Vec<File>> {
-    [config.folders.member()].iter().chain(&config.folders.wal).map(|folder| lock(config, folder)).collect()
+pub(super) fn lock_folders(config: &Config) -> anyhow::Result<Locks> {
+    let member = lock(config, &config.folders.member())?;
+    Ok(Locks { member, wal: config.folders.wal.as_deref().map(|folder| lock(config, folder)).transpose()? })
+}
+
+/// Opens the locked directories. All later writes of the member go through the result.
+pub(super) fn hold_folders(config: &Config, locks: Locks, metrics: &Metrics) -> anyhow::Result<HeldFolders> {
+    HeldFolders::open(&config.folders, locks, durability(config), metrics.wal_times.clone())
 }
 
 /// Waits as etcd does until another process lets go of a folder: an old container may outlive the beginning of the new one.
@@ -158,7 +165,7 @@ pub(super) struct Data {
 pub(super) fn open_data(
     config: &Config,
     start: Option<Start>,
-    metrics: &Metrics,
+    held: &HeldFolders,
     runtime: &Runtime,
     dialer: &TlsDialer,
     ports: &dyn Fn() -> anyhow::Result<Ports>,
@@ -166,9 +173,7 @@ pub(super) fn open_data(
     let folders = config.folders.clone();
     let member_folder = folders.member();
     let (wal_root, wal_name) = folders.wal_parts();
-    let member_disk: Arc<dyn Disk> = Arc::new(RealDisk::new(&member_folder, durability(config)));
-    let wal_disk: Arc<dyn Disk> =
-        Arc::new(RealDisk::new(&wal_root, durability(config)).timed(metrics.wal_times.clone()));
+    let (member_disk, wal_disk) = (held.member_disk(), held.wal_disk());
     let kept_identity = Wal::identity_of(&*wal_disk, &wal_name).context("cannot read the log's first segment")?;
     let has_wal = kept_identity.is_some();
     let has_store = folders.has_store();
@@ -254,7 +259,16 @@ pub(super) fn open_data(
         wal.truncate(position.applied_index).with_context(in_wal_root)?;
     }
     let is_superseded = folders.is_superseded();
-    let storage = Storage { store, wal, recovered, identity, incarnation, imported_leases, is_superseded };
+    let storage = Storage {
+        disk: held.member_disk(),
+        store,
+        wal,
+        recovered,
+        identity,
+        incarnation,
+        imported_leases,
+        is_superseded,
+    };
     Ok(Data { storage, initial_members })
 }
 

@@ -4,10 +4,10 @@
 //! So the member keeps a file that is given up then, and made again once there is room. Without it the disk's last bytes would go
 //! to whatever was written last.
 
+use quorate_datadir::held::HeldFolders;
 use quorate_datadir::layout::{Folders, WAL_SEGMENT_BYTES};
 use quorate_net::beat;
-use rustix::fs::{FallocateFlags, fallocate};
-use std::fs::{File, read_dir, remove_file};
+use std::fs::{read_dir, remove_file};
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -39,23 +39,21 @@ pub(super) fn make_room(folders: &Folders) -> bool {
 }
 
 /// Sees to it that there is a reserve whenever the disk has room for one, for as long as the member runs.
-pub(super) async fn keep_reserve(folders: Folders) {
+pub(super) async fn keep_reserve(folders: Folders, held: HeldFolders) {
     loop {
-        let folders = folders.clone();
+        let (folders, held) = (folders.clone(), held.clone());
         // A file system that cannot promise room has no reserve.
-        let _ = tokio::task::spawn_blocking(move || reserve(&folders)).await;
+        let _ = tokio::task::spawn_blocking(move || reserve(&folders, &held)).await;
         beat::next(LOOK_INTERVAL).await;
     }
 }
 
-fn reserve(folders: &Folders) -> io::Result<()> {
-    let path = folders.reserve();
-    let is_there = path.metadata().is_ok_and(|file| file.len() == RESERVE_BYTES);
+fn reserve(folders: &Folders, held: &HeldFolders) -> io::Result<()> {
+    let is_there = folders.reserve().metadata().is_ok_and(|file| file.len() == RESERVE_BYTES);
     if is_there || !has_room_for(&folders.member(), &folders.wal_folder(), RESERVE_BYTES) {
         return Ok(());
     }
-    let made = File::create(&path).and_then(|file| Ok(fallocate(&file, FallocateFlags::empty(), 0, RESERVE_BYTES)?));
-    made.inspect_err(|_| drop(remove_file(&path)))
+    held.reserve(RESERVE_BYTES)
 }
 
 /// Whether a folder's disk could take the log once more, a new segment, and `more`.
@@ -74,18 +72,24 @@ pub(super) fn free_bytes(folder: &Path) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_datadir::disk::Durability;
+    use quorate_datadir::held::Locks;
+    use quorate_datadir::lock::lock_folder;
+    use quorate_telemetry::metrics::Metrics;
+    use std::fs::File;
 
     #[test]
     fn a_reserve_is_made_once_and_anew_after_half_of_it_was() {
         let folder = std::env::temp_dir().join(format!("quorate-reserve-{}", std::process::id()));
         let folders = Folders::new(&folder);
-        std::fs::create_dir_all(folders.member()).unwrap();
+        let locks = Locks { member: lock_folder(&folders.member(), Durability::Unsynced).unwrap(), wal: None };
+        let held = HeldFolders::open(&folders, locks, Durability::Unsynced, Metrics::new().wal_times.clone()).unwrap();
         for _ in 0..2 {
-            reserve(&folders).unwrap();
+            reserve(&folders, &held).unwrap();
             assert_eq!(folders.reserve().metadata().unwrap().len(), RESERVE_BYTES);
         }
         File::options().write(true).open(folders.reserve()).unwrap().set_len(RESERVE_BYTES / 2).unwrap();
-        reserve(&folders).unwrap();
+        reserve(&folders, &held).unwrap();
         assert_eq!(folders.reserve().metadata().unwrap().len(), RESERVE_BYTES);
         assert!(make_room(&folders), "the disk of this test has room");
         assert!(folders.reserve().exists());

@@ -3,6 +3,7 @@
 //! Admission and the probes ask here. `ctl health`, `top` and the dashboard read the same answer in the errors of a status.
 
 use super::Gate;
+use quorate_member::CallError;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
 use std::borrow::Cow;
@@ -58,12 +59,15 @@ impl Gate {
     /// Returns whether this member applies nothing while the others may go on without it.
     pub(crate) fn is_left_behind(&self) -> bool {
         let status = self.handle.status();
-        let hangs = status.is_stalled && !status.sole_voter && status.commit > self.handle.reader().applied_index();
-        hangs || self.is_quarantined()
+        let hangs = status.is_stalled && status.commit > self.handle.reader().applied_index();
+        !status.sole_voter && (hangs || self.handle.is_displaced()) || self.is_quarantined()
     }
 
     /// Returns the obstacle that the log and the store do not enforce. It takes no lock, since every write asks.
     pub(crate) fn write_refusal(&self) -> Option<Status> {
+        if self.handle.is_displaced() {
+            return Some(CallError::Displaced.into());
+        }
         self.audit.as_ref().is_some_and(|audit| audit.refuses_writes()).then_some(UNAUDITED)
     }
 }

@@ -41,7 +41,6 @@ impl Scrub {
     }
 
     /// Checks the metadata of up to `count` more segment files:
-    /// - Verifies that each file still exists under its name.
     /// - Repairs a damaged header or footer.
     /// - In a compressed file, repairs a damaged copy of the table that locates the records.
     ///
@@ -50,11 +49,10 @@ impl Scrub {
     fn check_files(&mut self, count: usize) {
         let view = self.core.state.read().view.clone();
         for id in self.unchecked.drain(self.unchecked.len().saturating_sub(count)..) {
-            // Errors can be ignored here. If these calls find a missing file or a damaged record, they mark the segment
+            // Errors can be ignored here. If this call finds a damaged record, it marks the segment
             // as suspect, which leads to its repair. If an I/O call fails, the next scrub tries again.
             if let Some(segment) = view.segment(id) {
                 let _ = repair_derived_parts(segment);
-                let _ = segment.check_presence(&*self.core.disk);
             }
         }
     }

@@ -87,16 +87,9 @@ impl Store {
     }
 
     /// Closes the store with a final checkpoint, so that the next start has no entries to apply again. The checkpoint
-    /// is skipped if an entry is only partly applied. Returns the paths of the files that had been removed behind the
-    /// store's back, and were written again.
-    pub fn close(mut self) -> Result<Vec<String>, DiskError> {
-        let mut rescued = Vec::new();
+    /// is skipped if an entry is only partly applied.
+    pub fn close(mut self) -> Result<(), DiskError> {
         self.log.flush()?;
-        for segment in self.log.view().ordered() {
-            if segment.put_back(&*self.disk)? {
-                rescued.push(segment.path().to_owned());
-            }
-        }
 
         // Write the checkpoint before the key index file. Saving a large index is slow, and the process may be killed
         // in the meantime. The index file only speeds up the next start, so losing it is harmless.
@@ -104,7 +97,7 @@ impl Store {
             self.checkpoint()?;
             self.save_index();
         }
-        Ok(rescued)
+        Ok(())
     }
 
     /// Deletes one file that a restart does not need. Returns whether there was such a file.

@@ -164,11 +164,7 @@ impl Repair<'_> {
         if self.reader.core.health.is_sound() {
             let state = self.reader.core.state.read();
             let suspect = state.view.suspects().next()?;
-            self.reader.core.broken(&DiskError::corrupt(
-                suspect.path(),
-                0,
-                "this file is gone, or a part of it could not be read",
-            ));
+            self.reader.core.broken(&DiskError::corrupt(suspect.path(), 0, "a part of this file could not be read"));
         }
         self.reader.health().corrupt_reason()
     }

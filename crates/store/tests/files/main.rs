@@ -177,7 +177,7 @@ fn a_store_is_not_called_whole_while_its_reads_fail() {
 }
 
 #[test]
-fn a_scrub_restores_any_file_that_was_removed_or_lost_its_header() {
+fn a_scrub_restores_any_file_that_lost_its_header() {
     let mut random = SeededRandom::new(4);
     let value = |number| if number < 40 { text(&mut random, 1_000) } else { noise(&mut random, 1_000) };
     let puts = (0..90).map(value).zip(0..).map(|(value, number)| put(format!("key/{number}"), value, 0));
@@ -190,33 +190,7 @@ fn a_scrub_restores_any_file_that_was_removed_or_lost_its_header() {
         let damaged = sound.copy().unwrap();
         damaged.disk.flip_bit(&path, 2, 0);
         assert!(damaged.scrub() && damaged.disk.contents(&path) == sound.disk.contents(&path), "{path}");
-
-        let mut robbed = sound.copy().unwrap();
-        robbed.disk.rename(&path, "elsewhere").unwrap();
-        robbed.scrub();
-        assert!(robbed.store.reader().repair().doubt().is_some_and(|reason| reason.contains(&path)));
-        assert_eq!(robbed.store.reader().repair().examine(), Examined::Whole);
-        robbed.store.renew();
-        robbed.maintain().unwrap();
-        robbed.copy().unwrap().assert_same(&sound, &path);
     }
-}
-
-#[test]
-fn a_scrub_notices_that_writes_no_longer_reach_the_named_file() {
-    let log: Vec<Operation> = (0..20).map(|number| put(format!("key/{number}"), "value", 0)).collect();
-    let path = "store/00000001/0000000000000001.seg";
-    let mut member = Member::with(&log[..10], 16 << 10);
-    let contents = member.disk.contents(path).unwrap();
-    member.disk.remove(path).unwrap();
-    member.disk.create(path).unwrap().write_at(&contents, 0).unwrap();
-    member.follow(&log).unwrap();
-
-    member.scrub();
-    assert_eq!(member.store.reader().repair().examine(), Examined::Whole);
-    member.store.renew();
-    member.maintain().unwrap();
-    member.copy().unwrap().assert_same(&Member::with(&log, 16 << 10), "replaced");
 }
 
 #[test]

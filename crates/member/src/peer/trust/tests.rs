@@ -2,9 +2,11 @@
 
 use super::*;
 use crate::peer::dial::Reference;
+use crate::peer::keyring::Keyring;
 use quorate_net::socket::{Remote, Socket};
 use quorate_net::tls::test_certificates::{Authority, Folder, Leaf, Wanted};
 use quorate_net::tls::{Endpoint, Protocol, TlsDialer, TlsSettings};
+use quorate_testing::MemoryDisk;
 use tokio::net::UnixStream;
 
 const LISTED: &str = "https://m1.test:2380";
@@ -56,7 +58,7 @@ fn rights(trust: &Trust, caller: &Caller, token: &str) -> String {
     let (listed, unlisted, token) = (member(LISTED), member(UNLISTED), Token::new(token));
     let (listed_proof, unlisted_proof) = (token.prove(&listed), token.prove(&unlisted));
     let (proof, plain) = (token.prove_id(1), ["http://app.test:2380".to_owned()]);
-    let sender = Sender { id: 1, urls: UNLISTED, proof: &proof };
+    let sender = Sender { id: 1, urls: UNLISTED, proof: &proof, signature: "", key: None };
     let claims = [
         ("look", Claim::Public),
         ("speak", Claim::Member(sender)),
@@ -122,6 +124,29 @@ fn an_own_authority_or_an_allowed_name_needs_no_token() {
         assert_eq!(rights(&trust, &caller, "guess"), "look speak reverse rejoin join exist");
         assert_eq!(trust.exposure(), None);
     }
+}
+
+#[test]
+fn a_member_at_a_new_host_proves_itself_with_its_key() {
+    let (folder, authority) = (Folder::new("moved"), Authority::new("both"));
+    let port = port(&folder, "peer", &authority.sign(&Wanted::new("m1", &["m1.test"])), &authority.pem());
+    let trust = trust("etcd-cluster", &port, &port);
+    let [moved, client] =
+        ["moved.test", "app.test"].map(|host| caller(&trust, &authority.sign(&Wanted::new("m", &[host]))));
+    let Caller::Doubtful(certificate) = &moved else { panic!("the CA signs for clients") };
+
+    let [own, stranger, judge] = [(); 3].map(|()| Keyring::open(Arc::new(MemoryDisk::default()), |_| false));
+    judge.learn(1, &own.public_key());
+    let permits = |caller, signer: &Keyring, members: &[Member]| {
+        let signature = signer.sign(1, certificate);
+        let sender = Sender { id: 1, urls: UNLISTED, proof: "", signature: &signature, key: judge.key_of(1) };
+        trust.permit(caller, Claim::Member(sender), members).is_ok()
+    };
+
+    assert!(permits(&moved, &own, &[member(LISTED)]));
+    assert!(!permits(&moved, &stranger, &[member(LISTED)]), "it needs the member's key");
+    assert!(!permits(&client, &own, &[member(LISTED)]), "a signature fits one certificate");
+    assert!(!permits(&moved, &own, &[]), "a removed member's key opens nothing");
 }
 
 #[test]

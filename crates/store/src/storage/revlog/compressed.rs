@@ -89,11 +89,6 @@ impl CompressedFile {
         self.is_lost.store(false, Relaxed);
     }
 
-    /// Returns the file as it lies on the disk.
-    pub(super) fn stored(&self) -> Arc<dyn DiskFile> {
-        self.file.clone()
-    }
-
     /// Returns the length of the segment before compression.
     pub(super) fn segment_bytes(&self) -> u64 {
         self.segment_bytes.into()
@@ -234,10 +229,6 @@ impl DiskFile for CompressedFile {
 
     fn sync(&self) -> io::Result<()> {
         self.file.sync()
-    }
-
-    fn identity(&self) -> Option<(u64, u64)> {
-        self.file.identity()
     }
 
     fn set_len(&self, _length: u64) -> io::Result<()> {

@@ -1,11 +1,10 @@
-//! The scrub's checks and repairs of a segment's file that concern no record: its name, its length and its header.
+//! The scrub's checks and repairs of a segment's file that concern no record: its length and its header.
 
 use super::{File, Segment};
 use crate::error::DiskError;
-use crate::storage::disk::{Disk, DiskFile, put_back};
-use crate::storage::revlog::header::{COMPRESSED_VERSION, HEADER_BYTES, encode_header, encode_header_of};
+use crate::storage::disk::DiskFile;
+use crate::storage::revlog::header::{HEADER_BYTES, encode_header};
 use crate::storage::revlog::unreadable::read_unless_lost;
-use std::io;
 
 impl Segment {
     /// Writes the header again if it is broken, and likewise the two directories of a compressed file.
@@ -24,31 +23,6 @@ impl Segment {
 
         // While the log's writer still has to sync the file, a second sync could take an error away from it.
         if self.is_durable() { self.sync() } else { Ok(()) }
-    }
-
-    /// Returns an error if the file was deleted or moved away, or if another file has taken its name. The open file can
-    /// still be read.
-    pub(crate) fn check_presence(&self, disk: &dyn Disk) -> Result<(), DiskError> {
-        let is_plain = self.compressed().is_none();
-        let own = self.file().identity();
-        let named = match disk.open(&self.path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(self.corrupt(0, "the file is gone")),
-            opened => opened.map_err(|error| self.io(error))?,
-        };
-        if named.identity() == own {
-            return Ok(());
-        }
-
-        // The compressed copy of a plain file takes the name a moment before it is in use.
-        if is_plain && self.header_of(&*named)? == encode_header_of(self.id, COMPRESSED_VERSION) {
-            return Ok(());
-        }
-        Err(self.corrupt(0, "another file than the one in use"))
-    }
-
-    /// Writes the file again if it has lost its name. Returns whether it had. Nothing may be appended afterwards.
-    pub(crate) fn put_back(&self, disk: &dyn Disk) -> Result<bool, DiskError> {
-        put_back(disk, &self.path, &*self.compressed().map_or_else(|| self.file(), |file| file.stored()))
     }
 
     /// Returns whether [`Self::repair_ends`] has something to repair.
