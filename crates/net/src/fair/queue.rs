@@ -20,6 +20,8 @@ pub struct FairQueue<K, T> {
     lines: BTreeMap<K, Line<T>>,
     /// The lines that have items, by the time at which the first of them would finish.
     order: BTreeMap<(u64, Ticket), K>,
+    /// The same lines, by how long they have gone without service.
+    rotation: BTreeMap<u64, K>,
     now: u64,
     tickets: i64,
     length: usize,
@@ -31,6 +33,8 @@ struct Line<T> {
     served: u64,
     /// The work of the last item beyond its estimate. The next item is expected to cost as much.
     surcharge: u64,
+    /// The line's key in `rotation`, while it has items.
+    position: Option<u64>,
     items: BTreeMap<Ticket, (u64, T)>,
 }
 
@@ -42,7 +46,8 @@ impl<T> Line<T> {
 
 impl<K, T> Default for FairQueue<K, T> {
     fn default() -> Self {
-        Self { lines: BTreeMap::new(), order: BTreeMap::new(), now: 0, tickets: 0, length: 0 }
+        let (lines, order, rotation) = Default::default();
+        Self { lines, order, rotation, now: 0, tickets: 0, length: 0 }
     }
 }
 
@@ -74,7 +79,8 @@ impl<K: Ord + Clone, T> FairQueue<K, T> {
         }
 
         // A line saves up nothing while it is idle.
-        let line = self.lines.entry(key.clone()).or_insert(Line { served: 0, surcharge: 0, items: BTreeMap::new() });
+        let idle = Line { served: 0, surcharge: 0, position: None, items: BTreeMap::new() };
+        let line = self.lines.entry(key.clone()).or_insert(idle);
         if line.items.is_empty() {
             line.served = line.served.max(self.now);
         }
@@ -87,6 +93,12 @@ impl<K: Ord + Clone, T> FairQueue<K, T> {
         self.order.iter().map(|((_, ticket), key)| (key, &self.lines[key].items[ticket].1))
     }
 
+    /// Returns the first item of the line that has gone without service for the longest time.
+    pub(super) fn longest_waiting(&self) -> Option<(&K, &T)> {
+        let (_, key) = self.rotation.first_key_value()?;
+        self.lines[key].items.first_key_value().map(|(_, (_, item))| (key, item))
+    }
+
     /// Takes the item that is due.
     pub fn pop(&mut self) -> Option<(K, T)> {
         self.pop_where(|_| true)
@@ -95,15 +107,21 @@ impl<K: Ord + Clone, T> FairQueue<K, T> {
     /// Takes the item that is due, but passes over the lines whose first item is not ready.
     pub fn pop_where(&mut self, is_ready: impl Fn(&T) -> bool) -> Option<(K, T)> {
         let key = self.heads().find(|(_, item)| is_ready(item))?.0.clone();
+        self.pop_from(&key).map(|item| (key, item))
+    }
+
+    /// Takes the first item of a line, whether or not it is due.
+    pub(super) fn pop_from(&mut self, key: &K) -> Option<T> {
         let busy_lines = self.order.len() as u64;
-        let (work, item) = self.edit(&key, |line| {
+        self.rotation.remove(&self.lines.get_mut(key)?.position.take()?);
+        let (work, item) = self.edit(key, |line| {
             let (_, (work, item)) = line.items.pop_first()?;
             line.served += work;
             Some((work, item))
         })?;
 
         self.now += work.div_ceil(busy_lines);
-        Some((key, item))
+        Some(item)
     }
 
     /// Charges a line for work that its last item did beyond the estimate.
@@ -127,7 +145,7 @@ impl<K: Ord + Clone, T> FairQueue<K, T> {
         Some((key, item))
     }
 
-    /// Changes a line, and keeps `order` and `length` true.
+    /// Changes a line, and keeps `order`, `rotation` and `length` true.
     fn edit<R>(&mut self, key: &K, change: impl FnOnce(&mut Line<T>) -> Option<R>) -> Option<R> {
         let line = self.lines.get_mut(key)?;
         let (before, others) = (line.finish(), self.length - line.items.len());
@@ -137,6 +155,13 @@ impl<K: Ord + Clone, T> FairQueue<K, T> {
         if line.finish() != before {
             before.and_then(|finish| self.order.remove(&finish));
             self.order.extend(line.finish().map(|finish| (finish, key.clone())));
+        }
+
+        if line.items.is_empty() {
+            line.position.take().and_then(|position| self.rotation.remove(&position));
+        } else if line.position.is_none() {
+            let last = self.rotation.last_key_value().map_or(0, |(position, _)| position + 1);
+            self.rotation.insert(*line.position.insert(last), key.clone());
         }
         result
     }

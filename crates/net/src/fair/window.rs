@@ -1,4 +1,8 @@
 //! A semaphore that bounds the work in progress, and admits waiting callers in a fair order.
+//!
+//! The fair order alone would let a trickle of light callers overtake a heavy one for minutes, because the window never
+//! drains. So overtaking is bounded, as in a phase-fair lock. A *round* ends when as much work has finished as was in
+//! progress at its start. The line that has waited longest is then next, and its admission starts another round.
 
 use super::{FairQueue, Ticket};
 use parking_lot::Mutex;
@@ -14,7 +18,12 @@ pub struct Window {
 
 #[derive(Debug)]
 struct State {
-    free: u64,
+    size: u64,
+    used: u64,
+    /// The work that must still finish in this round.
+    round: u64,
+    /// Whether the round is over, so that nobody may overtake the line that has waited longest.
+    is_overdue: bool,
     waiting: FairQueue<u64, Waiter>,
 }
 
@@ -35,13 +44,17 @@ pub struct Permit {
 
 impl Window {
     pub fn new(size: u64) -> Self {
-        Self { size, state: Arc::new(Mutex::new(State { free: size, waiting: FairQueue::default() })) }
+        let state = State { size, used: 0, round: 0, is_overdue: false, waiting: FairQueue::default() };
+        Self { size, state: Arc::new(Mutex::new(state)) }
     }
 
     /// Returns a permit if there is room and nobody waits.
     pub fn try_enter(&self, work: u64) -> Option<Permit> {
         let (amount, mut state) = (work.min(self.size), self.state.lock());
-        state.free = state.free.checked_sub(amount).filter(|_| state.waiting.is_empty())?;
+        if !state.waiting.is_empty() || state.used + amount > self.size {
+            return None;
+        }
+        state.used += amount;
         Some(Permit { state: self.state.clone(), amount, place: None })
     }
 
@@ -50,6 +63,9 @@ impl Window {
         let (amount, (admitted, turn)) = (work.min(self.size), oneshot::channel());
         let ticket = {
             let mut state = self.state.lock();
+            if state.waiting.is_empty() {
+                state.start_round();
+            }
             let ticket = state.waiting.push(&line, work, Waiter { amount, admitted });
             state.admit();
             ticket
@@ -64,10 +80,33 @@ impl Window {
 }
 
 impl State {
+    fn start_round(&mut self) {
+        (self.round, self.is_overdue) = (self.used, false);
+    }
+
     fn admit(&mut self) {
-        while self.waiting.heads().next().is_some_and(|(_, waiter)| waiter.amount <= self.free) {
-            let (_, waiter) = self.waiting.pop().expect("a line has a head");
-            self.free -= waiter.amount;
+        // The fair order comes first even at the end of a round, so that light callers run between two heavy ones.
+        self.fill();
+        if self.round == 0 && !self.is_overdue {
+            self.is_overdue = true;
+            self.fill();
+        }
+    }
+
+    /// Admits callers until the next one does not fit.
+    fn fill(&mut self) {
+        while let Some(longest @ (&longest_line, _)) = self.waiting.longest_waiting() {
+            let (&line, waiter) =
+                if self.is_overdue { longest } else { self.waiting.heads().next().unwrap_or(longest) };
+            if self.used + waiter.amount > self.size {
+                return;
+            }
+
+            let waiter = self.waiting.pop_from(&line).expect("the line has a head");
+            self.used += waiter.amount;
+            if line == longest_line {
+                self.start_round();
+            }
             // If the caller has just given up, its permit gives the amount back.
             let _ = waiter.admitted.send(());
         }
@@ -78,7 +117,8 @@ impl Drop for Permit {
     fn drop(&mut self) {
         let mut state = self.state.lock();
         if self.place.and_then(|(line, ticket)| state.waiting.remove(&line, ticket)).is_none() {
-            state.free += self.amount;
+            state.used -= self.amount;
+            state.round = state.round.saturating_sub(self.amount);
         }
         state.admit();
     }
@@ -89,6 +129,7 @@ mod tests {
     use super::*;
     use futures::FutureExt;
     use futures::future::BoxFuture;
+    use std::collections::VecDeque;
 
     fn queued(window: &Window, line: u64, work: u64) -> BoxFuture<'_, Permit> {
         let mut waiting = window.enter(line, work).boxed();
@@ -117,6 +158,46 @@ mod tests {
     }
 
     #[test]
+    fn a_trickle_of_light_callers_does_not_starve_a_heavy_one() {
+        let window = Window::new(100);
+        let first = window.try_enter(1).unwrap();
+        let heavy = queued(&window, 1, 1_000_000);
+        let second = window.enter(2, 1).now_or_never().expect("it overtakes");
+
+        drop(first);
+        let third = queued(&window, 2, 1);
+        drop(second);
+        drop(heavy.now_or_never().expect("the window has drained"));
+        assert!(third.now_or_never().is_some());
+    }
+
+    /// Each line has one caller at a time, and the oldest permit ends first. Returns the lines in the order of service.
+    fn saturate(window: &Window, works: &[u64], count: usize) -> Vec<usize> {
+        let enter = |line: usize| (line, window.enter(line as u64, works[line]).boxed());
+        let mut waiting: Vec<_> = (0..works.len()).map(enter).collect();
+        let (mut running, mut served) = (VecDeque::new(), Vec::new());
+        while served.len() < count {
+            waiting.retain_mut(|(line, turn)| {
+                turn.now_or_never().map(|permit| running.push_back((*line, permit))).is_none()
+            });
+            let (line, _permit) = running.pop_front().expect("somebody is admitted");
+            served.push(line);
+            waiting.push(enter(line));
+        }
+        served
+    }
+
+    #[test]
+    fn under_saturation_every_line_is_served_and_light_ones_most() {
+        let works = [[1; 20].as_slice(), &[1_000_000; 3]].concat();
+        let served = saturate(&Window::new(10), &works, 1_000);
+        for line in 0..works.len() {
+            assert!(served.split(|&other| other == line).all(|others| others.len() < 100), "line {line} starves");
+        }
+        assert!(served.iter().filter(|&&line| works[line] == 1).count() > 800);
+    }
+
+    #[test]
     fn a_caller_that_gives_up_leaves_nothing_behind() {
         let window = Window::new(3);
         let served = window.try_enter(3).unwrap();
@@ -124,6 +205,6 @@ mod tests {
 
         drop((served, waiting, unseen));
         let state = window.state.lock();
-        assert_eq!((state.free, state.waiting.len()), (3, 0));
+        assert_eq!((state.used, state.waiting.len()), (0, 0));
     }
 }
