@@ -1,10 +1,13 @@
-//! The duties of a long-running process towards its operating system: signals, systemd and the limit of open files.
+//! The duties of a long-running process towards its operating system: signals, systemd, and its limits of memory and
+//! open files.
 //!
 //! Members and proxies share this crate. It does not know what the process serves.
 
+mod cgroup;
 mod service;
 mod signals;
 
+pub use cgroup::memory_limit;
 pub use service::{notify_ready, notify_status, reason};
 pub use signals::{StopSignals, ignore_signals};
 

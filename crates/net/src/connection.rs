@@ -13,6 +13,7 @@ mod http1;
 mod huffman;
 mod intake;
 mod lasting;
+mod metered;
 mod number_signs;
 mod pongs;
 mod sent;
@@ -33,6 +34,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use metered::Metered;
 use std::convert::Infallible;
 use std::io;
 use std::pin::{Pin, pin};
@@ -61,9 +63,9 @@ const CONNECTION_WINDOW_BYTES_MAX: u32 = 16 << 20;
 /// cannot be reduced.
 const CONNECTION_WINDOW_BYTES_MIN: u32 = 65_535;
 
-/// Budget for the flow-control windows of all connections. A new connection gets this budget divided by the number of
-/// connections.
-const WINDOWS_BYTES: u32 = 256 << 20;
+/// With a small budget, the kernel holds at most this much of a connection's unsent answers. It would otherwise hold
+/// megabytes, which count against the memory limit of a cgroup.
+const UNSENT_BYTES_MAX: u32 = 128 << 10;
 
 /// Maximum number of calls that a client may cancel before the server has accepted them. It is high because a client
 /// that was cut off for a while sends all of its cancelled calls at once. Exceeding it closes the connection, which
@@ -153,6 +155,11 @@ impl ConnectionInfo {
     /// Registers a connection in `loads`. It stays registered until the returned [`OpenLoad`] is dropped.
     pub fn open(accepted: &Accepted, traffic: Traffic, loads: &Arc<Loads>) -> (Self, OpenLoad) {
         let is_encrypted = matches!(accepted.stream, Stream::Tls(_));
+        if loads.is_small() {
+            // A socket that refuses the option is served without it.
+            let _ = accepted.stream.socket().limit_unsent(UNSENT_BYTES_MAX);
+        }
+
         let load = loads.open(Some(Arc::new(accepted.remote.to_string())));
         let connection = load.connection().clone();
         (Self { connection, common_name: accepted.common_name.clone(), is_encrypted, traffic }, load)
@@ -174,7 +181,7 @@ where
 {
     let terms = Terms {
         settings,
-        window_bytes: window_bytes(load.others()),
+        window_bytes: window_bytes(load.budget(), load.others()),
         load,
         traffic: info.traffic,
         is_encrypted: info.is_encrypted,
@@ -182,10 +189,11 @@ where
     serve_with(terms, stream, answer, shutdown).await
 }
 
-/// Returns the flow-control window for a new connection, given the number of other open connections.
-fn window_bytes(others: usize) -> u32 {
-    let connections = u32::try_from(others).unwrap_or(u32::MAX).saturating_add(1);
-    (WINDOWS_BYTES / connections).clamp(CONNECTION_WINDOW_BYTES_MIN, CONNECTION_WINDOW_BYTES_MAX)
+/// Returns the flow-control window for a new connection, given the number of other open connections. The connections
+/// share a quarter as much as the memory budget, as if there were at least 16 of them.
+fn window_bytes(budget: usize, others: usize) -> u32 {
+    let share = u32::try_from(budget / 4 / (others + 1).max(16)).unwrap_or(u32::MAX);
+    share.clamp(CONNECTION_WINDOW_BYTES_MIN, CONNECTION_WINDOW_BYTES_MAX)
 }
 
 /// Serves a connection that shares the bounds of `loads` with other connections. `answer` is called with each request.
@@ -244,7 +252,7 @@ where
         return Ok(());
     }
 
-    let stream = Rewound { first, stream };
+    let stream = Rewound { first, stream: Metered::new(stream, terms.load.connection().clone()) };
     // Box each protocol's future, so that a long-lived connection holds only the memory of the protocol that it uses.
     match version {
         Version::Http2 => Box::pin(serve_http2(terms, stream, answer, shutdown)).await,

@@ -5,26 +5,32 @@
 //!
 //! 1. It is slowed down. Its large requests wait in the client, and its answers are made only as fast as it reads.
 //! 2. It is refused, once it would hold more than it leaves free ([`may_hold`]).
-//! 3. It is closed, if it holds the most while the budget is full.
+//! 3. It is closed while the budget is full: first if its client has stalled, and otherwise if it holds the most.
 
+mod budget;
+mod closing;
 mod counted;
 mod reader;
+mod stall;
 
+pub use budget::Budget;
 pub use counted::CountedBody;
+pub(crate) use stall::{Awaiting, Direction};
 
+use budget::BUDGET_BYTES;
 use parking_lot::Mutex;
 use reader::Reader;
+use stall::Stall;
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::Poll;
 use tokio::sync::Notify;
 use tokio::task::coop::unconstrained;
-
-const BUDGET_BYTES: usize = 1 << 30;
+use tokio::time::Instant;
 
 /// The memory of an open HTTP/2 call. It includes small headers, a small request and a small reply.
 pub(crate) const CALL_BYTES: usize = 4 << 10;
@@ -32,9 +38,6 @@ pub(crate) const CALL_BYTES: usize = 4 << 10;
 const SMALL_BYTES: usize = 4 << 10;
 /// A part of a request up to this size needs no permit of its own.
 const SMALL_REQUEST_BYTES: usize = 1 << 10;
-
-/// A connection is closed to make room for another only if it holds this many times as much.
-const FAR_MORE: usize = 4;
 
 /// The connection number for work that a process does on its own.
 pub const NO_CONNECTION: u32 = 0;
@@ -93,6 +96,10 @@ impl Usage {
         self.0[what as usize].load(Relaxed)
     }
 
+    fn unread(&self) -> usize {
+        self.of(Resource::Answers) + self.of(Resource::Buffers)
+    }
+
     fn total(&self) -> usize {
         self.0.iter().map(|bytes| bytes.load(Relaxed)).sum()
     }
@@ -105,8 +112,11 @@ pub struct Loads {
     taken: Usage,
     /// The part of the requests that is [set aside](Opened::set_aside).
     aside: AtomicUsize,
-    /// No connection holds more than this. It saves a scan of all connections for each refusal.
+    /// No connection can be closed for more than this. It saves a scan of all connections for each refusal.
     heaviest: AtomicUsize,
+    /// Until this time, no scan looks for stalled connections, because the last one made no room.
+    next_scan_ms: AtomicU64,
+    began: Instant,
     connections: Mutex<Connections>,
 }
 
@@ -128,6 +138,8 @@ struct Load {
     own: Usage,
     aside: AtomicUsize,
     reader: Reader,
+    /// One for each [`Direction`].
+    stalls: [Stall; 2],
     /// The reason why the connection must be closed. Unset while the connection may stay open.
     cut_for: OnceLock<&'static str>,
     cut: Notify,
@@ -140,12 +152,20 @@ impl Loads {
         Self::with_budget(BUDGET_BYTES)
     }
 
+    /// Logs the budget and its source, and returns an empty account for it.
+    pub fn within(budget: Budget) -> Arc<Self> {
+        budget.log();
+        Self::with_budget(budget.bytes)
+    }
+
     fn with_budget(budget: usize) -> Arc<Self> {
         Arc::new(Self {
             budget,
             taken: Usage::default(),
             aside: AtomicUsize::new(0),
             heaviest: AtomicUsize::new(0),
+            next_scan_ms: AtomicU64::new(0),
+            began: Instant::now(),
             connections: Mutex::default(),
         })
     }
@@ -169,6 +189,7 @@ impl Loads {
             own: Usage::default(),
             aside: AtomicUsize::new(0),
             reader: Reader::default(),
+            stalls: Default::default(),
             cut_for: OnceLock::new(),
             cut: Notify::new(),
             attachment: OnceLock::new(),
@@ -191,32 +212,19 @@ impl Loads {
         self.taken.of(what)
     }
 
-    /// Closes connections, the heaviest first, until another one may hold `own` and `spare`. Only connections that hold
-    /// far more than `own` are closed. Returns whether there is enough room once they are gone.
-    fn make_room(&self, own: usize, spare: usize) -> bool {
-        let least = FAR_MORE * own;
-        if self.heaviest.load(Relaxed) <= least {
-            return false;
-        }
+    /// Returns whether the budget is below the default, as in a small container.
+    pub(crate) fn is_small(&self) -> bool {
+        self.budget < BUDGET_BYTES
+    }
 
-        let Connections { open, leaving, .. } = &mut *self.connections.lock();
-        leaving.retain(|load| load.strong_count() > 0);
-        let freed: usize = leaving.iter().filter_map(Weak::upgrade).map(|load| load.own.total()).sum();
-        let mut staying = self.taken.total().saturating_sub(freed);
+    /// Returns what an answer of `bytes` counts. The cap is the part that the largest legal answer takes of the default
+    /// budget. Without it, a small budget would close the connection of such an answer even on an idle member.
+    fn charge_for_answer(&self, bytes: usize) -> usize {
+        bytes.min(self.budget * 3 / 8)
+    }
 
-        while !may_hold(own + spare, staying, self.budget, Priority::Ordinary) {
-            let candidates = open.values().filter(|load| load.cut_for.get().is_none());
-            let heaviest = candidates.max_by_key(|load| load.own.total());
-            let most = heaviest.map_or(0, |load| load.own.total());
-            self.heaviest.store(most, Relaxed);
-            let Some(heaviest) = heaviest.filter(|_| most > least) else { return false };
-
-            let mostly = Resource::ALL.into_iter().max_by_key(|&what| heaviest.own.of(what));
-            heaviest.close(mostly.expect("there are kinds").excess());
-            leaving.push(Arc::downgrade(heaviest));
-            staying = staying.saturating_sub(most);
-        }
-        true
+    fn now_ms(&self) -> u64 {
+        self.began.elapsed().as_millis() as u64
     }
 }
 
@@ -253,7 +261,7 @@ impl Load {
         // Until the closed connections are gone, this one borrows from the reserve.
         let may = may_hold(own + spare, taken, budget, Priority::Ordinary)
             || may_hold(own + spare, taken, budget, priority())
-            || (taken <= budget || own <= CALL_BYTES) && self.loads.make_room(own, spare);
+            || (taken <= budget + amount || own <= CALL_BYTES) && self.make_room(own, spare);
         if !may {
             self.give_back(what, amount);
         }
@@ -268,6 +276,11 @@ pub struct OpenLoad(Opened);
 impl OpenLoad {
     pub fn connection(&self) -> &Opened {
         &self.0
+    }
+
+    /// Returns the budget that all connections share.
+    pub(crate) fn budget(&self) -> usize {
+        self.0.0.loads.budget
     }
 
     /// Returns the number of other open connections.
@@ -307,7 +320,7 @@ impl Opened {
 
     /// Returns the memory of the answers that the client has not read.
     pub fn unread(&self) -> usize {
-        self.held(Resource::Answers) + self.held(Resource::Buffers)
+        self.0.own.unread()
     }
 
     /// Returns a permit for `bytes` that the client may send, as long as requests take only a small part of the budget.
@@ -405,8 +418,8 @@ impl Opened {
         .await
     }
 
-    /// Counts `bytes` of a reply. They exist already, so they are never refused, but may get the heaviest connections
-    /// closed. Returns `None` for a small reply, which is not counted.
+    /// Counts `bytes` of a reply. They exist already, so they are never refused, but may get connections closed.
+    /// Returns `None` for a small reply, which is not counted.
     pub fn waits(&self, bytes: usize) -> Option<MemoryPermit> {
         self.count(Resource::Answers, bytes)
     }
@@ -414,9 +427,10 @@ impl Opened {
     /// Works like [`Self::waits`] for any kind of memory.
     pub fn count(&self, what: Resource, bytes: usize) -> Option<MemoryPermit> {
         (bytes >= SMALL_BYTES).then(|| {
+            let bytes = self.0.loads.charge_for_answer(bytes);
             let (_, taken) = self.0.add(what, bytes);
             if !may_hold(SMALL_BYTES, taken, self.0.loads.budget, Priority::Ordinary) {
-                self.0.loads.make_room(SMALL_BYTES, 0);
+                self.0.make_room(SMALL_BYTES, 0);
             }
             MemoryPermit { connection: self.clone(), what, amount: bytes }
         })

@@ -122,6 +122,14 @@ impl Socket {
         }
     }
 
+    /// Makes writes wait while the kernel holds `bytes` that it has not sent yet. Bytes in flight do not count.
+    pub(crate) fn limit_unsent(&self, bytes: u32) -> io::Result<()> {
+        match self {
+            Self::Tcp(stream) => socket2::SockRef::from(stream).set_tcp_notsent_lowat(bytes),
+            Self::Unix(_) => Ok(()),
+        }
+    }
+
     /// Waits for the next byte without consuming it. Returns `None` if the other side has closed the connection.
     pub async fn peek(&self) -> io::Result<Option<u8>> {
         let mut first = [0; 1];

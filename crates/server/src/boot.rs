@@ -209,7 +209,7 @@ impl Server {
         });
         let (tracer, exporting) = tracing.unzip();
 
-        let loads = Loads::new();
+        let loads = Loads::within(settings::memory_budget(&config));
         let activity = Arc::new(Activity::new(handle.clone(), loads.clone(), threads.count()));
         tokio::spawn(activity.clone().run(peers.clone()));
 

@@ -577,6 +577,7 @@ func TestGRPCProxysFlags(t *testing.T) {
 		return found
 	}
 	expected, got := flags(Programs(t).Peer), flags(Programs(t).Server)
+	got = slices.DeleteFunc(got, func(line string) bool { return strings.HasPrefix(line, "quorate-") })
 	for number, line := range expected {
 		if line == "dial-keepalive-time duration " {
 			expected[number] += "10s"

@@ -90,8 +90,8 @@ func asking(t *testing.T, s *Server, calls int, path string, body []byte) net.Co
 	Must(t, framer.WriteSettings(http2.Setting{ID: http2.SettingInitialWindowSize, Val: 1 << 30}))
 	Must(t, framer.WriteWindowUpdate(0, 1<<30))
 	Must(t, only(wire.WriteTo(connection)))
-	// The requests together are more than HTTP/2 lets a client send before the server has made its window larger.
-	for hears, isLarger := http2.NewFramer(nil, connection), false; !isLarger; {
+	// The requests together may be more than HTTP/2 lets a client send before the server has made its window larger.
+	for hears, isLarger := http2.NewFramer(nil, connection), calls*len(body) < 1<<16; !isLarger; {
 		frame, err := hears.ReadFrame()
 		Must(t, err)
 		_, isLarger = frame.(*http2.WindowUpdateFrame)

@@ -6,7 +6,7 @@
 
 use crate::grpc::failure::{TOO_MANY_REQUESTS, fixed};
 use crate::grpc::status::{Code, Status};
-use crate::load::{MemoryPermit, Opened, Priority, Resource};
+use crate::load::{Awaiting, Direction, MemoryPermit, Opened, Priority, Resource};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -33,6 +33,7 @@ pub struct Arriving(Box<Begun>);
 struct Begun {
     held: MemoryPermit,
     deadline: Pin<Box<Sleep>>,
+    _rest: Awaiting,
 }
 
 impl Arriving {
@@ -46,8 +47,10 @@ impl Arriving {
         }
 
         let held = connection.take(Resource::Requests, bytes, || Priority::Ordinary);
-        *this =
-            held.map(|held| Self(Box::new(Begun { held, deadline: Box::pin(tokio::time::sleep(ARRIVAL_TIMEOUT)) })));
+        *this = held.map(|held| {
+            let deadline = Box::pin(tokio::time::sleep(ARRIVAL_TIMEOUT));
+            Self(Box::new(Begun { held, deadline, _rest: connection.awaiting(Direction::Requests) }))
+        });
         this.is_some()
     }
 

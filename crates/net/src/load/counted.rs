@@ -1,6 +1,6 @@
 //! Bytes and bodies that carry the permit which counts them.
 
-use super::{MemoryPermit, Opened, Resource, SMALL_BYTES, SMALL_REQUEST_BYTES};
+use super::{Awaiting, Direction, MemoryPermit, Opened, Resource, SMALL_BYTES, SMALL_REQUEST_BYTES};
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use std::pin::Pin;
@@ -17,7 +17,7 @@ impl Opened {
         if bytes.len() <= SMALL_REQUEST_BYTES {
             return Some(copy_small(&bytes));
         }
-        let _held = Some(self.hold_request(bytes.len())?);
+        let _held = self.hold_request(bytes.len())?;
         let bytes = if bytes.len() <= FRAME_BYTES { Bytes::copy_from_slice(&bytes) } else { bytes };
         Some(Bytes::from_owner(Waiting { bytes, _held }))
     }
@@ -36,7 +36,14 @@ impl MemoryPermit {
     /// client. `head` is the permit for the request's headers, and is held as long as the body.
     pub fn answer<B: Body>(self, body: B, head: Option<Box<Self>>) -> CountedBody<B> {
         let bytes = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
-        CountedBody { body, made: self.connection.count(Resource::Buffers, bytes), call: self, _head: head }
+        let made = self.connection.count(Resource::Buffers, bytes);
+        CountedBody {
+            body,
+            made,
+            unpolled: Some(self.connection.awaiting(Direction::Answers)),
+            call: self,
+            _head: head,
+        }
     }
 }
 
@@ -71,12 +78,12 @@ impl<const N: usize> AsRef<[u8]> for Inline<N> {
 }
 
 /// Bytes together with the permit that counts them.
-struct Waiting {
+struct Waiting<Held> {
     bytes: Bytes,
-    _held: Option<MemoryPermit>,
+    _held: Held,
 }
 
-impl AsRef<[u8]> for Waiting {
+impl<Held> AsRef<[u8]> for Waiting<Held> {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -87,6 +94,8 @@ pub struct CountedBody<B> {
     body: B,
     /// The permit for the bytes that the body already held when it was created.
     made: Option<MemoryPermit>,
+    /// Set unless the body waits for its source. A body that is not polled is held up by the client's flow control.
+    unpolled: Option<Awaiting>,
     call: MemoryPermit,
     _head: Option<Box<MemoryPermit>>,
 }
@@ -96,14 +105,18 @@ impl<B: Body<Data = Bytes> + Unpin> Body for CountedBody<B> {
     type Error = B::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
+        let unpolled = self.unpolled.take();
         let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        self.unpolled = unpolled.or_else(|| Some(self.call.connection.awaiting(Direction::Answers)));
+
         let made = self.made.take();
         let count = |bytes: Bytes| {
             if bytes.len() < SMALL_BYTES {
                 return bytes;
             }
-            let _held = made.or_else(|| self.call.connection.count(Resource::Buffers, bytes.len()));
-            Bytes::from_owner(Waiting { bytes, _held })
+            let connection = &self.call.connection;
+            let permit = made.or_else(|| connection.count(Resource::Buffers, bytes.len()));
+            Bytes::from_owner(Waiting { bytes, _held: (permit, connection.awaiting(Direction::Answers)) })
         };
         Poll::Ready(frame.map(|frame| frame.map(|frame| frame.map_data(count))))
     }

@@ -67,7 +67,7 @@ impl Opened {
 
     /// Returns whether this connection can hold `bytes` more of answers without being slowed down.
     pub fn has_room_for_answer(&self, bytes: usize) -> bool {
-        self.unread() + bytes <= self.share_of_answers()
+        self.unread() + self.0.loads.charge_for_answer(bytes) <= self.share_of_answers()
     }
 
     /// Works like [`Self::waits`] for an answer that does not exist yet, and so can wait for room.
@@ -78,6 +78,9 @@ impl Opened {
         wait.0.take_if(|(_, since)| *since + RESERVING_PATIENCE < began);
 
         while wait.goes_on(!self.has_room_for_answer(bytes), &self.0.reader, RESERVING_PATIENCE) {
+            // Stalled clients would never leave room. The share of answers ends 3/16 below that of other calls.
+            let loads = &self.0.loads;
+            self.0.close_stalled(self.unread() + loads.charge_for_answer(bytes), loads.budget / 16 * 3);
             tokio::time::sleep(RESERVING_PAUSE).await;
         }
         self.waits(bytes)

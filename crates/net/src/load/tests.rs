@@ -5,6 +5,7 @@ use super::*;
 use bytes::Bytes;
 use futures::FutureExt;
 use http_body_util::{BodyExt, Full};
+use std::time::Duration;
 
 fn call(open: &OpenLoad) -> Option<MemoryPermit> {
     open.connection().take(Resource::Calls, 1, || Priority::Ordinary)
@@ -143,12 +144,12 @@ fn numbers_are_given_again() {
 
 #[tokio::test]
 async fn a_connection_is_served_until_it_must_be_closed() {
-    let loads = Loads::with_budget(10_000);
+    let loads = Loads::with_budget(100_000);
     let open = loads.open(None);
     assert_eq!(open.connection().unless_cut(async { 7 }).await, Some(7));
     let serving = async {
         tokio::task::yield_now().await;
-        let _held = open.connection().waits(20_000);
+        let _held = [50_000; 3].map(|bytes| open.connection().waits(bytes));
         std::future::pending::<()>().await;
     };
     assert_eq!(open.connection().unless_cut(serving).await, None);
@@ -230,4 +231,85 @@ async fn an_answer_waits_for_room_as_long_as_its_client_reads() {
 
     let stalled = futures::future::join_all([1 << 20; 5].map(|bytes| slow.reserve_answer(bytes)));
     assert!(tokio::time::timeout(3 * pause, stalled).await.is_ok(), "the client may need these first");
+}
+
+/// A connection that holds `bytes`, and waits for its client.
+fn waiting(loads: &Arc<Loads>, direction: Direction, bytes: usize) -> (OpenLoad, impl Sized + use<>) {
+    let open = loads.open(None);
+    let what = if direction == Direction::Answers { Resource::Buffers } else { Resource::Requests };
+    let held = (open.connection().count(what, bytes), open.connection().awaiting(direction));
+    (open, held)
+}
+
+fn count_cut<T>(crowd: &[(OpenLoad, T)]) -> usize {
+    crowd.iter().filter(|(open, _)| open.connection().close_reason().is_some()).count()
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_connections_are_closed_before_a_heavier_one_that_reads() {
+    for (direction, wait_ms, read_bytes) in [
+        (Direction::Answers, 60_000, 16 << 10),
+        (Direction::Answers, 200, 16 << 10),
+        (Direction::Answers, 0, 10 << 20),
+        (Direction::Requests, 200, 16 << 10),
+        (Direction::Requests, 0, 0),
+    ] {
+        let loads = Loads::with_budget(16 << 20);
+        let (reader, _held) = waiting(&loads, Direction::Answers, 5 << 20);
+        let stalled: Vec<_> = (0..9).map(|_| waiting(&loads, direction, 1 << 20)).collect();
+        tokio::time::advance(Duration::from_millis(wait_ms)).await;
+
+        reader.connection().note_moved(Direction::Answers, read_bytes);
+        for (open, _) in &stalled {
+            open.connection().note_moved(direction, 100);
+        }
+        let _more = reader.connection().waits(1 << 20);
+        assert_eq!((is_cut(&reader), count_cut(&stalled)), (false, 1), "{direction:?} after {wait_ms} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_body_waits_for_the_client_only_while_it_is_not_polled() {
+    let loads = Loads::new();
+    let connection = loads.unattributed();
+    let quiet = http_body_util::StreamBody::new(futures::stream::pending::<Result<http_body::Frame<Bytes>, ()>>());
+    let mut body = connection.uncounted().answer(quiet, None);
+    tokio::time::advance(Duration::from_secs(5)).await;
+    assert_eq!(connection.0.stalled_ms(Direction::Answers, loads.now_ms()), 5_000);
+
+    assert!(body.frame().now_or_never().is_none());
+    assert_eq!(connection.0.stalled_ms(Direction::Answers, loads.now_ms()), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_connections_give_way_if_they_hold_more_together() {
+    for (count, request_bytes, is_served) in [(13, 3 << 20, true), (2, 7 << 20, false)] {
+        let loads = Loads::with_budget(16 << 20);
+        let stalled: Vec<_> = (0..count).map(|_| waiting(&loads, Direction::Answers, 1 << 20)).collect();
+        tokio::time::advance(Duration::from_secs(1)).await;
+
+        let request = loads.open(None).connection().hold_request(request_bytes);
+        assert_eq!((request.is_some(), count_cut(&stalled) > 0), (is_served, is_served));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_answer_does_not_wait_for_room_that_stalled_connections_hold() {
+    let loads = Loads::with_budget(16 << 20);
+    let mut stalled: Vec<_> = (0..13).map(|_| waiting(&loads, Direction::Answers, 1 << 20)).collect();
+    let reader = loads.open(None);
+    let mut answer = pin!(reader.connection().reserve_answer(1 << 20));
+    assert!(tokio::time::timeout(Duration::from_secs(2), &mut answer).await.is_err());
+
+    stalled.retain(|(open, _)| !is_cut(open));
+    assert_eq!(stalled.len(), 11);
+    assert!(tokio::time::timeout(Duration::from_secs(1), answer).await.is_ok());
+}
+
+#[test]
+fn an_answer_above_the_budget_is_served() {
+    let open = Loads::with_budget(16 << 20).open(None);
+    assert!(open.connection().has_room_for_answer(100 << 20));
+    let _answer = open.connection().waits(100 << 20);
+    assert!(call(&open).is_some() && !is_cut(&open));
 }

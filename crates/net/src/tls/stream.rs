@@ -16,6 +16,13 @@ pub enum Stream {
 }
 
 impl Stream {
+    pub(crate) fn socket(&self) -> &Socket {
+        match self {
+            Self::Plain(socket) => socket,
+            Self::Tls(stream) => stream.get_ref().0,
+        }
+    }
+
     /// Returns the certificate that the other side presented in the handshake.
     pub fn credential(&self) -> Option<Credential> {
         let Self::Tls(stream) = self else { return None };

@@ -108,7 +108,7 @@ async fn run(flags: &Values) -> Result<(), String> {
         keep_alive: settings.keep_alive,
         pings_idle: settings.pings_idle,
     };
-    let loads = Loads::new();
+    let loads = Loads::within(settings.budget);
     let proxy = Arc::new(Proxy {
         unattributed: loads.unattributed(),
         loads,

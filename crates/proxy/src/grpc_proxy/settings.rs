@@ -5,6 +5,7 @@ use super::namespace::Namespace;
 use quorate_go_compat::flags::{Flag, Kind, Values};
 use quorate_go_compat::urls::{Address, parse as parse_url, parse_endpoint};
 use quorate_net::connection::ConnectionSettings;
+use quorate_net::load::Budget;
 use quorate_net::tls::{CertificateNames, GeneratedCertificate, TlsSettings, TlsVersion, check_suite_names};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -49,6 +50,7 @@ pub(super) static FLAGS: &[Flag] = &[
     Flag::new("metrics-addr", Kind::Text, "further URL for /metrics and health"),
     Flag::new("namespace", Kind::Text, "prefix of all keys that clients may see, which they see without it"),
     Flag::new("permit-without-stream", Kind::Bool, "ping members also while nothing is asked of them"),
+    Flag::new("quorate-client-memory-bytes", Kind::Uint, "memory budget for the calls, watchers and unread answers of clients (0: a quarter of the cgroup's memory limit, 1 GiB at the most)"),
     Flag::new("resolver-prefix", Kind::Text, "prefix below which the proxies of a cluster register, so that clients find all of them"),
     Flag::new("resolver-ttl", Kind::Int, "seconds after which a proxy that is gone is no longer listed"),
     Flag::new("self-signed-cert-validity", Kind::Uint, "years that the certificate of --auto-tls is valid").or("1"),
@@ -74,6 +76,7 @@ pub(super) struct Settings {
     pub(super) connection: ConnectionSettings,
     pub(super) request_bytes_max: usize,
     pub(super) answer_bytes_max: usize,
+    pub(super) budget: Budget,
     pub(super) namespace: Option<Namespace>,
     pub(super) listing: Listing,
     pub(super) orders_reads: bool,
@@ -125,6 +128,10 @@ pub(super) fn resolve(flags: &Values) -> Result<Settings, String> {
         _ => usize::try_from(default).unwrap_or(usize::MAX),
     };
     let answer_bytes_max = bytes("max-recv-bytes", i64::from(i32::MAX)).min(i32::MAX as usize);
+    let request_bytes_max = bytes("max-send-bytes", SEND_BYTES_MAX_DEFAULT);
+    // The proxy charges a request twice.
+    let charged_max = request_bytes_max.saturating_mul(2);
+    let budget = Budget::choose(flags.uint("quorate-client-memory-bytes"), quorate_daemon::memory_limit(), charged_max);
     Ok(Settings {
         listen: address(flags.text("listen-addr"))?,
         listen_metrics: match flags.text("metrics-addr") {
@@ -150,8 +157,9 @@ pub(super) fn resolve(flags: &Values) -> Result<Settings, String> {
             keep_alive_timeout: above_zero("grpc-keepalive-timeout").unwrap_or(defaults.keep_alive_timeout),
             ping_interval_min: above_zero("grpc-keepalive-min-time").unwrap_or(defaults.ping_interval_min),
         },
-        request_bytes_max: bytes("max-send-bytes", SEND_BYTES_MAX_DEFAULT),
+        request_bytes_max,
         answer_bytes_max,
+        budget,
         namespace: Some(flags.text("namespace")).filter(|prefix| !prefix.is_empty()).map(Namespace::new),
         listing: Listing { advertised, prefix: prefix.to_owned(), ttl_seconds: ttl },
         orders_reads: flags.is_set("experimental-serializable-ordering"),

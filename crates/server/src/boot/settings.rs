@@ -6,6 +6,7 @@ use quorate_go_compat::duration_text;
 use quorate_go_compat::urls::Address;
 use quorate_member::peer::Token;
 use quorate_member::{Limits, MemberConfig};
+use quorate_net::load::Budget;
 use quorate_store::meta::quota::Quota;
 use std::time::Duration;
 
@@ -48,6 +49,10 @@ pub(super) fn of_requests(config: &Config, client_threads: usize, stopping: requ
         client_threads,
         stopping,
     }
+}
+
+pub(super) fn memory_budget(config: &Config) -> Budget {
+    Budget::choose(config.clients.memory_bytes, quorate_daemon::memory_limit(), config.limits.max_request_bytes)
 }
 
 pub(super) fn log(config: &Config) {

@@ -146,6 +146,7 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
             http: http_settings(&given),
             connection: connection_settings(&given),
             connections_max: given.unsigned("quorate-max-connections"),
+            memory_bytes: given.unsigned("quorate-client-memory-bytes"),
             threads: usize::try_from(given.unsigned("quorate-client-threads")).unwrap_or(usize::MAX),
         },
         peers: PeerSettings { listen_urls: listen_peer_urls, tls: peer_tls },

@@ -149,6 +149,8 @@ pub struct ClientSettings {
     pub connection: ConnectionSettings,
     /// `--quorate-max-connections`.
     pub connections_max: u64,
+    /// `--quorate-client-memory-bytes`; 0: as suits the memory limit.
+    pub memory_bytes: u64,
     /// `--quorate-client-threads`; 0: as suits the processors.
     pub threads: usize,
 }

@@ -128,6 +128,7 @@ pub static FLAGS: &[Flag] = &[
     flag(Section::Member, "max-concurrent-streams", Kind::Uint32, "4294967295", Support::Served, "Streams that a client may open at once on one connection."),
     flag(Section::Member, "port-offset", Kind::Uint, "0", Support::Served, "Added to the ports 2379 and 2380 of URLs that are not given, for several members on one machine; the name is then default-OFFSET."),
     flag(Section::Member, "quorate-max-connections", Kind::Uint, "65536", Support::Served, "Clients that may be connected at once, 65536 at the most; further ones wait."),
+    flag(Section::Member, "quorate-client-memory-bytes", Kind::Uint, "0", Support::Served, "Memory budget for the calls, watchers and unread answers of clients; 0: a quarter of the cgroup's memory limit, 1 GiB at the most."),
     flag(Section::Member, "quorate-client-threads", Kind::Uint, "0", Support::Served, "Threads that serve clients, 64 at the most; 0: half as many as there are processors, 8 at the most."),
     flag(Section::Member, "quorate-backup-to", Kind::Text, "", Support::Served, "Where every change is backed up to: s3://BUCKET/FOLDER, gs://, az:// or the path of an empty folder. One member's setting holds for all."),
     flag(Section::Member, "quorate-backup-key-file", Kind::Text, "", Support::Served, "File with a random secret, the same on all members, with which backups are encrypted."),

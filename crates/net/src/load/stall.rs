@@ -1,0 +1,70 @@
+//! Measures for how long a client has kept its connection waiting.
+//!
+//! Whatever needs the client in order to go on holds an [`Awaiting`]. The clock starts with the first of them, and starts
+//! again whenever the socket has moved a frame's worth of bytes in that direction.
+
+use super::{Load, Opened};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+
+/// Fewer bytes are no progress, or pings and small calls would hide the streams that are stuck.
+const PROGRESS_BYTES: usize = 16 << 10;
+
+/// What a connection needs of its client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Direction {
+    /// To send the rest of a request.
+    Requests,
+    /// To read.
+    Answers,
+}
+
+/// The clock of one direction.
+#[derive(Debug, Default)]
+pub(super) struct Stall {
+    awaiting: AtomicUsize,
+    since_ms: AtomicU64,
+    moved: AtomicUsize,
+}
+
+/// Keeps the clock running until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Awaiting(Opened, Direction);
+
+impl Drop for Awaiting {
+    fn drop(&mut self) {
+        self.0.0.stalls[self.1 as usize].awaiting.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Opened {
+    /// Notes that something waits for the client.
+    pub(crate) fn awaiting(&self, direction: Direction) -> Awaiting {
+        let stall = &self.0.stalls[direction as usize];
+        if stall.awaiting.load(Relaxed) == 0 {
+            stall.since_ms.store(self.0.loads.now_ms(), Relaxed);
+        }
+        stall.awaiting.fetch_add(1, Relaxed);
+        Awaiting(self.clone(), direction)
+    }
+
+    /// Notes that the socket has moved `bytes`.
+    pub(crate) fn note_moved(&self, direction: Direction, bytes: usize) {
+        let stall = &self.0.stalls[direction as usize];
+        if stall.moved.fetch_add(bytes, Relaxed) % PROGRESS_BYTES + bytes >= PROGRESS_BYTES {
+            stall.since_ms.store(self.0.loads.now_ms(), Relaxed);
+        }
+    }
+}
+
+impl Load {
+    /// Returns the bytes that the socket has moved since it was opened.
+    pub(super) fn moved(&self, direction: Direction) -> usize {
+        self.stalls[direction as usize].moved.load(Relaxed)
+    }
+
+    /// Returns for how long the client has made no progress although something waits for it.
+    pub(super) fn stalled_ms(&self, direction: Direction, now_ms: u64) -> u64 {
+        let stall = &self.stalls[direction as usize];
+        if stall.awaiting.load(Relaxed) == 0 { 0 } else { now_ms.saturating_sub(stall.since_ms.load(Relaxed)) }
+    }
+}

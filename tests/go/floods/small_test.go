@@ -1,0 +1,152 @@
+package floods
+
+import (
+	"encoding/base64"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+
+	. "quorate/tests/harness"
+)
+
+// A test cannot count on making a cgroup. So the flag sets the budget that a limit of smallMemory leads to.
+const (
+	smallMemory = 256 << 20
+	smallBudget = "--quorate-client-memory-bytes=67108864"
+)
+
+// saying opens a connection that sends the text and reads nothing.
+func saying(t *testing.T, s *Server, text string) net.Conn {
+	connection, err := net.Dial("tcp", s.Endpoint())
+	Must(t, err)
+	go io.WriteString(connection, text)
+	return connection
+}
+
+func post(path string, length int, body string) string {
+	return fmt.Sprintf("POST %s HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n%s", path, length, body)
+}
+
+// overWebSocket returns a handshake and one short message. The mask is zero.
+func overWebSocket(path, text string) string {
+	return "GET " + path + " HTTP/1.1\r\nHost: localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n" +
+		"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n" + string([]byte{0x81, 0x80 | byte(len(text)), 0, 0, 0, 0}) + text
+}
+
+// listing reads all long keys again and again, until the returned function is called. The server holds such an answer whole, so this
+// connection holds more than each stalled one.
+func listing(t *testing.T, s *Side) (stop func()) {
+	kv := pb.NewKVClient(apart(t, s))
+	request := &pb.RangeRequest{Key: bytesOf("long/"), RangeEnd: bytesOf("long0"), KeysOnly: true}
+	var wait sync.WaitGroup
+	var ending atomic.Bool
+	list := func() error { return only(kv.Range(timeout(t, ReadyLimit), request, grpc.MaxCallRecvMsgSize(1<<30))) }
+	Must(t, list())
+	wait.Go(func() {
+		for isLast := false; !isLast; {
+			isLast = ending.Load()
+			if err := list(); err != nil {
+				t.Errorf("a client that reads: %v", err)
+				return
+			}
+		}
+	})
+	return func() {
+		ending.Store(true)
+		wait.Wait()
+	}
+}
+
+// Stalled connections of each kind want several times the memory of the process. They are closed, and a client that reads is served.
+func TestStalledConnectionsWithLittleMemory(t *testing.T) {
+	const crowd = 200
+	const read, watch = `{"key":"bGFyZ2U="}`, `{"create_request":{"key":"bGFyZ2U=","start_revision":1}}`
+	call := func(calls int, path, request string) func(*testing.T, *Server) net.Conn {
+		return func(t *testing.T, s *Server) net.Conn { return asking(t, s, calls, path, message(request)) }
+	}
+	say := func(text string) func(*testing.T, *Server) net.Conn {
+		return func(t *testing.T, s *Server) net.Conn { return saying(t, s, text) }
+	}
+	ranges := call(2, "/etcdserverpb.KV/Range", "\x0a\x05large")
+
+	for what, stall := range map[string]func(*testing.T, *Server) net.Conn{
+		"ranges":           ranges,
+		"ranges at proxy":  ranges,
+		"watches":          call(2, "/etcdserverpb.Watch/Watch", "\x0a\x09\x0a\x05large\x18\x01"),
+		"JSON":             say(post("/v3/kv/range", len(read), read)),
+		"WebSocket":        say(overWebSocket("/v3/watch", watch)),
+		"pages of v2":      say("GET /v2/keys/large HTTP/1.1\r\nHost: localhost\r\n\r\n"),
+		"half of requests": say(post("/v3/kv/put", 2_000_000, `{"value":"`+strings.Repeat("A", 1_000_000))),
+	} {
+		t.Run(what, func(t *testing.T) {
+			s := OursAlone(t, smallBudget)
+			large := strings.Repeat("v", 1_400_000)
+			Must(t, only(s.KV.Put(timeout(t, ReadyLimit), put("large", large))))
+			form := url.Values{"value": {large}}.Encode()
+			if code, text := ask(t, s, "PUT", "/v2/keys/large", "application/x-www-form-urlencoded", form); code != http.StatusCreated {
+				t.Fatalf("a value is refused: %d %.200s", code, text)
+			}
+			for number := range 100 {
+				Must(t, only(s.KV.Put(timeout(t, ReadyLimit), put(fmt.Sprint("long/", number, large[:80_000]), ""))))
+			}
+			if strings.HasSuffix(what, "proxy") {
+				s = NewSide(s.Server.StartProxy(smallBudget))
+			}
+
+			stop := sync.OnceFunc(listing(t, s))
+			defer stop()
+			for range crowd {
+				defer stall(t, s.Server).Close()
+			}
+			Eventually(t, ReadyLimit, "the end of a connection", func() error {
+				if !strings.Contains(s.Server.LogText(), "closed a connection") {
+					return Wanted("one")
+				}
+				return nil
+			})
+			stop()
+
+			peak := s.Server.MemoryPeak()
+			t.Logf("%d closed; memory at most %d MiB", strings.Count(s.Server.LogText(), "closed a connection"), peak>>20)
+			if peak > smallMemory {
+				t.Errorf("memory grew to %d MiB", peak>>20)
+			}
+		})
+	}
+}
+
+// The smallest budget has room for the largest request, and for an answer that is larger than the budget.
+func TestTheLargestCallsFitTheSmallestBudget(t *testing.T) {
+	const keys, keyBytes = 30, 1_570_000
+	s := OursAlone(t, "--quorate-client-memory-bytes=1")
+	if log := s.Server.LogText(); !strings.Contains(log, `"budget-bytes":33554432,"source":"the minimum for the largest request"`) {
+		t.Errorf("the log does not name the budget: %s", log)
+	}
+
+	long := strings.Repeat("k", keyBytes)
+	body := fmt.Sprintf(`{"key":"aw==","value":%q}`, base64.StdEncoding.EncodeToString(bytesOf(long)))
+	if code, text := ask(t, s, "POST", "/v3/kv/put", "application/json", body); code != http.StatusOK {
+		t.Errorf("a put in JSON: %d %.200s", code, text)
+	}
+
+	proxy := NewSide(s.Server.StartProxy("--quorate-client-memory-bytes=1", "--experimental-serializable-ordering"))
+	for _, side := range []*Side{s, proxy} {
+		for number := range keys {
+			Must(t, only(side.KV.Put(timeout(t, ReadyLimit), put(fmt.Sprint("long/", number, long), ""))))
+		}
+		request := &pb.RangeRequest{Key: bytesOf("long/"), RangeEnd: bytesOf("long0"), KeysOnly: true}
+		reply, err := side.KV.Range(timeout(t, ReadyLimit), request, grpc.MaxCallRecvMsgSize(1<<30))
+		if Must(t, err); len(reply.Kvs) != keys {
+			t.Errorf("%d keys", len(reply.Kvs))
+		}
+	}
+}
