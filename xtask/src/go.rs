@@ -14,7 +14,7 @@ use crate::{last_release, run};
 const GO_MINOR_MIN: u32 = 26;
 
 /// The suites, in the order they start: the longest first, so that the lanes end together.
-pub(crate) const SUITES: [&str; 19] = [
+pub(crate) const SUITES: [&str; 20] = [
     "cluster",
     "v2",
     "floods",
@@ -27,6 +27,7 @@ pub(crate) const SUITES: [&str; 19] = [
     "faults",
     "apiserver",
     "moments",
+    "runbooks",
     "stories",
     "dashboard",
     KUBERNETES,
