@@ -21,7 +21,7 @@ sudo() { "$@"; }
 systemctl() {
   local command
   case $1 in
-    start)
+    start | enable)
       command=$(sed -n 's|^ExecStart=/usr/bin|/run/netns|p' "$PACKAGING/debian/quorate.service")
       # shellcheck disable=SC2086
       (cd / && exec env -i flock /var/lib/running setpriv --reuid=quorate --regid=9999 --clear-groups $command) \
@@ -66,6 +66,5 @@ add_machines() {
     install -m 644 /dev/stdin "$MACHINES/$host/etc/passwd" <<< "quorate:x:9999:9999::/var/lib/quorate:/bin/false"
     install -m 644 /dev/stdin "$MACHINES/$host/etc/hosts" <<< "127.0.0.1 localhost"
     install -m 644 "$PACKAGING/quorate.yaml" "$MACHINES/$host/etc/quorate"
-    ssh "$host" "systemctl start quorate && /run/netns/quorate ctl --dial-timeout=30s --command-timeout=30s put first start"
   done
 }
