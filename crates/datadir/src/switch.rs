@@ -33,7 +33,8 @@ pub fn discard(folders: &Folders) -> anyhow::Result<()> {
         return Ok(());
     }
 
-    let log = prepared(folders).wal.filter(|log| holds_only(log, is_log));
+    let Folders { data, wal } = prepared(folders);
+    let log = wal.filter(|log| data.is_dir() && holds_only(log, is_log));
     for folder in log.iter().chain([&switch]) {
         fs::remove_dir_all(folder).with_context(|| format!("cannot remove {}", folder.display()))?;
     }
@@ -47,7 +48,8 @@ fn holds_only(folder: &Path, is_ours: impl Fn(&str) -> bool) -> bool {
     fs::read_dir(folder).is_ok_and(|mut entries| entries.all(is_accepted))
 }
 
-/// Orders the switch, durably, by a mark with the name under which the present data will be kept. Returns the data folder that will keep the present data, if there is any.
+/// Orders the switch, durably, by a mark with the name under which the present data will be kept. Returns the data directory
+/// that will keep that data, if there is any.
 pub fn order(folders: &Folders, stamp: &str) -> anyhow::Result<Option<PathBuf>> {
     let (switch, name) = (folders.data.join(SWITCH), format!("{KEPT_BY_RECOVERY}{stamp}"));
     let marked = create_folder_durably(&switch, Durability::Synced).and_then(|()| create_mark(&switch.join(&name)));
@@ -150,6 +152,7 @@ mod tests {
         let folders = Folders { data: root.join("data"), wal: Some(root.join("wal")) };
         for saved in ["wal/recovery/0000000000000001.wal", "data/recovery/snapshot.db"].map(|path| root.join(path)) {
             fs::create_dir_all(saved.parent().unwrap()).unwrap();
+            fs::create_dir_all(root.join("data/recovery")).unwrap();
             fs::write(&saved, "saved").unwrap();
             discard(&folders).unwrap();
             assert!(saved.exists());
