@@ -8,22 +8,12 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 
 	. "quorate/tests/harness"
 )
 
 const displaced = "the data directory was changed while this member ran; it leaves the files as they are, and refuses writes"
-
-func stopWithError(t *testing.T, s *Server) {
-	t.Helper()
-	s.CloseConn()
-	s.Signal(syscall.SIGTERM)
-	if code := s.AwaitExit(ReadyLimit); code != 1 {
-		t.Errorf("exit code %d", code)
-	}
-}
 
 func TestTheLastCopyOfRemovedDataCanBeSaved(t *testing.T) {
 	needsQuorate(t)
@@ -53,7 +43,7 @@ func TestTheLastCopyOfRemovedDataCanBeSaved(t *testing.T) {
 		t.Error("the snapshot lacks a value")
 	}
 
-	stopWithError(t, s)
+	stopWithCode(t, s, 1)
 	if _, err := os.Stat(s.DataDir); err == nil {
 		t.Error("the data directory is back")
 	}
@@ -73,5 +63,5 @@ func TestALeaderWithoutItsLogLeavesTheClusterToTheOthers(t *testing.T) {
 	if put(t, others[0], "", "unsafe") == nil {
 		t.Error("a write was acknowledged by one durable copy")
 	}
-	stopWithError(t, robbed)
+	stopWithCode(t, robbed, 1)
 }

@@ -19,10 +19,12 @@ const historyRounds = 600
 
 func valueOfRound(round int) string { return fmt.Sprintf("%0200d", round) }
 
-func stopCleanly(t *testing.T, s *Server) {
+func stopCleanly(t *testing.T, s *Server) { stopWithCode(t, s, 0) }
+
+func stopWithCode(t *testing.T, s *Server, wanted int) {
 	s.CloseConn()
 	s.Signal(syscall.SIGTERM)
-	if code := s.AwaitExit(ReadyLimit); code != 0 {
+	if code := s.AwaitExit(ReadyLimit); code != wanted {
 		t.Fatalf("exit code %d", code)
 	}
 }

@@ -1,4 +1,4 @@
-//! What an operator may do to the directories of a running member, on the real file system.
+//! Tests the changes that an operator may make to the directories of a running member, on the real file system.
 
 use super::*;
 use crate::lock::lock_folder;

@@ -1,6 +1,6 @@
 //! Measures for how long a client has kept its connection waiting.
 //!
-//! Whatever needs the client in order to go on holds an [`Awaiting`]. The clock starts with the first of them, and starts
+//! Each read or write that waits for the client holds an [`Awaiting`]. The clock starts with the first of them, and starts
 //! again whenever the socket has moved a frame's worth of bytes in that direction.
 
 use super::{Load, Opened};
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 /// Fewer bytes are no progress, or pings and small calls would hide the streams that are stuck.
 const PROGRESS_BYTES: usize = 16 << 10;
 
-/// What a connection needs of its client.
+/// The action for which a connection waits on its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Direction {
     /// To send the rest of a request.
