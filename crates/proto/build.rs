@@ -1,4 +1,4 @@
-//! Generates the messages, the client stubs and the descriptor table without a system `protoc`.
+//! Generates the messages and the descriptor table without a system `protoc`.
 
 use std::fmt::Write;
 
@@ -53,11 +53,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for operation in ["v2_change", "backup_order", "backup_mark", "backup_trial", "backup_report", "limit_change"] {
         prost.boxed(format!(".quoratepb.Command.operation.{operation}"));
     }
-    tonic_prost_build::configure()
-        .build_server(false)
-        .build_client(true)
-        .client_mod_attribute(".", "#[cfg(feature = \"client\")]")
-        .compile_fds_with_config(descriptors, prost)?;
+    prost.compile_fds(descriptors)?;
     Ok(())
 }
 

@@ -3,25 +3,25 @@
 //! This file builds the requests for every kind of work except the fan-out of watches. Invariants: a client has one
 //! call in flight at a time, a call's number determines its request, and each call is recorded exactly once.
 
-use super::answers::{Watches, answer_of, next_of, requests, within};
+use super::answers::{Watches, next_of, requests, within};
 use super::arguments::{Consistency, Extent, Load, RangeContent, V2Call, Work};
-use super::connect::{Connection, MESSAGE_BYTES_MAX};
+use super::connect::Connection;
 use super::payload::{Payload, read_stamp};
 use super::schedule::{Schedule, Slot};
 use super::tally::Tally;
+use crate::ctl::client::stream_body;
 use bytes::Bytes;
+use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{
-    Compare, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp,
-    TxnRequest, TxnResponse, WatchCreateRequest, request_op, response_op,
+    Compare, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseRevokeRequest, PutRequest,
+    RangeRequest, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, request_op, response_op,
 };
+use quorate_proto::method::Method;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
-use tonic::{Code, Status};
 
 /// How long a client rests after a call that failed because the server was not there: a run against a dead server
 /// must neither burn a processor nor use up its calls at once.
@@ -74,7 +74,7 @@ pub(crate) fn mod_revision_after(answer: &TxnResponse) -> Result<i64, Status> {
     }
     match answer.responses.first().and_then(|response| response.response.as_ref()) {
         Some(response_op::Response::ResponseRange(range)) => Ok(range.kvs.first().map_or(0, |pair| pair.mod_revision)),
-        _ => Err(Status::internal("a transaction whose guard failed has no range answer")),
+        _ => Err(Status::new(Code::Internal, "a transaction whose guard failed has no range answer")),
     }
 }
 
@@ -121,23 +121,13 @@ pub(crate) struct Caller {
     tally: Arc<Tally>,
     /// The place of this client among all of the run.
     client_number: u64,
-    kv: KvClient<Connection>,
-    lease: LeaseClient<Connection>,
-    channel: Connection,
+    connection: Connection,
     watcher: Option<Watches>,
 }
 
 impl Caller {
-    pub(crate) fn new(shared: Arc<Shared>, tally: Arc<Tally>, client_number: u64, channel: Connection) -> Self {
-        Self {
-            shared,
-            tally,
-            client_number,
-            kv: KvClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX),
-            lease: LeaseClient::new(channel.clone()),
-            channel,
-            watcher: None,
-        }
+    pub(crate) fn new(shared: Arc<Shared>, tally: Arc<Tally>, client_number: u64, connection: Connection) -> Self {
+        Self { shared, tally, client_number, connection, watcher: None }
     }
 
     /// Makes calls until the run is over.
@@ -181,7 +171,7 @@ impl Caller {
 
     async fn put_value(&mut self, key_number: u64, value: Bytes) -> Result<(), Status> {
         let request = PutRequest { key: self.shared.payload.key(key_number), value, ..Default::default() };
-        answer_of(self.shared.timeout, self.kv.put(request)).await.map(drop)
+        within(self.shared.timeout, self.connection.call(request)).await.map(drop)
     }
 
     async fn range(
@@ -206,7 +196,7 @@ impl Caller {
             count_only: answer == RangeContent::Count,
             ..Default::default()
         };
-        answer_of(self.shared.timeout, self.kv.range(request)).await.map(drop)
+        within(self.shared.timeout, self.connection.call(request)).await.map(drop)
     }
 
     /// If the key is as it was last seen then put, else get: how controllers write.
@@ -215,7 +205,8 @@ impl Caller {
         let known = &shared.revisions[key_number as usize];
         let key = shared.payload.key(key_number);
         let put = PutRequest { key, value: shared.payload.value(number), ..Default::default() };
-        let answer = answer_of(shared.timeout, self.kv.txn(guarded_put(put, known.load(Ordering::Relaxed)))).await?;
+        let answer =
+            within(shared.timeout, self.connection.call(guarded_put(put, known.load(Ordering::Relaxed)))).await?;
         if !answer.succeeded {
             shared.guard_conflicts.fetch_add(1, Ordering::Relaxed);
         }
@@ -266,13 +257,13 @@ impl Caller {
 
     async fn open_watcher(&mut self) -> Result<Watches, Status> {
         let create = WatchCreateRequest { key: self.shared.payload.key(self.client_number), ..Default::default() };
-        Ok(Watches::open(self.channel.clone(), create, 1, self.shared.timeout).await?.0)
+        Ok(Watches::open(self.connection.clone(), create, 1, self.shared.timeout).await?.0)
     }
 
     async fn lease_cycle(&mut self, slot: Slot, ttl_s: i64) -> Result<(), Code> {
         let timeout = self.shared.timeout;
         let grant = LeaseGrantRequest { ttl: ttl_s, id: 0 };
-        let granted = answer_of(timeout, self.lease.lease_grant(grant)).await;
+        let granted = within(timeout, self.connection.call(grant)).await;
         let id = granted.as_ref().map_or(0, |granted| granted.id);
         self.tally.record_since(0, slot.begin, granted.map(drop))?;
 
@@ -282,16 +273,17 @@ impl Caller {
         let kept = self.tally.record_since(1, begin, kept);
 
         let begin = Instant::now();
-        let revoked = answer_of(timeout, self.lease.lease_revoke(LeaseRevokeRequest { id })).await;
+        let revoked = within(timeout, self.connection.call(LeaseRevokeRequest { id })).await;
         self.tally.record_since(2, begin, revoked.map(drop)).and(kept)
     }
 
     /// Opens a stream, sends one request, takes one answer: what etcd's client calls `KeepAliveOnce`.
     async fn keep_alive_once(&mut self, id: i64) -> Result<(), Status> {
         let (sender, stream) = requests(LeaseKeepAliveRequest { id }, 1);
-        let once = async { next_of(self.lease.lease_keep_alive(stream).await?.get_mut()).await };
-        let answer = within(self.shared.timeout, once).await?;
+        let once =
+            async { next_of(&mut self.connection.open(Method::LeaseKeepAlive, stream_body(stream)).await?).await };
+        let answer: LeaseKeepAliveResponse = within(self.shared.timeout, once).await?;
         drop(sender);
-        if answer.ttl > 0 { Ok(()) } else { Err(Status::not_found("etcdserver: requested lease not found")) }
+        if answer.ttl > 0 { Ok(()) } else { Err(Status::new(Code::NotFound, "etcdserver: requested lease not found")) }
     }
 }

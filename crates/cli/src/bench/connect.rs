@@ -4,20 +4,20 @@
 //! call pays for a handshake.
 
 use super::arguments::Access;
-use crate::ctl::client::{AUTH_IS_OFF, Route, TOKEN_KEY, connect as connect_to};
+use crate::ctl::client::{AUTH_IS_OFF, Call, Channel, Replies, Route, TOKEN_KEY, connect as connect_to, decode};
 use crate::ctl::transport::Tls;
 use anyhow::{Context as _, anyhow};
+use bytes::Bytes;
+use http::{HeaderMap, HeaderValue};
+use quorate_net::client::http2::RequestBody;
+use quorate_net::grpc::request::framed;
+use quorate_net::grpc::status::Status;
 use quorate_proto::etcdserverpb::AuthenticateRequest;
-use quorate_proto::etcdserverpb::auth_client::AuthClient;
-use std::task::{Context, Poll};
+use quorate_proto::method::Method;
 use std::time::Duration;
-use tonic::body::Body;
-use tonic::codegen::Service;
-use tonic::codegen::http::{HeaderValue, Request};
-use tonic::transport::Channel;
 
 /// The largest answer that is accepted: what etcd's own client accepts. A range over the whole prefix may be large.
-pub(crate) const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
+const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
 
 /// A connection that adds the user's token to each call.
 #[derive(Clone, Debug)]
@@ -26,20 +26,27 @@ pub(crate) struct Connection {
     token: Option<HeaderValue>,
 }
 
-impl Service<Request<Body>> for Connection {
-    type Response = <Channel as Service<Request<Body>>>::Response;
-    type Error = <Channel as Service<Request<Body>>>::Error;
-    type Future = <Channel as Service<Request<Body>>>::Future;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        self.channel.poll_ready(context)
+impl Connection {
+    /// Sends a request once, and waits for its reply.
+    pub(crate) async fn call<Request: Call>(&self, request: Request) -> Result<Request::Reply, Status> {
+        decode(self.exchange(Request::METHOD, framed(&request)).await?)
     }
 
-    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+    /// Starts a call with a stream of replies.
+    pub(crate) async fn open(&self, method: Method, body: RequestBody) -> Result<Replies, Status> {
+        Ok(self.channel.open(method, self.metadata(), body, MESSAGE_BYTES_MAX).await?)
+    }
+
+    async fn exchange(&self, method: Method, framed: Bytes) -> Result<Bytes, Status> {
+        Ok(self.channel.unary(method, self.metadata(), framed, MESSAGE_BYTES_MAX).await?)
+    }
+
+    fn metadata(&self) -> HeaderMap {
+        let mut metadata = HeaderMap::new();
         if let Some(token) = &self.token {
-            request.headers_mut().insert(TOKEN_KEY, token.clone());
+            metadata.insert(TOKEN_KEY, token.clone());
         }
-        self.channel.call(request)
+        metadata
     }
 }
 
@@ -64,7 +71,7 @@ pub(crate) async fn connect(
         connections.push(Connection { channel, token: None });
     }
     if let (Some((name, password)), Some(first)) = (&access.user, connections.first()) {
-        let token = log_in(first.channel.clone(), name, password, timeout).await.context("logging in")?;
+        let token = log_in(first, name, password, timeout).await.context("logging in")?;
         connections.iter_mut().for_each(|connection| connection.token.clone_from(&token));
     }
     Ok(connections)
@@ -72,16 +79,15 @@ pub(crate) async fn connect(
 
 /// The user's token; None of a cluster that asks nobody who he is.
 async fn log_in(
-    channel: Channel,
+    connection: &Connection,
     name: &str,
     password: &str,
     timeout: Duration,
 ) -> anyhow::Result<Option<HeaderValue>> {
     let request = AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
-    let mut client = AuthClient::new(channel);
-    match tokio::time::timeout(timeout, client.authenticate(request)).await.context("no answer")? {
-        Ok(reply) => Ok(Some(reply.into_inner().token.parse().context("the token cannot be sent")?)),
-        Err(status) if status.message() == AUTH_IS_OFF => Ok(None),
-        Err(status) => Err(anyhow!("{}", status.message())),
+    match tokio::time::timeout(timeout, connection.call(request)).await.context("no answer")? {
+        Ok(reply) => Ok(Some(reply.token.parse().context("the token cannot be sent")?)),
+        Err(status) if status.message == AUTH_IS_OFF => Ok(None),
+        Err(status) => Err(anyhow!("{}", status.message)),
     }
 }

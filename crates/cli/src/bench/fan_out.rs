@@ -7,12 +7,12 @@ use super::answers::Watches;
 use super::connect::Connection;
 use super::payload::read_stamp;
 use super::tally::Series;
+use quorate_net::grpc::status::Status;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
-use tonic::Status;
 
 /// How the values of a run are stamped.
 #[derive(Clone, Copy, Debug)]

@@ -4,11 +4,11 @@
 //! tally's memory.
 
 use super::histogram::Histogram;
+use crate::ctl::failure::code_name;
+use quorate_net::grpc::status::{Code, Status};
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
-use tonic::{Code, Status};
 
 /// How many different failure texts are told apart; further ones are counted together.
 const FAILURE_TEXTS_MAX: usize = 64;
@@ -23,16 +23,9 @@ pub(crate) struct Failures {
     count: u64,
 }
 
-/// `Code: message`, with the first cause where the message alone says little (as `transport error` does).
+/// `Code: message`, on one line of bounded length.
 fn text_of(status: &Status) -> String {
-    let mut text = format!("{:?}: {}", status.code(), status.message());
-    let mut cause = status.source();
-    while let Some(next) = cause.and_then(Error::source) {
-        cause = Some(next);
-    }
-    if let Some(cause) = cause.map(ToString::to_string).filter(|cause| !text.contains(cause.as_str())) {
-        text = format!("{text}: {cause}");
-    }
+    let text = format!("{}: {}", code_name(status.code), status.message);
     text.chars().map(|c| if c.is_control() { ' ' } else { c }).take(FAILURE_TEXT_CHARACTERS_MAX).collect()
 }
 
@@ -114,7 +107,7 @@ impl Tally {
     /// Counts a call that ends at this moment; gives the code of its failure.
     pub(crate) fn record_since(&self, kind: usize, begin: Instant, outcome: Result<(), Status>) -> Result<(), Code> {
         self.record(kind, begin.elapsed().as_nanos() as u64, outcome.as_ref().copied());
-        outcome.map_err(|status| status.code())
+        outcome.map_err(|status| status.code)
     }
 
     /// How many calls succeeded and how many failed so far.
@@ -143,8 +136,8 @@ mod tests {
         let tally = Tally::new(&["read", "write"]);
         tally.record(0, 5, Ok(()));
         tally.record(1, 6, Ok(()));
-        tally.record(1, 7, Err(&Status::unavailable("etcdserver: leader changed")));
-        tally.record(1, 8, Err(&Status::unavailable("etcdserver: leader changed")));
+        tally.record(1, 7, Err(&Status::new(Code::Unavailable, "etcdserver: leader changed")));
+        tally.record(1, 8, Err(&Status::new(Code::Unavailable, "etcdserver: leader changed")));
         assert_eq!(tally.counts(), (2, 2));
         let mut sums = vec![Series::new("read"), Series::new("write")];
         tally.add_to(&mut sums);
@@ -158,7 +151,7 @@ mod tests {
     fn texts_are_bounded_and_nothing_is_lost() {
         let mut failures = Failures::default();
         for number in 0..1000 {
-            failures.record(&Status::internal(format!("request {number}\n{}", "x".repeat(1000))));
+            failures.record(&Status::new(Code::Internal, format!("request {number}\n{}", "x".repeat(1000))));
         }
         assert_eq!(failures.count(), 1000);
         assert_eq!(failures.by_text().map(|(_, count)| count).sum::<u64>(), 1000);
@@ -168,9 +161,8 @@ mod tests {
     }
 
     #[test]
-    fn the_cause_is_named_where_the_message_is_mute() {
-        let status = Status::from_error(Box::new(std::io::Error::other("connection refused")));
-        assert!(text_of(&status).contains("connection refused"), "{}", text_of(&status));
-        assert_eq!(text_of(&Status::not_found("lease")), "NotFound: lease");
+    fn a_text_names_the_code() {
+        assert_eq!(text_of(&Status::new(Code::Canceled, "watch")), "Cancelled: watch");
+        assert_eq!(text_of(&Status::new(Code::NotFound, "lease")), "NotFound: lease");
     }
 }

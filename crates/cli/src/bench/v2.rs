@@ -15,8 +15,8 @@ use anyhow::{Context as _, anyhow};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use quorate_go_compat::percent::escaped;
+use quorate_net::grpc::status::{Code, Status};
 use std::sync::Arc;
-use tonic::{Code, Status};
 
 /// What values are made of: a form holds each as it is, and so does an answer.
 const CHARACTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
@@ -55,7 +55,7 @@ impl Line {
 }
 
 fn broken(error: impl ToString) -> Status {
-    Status::unavailable(error.to_string())
+    Status::new(Code::Unavailable, error.to_string())
 }
 
 /// Connects the clients, spread over the endpoints, each with a tally of its own.
@@ -68,7 +68,7 @@ pub(crate) async fn v2_callers(
     let lines = lines(endpoints, &load.access)?;
     let (mut tallies, mut callers) = (Vec::new(), Vec::new());
     for (line, url) in lines.iter().zip(endpoints).cycle().take(load.clients) {
-        let exchange = within(load.timeout, line.connect()).await.map_err(|status| anyhow!("{}", status.message()));
+        let exchange = within(load.timeout, line.connect()).await.map_err(|status| anyhow!("{}", status.message));
         let exchange = exchange.with_context(|| format!("connecting to {url}"))?;
         let tally = Arc::new(Tally::new(kinds(Work::V2(call))));
         tallies.push(tally.clone());
@@ -99,7 +99,7 @@ impl V2Caller {
     pub(crate) async fn run(mut self, schedule: Arc<Schedule>) {
         while let Some(slot) = schedule.next().await {
             let outcome = within(self.shared.timeout, self.ask(&slot)).await;
-            if outcome.as_ref().is_err_and(|status| status.code() != REFUSED) {
+            if outcome.as_ref().is_err_and(|status| status.code != REFUSED) {
                 self.exchange = None;
             }
             rest_after(self.tally.record_since(0, slot.begin, outcome)).await;

@@ -4,6 +4,8 @@
 
 use std::fmt;
 
+use quorate_net::grpc::status::{Code, Status};
+
 /// The server refused, could not be asked in time, or the work on files failed.
 pub(crate) const SERVER: i32 = 1;
 /// No client could be made: no endpoint, or the login failed.
@@ -61,22 +63,22 @@ impl From<anyhow::Error> for Failure {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CallError {
     /// What the server or the transport answered; `DeadlineExceeded` also where the time ran out here.
-    pub(crate) code: tonic::Code,
+    pub(crate) code: Code,
     pub(crate) message: String,
 }
 
 impl CallError {
     /// Formats the error with its code, as Go's gRPC does.
     pub(crate) fn as_grpc(&self) -> String {
-        format!("rpc error: code = {:?} desc = {}", self.code, self.message)
+        format!("rpc error: code = {} desc = {}", code_name(self.code), self.message)
     }
 
     /// Reads the reason of a cancelled watch, which is a status in the form of [`Self::as_grpc`], or only its message.
     pub(crate) fn of_reason(reason: &str) -> Self {
         let status = reason.strip_prefix("rpc error: code = ").and_then(|rest| rest.split_once(" desc = "));
         let (name, message) = status.unwrap_or(("", reason));
-        let code = (0..=16).map(tonic::Code::from).find(|code| format!("{code:?}") == name);
-        Self { code: code.unwrap_or(tonic::Code::Unknown), message: message.to_owned() }
+        let code = Code::ALL.into_iter().find(|&code| code_name(code) == name);
+        Self { code: code.unwrap_or(Code::Unknown), message: message.to_owned() }
     }
 
     /// Whether history was asked for that is compacted.
@@ -86,7 +88,18 @@ impl CallError {
 
     /// Returns the error for an expired deadline.
     pub(crate) fn deadline() -> Self {
-        Self { code: tonic::Code::DeadlineExceeded, message: "context deadline exceeded".to_owned() }
+        Self { code: Code::DeadlineExceeded, message: "context deadline exceeded".to_owned() }
+    }
+}
+
+/// Returns the name that `ctl` and `bench` print for a code. Go spells one of them differently.
+pub(crate) fn code_name(code: Code) -> &'static str {
+    if code == Code::Canceled { "Cancelled" } else { code.name() }
+}
+
+impl From<Status> for CallError {
+    fn from(status: Status) -> Self {
+        Self { code: status.code, message: status.message.into_owned() }
     }
 }
 
@@ -96,7 +109,7 @@ impl fmt::Display for CallError {
             _ if self.message.starts_with("etcdserver: ") || self.message.starts_with(NO_ANSWER) => {
                 formatter.write_str(&self.message)
             }
-            tonic::Code::DeadlineExceeded => formatter.write_str("context deadline exceeded"),
+            Code::DeadlineExceeded => formatter.write_str("context deadline exceeded"),
             _ => formatter.write_str(&self.as_grpc()),
         }
     }
@@ -114,20 +127,17 @@ mod tests {
 
     #[test]
     fn the_reason_of_a_cancelled_watch_is_read_as_a_status() {
-        let error = CallError { code: tonic::Code::Unavailable, message: "a desc = b".to_owned() };
+        let error = CallError { code: Code::Unavailable, message: "a desc = b".to_owned() };
         assert_eq!(CallError::of_reason(&error.as_grpc()), error);
-        assert_eq!(
-            CallError::of_reason("plain"),
-            CallError { code: tonic::Code::Unknown, message: "plain".to_owned() }
-        );
+        assert_eq!(CallError::of_reason("plain"), CallError { code: Code::Unknown, message: "plain".to_owned() });
     }
 
     #[test]
     fn errors_read_like_the_go_clients() {
         let text = |code, message: &str| CallError { code, message: message.to_owned() }.to_string();
         let known = "etcdserver: mvcc: required revision has been compacted";
-        assert_eq!(text(tonic::Code::OutOfRange, known), known);
-        assert_eq!(text(tonic::Code::DeadlineExceeded, "Timeout expired"), "context deadline exceeded");
-        assert_eq!(text(tonic::Code::Unknown, "auth: failed"), "rpc error: code = Unknown desc = auth: failed");
+        assert_eq!(text(Code::OutOfRange, known), known);
+        assert_eq!(text(Code::DeadlineExceeded, "Timeout expired"), "context deadline exceeded");
+        assert_eq!(text(Code::Unknown, "auth: failed"), "rpc error: code = Unknown desc = auth: failed");
     }
 }

@@ -3,6 +3,9 @@
 use super::prompt_writes::PromptWrites;
 use crate::grpc::body::Duplex;
 use bytes::Bytes;
+use futures::future::BoxFuture;
+use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue, TE};
+use http::{Method, Request, Uri, Version};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http2::{Builder, SendRequest};
@@ -33,7 +36,29 @@ pub fn message_body(framed: Bytes) -> RequestBody {
     Full::new(framed).map_err(|never: Infallible| match never {}).boxed_unsync()
 }
 
+/// Builds the request of a call. Adds the headers that gRPC requires to `metadata`.
+pub fn call_request(uri: Uri, metadata: HeaderMap, body: RequestBody) -> Request<RequestBody> {
+    let mut request = Request::new(body);
+    *request.method_mut() = Method::POST;
+    *request.uri_mut() = uri;
+    *request.version_mut() = Version::HTTP_2;
+    *request.headers_mut() = metadata;
+    request.headers_mut().insert(TE, HeaderValue::from_static("trailers"));
+    request.headers_mut().entry(CONTENT_TYPE).or_insert(HeaderValue::from_static("application/grpc"));
+    request
+}
+
+/// The flow-control windows of a connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Windows {
+    /// The bytes that a server may send on one stream before they are read.
+    pub stream_bytes: u32,
+    /// The same for all streams together.
+    pub connection_bytes: u32,
+}
+
 /// The settings of keepalive pings.
+#[derive(Clone, Copy, Debug)]
 pub struct Pings {
     pub interval: Duration,
     /// How long the server may take to answer.
@@ -50,11 +75,23 @@ pub async fn start(
     stream_window_bytes: u32,
     pings: Option<Pings>,
 ) -> hyper::Result<Sender> {
+    let windows = Windows { stream_bytes: stream_window_bytes, connection_bytes: CONNECTION_WINDOW_BYTES };
+    start_with(Box::new(stream), endpoint, windows, pings).await
+}
+
+/// Works like [`start`], with both windows given. The stream and the future are boxed, so that hyper's client is
+/// compiled once, in this crate.
+pub fn start_with(
+    stream: Box<dyn Duplex>,
+    endpoint: String,
+    windows: Windows,
+    pings: Option<Pings>,
+) -> BoxFuture<'static, hyper::Result<Sender>> {
     let mut builder = Builder::new(TokioExecutor::new());
     builder
         .timer(TokioTimer::new())
-        .initial_stream_window_size(stream_window_bytes)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_stream_window_size(windows.stream_bytes)
+        .initial_connection_window_size(windows.connection_bytes)
         .max_concurrent_reset_streams(RESET_STREAMS_MAX)
         // A frame that arrives a second after its stream's reset counts as an error. It must not end the calls of others.
         .max_local_error_reset_streams(None)
@@ -63,11 +100,13 @@ pub async fn start(
         builder.keep_alive_interval(interval).keep_alive_timeout(timeout).keep_alive_while_idle(while_idle);
     }
 
-    let (sender, connection) = builder.handshake(TokioIo::new(PromptWrites(stream))).await?;
-    tokio::spawn(async move {
-        if let Err(error) = connection.await {
-            tracing::debug!(endpoint, error = error.to_string(), "the connection to an endpoint ended");
-        }
-    });
-    Ok(sender)
+    Box::pin(async move {
+        let (sender, connection) = builder.handshake(TokioIo::new(PromptWrites(stream))).await?;
+        tokio::spawn(async move {
+            if let Err(error) = connection.await {
+                tracing::debug!(endpoint, error = error.to_string(), "the connection to an endpoint ended");
+            }
+        });
+        Ok(sender)
+    })
 }

@@ -77,6 +77,18 @@ fn parse_timeout(value: &[u8]) -> Option<Duration> {
     })
 }
 
+/// Writes a `grpc-timeout` value in the finest unit for which eight digits are enough.
+pub fn timeout_value(timeout: Duration) -> HeaderValue {
+    const AMOUNT_MAX: u128 = 99_999_999;
+    let (mut amount, mut unit) = (timeout.as_nanos(), 'n');
+    for (factor, coarser) in [(1000, 'u'), (1000, 'm'), (1000, 'S'), (60, 'M'), (60, 'H')] {
+        if amount > AMOUNT_MAX {
+            (amount, unit) = (amount / factor, coarser);
+        }
+    }
+    HeaderValue::try_from(format!("{}{unit}", amount.min(AMOUNT_MAX))).expect("digits and a letter")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -106,6 +118,22 @@ mod tests {
             assert_eq!(parse_timeout(text.as_bytes()), None, "{text}");
         }
         assert_eq!(read(&[("grpc-timeout", "x")]).unwrap_err().code, Code::Internal);
+    }
+
+    #[test]
+    fn a_timeout_is_written_in_the_finest_unit_that_fits() {
+        for (timeout, text) in [
+            (Duration::ZERO, "0n"),
+            (Duration::from_nanos(99_999_999), "99999999n"),
+            (Duration::from_millis(100), "100000u"),
+            (Duration::from_secs(100), "100000m"),
+            (Duration::from_secs(100_000), "100000S"),
+            (Duration::from_secs(120_000_000), "2000000M"),
+            (Duration::from_secs(7_200_000_000), "2000000H"),
+            (Duration::MAX, "99999999H"),
+        ] {
+            assert_eq!(timeout_value(timeout), text);
+        }
     }
 
     #[test]

@@ -27,15 +27,32 @@ pub struct CallResponse {
     is_over: bool,
 }
 
-/// Returns the status of a call whose connection broke.
-fn lost(reason: &dyn std::error::Error) -> Status {
-    Status::new(Code::Unavailable, format!("the connection to the server was lost: {reason}"))
+/// Why a response did not end in success.
+#[derive(Debug)]
+pub enum ResponseError {
+    /// The server sent this status, or a message that cannot be read.
+    Status(Status),
+    /// The response ended without a status.
+    NoStatus,
+    /// The connection broke, or the stream was reset.
+    Broken(hyper::Error),
+}
+
+impl From<ResponseError> for Status {
+    fn from(error: ResponseError) -> Self {
+        match error {
+            ResponseError::Status(status) => status,
+            ResponseError::NoStatus => Self::new(Code::Unavailable, "the server ended the call without a status"),
+            ResponseError::Broken(reason) => {
+                Self::new(Code::Unavailable, format!("the connection to the server was lost: {reason}"))
+            }
+        }
+    }
 }
 
 /// Returns the result of a call from the trailers at the end of its body. A missing status is an error.
-fn outcome(trailers: Option<&HeaderMap>) -> Result<(), Status> {
-    let silent = || Err(Status::new(Code::Unavailable, "the server ended the call without a status"));
-    trailers.and_then(Status::read).unwrap_or_else(silent)
+fn outcome(trailers: Option<&HeaderMap>) -> Result<(), ResponseError> {
+    trailers.and_then(Status::read).ok_or(ResponseError::NoStatus)?.map_err(ResponseError::Status)
 }
 
 impl CallResponse {
@@ -85,13 +102,13 @@ impl CallResponse {
         }
         Box::pin(stream::try_unfold((self.body, MessageBounds::new(bytes_max)), |(mut body, mut bounds)| async move {
             while let Some(frame) = body.frame().await {
-                match frame.map_err(|error| lost(&error))?.into_data() {
+                match frame.map_err(ResponseError::Broken)?.into_data() {
                     Ok(bytes) if bytes.is_empty() => {}
                     Ok(bytes) => return Ok(Some((Chunk { messages: bounds.check(&bytes)?, bytes }, (body, bounds)))),
-                    Err(frame) => return outcome(frame.trailers_ref()).map(|()| None),
+                    Err(frame) => return outcome(frame.trailers_ref()).map(|()| None).map_err(Status::from),
                 }
             }
-            outcome(None).map(|()| None)
+            Err(Status::from(ResponseError::NoStatus))
         }))
     }
 }
@@ -99,7 +116,7 @@ impl CallResponse {
 /// The messages of a response.
 pub struct Messages {
     reader: MessageReader<Tail>,
-    outcome: Arc<Mutex<Option<Result<(), Status>>>>,
+    outcome: Arc<Mutex<Option<Result<(), ResponseError>>>>,
     connection: Option<Opened>,
     /// Accounts for the memory of the message that is partly received.
     partial: Option<MemoryPermit>,
@@ -129,13 +146,18 @@ impl Messages {
 
     /// Returns the next message, or `None` if the call ended successfully.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        self.read().await.map_err(Status::from)
+    }
+
+    /// Works like [`Self::next`], for a caller that must tell the server's errors from those of the connection.
+    pub async fn read(&mut self) -> Result<Option<Bytes>, ResponseError> {
         match poll_fn(|cx| self.poll_message(cx)).await {
             Some(Ok(message)) => Ok(Some(message)),
             // Prefer the call's own error, such as a lost connection, because it names the cause. The error of
             // `self.reader` would only say that a message is truncated.
             Some(Err(status)) => match self.outcome.lock().take() {
                 Some(Err(reason)) => Err(reason),
-                _ => Err(status),
+                _ => Err(ResponseError::Status(status)),
             },
             None => self.outcome.lock().take().unwrap_or_else(|| outcome(None)).map(|()| None),
         }
@@ -145,7 +167,7 @@ impl Messages {
 /// A body that records the call's result when the trailers arrive or the connection fails.
 struct Tail {
     body: Incoming,
-    outcome: Arc<Mutex<Option<Result<(), Status>>>>,
+    outcome: Arc<Mutex<Option<Result<(), ResponseError>>>>,
 }
 
 impl Body for Tail {
@@ -161,7 +183,7 @@ impl Body for Tail {
                 Poll::Ready(Some(Ok(frame)))
             }
             Some(Err(error)) => {
-                *self.outcome.lock() = Some(Err(lost(&error)));
+                *self.outcome.lock() = Some(Err(ResponseError::Broken(error)));
                 Poll::Ready(None)
             }
             None => Poll::Ready(None),

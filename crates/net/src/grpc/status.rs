@@ -5,6 +5,7 @@ use http::header::{HeaderName, HeaderValue};
 use quorate_go_compat::percent::{AsciiSet, CONTROLS, percent_decode, percent_encode};
 use quorate_proto::code::Coded;
 use std::borrow::Cow;
+use std::fmt;
 
 pub use quorate_proto::code::Code;
 
@@ -27,6 +28,14 @@ impl<E: Coded> From<E> for Status {
         Self::new(error.code(), error.to_string())
     }
 }
+
+impl fmt::Display for Status {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.go_text())
+    }
+}
+
+impl std::error::Error for Status {}
 
 impl Status {
     /// Creates an error status.

@@ -4,19 +4,23 @@
 
 use super::arguments::{Chore, Plan};
 use super::stage::{Stage, beside, connection, seconds, status};
-use crate::bench::answers::answer_of;
+use crate::bench::answers::within;
 use crate::bench::arguments::Work;
 use crate::bench::compare::cluster::Recipe;
-use crate::bench::connect::{Connection, MESSAGE_BYTES_MAX};
+use crate::bench::connect::Connection;
 use crate::bench::figures::{mebibytes, median};
 use crate::bench::payload::Payload;
 use crate::bench::progress::Progress;
 use crate::bench::run::measure;
 use crate::bench::schedule::{Limit, Pace};
 use anyhow::{Context, bail};
-use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, RangeRequest, SnapshotRequest};
+use quorate_net::client::http2::message_body;
+use quorate_net::grpc::request::framed;
+use quorate_net::grpc::status::Status;
+use quorate_proto::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, RangeRequest, SnapshotRequest, SnapshotResponse,
+};
+use quorate_proto::method::Method;
 use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
@@ -91,10 +95,10 @@ async fn snapshot(stage: &Stage<'_>) -> anyhow::Result<Vec<Figure>> {
 
 /// Takes a backup and throws it away; its bytes.
 async fn backup(connection: &Connection) -> anyhow::Result<u64> {
-    let mut client = MaintenanceClient::new(connection.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let mut pieces = client.snapshot(SnapshotRequest {}).await.context("taking a backup")?.into_inner();
+    let request = message_body(framed(&SnapshotRequest {}));
+    let mut pieces = connection.open(Method::Snapshot, request).await.context("taking a backup")?;
     let mut bytes = 0;
-    while let Some(piece) = pieces.message().await.context("taking a backup")? {
+    while let Some(piece) = pieces.next::<SnapshotResponse>().await.map_err(Status::from).context("taking a backup")? {
         bytes += piece.blob.len() as u64;
     }
     Ok(bytes)
@@ -171,7 +175,6 @@ async fn compaction(stage: &Stage<'_>) -> anyhow::Result<Vec<Figure>> {
     let (disk_before, resident_before) = (stage.cluster.disk_bytes()?, stage.cluster.resident_bytes()?);
     let connection = stage.connection(0).await?;
     let payload = Payload::new(stage.plan.load.shape.clone());
-    let mut client = KvClient::new(connection);
     let timeout = stage.plan.load.timeout;
     let mut revision = 0;
     let deleted = stage.plan.keys / 10 * 9;
@@ -179,14 +182,14 @@ async fn compaction(stage: &Stage<'_>) -> anyhow::Result<Vec<Figure>> {
     for first in (0..deleted).step_by(DELETED_TOGETHER as usize) {
         let range_end = payload.key(deleted.min(first + DELETED_TOGETHER));
         let request = DeleteRangeRequest { key: payload.key(first), range_end, prev_kv: false };
-        let answer = answer_of(timeout, client.delete_range(request)).await.context("deleting")?;
+        let answer = within(timeout, connection.call(request)).await.context("deleting")?;
         revision = answer.header.map_or(0, |header| header.revision);
     }
     let deleting = seconds(deleting);
     let started = Instant::now();
     let work = async {
         let request = CompactionRequest { revision, physical: false };
-        answer_of(timeout, client.compact(request)).await.context("compacting")?;
+        within(timeout, connection.call(request)).await.context("compacting")?;
         let mut sizes = Vec::new();
         while started.elapsed() < WATCHED {
             sizes.push((seconds(started), stage.cluster.disk_bytes()?));
@@ -218,9 +221,9 @@ async fn restart(stage: &mut Stage<'_>) -> anyhow::Result<Vec<Figure>> {
     stage.cluster.kill(0).await?;
     let started = Instant::now();
     stage.cluster.start_again(0).await?;
-    let mut client = KvClient::new(stage.connection(0).await?);
+    let connection = stage.connection(0).await?;
     let request = RangeRequest { key, ..RangeRequest::default() };
-    let answer = answer_of(stage.plan.load.timeout, client.range(request)).await.context("reading the last key")?;
+    let answer = within(stage.plan.load.timeout, connection.call(request)).await.context("reading the last key")?;
     let took = seconds(started);
     if answer.kvs.len() != 1 {
         bail!("the last key that was written is gone");

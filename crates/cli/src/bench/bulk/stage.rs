@@ -3,7 +3,7 @@
 //! The puts before and during a chore are made in the same way, so their ratio shows the chore's effect.
 
 use super::arguments::Plan;
-use crate::bench::answers::answer_of;
+use crate::bench::answers::within;
 use crate::bench::arguments::Work;
 use crate::bench::compare::cluster::{Cluster, Recipe};
 use crate::bench::connect::{Connection, connect};
@@ -12,8 +12,6 @@ use crate::bench::progress::Progress;
 use crate::bench::run::{Measurement, measure};
 use anyhow::{Context, ensure};
 use futures::FutureExt;
-use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RequestOp, StatusRequest, StatusResponse, TxnRequest};
 use std::cell::Cell;
@@ -93,7 +91,6 @@ async fn fill(plan: &Plan, endpoints: &[String]) -> anyhow::Result<()> {
     let (payload, next) = (&Payload::new(shape.clone()), &Cell::new(0));
     let connections = connect(endpoints, &plan.load.access, FILLERS, plan.load.timeout).await?;
     let fillers = connections.into_iter().map(|connection| async move {
-        let mut client = KvClient::new(connection);
         loop {
             let first = next.replace(next.get() + together);
             if first >= plan.keys {
@@ -104,7 +101,7 @@ async fn fill(plan: &Plan, endpoints: &[String]) -> anyhow::Result<()> {
                 RequestOp { request: Some(Request::RequestPut(PutRequest { key, value, ..PutRequest::default() })) }
             });
             let request = TxnRequest { success: puts.collect(), ..TxnRequest::default() };
-            answer_of(plan.load.timeout, client.txn(request)).await?;
+            within(plan.load.timeout, connection.call(request)).await?;
         }
     });
     futures::future::try_join_all(fillers).await.map(drop)
@@ -112,8 +109,8 @@ async fn fill(plan: &Plan, endpoints: &[String]) -> anyhow::Result<()> {
 
 /// Requests a member's status.
 pub(super) async fn status(connection: &Connection) -> anyhow::Result<StatusResponse> {
-    let answer = MaintenanceClient::new(connection.clone()).status(StatusRequest::default()).await;
-    answer.map(|answer| answer.into_inner()).map_err(|status| anyhow::anyhow!("status: {}", status.message()))
+    let answer = connection.call(StatusRequest::default()).await;
+    answer.map_err(|status| anyhow::anyhow!("status: {}", status.message))
 }
 
 /// Seconds since a moment.

@@ -5,21 +5,20 @@
 
 use super::fill::Stored;
 use super::objects::{API_SERVERS, Kind, PAGE_PODS};
-use crate::bench::answers::answer_of;
+use crate::bench::answers::within;
 use crate::bench::caller::{guarded_put, mod_revision_after};
-use crate::bench::connect::{Connection, MESSAGE_BYTES_MAX};
+use crate::bench::connect::Connection;
 use crate::bench::fan_out::Stamps;
 use crate::bench::payload::write_stamp;
 use crate::bench::schedule::{Limit, Pace, Schedule, Slot};
 use crate::bench::tally::Tally;
 use bytes::Bytes;
-use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::etcdserverpb::{CompactionRequest, PutRequest, RangeRequest};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tonic::Status;
 
 /// The most writes that are under way at a time.
 pub(crate) const WRITERS: usize = 1024;
@@ -120,14 +119,14 @@ impl Calls {
         };
         let put = PutRequest { key: key.into(), value: value.into(), lease, ..Default::default() };
         let request = guarded_put(put, known.as_deref().copied().unwrap_or(0));
-        let reply = answer_of(self.timeout, self.kv(slot).txn(request)).await?;
+        let reply = within(self.timeout, self.connection(slot).call(request)).await?;
 
         let mod_revision = mod_revision_after(&reply)?;
         if let Some(known) = &mut known {
             **known = mod_revision;
         }
         if !reply.succeeded {
-            return Err(Status::aborted("the object has another mod revision than the one last seen"));
+            return Err(Status::new(Code::Aborted, "the object has another mod revision than the one last seen"));
         }
         self.newest_revision.fetch_max(mod_revision, Ordering::Relaxed);
         self.written[object.kind as usize].fetch_add(1, Ordering::Relaxed);
@@ -137,7 +136,7 @@ impl Calls {
     async fn read_pods(&self, slot: Slot, key: Bytes, limit: u64) -> Result<(), Status> {
         let (_, range_end) = self.stored.objects.range(Kind::Pod);
         let request = RangeRequest { key, range_end, limit: limit as i64, ..Default::default() };
-        answer_of(self.timeout, self.kv(slot).range(request)).await.map(drop)
+        within(self.timeout, self.connection(slot).call(request)).await.map(drop)
     }
 
     /// Compacts to the revision that was the newest one period earlier, as Kubernetes does.
@@ -149,7 +148,7 @@ impl Calls {
             // The store refuses to compact to the same revision twice.
             if revision > compacted {
                 let request = CompactionRequest { revision, physical: false };
-                let outcome = answer_of(self.timeout, self.kv(slot).compact(request)).await;
+                let outcome = within(self.timeout, self.connection(slot).call(request)).await;
                 self.record(Part::Compaction, slot, outcome.map(drop));
                 compacted = revision;
             }
@@ -157,9 +156,8 @@ impl Calls {
     }
 
     /// The API servers take the calls in turn.
-    fn kv(&self, slot: Slot) -> KvClient<Connection> {
-        let connection = &self.connections[(slot.number % API_SERVERS as u64) as usize];
-        KvClient::new(connection.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    fn connection(&self, slot: Slot) -> &Connection {
+        &self.connections[(slot.number % API_SERVERS as u64) as usize]
     }
 
     fn record(&self, part: Part, slot: Slot, outcome: Result<(), Status>) {

@@ -3,18 +3,17 @@
 //! The run learns all mod revisions from the replies to these puts, so the measured part needs no preparing reads.
 
 use super::objects::{API_SERVERS, Kind, Object, Objects};
-use crate::bench::answers::answer_of;
+use crate::bench::answers::within;
 use crate::bench::arguments::Load;
 use crate::bench::connect::connect;
 use crate::bench::progress::Progress;
 use crate::bench::run::attend;
 use anyhow::Context;
 use futures::{StreamExt, TryStreamExt, stream};
+use quorate_net::grpc::status::Status;
 use quorate_proto::etcdserverpb::PutRequest;
-use quorate_proto::etcdserverpb::kv_client::KvClient;
 use std::cell::Cell;
 use tokio::sync::Mutex;
-use tonic::Status;
 
 const PUTS_UNDER_WAY: usize = 128;
 
@@ -48,9 +47,8 @@ pub(crate) async fn fill(nodes: u64, load: &Load, endpoints: &[String], progress
 
     let puts = objects.stored().zip(connections.iter().cycle()).map(|(object, connection)| {
         let (key, value) = (objects.key(object).into(), objects.value(object, 0).into());
-        let mut kv = KvClient::new(connection.clone());
         async move {
-            let reply = answer_of(load.timeout, kv.put(PutRequest { key, value, ..Default::default() })).await?;
+            let reply = within(load.timeout, connection.call(PutRequest { key, value, ..Default::default() })).await?;
             Ok::<_, Status>((object, reply.header.map_or(0, |header| header.revision)))
         }
     });

@@ -6,7 +6,7 @@
 use super::calls::{Calls, Part};
 use super::fill::Stored;
 use super::objects::{API_SERVERS, Kind};
-use crate::bench::answers::answer_of;
+use crate::bench::answers::within;
 use crate::bench::arguments::{Kubernetes, Load, Work};
 use crate::bench::connect::{Connection, connect};
 use crate::bench::fan_out::{Delivered, FanOut, Stamps};
@@ -16,7 +16,6 @@ use crate::bench::schedule::{Limit, Pace};
 use crate::bench::tally::{Series, Tally};
 use anyhow::Context;
 use futures::future::join_all;
-use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::{LeaseGrantRequest, WatchCreateRequest};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -88,7 +87,7 @@ pub(crate) async fn play(
 
 async fn grant(connection: &Connection, ttl: Duration, timeout: Duration) -> anyhow::Result<i64> {
     let request = LeaseGrantRequest { ttl: ttl.as_secs() as i64, id: 0 };
-    let granted = answer_of(timeout, LeaseClient::new(connection.clone()).lease_grant(request)).await;
+    let granted = within(timeout, connection.call(request)).await;
     Ok(granted.context("granting the lease of the events")?.id)
 }
 
@@ -131,7 +130,7 @@ fn judge(measurement: &mut Measurement, delivered: &[Delivered]) {
 mod tests {
     use super::*;
     use crate::bench::report::tests::measurement;
-    use tonic::Status;
+    use quorate_net::grpc::status::{Code, Status};
 
     fn is_sound(change: impl FnOnce(&mut Measurement, &mut Delivered)) -> bool {
         let mut run = measurement(Work::Kubernetes(Kubernetes { nodes: 1, compaction: None }), "write", &[100]);
@@ -147,7 +146,7 @@ mod tests {
     #[test]
     fn failed_writes_and_missing_events_fail_the_run() {
         assert!(is_sound(|_, _| ()));
-        assert!(!is_sound(|run, _| run.headline.failures.record(&Status::aborted("conflict"))));
+        assert!(!is_sound(|run, _| run.headline.failures.record(&Status::new(Code::Aborted, "conflict"))));
         assert!(!is_sound(|_, pods| pods.lost = 1));
         assert!(!is_sound(|_, pods| pods.misordered = 1));
     }
@@ -157,7 +156,7 @@ mod tests {
         let mut run = measurement(Work::Kubernetes(Kubernetes { nodes: 1, compaction: None }), "write", &[100]);
         run.parts = Part::NAMES.iter().map(|name| Series::new(name)).collect();
         let mut pods = Delivered { events: Series::new("event"), lost: 9, cut_off: 9, misordered: 0, last_event: None };
-        pods.events.failures.record(&Status::unavailable("the member has died"));
+        pods.events.failures.record(&Status::new(Code::Unavailable, "the member has died"));
 
         judge(&mut run, &[pods]);
         assert!(

@@ -3,8 +3,8 @@
 use super::*;
 use crate::bench::arguments::Preparation;
 use crate::bench::payload::Shape;
+use quorate_net::grpc::status::{Code, Status};
 use std::time::Duration;
-use tonic::Status;
 
 pub(crate) fn load() -> Load {
     Load {
@@ -42,8 +42,8 @@ pub(crate) fn measurement(work: Work, name: &'static str, latencies_us: &[u64]) 
 fn with_failures() -> Measurement {
     let mut measurement = measurement(Work::Put, "put", &[150, 150, 150, 900]);
     for _ in 0..2 {
-        measurement.parts[0].failures.record(&Status::unavailable("etcdserver: leader changed"));
-        measurement.headline.failures.record(&Status::unavailable("etcdserver: leader changed"));
+        measurement.parts[0].failures.record(&Status::new(Code::Unavailable, "etcdserver: leader changed"));
+        measurement.headline.failures.record(&Status::new(Code::Unavailable, "etcdserver: leader changed"));
     }
     measurement
 }

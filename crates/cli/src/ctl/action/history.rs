@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_backup::choice::Target;
 use quorate_go_compat::{Moment, escape, lease_text, quote, word};
+use quorate_proto::code::Code;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
 use quorate_proto::quoratepb::{HistoryRequest, HistoryResponse, KeyVersion};
@@ -38,7 +39,7 @@ pub(crate) async fn history(mut run: Invocation) -> Result<(), Failure> {
 
     let (mut client, printer) = run.client().await?;
     match pages(&key, async |request| client.ask(request).await).await {
-        Err(CallError { code: tonic::Code::Unimplemented, .. }) => print(printer, &key, &by_watch(client, &key).await?),
+        Err(CallError { code: Code::Unimplemented, .. }) => print(printer, &key, &by_watch(client, &key).await?),
         history => print(printer, &key, &history?),
     }
 }

@@ -7,9 +7,9 @@ use std::io::Read;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{self as pb};
+use quorate_proto::method::Method;
 
 use super::pages::range_of;
 use super::revision::{point, revision_of};
@@ -89,14 +89,11 @@ async fn range_stream(
     deadline: Deadline,
 ) -> Result<pb::RangeResponse, CallError> {
     client.measure(&request)?;
-    let channel = client.connection(deadline).await?;
-    let request = client.request(request, deadline);
-    let receive_bytes_max = client.settings().receive_bytes_max;
-    let mut service = KvClient::new(channel).max_decoding_message_size(receive_bytes_max);
-    let parts = service.range_stream(request).await;
-    let mut parts = parts.map_err(|status| client.classify(&status, deadline))?.into_inner();
+    let mut parts = client.download(Method::RangeStream, &request, deadline).await?;
     let mut whole = pb::RangeResponse::default();
-    while let Some(part) = parts.message().await.map_err(|status| client.classify(&status, deadline))? {
+    while let Some(part) =
+        parts.next::<pb::RangeStreamResponse>().await.map_err(|fault| client.classify(fault, deadline))?
+    {
         let Some(part) = part.range_response else { continue };
         whole.kvs.extend(part.kvs);
         whole.header = part.header.or(whole.header);

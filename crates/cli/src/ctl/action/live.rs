@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use quorate_proto::code::Code;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
 
@@ -92,7 +93,7 @@ impl Live {
             if self.is_resumed {
                 self.is_stale = match self.read_at(self.revision).await {
                     Ok(read) => by_key(&read) != self.known,
-                    Err(CallError { code: tonic::Code::OutOfRange, .. }) => true,
+                    Err(CallError { code: Code::OutOfRange, .. }) => true,
                     Err(error) => return Err(error.into()),
                 };
                 self.is_resumed = false;

@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use quorate_proto::code::Code;
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::{Instant, sleep};
 
@@ -151,7 +152,7 @@ impl Replacement {
         if list.header.unwrap_or_default().cluster_id != self.cluster_id {
             // What members advertise, such as localhost, can lead to somebody else from here.
             let message = "another cluster answers where a member should".to_owned();
-            return Err(CallError { code: tonic::Code::Unavailable, message });
+            return Err(CallError { code: Code::Unavailable, message });
         }
         self.client.reach_also(list.members.iter().flat_map(|member| &member.client_ur_ls));
         Ok(list)
@@ -165,7 +166,7 @@ impl Replacement {
                 Ok(list) => return Ok(list),
                 Err(error) => error,
             };
-            if !matches!(error.code, tonic::Code::DeadlineExceeded | tonic::Code::Unavailable) {
+            if !matches!(error.code, Code::DeadlineExceeded | Code::Unavailable) {
                 return Err(error.into());
             }
             if Instant::now() >= until {
@@ -194,7 +195,7 @@ impl Replacement {
         let list = match change(&mut self.client, pb::MemberRemoveRequest { id: self.id }).await {
             Ok(reply) => pb::MemberListResponse { header: reply.header, members: reply.members },
             // A member that is asked to remove itself can be cut off before it learns the outcome. The other members know it.
-            Err(error) if matches!(error.code, tonic::Code::DeadlineExceeded | tonic::Code::Unavailable) => {
+            Err(error) if matches!(error.code, Code::DeadlineExceeded | Code::Unavailable) => {
                 let list = self.list_until_answered().await?;
                 if list.members.iter().any(|member| member.id == self.id) {
                     return Err(error.into());

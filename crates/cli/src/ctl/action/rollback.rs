@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::mem;
 
 use bytes::Bytes;
+use quorate_proto::code::Code;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
@@ -145,7 +146,7 @@ impl Former {
 
 /// Answers as a server would.
 fn answer(restored: &Restored, range: &pb::RangeRequest) -> Result<pb::RangeResponse, CallError> {
-    restored.range(range).map_err(|error| CallError { code: tonic::Code::DataLoss, message: error.to_string() })
+    restored.range(range).map_err(|error| CallError { code: Code::DataLoss, message: error.to_string() })
 }
 
 /// The changes under a prefix since a revision.
@@ -329,7 +330,7 @@ mod tests {
         let commit = async |request: pb::TxnRequest| {
             if request.success.len() > 8 {
                 let message = "etcdserver: too many operations in txn request".to_owned();
-                return Err(CallError { code: tonic::Code::InvalidArgument, message });
+                return Err(CallError { code: Code::InvalidArgument, message });
             }
             let succeeded = !request.compare.iter().any(|compare| [5, 17].contains(&compare.key[0]));
             if succeeded {

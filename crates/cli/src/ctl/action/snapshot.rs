@@ -8,7 +8,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::method::Method;
 
 use crate::ctl::client::{Client, Deadline, before};
 use crate::ctl::failure::{self, CallError, Failure};
@@ -127,16 +127,14 @@ impl ReceiveError {
 
 /// Writes the stream into the file; returns the storage version that it begins with.
 pub(super) async fn receive(client: &mut Client, file: &mut File, deadline: Deadline) -> Result<String, ReceiveError> {
-    let channel = client.connection(deadline).await.map_err(ReceiveError::Connect)?;
-    let request = client.request(pb::SnapshotRequest {}, deadline);
-    let mut service = MaintenanceClient::new(channel).max_decoding_message_size(client.settings().receive_bytes_max);
-    let parts = service.snapshot(request).await;
-    let mut failed = |status: tonic::Status| ReceiveError::Stream(client.classify(&status, deadline));
-    let mut parts = parts.map_err(&mut failed)?.into_inner();
+    client.connection(deadline).await.map_err(ReceiveError::Connect)?;
+    let parts = client.download(Method::Snapshot, &pb::SnapshotRequest {}, deadline).await;
+    let mut parts = parts.map_err(ReceiveError::Stream)?;
+    let mut failed = |fault| ReceiveError::Stream(client.classify(fault, deadline));
     let mut version = String::new();
     let mut length = 0;
     let mut progress = Progress::of_bytes();
-    while let Some(part) = parts.message().await.map_err(&mut failed)? {
+    while let Some(part) = parts.next::<pb::SnapshotResponse>().await.map_err(&mut failed)? {
         if version.is_empty() {
             version = part.version;
         }

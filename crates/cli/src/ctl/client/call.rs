@@ -3,19 +3,11 @@
 //! Invariant: a request that is not idempotent is [`Repeat::Never`]. A lease grant is the exception, since a surplus
 //! lease expires by itself.
 
-use std::error::Error;
-
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request::RequestRange;
 use quorate_proto::method::Method;
 use quorate_proto::quoratepb::{self as own, BackupRequest, BackupResponse, MomentAnswer, MomentQuestion};
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::Channel;
-use tonic_prost::ProstCodec;
-
-use crate::ctl::failure::CallError;
 
 /// Whether a request may be sent again when the connection broke under it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +29,7 @@ pub(crate) enum Leader {
 }
 
 /// A request with one reply.
-pub(crate) trait Call: Message + Clone + 'static {
+pub(crate) trait Call: Message + Clone {
     /// What the server answers.
     type Reply: Message + Default;
     /// The method that takes it.
@@ -47,17 +39,6 @@ pub(crate) trait Call: Message + Clone + 'static {
 
     /// Whether it is of use to ask a member without a leader.
     fn leader(&self) -> Leader;
-
-    /// Sends it.
-    async fn send(
-        channel: Channel,
-        request: tonic::Request<Self>,
-        receive_bytes_max: usize,
-    ) -> Result<tonic::Response<Self::Reply>, tonic::Status> {
-        let mut service = Grpc::new(channel).max_decoding_message_size(receive_bytes_max);
-        service.ready().await.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
-        service.unary(request, PathAndQuery::from_static(Self::METHOD.path()), ProstCodec::default()).await
-    }
 }
 
 macro_rules! calls {
@@ -142,25 +123,4 @@ fn for_txn(txn: &pb::TxnRequest) -> Leader {
     let is_local =
         |operation: &pb::RequestOp| matches!(&operation.request, Some(RequestRange(range)) if range.serializable);
     if txn.success.iter().chain(&txn.failure).all(is_local) { Leader::Needless } else { Leader::Needed }
-}
-
-/// Converts a status into an error, and returns whether the connection is broken.
-pub(crate) fn read_status(status: &tonic::Status) -> (CallError, bool) {
-    // The request's own time ran out here; the transport tells it among its failures, but the connection is as good as before.
-    let mut causes = std::iter::successors(status.source(), |&cause| cause.source());
-    if causes.any(|cause| cause.is::<tonic::TimeoutExpired>()) {
-        return (CallError::deadline(), false);
-    }
-    if let Some(source) = status.source() {
-        // The server did not say this: the transport did.
-        let code = tonic::Code::Unavailable;
-        return (CallError { code, message: format!("error reading from server: {source}") }, true);
-    }
-    let limit = status.message().strip_prefix("Error, decoded message length too large: found ");
-    if let Some((found, limit)) = limit.and_then(|text| text.split_once(" bytes, the limit is: ")) {
-        let limit = limit.trim_end_matches(" bytes");
-        let message = format!("grpc: received message larger than max ({found} vs. {limit})");
-        return (CallError { code: tonic::Code::ResourceExhausted, message }, false);
-    }
-    (CallError { code: status.code(), message: status.message().to_owned() }, false)
 }

@@ -1,23 +1,14 @@
 //! Opens a gRPC channel to one of a cluster's endpoints.
-//!
-//! Every connection has HTTP/2 windows of 16 MiB, because with smaller ones a server that answers many small calls
-//! closes the connection. Nagle's algorithm is off, because it delays every second call by 40 ms.
 
-use std::error::Error;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt};
-use tokio::sync::oneshot;
-use tonic::codegen::http::Uri;
-use tonic::transport::{Channel, Endpoint};
+use quorate_net::client::http2::Pings;
 
+use super::channel::Channel;
 use crate::ctl::settings::Settings;
-use crate::ctl::transport::Tls;
-use crate::ctl::transport::{DialError, connector};
-use crate::ctl::transport::{Protection, Socket, Target};
+use crate::ctl::transport::{DialError, Protection, Socket, Target, Tls};
 
-/// HTTP/2 flow control windows, of a stream and of the connection, in bytes.
-const WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 /// How long one endpoint is waited for before the next is tried beside it.
 const HEAD_START: Duration = Duration::from_millis(250);
 /// The pauses between rounds through all endpoints.
@@ -25,8 +16,6 @@ const ROUND_PAUSE_MIN: Duration = Duration::from_millis(50);
 const ROUND_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Servers end connections that are pinged more often than this.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
-/// What requests call a server whose own name is no host's, such as a socket's path.
-const NAMELESS: &str = "localhost";
 
 /// The endpoints of one client. The first one decides for all whether TLS is used.
 #[derive(Clone, Debug)]
@@ -87,7 +76,8 @@ async fn connect_round(settings: &Settings, route: &Route, preferred: usize) -> 
     loop {
         match waiting.next() {
             Some(next) => attempts.push(async move {
-                let pings = Some((settings.keepalive_time.max(KEEPALIVE_TIME_MIN), settings.keepalive_timeout));
+                let interval = settings.keepalive_time.max(KEEPALIVE_TIME_MIN);
+                let pings = Some(Pings { interval, timeout: settings.keepalive_timeout, while_idle: false });
                 let target = &route.targets[next];
                 (next, connect(target, route.tls.as_ref(), pings, settings.dial_timeout).await)
             }),
@@ -104,39 +94,19 @@ async fn connect_round(settings: &Settings, route: &Route, preferred: usize) -> 
     }
 }
 
-/// Connects to one target, and waits for the server's HTTP/2 greeting. `pings` has the interval and the timeout of
-/// keep-alive pings.
+/// Connects to one target, and waits for the server's HTTP/2 greeting.
 ///
 /// # Errors
 /// Why there is no connection.
 pub(crate) async fn connect(
     target: &Target,
     tls: Option<&Tls>,
-    pings: Option<(Duration, Duration)>,
+    pings: Option<Pings>,
     timeout: Duration,
 ) -> Result<Channel, DialError> {
-    let (greeting, greeted) = oneshot::channel();
-    let connector = connector(target.clone(), tls.cloned(), greeting);
-    let mut endpoint = Endpoint::from(origin(target, "http"))
-        .origin(origin(target, if tls.is_some() { "https" } else { "http" }))
-        .user_agent(format!("quorate/{}", quorate_net::version::QUORATE))
-        .expect("a version is visible ASCII")
-        .tcp_nodelay(true)
-        .initial_connection_window_size(WINDOW_BYTES)
-        .initial_stream_window_size(WINDOW_BYTES);
-    if let Some((interval, answer)) = pings {
-        endpoint = endpoint.http2_keep_alive_interval(interval).keep_alive_timeout(answer);
-    }
-    let connecting = async {
-        let channel = endpoint.connect_with_connector(connector).await.map_err(|error| innermost(&error))?;
-        match greeted.await {
-            Ok(greeting) => greeting.map(|()| channel),
-            Err(_) => Err(DialError("error reading server preface: EOF".to_owned())),
-        }
-    };
     // Zero is no limit; the call that needs the connection may have one.
     let timeout = if timeout.is_zero() { Duration::MAX } else { timeout };
-    match tokio::time::timeout(timeout, connecting).await {
+    match tokio::time::timeout(timeout, Channel::connect(target, tls, pings)).await {
         Ok(connected) => connected,
         Err(_) => Err(DialError(format!("transport: Error while dialing: dial {}: i/o timeout", address(target)))),
     }
@@ -147,19 +117,6 @@ fn address(target: &Target) -> String {
         Socket::Tcp(address) => format!("tcp {address}"),
         Socket::Unix(path) => format!("unix {}", path.display()),
     }
-}
-
-/// What requests say they are addressed to.
-fn origin(target: &Target, scheme: &'static str) -> Uri {
-    let uri = |name: &str| Uri::builder().scheme(scheme).authority(name).path_and_query("/").build();
-    uri(&target.name).or_else(|_| uri(NAMELESS)).expect("a scheme, a host and a path make a URI")
-}
-
-/// What lies at the bottom of a transport's error.
-fn innermost(error: &tonic::transport::Error) -> DialError {
-    let causes = std::iter::successors(error.source(), |&cause| cause.source());
-    // A `DialError` has no cause, so it is the last one.
-    DialError(causes.last().unwrap_or(error).to_string())
 }
 
 #[cfg(test)]
@@ -180,16 +137,5 @@ mod tests {
         assert!(is_protected(&["a:1", "http://b:1"], Some(&tls)));
         assert!(!is_protected(&["http://b:1", "a:1"], Some(&tls)));
         assert!(route(&["a:1", "ftp://b"], None).is_err());
-    }
-
-    #[test]
-    fn a_servers_name_in_requests() {
-        let authority = |endpoint: &str| {
-            let target = Target::read(endpoint).expect("readable");
-            origin(&target, "https").to_string()
-        };
-        assert_eq!(authority("https://a.b:1"), "https://a.b:1/");
-        assert_eq!(authority("[::1]:7"), "https://[::1]:7/");
-        assert_eq!(authority("unix:///run/a b"), "https://localhost/");
     }
 }

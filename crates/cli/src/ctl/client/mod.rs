@@ -4,29 +4,40 @@
 //! the next endpoint until its deadline.
 
 mod call;
+mod channel;
 mod connect;
+mod fault;
 mod metrics;
 mod recovery;
+mod replies;
 mod session;
 mod watch;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use http::{HeaderMap, HeaderValue};
+use quorate_net::client::http2::{RequestBody, message_body};
+use quorate_net::grpc::head::timeout_value;
+use quorate_net::grpc::request::framed;
 use quorate_proto::Message;
+use quorate_proto::code::Code;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::method::Method;
 use tokio::time::Instant;
-use tonic::metadata::{Ascii, MetadataValue};
-use tonic::transport::Channel;
 
 pub(crate) use call::Call;
+pub(crate) use channel::{Channel, stream_body};
 pub(crate) use connect::{Route, connect};
 pub(crate) use metrics::{metric, metrics_page};
+pub(crate) use replies::{Replies, decode};
 pub(crate) use session::{KeepAlive, NO_LEASE, Session};
 pub(crate) use watch::Watch;
 
 use self::call::{Leader, Repeat};
+use self::fault::Fault;
 use self::recovery::{Remedy, Setbacks, is_turned_away};
 use super::failure::{self, CallError, Failure, NO_ANSWER};
 use super::settings::{Identity, Settings};
@@ -53,6 +64,15 @@ pub(crate) const OWN_ERROR: &str = "quorate: ";
 /// The time at which a call gives up; None is never.
 pub(crate) type Deadline = Option<Instant>;
 
+/// An encoded request with one reply. Calls are made and repeated in this form, so that their code is compiled once
+/// for all types of requests.
+struct Unary {
+    method: Method,
+    repeat: Repeat,
+    leader: Leader,
+    framed: Bytes,
+}
+
 /// A connection to the cluster. Clones share nothing but the settings: each makes its own connection when it must.
 #[derive(Clone)]
 pub(crate) struct Client {
@@ -61,7 +81,7 @@ pub(crate) struct Client {
     /// The endpoint to try first.
     preferred: usize,
     channel: Option<Channel>,
-    token: Option<MetadataValue<Ascii>>,
+    token: Option<HeaderValue>,
     /// Why there is no connection; for the user, if there is none to the end.
     unreachable: Option<DialError>,
     /// Whether there was a connection once: a cluster that was there comes back.
@@ -146,7 +166,7 @@ impl Client {
             return Ok(());
         }
         let message = format!("trying to send message larger than max ({length} vs. {limit})");
-        Err(CallError { code: tonic::Code::ResourceExhausted, message })
+        Err(CallError { code: Code::ResourceExhausted, message })
     }
 
     /// Sends a request and waits for its reply.
@@ -180,10 +200,26 @@ impl Client {
         deadline: Deadline,
     ) -> Result<Request::Reply, CallError> {
         self.measure(&request)?;
-        let mut refusal = None;
-        let result = self.repeat(repeat, request, deadline, &mut refusal).await;
-        let Some(refusal) =
-            refusal.filter(|_| matches!(result, Err(CallError { code: tonic::Code::DeadlineExceeded, .. })))
+        let call = Unary { method: Request::METHOD, repeat, leader: request.leader(), framed: framed(&request) };
+        Ok(decode(self.exchange(call, deadline).await?)?)
+    }
+
+    /// Returns the encoded reply to a call. The future is boxed, since it is large and may log in with another call.
+    fn exchange(&mut self, call: Unary, deadline: Deadline) -> BoxFuture<'_, Result<Bytes, CallError>> {
+        Box::pin(async move {
+            let mut refusal = None;
+            let result = self.repeat(call, deadline, &mut refusal).await;
+            self.explain_timeout(result, refusal)
+        })
+    }
+
+    /// Tells the last refusal of a call that was repeated until its deadline.
+    fn explain_timeout(
+        &self,
+        result: Result<Bytes, CallError>,
+        refusal: Option<CallError>,
+    ) -> Result<Bytes, CallError> {
+        let Some(refusal) = refusal.filter(|_| matches!(result, Err(CallError { code: Code::DeadlineExceeded, .. })))
         else {
             return result;
         };
@@ -199,43 +235,41 @@ impl Client {
     }
 
     /// Sends a request until it has a reply that counts. What was answered last instead is left in `refusal`.
-    async fn repeat<Request: Call>(
+    async fn repeat(
         &mut self,
-        repeat: Repeat,
-        request: Request,
+        call: Unary,
         deadline: Deadline,
         refusal: &mut Option<CallError>,
-    ) -> Result<Request::Reply, CallError> {
+    ) -> Result<Bytes, CallError> {
         let mut setbacks = Setbacks::default();
         loop {
             let channel = self.connection(deadline).await?;
-            let mut attempt = self.request(request.clone(), deadline);
+            let mut metadata = self.metadata(deadline);
             // A member that is cut off would keep the request until its time is over, although another one could serve it.
             let endpoints = self.route.targets.len();
-            let asks_for_leader = match request.leader() {
+            let asks_for_leader = match call.leader {
                 Leader::Needed => endpoints > 1,
                 Leader::Preferred => setbacks.count() + 1 < endpoints,
                 Leader::Needless => false,
             };
             if asks_for_leader {
-                attempt.metadata_mut().insert(LEADER_KEY, MetadataValue::from_static("true"));
+                metadata.insert(LEADER_KEY, HeaderValue::from_static("true"));
             }
 
-            let status =
-                match before(deadline, Request::send(channel, attempt, self.settings.receive_bytes_max)).await? {
-                    Ok(reply) => {
-                        setbacks.end();
-                        return Ok(reply.into_inner());
-                    }
-                    Err(status) => status,
-                };
+            let attempt = channel.unary(call.method, metadata, call.framed.clone(), self.settings.receive_bytes_max);
+            let error = match before(deadline, attempt).await? {
+                Ok(reply) => {
+                    setbacks.end();
+                    return Ok(reply);
+                }
+                Err(fault) => self.classify(fault, deadline),
+            };
 
-            let error = self.classify(&status, deadline);
             let may_repeat = match self.remedy(&error, deadline) {
-                Some(Remedy::LogIn) => Request::METHOD != Method::Authenticate,
+                Some(Remedy::LogIn) => call.method != Method::Authenticate,
                 Some(Remedy::NextMember) => {
                     *refusal = Some(error.clone());
-                    repeat == Repeat::UntilDeadline || endpoints > 1 && is_turned_away(&error)
+                    call.repeat == Repeat::UntilDeadline || endpoints > 1 && is_turned_away(&error)
                 }
                 None => false,
             };
@@ -301,37 +335,51 @@ impl Client {
         Ok(channel)
     }
 
-    /// Wraps a message into a request that carries the token and the time that is left.
-    pub(crate) fn request<Message>(&self, message: Message, deadline: Deadline) -> tonic::Request<Message> {
-        let mut request = tonic::Request::new(message);
-        request.metadata_mut().insert(API_VERSION_KEY, MetadataValue::from_static(API_VERSION));
+    /// Returns the metadata of a call: the token and the time that is left.
+    fn metadata(&self, deadline: Deadline) -> HeaderMap {
+        let mut metadata = HeaderMap::new();
+        metadata.insert(API_VERSION_KEY, HeaderValue::from_static(API_VERSION));
         if let Some(token) = &self.token {
-            request.metadata_mut().insert(TOKEN_KEY, token.clone());
+            metadata.insert(TOKEN_KEY, token.clone());
         }
         if let Some(deadline) = deadline {
-            request.set_timeout(deadline.saturating_duration_since(Instant::now()));
+            metadata.insert("grpc-timeout", timeout_value(deadline.saturating_duration_since(Instant::now())));
         }
-        request
+        metadata
     }
 
-    /// Wraps the messages of a stream, which is to end when its member has no leader: another member may have one.
-    pub(crate) fn stream_request<Messages>(&self, messages: Messages) -> tonic::Request<Messages> {
-        let mut request = self.request(messages, None);
-        request.metadata_mut().insert(LEADER_KEY, MetadataValue::from_static("true"));
-        request
+    /// Starts a call with one request and a stream of replies. It is not repeated.
+    pub(crate) async fn download(
+        &mut self,
+        method: Method,
+        request: &impl Message,
+        deadline: Deadline,
+    ) -> Result<Replies, CallError> {
+        let channel = self.connection(deadline).await?;
+        let (metadata, body) = (self.metadata(deadline), message_body(framed(request)));
+        let opened = before(deadline, channel.open(method, metadata, body, self.settings.receive_bytes_max)).await?;
+        opened.map_err(|fault| self.classify(fault, deadline))
     }
 
-    /// Reads the status of a call that had until `deadline`; a connection that broke is given up, so that the next call
+    /// Starts a call with streams both ways. It is to end when its member has no leader, since another may have one.
+    async fn converse(&mut self, method: Method, requests: RequestBody) -> Result<Replies, CallError> {
+        let channel = self.connection(None).await?;
+        let mut metadata = self.metadata(None);
+        metadata.insert(LEADER_KEY, HeaderValue::from_static("true"));
+        let opened = channel.open(method, metadata, requests, self.settings.receive_bytes_max).await;
+        opened.map_err(|fault| self.classify(fault, None))
+    }
+
+    /// Reads the fault of a call that had until `deadline`; a connection that broke is given up, so that the next call
     /// makes another.
-    pub(crate) fn classify(&mut self, status: &tonic::Status, deadline: Deadline) -> CallError {
-        let (error, connection_broke) = call::read_status(status);
-        if !connection_broke {
-            return error;
+    pub(crate) fn classify(&mut self, fault: Fault, deadline: Deadline) -> CallError {
+        if !fault.is_of_transport() {
+            return fault.into();
         }
         self.leave_endpoint();
         // The server keeps the time as well, and breaks off what is late.
         let is_late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
-        if is_late { CallError::deadline() } else { error }
+        if is_late { CallError::deadline() } else { fault.into() }
     }
 
     /// Returns whether a client of these endpoints would send a password or a token without TLS, although this one uses
@@ -368,11 +416,10 @@ impl Client {
         check_names(&[name, password])?;
 
         let request = pb::AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
-        // Boxed because a call may log in again.
-        match Box::pin(self.call(request, deadline)).await {
+        match self.call(request, deadline).await {
             Ok(reply) => {
                 let token = ascii(&reply.token)
-                    .map_err(|failure| CallError { code: tonic::Code::Internal, message: failure.message })?;
+                    .map_err(|failure| CallError { code: Code::Internal, message: failure.message })?;
                 self.token = Some(token);
                 Ok(())
             }
@@ -391,7 +438,7 @@ pub(crate) fn check_names(names: &[impl AsRef<str>]) -> Result<(), CallError> {
         return Ok(());
     }
     let message = "grpc: error while marshaling: string field contains invalid UTF-8".to_owned();
-    Err(CallError { code: tonic::Code::Internal, message })
+    Err(CallError { code: Code::Internal, message })
 }
 
 /// Says why nothing could be reached, in the form of the log lines of etcd's client: the error that may follow says
@@ -417,11 +464,11 @@ impl CallError {
     fn no_answer(route: &Route, DialError(reason): &DialError) -> Self {
         let endpoints = route.targets.iter().map(|target| target.name.as_str()).collect::<Vec<_>>().join(", ");
         let reason = reason.rsplit(": ").next().unwrap_or_default();
-        Self { code: tonic::Code::DeadlineExceeded, message: format!("{NO_ANSWER} {endpoints}: {reason}") }
+        Self { code: Code::DeadlineExceeded, message: format!("{NO_ANSWER} {endpoints}: {reason}") }
     }
 }
 
-fn ascii(token: &str) -> Result<MetadataValue<Ascii>, Failure> {
+fn ascii(token: &str) -> Result<HeaderValue, Failure> {
     token.parse().map_err(|_| Failure::new(failure::CONNECTION, "the token has characters that cannot be sent"))
 }
 

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
+use quorate_proto::code::Code;
 use tokio::time::{Instant, sleep};
-use tonic::Code;
 
 use super::{Client, Deadline, before};
 use crate::ctl::failure::CallError;

@@ -8,14 +8,15 @@ use std::time::Duration;
 use futures::channel::mpsc;
 use futures::stream::FuturesUnordered;
 use futures::{SinkExt, StreamExt};
-use quorate_proto::etcdserverpb::{self as pb, lease_client::LeaseClient};
+use quorate_proto::code::Code;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::method::Method;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
-use tonic::Streaming;
 
 use super::recovery::Setbacks;
-use super::{Client, Deadline, before};
+use super::{Client, Deadline, Replies, before, stream_body};
 use crate::ctl::failure::CallError;
 
 /// The server's error for a lease that does not exist.
@@ -32,7 +33,7 @@ const HEDGE_DELAY: Duration = Duration::from_secs(1);
 pub(crate) struct KeepAlive {
     client: Client,
     lease: i64,
-    stream: Option<(mpsc::Sender<pb::LeaseKeepAliveRequest>, Streaming<pb::LeaseKeepAliveResponse>)>,
+    stream: Option<(mpsc::Sender<pb::LeaseKeepAliveRequest>, Replies)>,
 }
 
 impl KeepAlive {
@@ -99,25 +100,20 @@ impl KeepAlive {
             None => {
                 let (mut requests, outgoing) = mpsc::channel(RENEWALS_IN_FLIGHT_MAX);
                 requests.send(request).await.expect("the receiver is held here");
-                let channel = self.client.connection(None).await?;
-                let outgoing = self.client.stream_request(outgoing);
-                let receive_bytes_max = self.client.settings().receive_bytes_max;
-                let mut service = LeaseClient::new(channel).max_decoding_message_size(receive_bytes_max);
-                let replies = service.lease_keep_alive(outgoing).await;
-                let replies = replies.map_err(|status| self.client.classify(&status, None))?.into_inner();
+                let replies = self.client.converse(Method::LeaseKeepAlive, stream_body(outgoing)).await?;
                 self.stream.insert((requests, replies))
             }
         };
-        match replies.message().await {
+        match replies.next().await {
             Ok(Some(reply)) => Ok(reply),
             Ok(None) => Err(ended_error()),
-            Err(status) => Err(self.client.classify(&status, None)),
+            Err(fault) => Err(self.client.classify(fault, None)),
         }
     }
 }
 
 fn ended_error() -> CallError {
-    CallError { code: tonic::Code::Unavailable, message: "the stream of renewals ended".to_owned() }
+    CallError { code: Code::Unavailable, message: "the stream of renewals ended".to_owned() }
 }
 
 /// A lease that lives as long as this process, and no longer than this value.

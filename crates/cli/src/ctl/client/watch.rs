@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use futures::SinkExt;
 use futures::channel::mpsc;
-use quorate_proto::etcdserverpb::{self as pb, watch_client::WatchClient, watch_request::RequestUnion};
+use quorate_proto::code::Code;
+use quorate_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use quorate_proto::method::Method;
 use tokio::sync::broadcast;
 use tokio::time::sleep;
-use tonic::Streaming;
 
-use super::Client;
 use super::recovery::Setbacks;
+use super::{Client, Replies, stream_body};
 use crate::ctl::failure::CallError;
 use crate::ctl::watch_reply::WatchReply;
 
@@ -27,7 +28,7 @@ const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted"
 /// The reason for a watch that the server ended without saying why.
 const UNEXPLAINED: &str = "etcdserver: mvcc: required revision is a future revision";
 
-type Stream = (mpsc::Sender<pb::WatchRequest>, Streaming<pb::WatchResponse>);
+type Stream = (mpsc::Sender<pb::WatchRequest>, Replies);
 
 /// A watch of one range.
 pub(crate) struct Watch {
@@ -129,7 +130,7 @@ impl Watch {
         let (requests, replies) = self.stream.as_mut().expect("opened above");
         let reply = loop {
             tokio::select! {
-                reply = replies.message() => break reply,
+                reply = replies.next::<pb::WatchResponse>() => break reply,
                 () = asked(&mut self.questions) => self.unanswered = self.unanswered.saturating_add(1),
                 () = sleep(QUIET_MAX), if self.keeps_up => {}
             }
@@ -138,8 +139,8 @@ impl Watch {
             let _ = requests.send(pb::WatchRequest { request_union }).await;
         };
 
-        let ended = || CallError { code: tonic::Code::Unavailable, message: "the stream of events ended".to_owned() };
-        let reply = reply.map_err(|status| self.client.classify(&status, None))?.ok_or_else(ended)?;
+        let ended = || CallError { code: Code::Unavailable, message: "the stream of events ended".to_owned() };
+        let reply = reply.map_err(|fault| self.client.classify(fault, None))?.ok_or_else(ended)?;
         match reply.canceled.then(|| CallError::of_reason(&reply.cancel_reason)) {
             Some(error) if self.client.remedy(&error, None).is_some() => Err(error),
             _ => Ok(reply),
@@ -152,14 +153,7 @@ impl Watch {
         let request = pb::WatchRequest { request_union };
         self.client.measure(&request)?;
         requests.send(request).await.expect("the receiver is held here");
-        let channel = self.client.connection(None).await?;
-        let outgoing = self.client.stream_request(outgoing);
-        let receive_bytes_max = self.client.settings().receive_bytes_max;
-        let replies = WatchClient::new(channel).max_decoding_message_size(receive_bytes_max).watch(outgoing).await;
-        match replies {
-            Ok(replies) => Ok((requests, replies.into_inner())),
-            Err(status) => Err(self.client.classify(&status, None)),
-        }
+        Ok((requests, self.client.converse(Method::Watch, stream_body(outgoing)).await?))
     }
 
     fn read(&mut self, reply: pb::WatchResponse) -> Option<WatchReply> {

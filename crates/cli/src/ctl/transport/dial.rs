@@ -6,12 +6,9 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
 use tokio::sync::oneshot;
-use tonic::codegen::http::Uri;
-use tower::{Service, service_fn};
 
 use super::stream::{Stream, Transport};
 use super::target::{Socket, Target};
@@ -62,7 +59,7 @@ async fn dial_by(target: &Target, tls: Option<&Tls>, heeds_proxy: bool) -> Resul
                 io::ErrorKind::InvalidInput => failed(format!("tcp: address {address}"), &error),
                 _ => failed(format!("tcp {address}"), &error),
             })?;
-            // A socket that cannot take the option is slower, no more.
+            // Nagle's algorithm delays every second call by 40 ms. A socket that keeps it is slower, no more.
             let _ = stream.set_nodelay(true);
             protect(stream, target, tls).await
         }
@@ -101,24 +98,6 @@ fn dial_text(error: &io::Error) -> String {
 /// Tells whether a server has said something.
 type Greeting = oneshot::Sender<Result<(), DialError>>;
 
-/// Returns a connector for a gRPC channel. `greeting` fires when the first connection's server has sent data. Only that
-/// proves that the server speaks HTTP/2, and has accepted this client's certificate.
-pub(crate) fn connector(
-    target: Target,
-    tls: Option<Tls>,
-    greeting: Greeting,
-) -> impl Service<Uri, Response = TokioIo<Greeted>, Error = DialError, Future: Send> {
-    // Taken by the first connection.
-    let mut greeting = Some(greeting);
-    service_fn(move |_: Uri| {
-        let (target, tls, greeting) = (target.clone(), tls.clone(), greeting.take());
-        async move {
-            let stream = dial(&target, tls.as_ref()).await?;
-            Ok(TokioIo::new(Greeted { stream, greeting, head: Vec::new() }))
-        }
-    })
-}
-
 /// Bytes of an HTTP/2 frame's head up to its kind.
 const HEAD_BYTES: usize = 4;
 /// The kind of frame that an HTTP/2 server begins with.
@@ -131,6 +110,15 @@ pub(crate) struct Greeted {
     greeting: Option<Greeting>,
     /// What came so far, while somebody waits for the greeting.
     head: Vec<u8>,
+}
+
+impl Greeted {
+    /// Wraps a stream. The receiver fires when the server has sent data. Only that proves that the server speaks
+    /// HTTP/2, and has accepted this client's certificate.
+    pub(crate) fn new(stream: Stream) -> (Self, oneshot::Receiver<Result<(), DialError>>) {
+        let (greeting, greeted) = oneshot::channel();
+        (Self { stream, greeting: Some(greeting), head: Vec::new() }, greeted)
+    }
 }
 
 impl AsyncRead for Greeted {
@@ -225,8 +213,7 @@ mod tests {
             (vec![b"HTTP/1.1 400 Bad Request"], preface("http2: frame too large")),
         ] {
             let (near, mut far) = tokio::io::duplex(64);
-            let (greeting, greeted) = oneshot::channel();
-            let mut stream = Greeted { stream: Box::new(near), greeting: Some(greeting), head: Vec::new() };
+            let (mut stream, greeted) = Greeted::new(Box::new(near));
             for piece in &pieces {
                 far.write_all(piece).await.expect("room");
                 assert!(stream.read(&mut [0; 64]).await.expect("bytes") > 0);

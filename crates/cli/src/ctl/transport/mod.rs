@@ -6,7 +6,7 @@ mod stream;
 mod target;
 mod tls;
 
-pub(crate) use dial::{DialError, connector, dial_for_http1};
+pub(crate) use dial::{DialError, Greeted, dial, dial_for_http1};
 pub(crate) use quorate_dns::look_up;
 pub(crate) use srv::{Discovery, ignore_plain};
 pub(crate) use stream::Stream;

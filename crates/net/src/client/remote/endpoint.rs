@@ -6,9 +6,8 @@ use crate::client::connect::{ConnectError, open_outside};
 use crate::client::http2::{self, Pings, RequestBody, Sender, message_body};
 use crate::grpc::request::framed;
 use crate::tls::TlsDialer;
-use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue, TE};
 use http::uri::{Authority, Scheme, Uri};
-use http::{Request, Version};
+use http::{HeaderMap, Request};
 use parking_lot::Mutex;
 use quorate_go_compat::urls::Address;
 use quorate_proto::method::Method;
@@ -58,14 +57,7 @@ impl Endpoint {
 
     /// Builds a request for this server. Adds the headers that gRPC requires to `metadata`.
     pub(super) fn request(&self, method: Method, metadata: HeaderMap, body: RequestBody) -> Request<RequestBody> {
-        let mut request = Request::new(body);
-        *request.method_mut() = http::Method::POST;
-        *request.uri_mut() = self.uri(method.path());
-        *request.version_mut() = Version::HTTP_2;
-        *request.headers_mut() = metadata;
-        request.headers_mut().insert(TE, HeaderValue::from_static("trailers"));
-        request.headers_mut().entry(CONTENT_TYPE).or_insert(HeaderValue::from_static("application/grpc"));
-        request
+        http2::call_request(self.uri(method.path()), metadata, body)
     }
 
     /// Where a request of this path goes.

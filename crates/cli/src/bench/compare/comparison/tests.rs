@@ -7,8 +7,8 @@ use crate::bench::compare::plan::Side;
 use crate::bench::payload::Shape;
 use crate::bench::schedule::{Limit, Pace};
 use crate::bench::tally::Series;
+use quorate_net::grpc::status::{Code, Status};
 use std::time::Duration;
-use tonic::Status;
 
 fn load() -> Load {
     Load {
@@ -116,7 +116,7 @@ fn failures_and_wrong_answers_are_named() {
     let mut comparison = comparison();
     assert!(comparison.is_sound());
     assert!(!text(&comparison).contains("round 1"));
-    comparison.samples.b[1].measurement.parts[0].failures.record(&Status::not_found("gone"));
+    comparison.samples.b[1].measurement.parts[0].failures.record(&Status::new(Code::NotFound, "gone"));
     comparison.samples.a[2].measurement.notes = vec![("events lost", 7)];
     comparison.samples.a[2].measurement.wrong = true;
     assert!(!comparison.is_sound());

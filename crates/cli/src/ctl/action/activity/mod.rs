@@ -11,6 +11,7 @@ mod survey;
 pub(crate) mod usage;
 
 use quorate_go_compat::Moment;
+use quorate_proto::code::Code;
 use serde_json::Value;
 
 use crate::ctl::client::Client;
@@ -44,7 +45,7 @@ impl Form {
 
 /// Explains the error of a server that does not know a method.
 fn explained(error: CallError) -> Failure {
-    if error.code == tonic::Code::Unimplemented && error.message.starts_with("unknown ") {
+    if error.code == Code::Unimplemented && error.message.starts_with("unknown ") {
         return Failure::failed("this command needs a server of Quorate 0.3 or later");
     }
     error.into()

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 use bytes::Bytes;
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::{counted, quote, shell_word, word};
-use tonic::Code;
+use quorate_proto::code::Code;
 
 use super::source::Source;
 use super::stored;

@@ -10,8 +10,8 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use quorate_proto::code::Code;
 use quorate_proto::etcdserverpb as pb;
-use tonic::Code;
 
 use crate::ctl::action::snapshot::{self, ReceiveError};
 use crate::ctl::client::Client;

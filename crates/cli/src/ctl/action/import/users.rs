@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use std::time::Instant;
 
 use quorate_datadir::follow::read_backup;
+use quorate_proto::code::Code;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::quoratepb::Checkpoint;
 use tokio::sync::Mutex;
-use tonic::Code;
 
 use super::source::{Setback, Source, USERS_CHANGED, download};
 use crate::ctl::client::{AUTH_IS_OFF, Client, metric, metrics_page};

@@ -18,6 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use quorate_go_compat::word;
+use quorate_proto::code::Code;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
@@ -25,7 +26,6 @@ use quorate_proto::mvccpb::event::EventType;
 use quorate_store::kv::lock_queue::{Place, made_at, put};
 use tokio::sync::Notify;
 use tokio::time::sleep;
-use tonic::Code;
 
 use super::interrupt::Interrupt;
 use super::live::Live;

@@ -4,13 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use http::StatusCode;
 use http_body_util::BodyExt;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use tokio::time::Instant;
-use tonic::body::Body;
-use tonic::client::GrpcService;
-use tonic::codegen::http::{Request, StatusCode};
 
 use super::metrics::Metrics;
 use crate::ctl::action::alarm;
@@ -119,10 +117,8 @@ async fn ask(
 
 /// The metrics over the connection that the calls use; etcd serves them on another one only.
 async fn metrics(client: &mut Client) -> Option<Metrics> {
-    let mut channel = client.connection(client.command_deadline()).await.ok()?;
-    let request = Request::get("/metrics").body(Body::empty()).expect("a valid request");
-    std::future::poll_fn(|cx| GrpcService::<Body>::poll_ready(&mut channel, cx)).await.ok()?;
-    let response = GrpcService::<Body>::call(&mut channel, request).await;
+    let channel = client.connection(client.command_deadline()).await.ok()?;
+    let response = channel.get("/metrics").await;
     let response = response.ok().filter(|response| response.status() == StatusCode::OK)?;
     let body = http_body_util::Limited::new(response.into_body(), METRICS_BYTES_MAX).collect().await.ok()?;
     std::str::from_utf8(&body.to_bytes()).ok().map(Metrics::parse)
