@@ -99,7 +99,7 @@ func newBench(t *testing.T, binary string, spareSeconds int64) *bench {
 	t.Helper()
 	// A member alone elects itself at once, the sooner the shorter its timeout is.
 	server := Single(t, binary, "--heartbeat-interval=10", "--election-timeout=100", "--watch-progress-notify-interval=1s")
-	client, err := kubernetes.New(clientv3.Config{Endpoints: []string{server.ClientURL}, DialTimeout: 5 * time.Second})
+	client, err := kubernetes.New(clientv3.Config{Endpoints: []string{server.ClientURL}, DialTimeout: CallLimit})
 	if err != nil {
 		t.Fatal(err)
 	}

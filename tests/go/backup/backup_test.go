@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -20,6 +21,7 @@ import (
 
 // A backup of ours: real etcdutl says the same of it as ours does, and real etcd and ours go on with the same data.
 func TestOurBackupIsEtcds(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for _, compacted := range []bool{false, true} {
 		t.Run(fmt.Sprintf("compacted=%v", compacted), func(t *testing.T) {
@@ -39,6 +41,7 @@ func TestOurBackupIsEtcds(t *testing.T) {
 
 // A backup of real etcd, restored by both tools.
 func TestEtcdsBackupIsOurs(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for _, compacted := range []bool{false, true} {
 		t.Run(fmt.Sprintf("compacted=%v", compacted), func(t *testing.T) {
@@ -79,6 +82,7 @@ func sameWords(t *testing.T, dir string, words ...string) {
 
 // The revision jumps and everything before it is compacted.
 func TestRestoreRaisesTheRevision(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	s := Single(t, programs.Server)
 	live(t, s, true)
@@ -114,6 +118,7 @@ func TestRestoreRaisesTheRevision(t *testing.T) {
 
 // A cluster of three out of one backup, in which all members agree.
 func TestRestoreOfThreeMembers(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	s := Single(t, programs.Peer)
 	live(t, s, true)
@@ -146,6 +151,7 @@ func TestRestoreOfThreeMembers(t *testing.T) {
 
 // What the tools refuse, in the same words with the same code.
 func TestRefusalsAreEtcdutls(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	dir := folder(t)
 	s := Single(t, programs.Server)
@@ -206,6 +212,7 @@ func errorsOf(out output) string {
 
 // The data folder of a stopped or killed etcd: its data file and what its log holds beyond it.
 func TestImportOfEtcdsFolder(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for _, ending := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
 		t.Run(ending.String(), func(t *testing.T) {
@@ -236,6 +243,7 @@ func TestImportOfEtcdsFolder(t *testing.T) {
 // The folders also hold the last answers of these etcds. The log of 3.4 contains passwords in plain text, that of later
 // releases contains hashes; users must keep their passwords from both.
 func TestImportOfOlderEtcds(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	archives, err := filepath.Glob("testdata/etcd-*.tar.gz")
 	Must(t, err)
@@ -305,6 +313,7 @@ func TestImportOfOlderEtcds(t *testing.T) {
 
 // Whoever survives alone goes on alone, and is told what that costs.
 func TestRecoveryWithADamagedLog(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	member := Single(t, programs.Server)
 	c, ctx := client(t, member)
@@ -350,6 +359,7 @@ func TestRecoveryWithADamagedLog(t *testing.T) {
 // A lone member with a damaged store and log does not start, and says that `utl recover` helps. So that command must take such a store:
 // it saves everything that can be read, and names what is lost.
 func TestRecoveryWithADamagedStore(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	member := Single(t, programs.Server)
 	c, ctx := client(t, member)
@@ -404,6 +414,7 @@ func TestRecoveryWithADamagedStore(t *testing.T) {
 }
 
 func TestRecoveryOfOneMember(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	cluster := StartCluster(t, programs.Server, 3)
 	cluster.AwaitReady()
@@ -447,6 +458,7 @@ func TestRecoveryOfOneMember(t *testing.T) {
 // A member that is restored while the others go on is not of their cluster any more. It takes nothing from them and says what to
 // do, and so does one whose others began anew without it. The others opened their links before their cluster had a seed.
 func TestAMemberRestoredAlone(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	c := StartCluster(t, programs.Server, 3)
 	kv, ctx := client(t, c.Members[0])
@@ -507,6 +519,7 @@ func TestAMemberRestoredAlone(t *testing.T) {
 // `utl check` calls a whole folder sound. It names the file of a flipped byte, whatever part that hits, and a missing file.
 // Missing files at the end of the log and a missing checkpoint are the ones that look most like a sound folder.
 func TestCheckFindsDamage(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	s := Single(t, programs.Server)
 	live(t, s, true)
@@ -525,10 +538,12 @@ func TestCheckFindsDamage(t *testing.T) {
 	if said := succeed(t, folder(t), programs.Utility, "check", s.DataDir); !strings.Contains(said, "sound: ") {
 		t.Errorf("a sound folder: %s", said)
 	}
-	// These only keep room, are left from a compression that the kill ended, or tell start scripts that there is data:
-	// nothing in them is ever read.
+	// These only keep room, are left from a compression that the kill ended, tell start scripts that there is data, or name the process
+	// that has the folder: none of them holds data.
 	holdsNothing := func(path string) bool {
-		return strings.HasSuffix(path, ".spare") || strings.HasSuffix(path, ".new") || filepath.Base(path) == "reserve" || strings.HasSuffix(path, "/snap/db")
+		return slices.ContainsFunc([]string{".spare", ".new", "/reserve", "/snap/db", "/member/lock"}, func(end string) bool {
+			return strings.HasSuffix(path, end)
+		})
 	}
 	var files []string
 	Must(t, filepath.Walk(s.DataDir, func(path string, info os.FileInfo, err error) error {
@@ -577,6 +592,7 @@ func TestCheckFindsDamage(t *testing.T) {
 // A backup is one moment while writes go on: of a pair that is always written together never only one half, and no write
 // waits for it.
 func TestBackupWhileWritesGoOn(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	s := Single(t, programs.Server)
 	c, ctx := client(t, s)
@@ -641,6 +657,7 @@ func TestBackupWhileWritesGoOn(t *testing.T) {
 
 // Users and roles go from etcd to ours and back to etcd.
 func TestUsersAndRolesTravel(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	s := Single(t, programs.Peer)
 	c, ctx := client(t, s)
@@ -674,6 +691,7 @@ func TestUsersAndRolesTravel(t *testing.T) {
 
 // TestUsageIsTheSame asks both tools for help, and in wrong ways.
 func TestUsageIsTheSame(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for _, line := range []string{
 		"", "--help", "help", "help snapshot status", "help nonsense", "snapshot", "snapshot --help", "snapshot nonsense", "snap stat", "defrag", "defrag --data-dir", "defragg", "nonsense",

@@ -73,7 +73,8 @@ func TestBboltSurvivesDamagedFiles(t *testing.T) {
 	sound, err := os.ReadFile(save(t, dir, "db", s))
 	Must(t, err)
 	random, found := rand.New(rand.NewSource(1)), 0
-	for round := range 30 {
+	rounds := ByTier(12, 30)
+	for round := range rounds {
 		damaged := append([]byte{}, sound...)
 		// The heads and first elements of pages hold the offsets.
 		damaged[random.Intn(len(sound)/4096)*4096+random.Intn(48)] ^= 0xff
@@ -87,7 +88,7 @@ func TestBboltSurvivesDamagedFiles(t *testing.T) {
 			found++
 		}
 	}
-	if found < 10 {
-		t.Errorf("check found %d of 30 damages", found)
+	if found < rounds/3 {
+		t.Errorf("check found %d of %d damages", found, rounds)
 	}
 }

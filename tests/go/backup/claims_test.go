@@ -248,11 +248,12 @@ func TestARollbackBringsBackAValueOfTheLargestSize(t *testing.T) {
 	p.expect(p.ctl(s, "get", "app/a"), 0, large)
 }
 
-func TestABackupOfTheLastReleaseGoesOn(t *testing.T) {
-	earlier := os.Getenv("UPGRADE_FROM")
-	if _, err := os.Stat(earlier); err != nil {
-		t.Skip("UPGRADE_FROM names no earlier release")
-	}
+func TestABackupOfAnEarlierReleaseGoesOn(t *testing.T) {
+	t.Parallel()
+	OnEachEarlier(t, backupGoesOn)
+}
+
+func backupGoesOn(t *testing.T, earlier string) {
 	p := newPlace(t)
 	key := keyFile(t, "a")
 	s := Single(t, earlier, "--quorate-backup-to", p.path, "--quorate-backup-key-file", key)
@@ -262,7 +263,7 @@ func TestABackupOfTheLastReleaseGoesOn(t *testing.T) {
 
 	s.Install(Programs(t).Server)
 	restart(s, "--quorate-backup-key-file", keyFile(t, "b"))
-	p.await(s, 1, "but the backup is encrypted with another")
+	p.await(s, 1, "but the backup is encrypted with ")
 	restart(s, "--quorate-backup-key-file", key)
 	p.write(s, "new")
 

@@ -33,11 +33,12 @@ func segmentBytes(t *testing.T, s *Server) (bytes int64) {
 	return bytes
 }
 
-func TestAFolderOfTheLastReleaseIsCompressedAndStaysWhole(t *testing.T) {
-	earlier := os.Getenv("UPGRADE_FROM")
-	if _, err := os.Stat(earlier); err != nil {
-		t.Skip("UPGRADE_FROM names no earlier release")
-	}
+func TestAFolderOfAnEarlierReleaseIsCompressedAndStaysWhole(t *testing.T) {
+	t.Parallel()
+	OnEachEarlier(t, folderIsCompressed)
+}
+
+func folderIsCompressed(t *testing.T, earlier string) {
 	p := newPlace(t)
 	s := Single(t, earlier)
 	hash := func() uint32 {
@@ -51,7 +52,7 @@ func TestAFolderOfTheLastReleaseIsCompressedAndStaysWhole(t *testing.T) {
 	}
 	before := hash()
 
-	// The upgrade compresses the full segment of the last release, and the further puts fill another one.
+	// The upgrade compresses the full segment if the earlier release has not, and the further puts fill another one.
 	s.Install(Programs(t).Server)
 	restart(s)
 	for number := 35; number < 68; number++ {

@@ -16,6 +16,7 @@ import (
 // An encrypted backup in a folder: nothing of it can be read without the key, whoever is not root cannot change where it goes, and
 // what was ordered holds over restarts.
 func TestAContinuousBackupKeepsItsSecrets(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	dir := folder(t)
 	target, key, other := filepath.Join(dir, "backup"), filepath.Join(dir, "key"), filepath.Join(dir, "other")

@@ -24,6 +24,7 @@ func stop(s *Server) {
 // The folder of `--wal-dir` is the log's own, wherever it lies: data moves between the places by `mv`, and the flag may name the place
 // where the log lies without it.
 func TestALogMayLieAnywhere(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for _, binary := range []string{programs.Peer, programs.Server} {
 		t.Run(filepath.Base(binary), func(t *testing.T) {
@@ -69,6 +70,7 @@ func TestALogMayLieAnywhere(t *testing.T) {
 
 // A folder that is not there, or that nobody may read, is no lost member: what to do about those costs data.
 func TestALostLogIsNamed(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	s := Single(t, programs.Server)
 	c, ctx := client(t, s)
@@ -113,6 +115,7 @@ func TestALostLogIsNamed(t *testing.T) {
 // Before its first checkpoint a member's store looks like a new one. A file in it says that there was a log, so that the member
 // does not begin empty with a wrong --wal-dir.
 func TestAKilledMemberMissesItsLog(t *testing.T) {
+	t.Parallel()
 	s := Single(t, Programs(t).Server)
 	c, ctx := client(t, s)
 	_, err := c.Put(ctx, "key", "value")
@@ -136,6 +139,7 @@ func TestAKilledMemberMissesItsLog(t *testing.T) {
 // etcd writes everything to its log first. A log that ends before the data file does was cut or is not mounted, and
 // acknowledged writes are missing.
 func TestAnImportNeedsTheLogsEnd(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	s := Single(t, programs.Peer)
 	c, ctx := client(t, s)
@@ -161,6 +165,7 @@ func TestAnImportNeedsTheLogsEnd(t *testing.T) {
 
 // Of several tools that fill one folder at the same time one succeeds, and what it made stays.
 func TestOneFolderIsFilledOnce(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	ours, theirs := Single(t, programs.Server), Single(t, programs.Peer)
 	for _, s := range []*Server{ours, theirs} {
@@ -192,7 +197,7 @@ func TestOneFolderIsFilledOnce(t *testing.T) {
 		"backup": func(s *Server) *exec.Cmd { return backup(s.DataDir) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			for range 5 {
+			for range ByTier(1, 5) {
 				s := NewServer(t, programs.Server, "restored")
 				var wait sync.WaitGroup
 				var succeeded atomic.Int32

@@ -24,7 +24,16 @@ func oldEtcd(t *testing.T) string {
 
 // onEachRelease runs a test with each release of etcd, side by side.
 func onEachRelease(t *testing.T, test func(t *testing.T, binary string)) {
-	for _, binary := range Releases(t) {
+	onEach(t, Releases(t), test)
+}
+
+// onReleases is onEachRelease for a test whose subject differs little between the releases: CI runs it with just these.
+func onReleases(t *testing.T, inCI []string, test func(t *testing.T, binary string)) {
+	onEach(t, ByTier(inCI, Releases(t)), test)
+}
+
+func onEach(t *testing.T, binaries []string, test func(t *testing.T, binary string)) {
+	for _, binary := range binaries {
 		t.Run(filepath.Base(binary), func(t *testing.T) {
 			t.Parallel()
 			test(t, binary)
@@ -33,6 +42,7 @@ func onEachRelease(t *testing.T, test func(t *testing.T, binary string)) {
 }
 
 func TestImportOfEachRelease(t *testing.T) {
+	t.Parallel()
 	onEachRelease(t, func(t *testing.T, binary string) {
 		old := Single(t, binary)
 		empty := NewServer(t, Programs(t).Server, "empty")
@@ -64,6 +74,7 @@ func TestImportOfEachRelease(t *testing.T) {
 
 // Each change ends the importer without a cut-over, and the same command then works.
 func TestImportNoticesChangedUsersAtOnce(t *testing.T) {
+	t.Parallel()
 	check := func(t *testing.T, old *Server, endpoint string) {
 		moved := NewServer(t, Programs(t).Server, "moved")
 		flags := append(restoreFlags(moved), "--user", "root:secret")
@@ -87,7 +98,7 @@ func TestImportNoticesChangedUsersAtOnce(t *testing.T) {
 		_, err := c.Authenticate(ctx, "someone", "new")
 		Must(t, err)
 	}
-	onEachRelease(t, func(t *testing.T, binary string) {
+	onReleases(t, []string{oldEtcd(t), Programs(t).Peer}, func(t *testing.T, binary string) {
 		old := Single(t, binary, "--bcrypt-cost=4")
 		check(t, old, old.ClientURL)
 	})
@@ -100,7 +111,8 @@ func TestImportNoticesChangedUsersAtOnce(t *testing.T) {
 
 // The snapshot breaks twice, then etcd goes away, and comes back without the importer's token.
 func TestImportOutlastsOutages(t *testing.T) {
-	onEachRelease(t, func(t *testing.T, binary string) {
+	t.Parallel()
+	onReleases(t, []string{Programs(t).Peer}, func(t *testing.T, binary string) {
 		old := Single(t, binary, "--bcrypt-cost=4")
 		put(t, old, "large", strings.Repeat("v", 1<<20))
 		addRoot(t, old)

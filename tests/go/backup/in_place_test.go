@@ -174,7 +174,7 @@ func TestAStartOnEtcdsFolder(t *testing.T) {
 // The log line of the import names the flags with which etcd serves its old data again.
 func TestTheWayBackToEtcdsFiles(t *testing.T) {
 	t.Parallel()
-	onEachRelease(t, func(t *testing.T, binary string) {
+	onReleases(t, []string{Programs(t).Peer}, func(t *testing.T, binary string) {
 		wal := "--wal-dir=" + filepath.Join(folder(t), "log")
 		s := etcdAlone(t, binary, wal, "--snapshot-count=5")
 		for number := range 12 {
@@ -429,7 +429,7 @@ func TestTheFolderOfALargerClusterIsRefused(t *testing.T) {
 
 func TestAStartOnAClusterThatHasShrunkToOne(t *testing.T) {
 	t.Parallel()
-	onEachRelease(t, func(t *testing.T, binary string) {
+	onReleases(t, []string{oldEtcd(t), Programs(t).Peer}, func(t *testing.T, binary string) {
 		cluster := StartCluster(t, binary, 2, "--strict-reconfig-check=false", "--heartbeat-interval=50", "--election-timeout=500")
 		s := cluster.Leader()
 		other, err := cluster.Followers()[0].Status()

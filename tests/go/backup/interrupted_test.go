@@ -40,8 +40,8 @@ func outline(root string, isFine bool) string {
 	return list.String()
 }
 
-// isThorough tells whether ALL_KILLS=1 asks for every step in every case, which takes minutes.
-func isThorough(t *testing.T) bool { return Setting(t, "ALL_KILLS", 0) == 1 }
+// isThorough tells whether every step is tried in every case, which takes minutes.
+var isThorough = ByTier(false, true)
 
 // mayChangeNames tells whether a stopped thread is about to make a system call other than the frequent ones that change no name.
 // An outline at each call would take most of the test's time.
@@ -70,8 +70,13 @@ func killAtStep(t *testing.T, s *Server, step int, flags []string) (steps int) {
 	})...)
 	command.Stderr = log
 	command.SysProcAttr = &syscall.SysProcAttr{Ptrace: true, Setpgid: true, Pdeathsig: syscall.SIGKILL}
-	root, isFine := filepath.Dir(s.DataDir), isThorough(t)
-	last := outline(root, isFine)
+	said := func() []byte {
+		text, err := os.ReadFile(log.Name())
+		Must(t, err)
+		return text
+	}
+	root := filepath.Dir(s.DataDir)
+	last := outline(root, isThorough)
 
 	// Only the thread that starts a traced process may resume it.
 	runtime.LockOSThread()
@@ -92,11 +97,9 @@ func killAtStep(t *testing.T, s *Server, step int, flags []string) (steps int) {
 			continue
 		}
 		Must(t, err)
-		said, err := os.ReadFile(log.Name())
-		Must(t, err)
 		if thread == pid && !status.Stopped() {
 			if !killed {
-				t.Fatalf("the member ended after %d steps:\n%s", steps, said)
+				t.Fatalf("the member ended after %d steps:\n%s", steps, said())
 			}
 			return steps
 		}
@@ -105,12 +108,13 @@ func killAtStep(t *testing.T, s *Server, step int, flags []string) (steps int) {
 		}
 
 		if mayChangeNames(thread) {
-			if now := outline(root, isFine); now != last {
+			if now := outline(root, isThorough); now != last {
 				last = now
 				steps++
 			}
+			killed = steps == step || bytes.Contains(said(), []byte(importedMessage))
 		}
-		if killed = steps == step || bytes.Contains(said, []byte(importedMessage)); killed {
+		if killed {
 			Must(t, command.Process.Kill())
 		} else {
 			// This fails only for a thread that has just ended.
@@ -123,9 +127,9 @@ func killAtStep(t *testing.T, s *Server, step int, flags []string) (steps int) {
 // or it has all data and its writes move, too.
 func TestAStartOnEtcdsFolderSurvivesAKillAtEachStep(t *testing.T) {
 	t.Parallel()
-	cases := []interruption{{hasWalDir: true, etcdReturns: true}, {}}
-	if isThorough(t) {
-		cases = append(cases, interruption{hasWalDir: true}, interruption{etcdReturns: true})
+	cases := []interruption{{hasWalDir: true, etcdReturns: true}}
+	if isThorough {
+		cases = append(cases, interruption{}, interruption{hasWalDir: true}, interruption{etcdReturns: true})
 	}
 	for _, c := range cases {
 		t.Run(fmt.Sprintf("%+v", c), func(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 
 // A cluster moves from a running etcd: clients write until the end, and whoever watched there goes on at the new members where it was.
 func TestMovingInWhileEtcdRuns(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for _, server := range []string{programs.Peer, programs.Server} {
 		t.Run(filepath.Base(server), func(t *testing.T) {
@@ -34,7 +35,7 @@ func TestMovingInWhileEtcdRuns(t *testing.T) {
 			number := 0
 			for _, member := range members {
 				importers = append(importers, startImport(t, old.ClientURL, memberFlags(member, initial)...).following())
-				for range 60 {
+				for range ByTier(20, 60) {
 					write(number)
 					number++
 				}

@@ -25,12 +25,14 @@ func refusesOtherSeed(s *Server) { s.AwaitLog("refused a member that started fro
 
 // The third folder differs from the other two in one thing that leaves the revision as it is.
 func TestMembersOfDifferentSeedsRefuseEachOther(t *testing.T) {
+	t.Parallel()
+	ways := map[string][]string{"lease": {"import", "restore"}, "compaction": {"restore"}, "role": {"import"}}
 	for name, change := range map[string]func(*clientv3.Client, context.Context) error{
 		"lease":      func(c *clientv3.Client, ctx context.Context) error { _, err := c.Grant(ctx, 500); return err },
 		"compaction": func(c *clientv3.Client, ctx context.Context) error { _, err := c.Compact(ctx, 3); return err },
 		"role":       func(c *clientv3.Client, ctx context.Context) error { _, err := c.RoleAdd(ctx, "r"); return err },
 	} {
-		for _, way := range []string{"import", "restore"} {
+		for _, way := range ByTier(ways[name], []string{"import", "restore"}) {
 			t.Run(name+" "+way, func(t *testing.T) {
 				t.Parallel()
 				old := Single(t, Programs(t).Server)
@@ -125,12 +127,13 @@ func TestAnEmptyMemberTakesTheSeed(t *testing.T) {
 }
 
 // Each release restores and runs a member, and one member changes the release in between.
-func TestSeedsOfTheLastReleaseMix(t *testing.T) {
+func TestSeedsOfEarlierReleasesMix(t *testing.T) {
 	t.Parallel()
-	earlier := os.Getenv("UPGRADE_FROM")
-	if earlier == "" {
-		t.Skip("UPGRADE_FROM names no earlier release")
-	}
+	OnEachEarlier(t, seedsMix)
+}
+
+func seedsMix(t *testing.T, earlier string) {
+	t.Parallel()
 	earlierTool := filepath.Join(folder(t), "etcdutl")
 	Must(t, os.Symlink(earlier, earlierTool))
 	old := Single(t, Programs(t).Peer)
@@ -212,7 +215,7 @@ func TestALeaseKeepsItsCheckpointedTime(t *testing.T) {
 	grant(t, old, 7, 5_000)
 	grant(t, old, 8, 5_000)
 	stop(old)
-	checkpointLease(t, filepath.Join(old.DataDir, "member", "snap", "db"), 7, 200)
+	checkpointLease(t, filepath.Join(old.DataDir, "member", "snap", "db"), 7, 1_000)
 	hasLeft := func(s *Server, id clientv3.LeaseID, about int64) {
 		t.Helper()
 		c, ctx := client(t, s)
@@ -235,7 +238,7 @@ func TestALeaseKeepsItsCheckpointedTime(t *testing.T) {
 	}
 	members[0].AwaitReady()
 	for _, s := range []*Server{begun(imported), begun(followed), members[0]} {
-		hasLeft(s, 7, 200)
+		hasLeft(s, 7, 1_000)
 		hasLeft(s, 8, 5_000)
 	}
 

@@ -5,21 +5,20 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"hash/crc32"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/protobuf/encoding/prototext"
 
 	. "quorate/tests/harness"
 )
 
-const toolLimit = 60 * time.Second
+const toolLimit = 2 * ReadyLimit
 
 // output is what a tool printed and how it ended.
 type output struct {
@@ -153,7 +152,8 @@ func account(t testing.TB, s *Server) string {
 			continue
 		}
 		for _, kv := range reply.Kvs {
-			fmt.Fprintf(&text, "%d: %s\n", revision, prototext.MarshalOptions{}.Format(kv))
+			fmt.Fprintf(&text, "%d: %q created %d changed %d version %d lease %d: %d bytes, %08x\n",
+				revision, kv.Key, kv.CreateRevision, kv.ModRevision, kv.Version, kv.Lease, len(kv.Value), crc32.ChecksumIEEE(kv.Value))
 		}
 	}
 	leases, err := c.Leases(ctx)

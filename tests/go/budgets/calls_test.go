@@ -29,10 +29,13 @@ const (
 	requestBytes = 1_400_000
 	// socketBytes stays below the 64 KiB of a WebSocket message in JSON.
 	socketBytes = 45_000
+)
+
+var (
 	// callers ask at the same time, and read nothing.
-	callers = 30
+	callers = ByTier(4, 30)
 	// watched is how long the neighbour is watched beside them.
-	watched = 200 * time.Millisecond
+	watched = ByTier[time.Duration](50, 200) * time.Millisecond
 )
 
 // services are those of the client port. What a later release of etcd adds to them is tried, too.
@@ -56,19 +59,19 @@ func TestEveryCallKeepsItsBudget(t *testing.T) {
 // TestEveryCallThroughTheProxyKeepsItsBudget makes the same calls through the gRPC proxy, all requests of a method at once.
 func TestEveryCallThroughTheProxyKeepsItsBudget(t *testing.T) {
 	t.Parallel()
-	s := Single(t, Programs(t).Server)
+	s := member(t)
 	n := besideAt(t, t.Context(), s, s.StartProxy())
 	n.store("data", 20, requestBytes)
 	eachMethod(t, func(method protoreflect.MethodDescriptor, name string) {
 		requests := slices.Collect(maps.Values(largest(method.Input(), requestBytes)))
-		n.within(name+" through the proxy", func() { n.flood(method, 4, requests...) })
+		n.within(name+" through the proxy", func() { n.flood(method, ByTier(2, 4), requests...) })
 	})
 }
 
 // TestEveryCallOverWebSocketsKeepsItsBudget makes the same calls with the largest messages that a WebSocket takes.
 func TestEveryCallOverWebSocketsKeepsItsBudget(t *testing.T) {
 	t.Parallel()
-	s := Single(t, Programs(t).Server)
+	s := member(t)
 	n := besideAt(t, t.Context(), s, s)
 	n.store("data", 5, requestBytes)
 	eachMethod(t, func(method protoreflect.MethodDescriptor, name string) {
@@ -96,7 +99,7 @@ func TestEveryCallInJSONKeepsItsBudget(t *testing.T) {
 	t.Parallel()
 	n := beside(t)
 	// A build without optimisation takes about 30 ms to parse one of these bodies, and a put may wait for one from each connection.
-	connections := int(Setting(t, "BUDGET_JSON_CALLERS", 4))
+	connections := int(Setting(t, "BUDGET_JSON_CALLERS", ByTier[int64](1, 4)))
 	paths := 0
 	eachMethod(t, func(method protoreflect.MethodDescriptor, name string) {
 		if jsonPathOf(method) == "" {

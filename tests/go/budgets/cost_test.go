@@ -72,9 +72,10 @@ func expect(t *testing.T, what string, streams []grpc.ClientStream, allowed ...c
 // writing transaction in one piece, also after a restart, so its cost in bytes must be bounded.
 func TestTransactionsCannotStallTheApplyLoop(t *testing.T) {
 	t.Parallel()
-	const values, together = 10, 8
+	const values = 10
 	const under = readsMax / values
-	s := Single(t, Programs(t).Server)
+	together := ByTier(3, 8)
+	s := member(t)
 	n := besideAt(t, t.Context(), s, s)
 	n.store("data", values, requestBytes)
 	conn := n.connect()
@@ -99,7 +100,7 @@ func TestTransactionsCannotStallTheApplyLoop(t *testing.T) {
 			t.Errorf("the refusal depends on the cost: %q", texts)
 		}
 	})
-	n.within("a transaction that only reads has no limit", func() {
+	n.overtakes("a transaction that only reads has no limit", func() {
 		expect(t, "comparisons", send(tree(valueComparisons([]byte("data/"), end("data"), 8*under)), 1), codes.OK)
 	})
 
@@ -183,7 +184,7 @@ func TestKeptValuesAreChargedToTheQuota(t *testing.T) {
 		"puts behind the put of a large value": {isLate: true, path: putPath},
 	} {
 		t.Run(what, func(t *testing.T) {
-			s := Single(t, Programs(t).Server, "--quota-backend-bytes=16777216")
+			s := member(t, "--quota-backend-bytes=16777216")
 			ctx, conn := t.Context(), s.Conn()
 			if c.isLate {
 				storeValues(t, ctx, s, "data", 1, 1)

@@ -67,7 +67,7 @@ type twin struct {
 
 // newTwin starts a store with a user, a v2 folder and keys below the name secret. Each of the writes puts so many keys of one size.
 func newTwin(t *testing.T, secret string, writes, keys, size int, flags ...string) *twin {
-	s := Single(t, Programs(t).Server, append(flags, "--bcrypt-cost=4")...)
+	s := member(t, append(flags, "--bcrypt-cost=4")...)
 	ctx, kv, ok := t.Context(), pb.NewKVClient(s.Conn()), succeeds(t)
 	ok(pb.NewLeaseClient(s.Conn()).LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: foreignLease, TTL: 10_000}))
 	for write := range writes {
@@ -275,10 +275,12 @@ type probe struct {
 }
 
 func probesOf(method protoreflect.MethodDescriptor, callers []string, requests ...proto.Message) (probes []probe) {
-	for _, request := range requests {
+	// In CI the doors share the variants of a request that has very many.
+	isShared := ByTier(len(requests) > 60, false)
+	for number, request := range requests {
 		shown := fmt.Sprintf("%s %.150s", method.Name(), Render(request, nil))
-		for _, door := range doorNames {
-			if door == "JSON" && jsonPathOf(method) == "" {
+		for turn, door := range doorNames {
+			if door == "JSON" && jsonPathOf(method) == "" || isShared && number%len(doorNames) != turn {
 				continue
 			}
 			for _, caller := range callers {
@@ -360,7 +362,7 @@ func TestAnswersDiscloseNothing(t *testing.T) {
 	})
 	same(t, large, small, v2Probes([]byte("v")), count)
 	t.Logf("%d requests were served and %d denied", served, denied)
-	if served < 300 || denied < 300 {
+	if served < ByTier(200, 300) || denied < 300 {
 		t.Error("too few requests were served or denied, so the comparison says little")
 	}
 

@@ -118,7 +118,7 @@ func TestLogFieldsAreCut(t *testing.T) {
 	t.Parallel()
 	// A field has 8 KiB, and a note that it was cut.
 	const fieldMax = 8<<10 + 128
-	s := Single(t, Programs(t).Server, "--bcrypt-cost=4", "--log-level=debug", "--warning-unary-request-duration=1ns")
+	s := member(t, "--bcrypt-cost=4", "--log-level=debug", "--warning-unary-request-duration=1ns")
 	withUsers(t, s)
 	long := strings.Repeat("x", 3*fieldMax)
 	for _, token := range []string{"", long, logIn(t, s, "alice"), logIn(t, s, "root")} {
@@ -162,7 +162,7 @@ func TestLogFieldsAreCut(t *testing.T) {
 // TestTheDashboardsHistoryNeedsAUser checks the one page of the dashboard that carries figures of the member.
 func TestTheDashboardsHistoryNeedsAUser(t *testing.T) {
 	t.Parallel()
-	s := Single(t, Programs(t).Server, "--bcrypt-cost=4")
+	s := member(t, "--bcrypt-cost=4")
 	check := func(who, token string, wanted int) {
 		t.Helper()
 		reply := page(t, t.Context(), "GET", s.ClientURL+"/dashboard/history", token, "")

@@ -39,7 +39,7 @@ func TestCostGrowsNoFasterThanTheWork(t *testing.T) {
 		"users":                                 (*load).users,
 	} {
 		t.Run(what, func(t *testing.T) {
-			l := &load{t: t, s: Single(t, Programs(t).Server)}
+			l := &load{t: t, s: member(t)}
 			work(l, few)
 			first := l.cost(func() { work(l, few) })
 			second := l.cost(func() { work(l, many) })

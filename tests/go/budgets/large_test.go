@@ -16,11 +16,13 @@ import (
 	. "quorate/tests/harness"
 )
 
-// TestALargeRevisionComesInFragments sends 900 MB of previous values to watchers that read at once. No process may hold them all.
+// TestALargeRevisionComesInFragments sends 150 MB of previous values to each of some watchers that read at once. No process may hold them.
 func TestALargeRevisionComesInFragments(t *testing.T) {
 	t.Parallel()
-	const values, size, watchers = 150, 1_000_000, 6
-	n := beside(t)
+	const values, size = 150, 1_000_000
+	watchers := ByTier(2, 6)
+	s := member(t)
+	n := besideAt(t, t.Context(), s, s)
 	n.store("large", values, size)
 	stream := begin(t, n.ctx, n.s.Conn(), watchPath)
 	for number := range watchers {
@@ -58,7 +60,7 @@ func TestALargeRevisionComesInFragments(t *testing.T) {
 // TestUnreadObserversEndNoOtherCall fills the member with answers for one client of a proxy. The neighbour is another.
 func TestUnreadObserversEndNoOtherCall(t *testing.T) {
 	t.Parallel()
-	s := Single(t, Programs(t).Server)
+	s := member(t)
 	n := besideAt(t, t.Context(), s, s.StartProxy())
 	campaign := &v3electionpb.CampaignRequest{Name: []byte("chair"), Value: make([]byte, 1_400_000)}
 	succeeds(t)(v3electionpb.NewElectionClient(s.Conn()).Campaign(n.ctx, campaign))
@@ -75,7 +77,7 @@ func TestUnreadObserversEndNoOtherCall(t *testing.T) {
 // TestTheProxyPassesASerializableRangeThatItCannotHold asks for more than the 256 MiB of an answer that the cache could take.
 func TestTheProxyPassesASerializableRangeThatItCannotHold(t *testing.T) {
 	t.Parallel()
-	s := Single(t, Programs(t).Server)
+	s := member(t)
 	storeValues(t, t.Context(), s, "data", beyondSorting, requestBytes)
 	request := &pb.RangeRequest{Key: []byte("data/"), RangeEnd: end("data"), Serializable: true}
 	reply, err := pb.NewKVClient(s.StartProxy().Conn()).Range(t.Context(), request, grpc.MaxCallRecvMsgSize(1<<30))
@@ -87,7 +89,7 @@ func TestTheProxyPassesASerializableRangeThatItCannotHold(t *testing.T) {
 // TestLargeV2AnswersTakeTurns uses values of which each byte becomes six.
 func TestLargeV2AnswersTakeTurns(t *testing.T) {
 	t.Parallel()
-	s := Single(t, Programs(t).Server)
+	s := member(t)
 	n := besideAt(t, t.Context(), s, s)
 	form := url.Values{"value": {strings.Repeat("<", 400_000)}}.Encode()
 	ask := func(method, path, form string) *http.Response {
@@ -125,7 +127,7 @@ func TestLargeV2AnswersTakeTurns(t *testing.T) {
 func TestAClientOfAProxyMayPause(t *testing.T) {
 	t.Parallel()
 	const watchers = 3_000
-	s := Single(t, Programs(t).Server)
+	s := member(t)
 	n := besideAt(t, t.Context(), s, s.StartProxy())
 	stream := begin(t, n.ctx, n.connect(), watchPath)
 	for number := range watchers {

@@ -16,12 +16,8 @@ import (
 	. "quorate/tests/harness"
 )
 
-const (
-	// heldMax is one connection's half of the budget, and room for the process itself.
-	heldMax = (512 + 128) << 20
-	// beyondHeld is a number of the largest messages that exceeds heldMax.
-	beyondHeld = 520
-)
+// budgetFlag gives a process less memory for clients, so that less work fills it.
+func budgetFlag(bytes int) string { return fmt.Sprint("--quorate-client-memory-bytes=", bytes) }
 
 // holder makes a server hold count of the largest messages for one connection.
 type holder func(n *neighbour, ctx context.Context, conn *grpc.ClientConn, count int)
@@ -103,6 +99,10 @@ func (n *neighbour) hold(count int, holders ...holder) {
 // TestWaitingRequestsAreCounted sends a few kilobytes that inflate to more than the bound for requests that a server holds.
 func TestWaitingRequestsAreCounted(t *testing.T) {
 	t.Parallel()
+	budget := ByTier(defaultBudget/16, defaultBudget)
+	// One connection has half of the budget, and the process needs room for itself.
+	heldMax := budget/2 + 128<<20
+	beyondHeld := heldMax / requestBytes * 11 / 10
 	for what, hold := range map[string]holder{
 		"log-ins":   longPasswords,
 		"watchers":  longWatchers,
@@ -112,9 +112,9 @@ func TestWaitingRequestsAreCounted(t *testing.T) {
 	} {
 		t.Run(what, func(t *testing.T) {
 			atEachDoor(t, withUsers, func(t *testing.T, n *neighbour) {
-				n.memoryMax.Store(heldMax)
+				n.memoryMax.Store(int64(heldMax))
 				n.within(what, func() { n.hold(beyondHeld, hold) })
-			})
+			}, budgetFlag(budget))
 		})
 	}
 }
@@ -122,10 +122,12 @@ func TestWaitingRequestsAreCounted(t *testing.T) {
 // TestManyConnectionsStayBelowTheMemoryBound fills the bounds together, from connections that each stay below their share.
 func TestManyConnectionsStayBelowTheMemoryBound(t *testing.T) {
 	t.Parallel()
+	budget, each := ByTier(defaultBudget/8, defaultBudget), ByTier(22, 135)
 	atEachDoor(t, withUsers, func(t *testing.T, n *neighbour) {
+		n.memoryMax.Add(int64(2*budget - memoryMax))
 		holders := slices.Repeat([]holder{longWatchers, paddedWaiters("/v3lockpb.Lock/Lock")}, 6)
-		n.within("watchers and locks of 12 connections", func() { n.hold(135, holders...) })
-	})
+		n.within("watchers and locks of 12 connections", func() { n.hold(each, holders...) })
+	}, budgetFlag(budget))
 }
 
 // TestUnreadRangesAreCounted asks for 2.8 GB and reads none of it. A sorted range cannot be streamed from the index as others are.
@@ -219,7 +221,7 @@ func TestUnreadEventsAreBoundedAndKept(t *testing.T) {
 func TestAClientWithManyWatchersHangsUpAtTheProxy(t *testing.T) {
 	t.Parallel()
 	const streams, each = 50, 1_000
-	s := Single(t, Programs(t).Server)
+	s := member(t)
 	n := besideAt(t, t.Context(), s, s.StartProxy())
 	conn := n.connect()
 	creates := slices.Repeat([]message{encode(t, watchOf(&pb.WatchCreateRequest{Key: []byte("config")}))}, each)

@@ -20,8 +20,10 @@ import (
 )
 
 const (
+	// defaultBudget is the memory for clients if no flag or limit sets it.
+	defaultBudget = 1 << 30
 	// memoryMax is what docs/limits.md lets clients make a process hold. The manual adds the data, and the three amounts below.
-	memoryMax = 2 << 30
+	memoryMax = 2 * defaultBudget
 	// connectionBytes and callBytes are for each connection and open call, aheadBytes for what one connection may send ahead.
 	connectionBytes, callBytes, aheadBytes = 30_000, 3_000, 16 << 20
 	// keys and valueBytes make a store of 35 MB.
@@ -42,10 +44,16 @@ type neighbour struct {
 	failure   atomic.Pointer[error]
 }
 
+// member starts a server whose timeouts are so long that a busy machine fails no request.
+func member(t *testing.T, flags ...string) *Server {
+	t.Helper()
+	return Single(t, Programs(t).Server, append(flags, "--election-timeout=30000")...)
+}
+
 // beside starts a member with data, and a neighbour who writes until the test ends.
 func beside(t *testing.T) *neighbour {
 	t.Helper()
-	s := Single(t, Programs(t).Server)
+	s := member(t)
 	n := besideAt(t, t.Context(), s, s)
 	n.fill()
 	return n
@@ -80,15 +88,20 @@ func besideAt(t *testing.T, ctx context.Context, s, door *Server) *neighbour {
 }
 
 // atEachDoor runs a test at a new member, and at a proxy in front of another one. prepare returns the neighbour's context.
-func atEachDoor(t *testing.T, prepare func(*testing.T, *Server) context.Context, test func(*testing.T, *neighbour)) {
+// The flags are for the door.
+func atEachDoor(t *testing.T, prepare func(*testing.T, *Server) context.Context, test func(*testing.T, *neighbour), flags ...string) {
 	for _, name := range []string{"member", "proxy"} {
 		t.Run(name, func(t *testing.T) {
-			s := Single(t, Programs(t).Server)
+			var memberFlags []string
+			if name == "member" {
+				memberFlags = flags
+			}
+			s := member(t, memberFlags...)
 			ctx, cancel := context.WithTimeout(prepare(t, s), 3*ReadyLimit)
 			defer cancel()
 			door := s
 			if name == "proxy" {
-				door = s.StartProxy()
+				door = s.StartProxy(flags...)
 			}
 			test(t, besideAt(t, ctx, s, door))
 		})
@@ -189,6 +202,23 @@ func (n *neighbour) within(what string, run func()) {
 	if work > n.waits.Max {
 		n.t.Errorf("%s: a put beside it waited for %s of work, and the bound is %s", what, work, n.waits.Max)
 	}
+}
+
+// overtakes repeats a call until the neighbour's puts are answered during it. A call that stops others lets through none but those that
+// came before it, on any machine.
+func (n *neighbour) overtakes(what string, call func()) {
+	n.t.Helper()
+	const putsMin = 8
+	n.within(what, func() {
+		Eventually(n.t, ReadyLimit, "puts during "+what, func() error {
+			before := n.puts.Load()
+			call()
+			if puts := n.puts.Load() - before; puts < putsMin {
+				return Wanted("only %d were answered", puts)
+			}
+			return nil
+		})
+	})
 }
 
 func key(prefix string, number int) []byte { return fmt.Appendf(nil, "%s/%06d", prefix, number) }

@@ -44,7 +44,8 @@ func TestLargePutsOfOneConnectionAllSucceed(t *testing.T) {
 // TestWatchersThatReadGetALargeDeletion has watchers that are equal, that differ, that share a stream, and that take fragments.
 func TestWatchersThatReadGetALargeDeletion(t *testing.T) {
 	t.Parallel()
-	const values, size, streams, each = 40, 1_000_000, 14, 2
+	const values, size, each = 40, 1_000_000, 2
+	streams := ByTier(7, 14)
 	atEachDoor(t, withoutUsers, func(t *testing.T, n *neighbour) {
 		n.store("data", values, size)
 		n.memoryMax.Store(smallMemory)
@@ -67,7 +68,7 @@ func TestWatchersThatReadGetALargeDeletion(t *testing.T) {
 		must(t, err)
 		succeeds(t)(kv.Compact(n.ctx, &pb.CompactionRequest{Revision: newest.Header.Revision}))
 
-		n.within("1.1 GB of previous values", func() {
+		n.within("more previous values than the server may hold", func() {
 			succeeds(t)(kv.DeleteRange(n.ctx, &pb.DeleteRangeRequest{Key: []byte("data/"), RangeEnd: end("data")}))
 			succeeds(t)(kv.Put(n.ctx, &pb.PutRequest{Key: key("data", values)}))
 			together(streams, func(number int) {
@@ -103,7 +104,8 @@ func readDeletion(stream pb.Watch_WatchClient, watchers, values, size int) error
 }
 
 func TestLargeReadsOfOneConnectionAllPassTheProxy(t *testing.T) {
-	s := Single(t, Programs(t).Server)
+	t.Parallel()
+	s := member(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*ReadyLimit)
 	defer cancel()
 	storeValues(t, ctx, s, "data", 22, 100_000)
@@ -118,10 +120,12 @@ func TestLargeReadsOfOneConnectionAllPassTheProxy(t *testing.T) {
 
 // TestAnswersWaitForRoomInTheProxy asks for more at once than the proxy's budget holds.
 func TestAnswersWaitForRoomInTheProxy(t *testing.T) {
-	const values, size, readers, watchers = 100, 300_000, 40, 3_600
-	s := Single(t, Programs(t).Server)
-	proxy := s.StartProxy("--namespace=n/")
-	CapMemory(t, proxy, func() int { return memoryMax })
+	t.Parallel()
+	const size = 300_000
+	budget, values, readers, watchers := ByTier(defaultBudget/4, defaultBudget), ByTier(25, 100), 40, ByTier(900, 3_600)
+	s := member(t)
+	proxy := s.StartProxy("--namespace=n/", budgetFlag(budget))
+	CapMemory(t, proxy, func() int { return 2 * budget })
 	ctx, cancel := context.WithTimeout(t.Context(), 5*ReadyLimit)
 	defer cancel()
 	storeValues(t, ctx, s, "n/data", values, size)

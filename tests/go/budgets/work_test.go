@@ -40,20 +40,21 @@ func TestOneRequestDoesNotStopOthers(t *testing.T) {
 		_, err := kv.Txn(t.Context(), tree(writes))
 		Must(t, err)
 	})
-	n.within("840 comparisons of every key", func() {
-		reply, err := kv.Txn(t.Context(), tree(comparisons(840)))
+	count := ByTier(200, 840)
+	n.overtakes("many comparisons of every key", func() {
+		reply, err := kv.Txn(t.Context(), tree(comparisons(count)))
 		Must(t, err)
 		if !reply.Succeeded {
 			t.Error("they do not hold")
 		}
 	})
-	n.within("840 comparisons of every key, and a put", func() {
-		_, err := kv.Txn(t.Context(), tree(append(comparisons(840), putOp([]byte("x"), 1))))
+	n.within("many comparisons of every key, and a put", func() {
+		_, err := kv.Txn(t.Context(), tree(append(comparisons(count), putOp([]byte("x"), 1))))
 		if status.Code(err) != codes.ResourceExhausted {
 			t.Errorf("%v, but every member would apply it in one piece", err)
 		}
 	})
-	for _, count := range []int{40, 128} {
+	for _, count := range ByTier([]int{40}, []int{40, 128}) {
 		var ranges []*pb.RequestOp
 		for range count {
 			ranges = append(ranges, rangeOp(allData()))

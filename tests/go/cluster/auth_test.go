@@ -62,7 +62,7 @@ func as(t *testing.T, name, secret string, members ...*Server) *clientv3.Client 
 	for _, member := range members {
 		endpoints = append(endpoints, member.ClientURL)
 	}
-	client, err := clientv3.New(clientv3.Config{Endpoints: endpoints, DialTimeout: 5 * time.Second, Username: name, Password: secret})
+	client, err := clientv3.New(clientv3.Config{Endpoints: endpoints, DialTimeout: CallLimit, Username: name, Password: secret})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -89,6 +89,7 @@ func put(t *testing.T, s *Server, token, key string) error {
 
 // A token is good at every member, also at one that was restarted since, and at all of them after all were.
 func TestTokensAreGoodAtEveryMember(t *testing.T) {
+	t.Parallel()
 	c := start(t, "--bcrypt-cost", "4")
 	users(t, c.Members[0], c.Members[1:]...)
 	for i, s := range c.Members {
@@ -115,6 +116,7 @@ func TestTokensAreGoodAtEveryMember(t *testing.T) {
 
 // What becomes of one user is nothing to the others; what becomes of a user ends its own tokens at once, everywhere.
 func TestAUsersChangeIsItsOwn(t *testing.T) {
+	t.Parallel()
 	c := start(t, "--bcrypt-cost", "4")
 	users(t, c.Members[0], c.Members[1:]...)
 	a, b := token(t, c.Members[1], "a", password), token(t, c.Members[2], "b", password)
@@ -160,6 +162,7 @@ func TestAUsersChangeIsItsOwn(t *testing.T) {
 
 // A watcher whose user loses its right is told so, and sees nothing that was written since.
 func TestALostRightEndsWatchers(t *testing.T) {
+	t.Parallel()
 	s := Single(t, Programs(t).Server, "--bcrypt-cost", "4")
 	users(t, s)
 	root, client := as(t, "root", password, s), as(t, "a", password, s)
@@ -220,6 +223,7 @@ func jwt(t *testing.T, ttl string) string {
 
 // A client goes on when its token ran out, and when the server was restarted; a change of others does not touch it.
 func TestClientsRefreshTheirTokens(t *testing.T) {
+	t.Parallel()
 	s := Single(t, Programs(t).Server, "--bcrypt-cost", "4", "--auth-token", jwt(t, "1s"))
 	users(t, s)
 	client := as(t, "a", password, s)
@@ -262,6 +266,7 @@ func TestClientsRefreshTheirTokens(t *testing.T) {
 
 // With simple tokens, too, a client outlives the server's restart, and a change of its password only with the new one.
 func TestClientsOutliveARestart(t *testing.T) {
+	t.Parallel()
 	s := Single(t, Programs(t).Server, "--bcrypt-cost", "4")
 	users(t, s)
 	client := as(t, "a", password, s)
@@ -288,6 +293,7 @@ func TestClientsOutliveARestart(t *testing.T) {
 
 // Neither the log, at its most talkative, nor the data folder shows a password or a token; the log shows no value either.
 func TestSecretsStaySecret(t *testing.T) {
+	t.Parallel()
 	const value = "value-nobody-else-has"
 	s := Single(t, Programs(t).Server, "--bcrypt-cost", "4", "--log-level", "debug")
 	users(t, s)
@@ -341,6 +347,7 @@ func TestSecretsStaySecret(t *testing.T) {
 
 // Keys that do not fit stop the start, and name their flag's trouble.
 func TestBadTokenSettingsStopTheStart(t *testing.T) {
+	t.Parallel()
 	for _, setting := range []string{"jwt,sign-method=RS256,priv-key=/nonexistent", "jwt,sign-method=RS256", "jwt,sign-method=nonsense", "nonsense"} {
 		s := NewServer(t, Programs(t).Server, "m0", "--auth-token", setting)
 		s.Start("", "new")
@@ -355,6 +362,7 @@ func TestBadTokenSettingsStopTheStart(t *testing.T) {
 
 // A flood of log-ins is bounded: whoever does not fit is refused and may come again, and the others are served meanwhile.
 func TestLogInsAreBounded(t *testing.T) {
+	t.Parallel()
 	s := Single(t, Programs(t).Server, "--bcrypt-cost", "12")
 	client := Client(t, s)
 	for _, name := range []string{"root"} {
@@ -396,7 +404,8 @@ func TestLogInsAreBounded(t *testing.T) {
 // outlive the time to live of an unused one. The table of tokens in use is bounded: it drops the tokens that were used least
 // recently.
 func TestTenThousandClientsOfOneUser(t *testing.T) {
-	const clients, ttl = 10_000, ReadyLimit
+	t.Parallel()
+	const clients, ttl = 10_000, 30 * time.Second
 	s := Single(t, Programs(t).Server, "--bcrypt-cost", "10", "--auth-token-ttl", fmt.Sprint(int(ttl/time.Second)))
 	users(t, s)
 	connections := make([]*grpc.ClientConn, 50)
@@ -436,7 +445,12 @@ func TestTenThousandClientsOfOneUser(t *testing.T) {
 		return err
 	})
 	// Every token is used again and again, until each has lived for longer than it would have unused.
-	for rounds := 0; time.Since(began) < ttl+5*time.Second || rounds == 0; rounds++ {
+	pace := time.NewTicker(ttl / 5)
+	defer pace.Stop()
+	for isLast := false; !isLast; {
+		if isLast = time.Since(began) > ttl+3*time.Second; !isLast {
+			<-pace.C
+		}
 		each("use", func(ctx context.Context, number int, connection *grpc.ClientConn) error {
 			ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, tokens[number])
 			_, err := pb.NewKVClient(connection).Range(ctx, &pb.RangeRequest{Key: []byte("a/1")})
@@ -447,6 +461,7 @@ func TestTenThousandClientsOfOneUser(t *testing.T) {
 
 // Where nobody leads, who has a password can still look for the cause, and nothing else.
 func TestALogInWithoutALeader(t *testing.T) {
+	t.Parallel()
 	c := start(t, "--bcrypt-cost", "4")
 	alone := c.Followers()[0]
 	users(t, c.Members[0], c.Members[1:]...)

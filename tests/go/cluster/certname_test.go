@@ -69,6 +69,7 @@ func (a *authority) issue(name string, isAuthority bool) (certificate, key strin
 
 // With --client-cert-auth the common name of a client's certificate is its user, unless a token says otherwise.
 func TestACertificatesNameIsAUser(t *testing.T) {
+	t.Parallel()
 	secure, plain := "https://"+Address(t), "http://"+Address(t)
 	host, _, _ := net.SplitHostPort(strings.TrimPrefix(secure, "https://"))
 	issuer := &authority{t: t, dir: t.TempDir(), host: net.ParseIP(host)}
@@ -89,7 +90,7 @@ func TestACertificatesNameIsAUser(t *testing.T) {
 			t.Fatal(err)
 		}
 		client, err := clientv3.New(clientv3.Config{
-			Endpoints: []string{secure}, DialTimeout: 5 * time.Second, Username: user, Password: secret,
+			Endpoints: []string{secure}, DialTimeout: CallLimit, Username: user, Password: secret,
 			TLS: &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{pair}},
 		})
 		if err != nil {

@@ -79,6 +79,7 @@ func TestALoneMemberRefusesOnlyWritesThatNeedABrokenValue(t *testing.T) {
 }
 
 func TestTwoDamagedMembersServeWhileTheThirdIsDown(t *testing.T) {
+	t.Parallel()
 	needsQuorate(t)
 	c := start(t)
 	putAll(t, c.Members[0])

@@ -32,6 +32,7 @@ func place(t *testing.T, service *Server, token, size string) string {
 
 // Members that know nothing of each other but one URL of the v2 API, which another Quorate serves, become a cluster.
 func TestDiscoveryByAService(t *testing.T) {
+	t.Parallel()
 	service := Single(t, Programs(t).Server)
 	at := place(t, service, "three", "3")
 	member := func(name string, flags ...string) *Server {
@@ -79,6 +80,7 @@ func TestDiscoveryByAService(t *testing.T) {
 
 // What cannot become a cluster is said: two members of one name, proxies, two ways at once, a wrong size.
 func TestDiscoveryThatCannotBe(t *testing.T) {
+	t.Parallel()
 	service := Single(t, Programs(t).Server)
 	twins := place(t, service, "twins", "2")
 	for _, wrong := range []struct {

@@ -23,7 +23,8 @@ import (
 	. "quorate/tests/harness"
 )
 
-const callLimit = 10 * time.Second
+// longestElection is the highest election timeout that a member accepts. What happens sooner has not waited for one.
+const longestElection = 50 * time.Second
 
 func start(t *testing.T, flags ...string) *Cluster {
 	t.Helper()
@@ -31,7 +32,7 @@ func start(t *testing.T, flags ...string) *Cluster {
 }
 
 func within(t *testing.T) context.Context {
-	ctx, cancel := context.WithTimeout(t.Context(), callLimit)
+	ctx, cancel := context.WithTimeout(t.Context(), CallLimit)
 	t.Cleanup(cancel)
 	return ctx
 }
@@ -195,6 +196,7 @@ func equal(t *testing.T, c *Cluster) {
 }
 
 func TestKillsUnderLoad(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	client := Client(t, c.Members...)
 	watched := startFeed(t, client, "load/")
@@ -236,8 +238,9 @@ func TestKillsUnderLoad(t *testing.T) {
 
 // What a lone member acknowledged is there at once after a kill, also for reads from its own copy.
 func TestKillOfALoneMember(t *testing.T) {
+	t.Parallel()
 	s := Single(t, Programs(t).Server)
-	for round := range 8 {
+	for round := range ByTier(3, 8) {
 		kv := pb.NewKVClient(s.Conn())
 		var last string
 		for n := range 50 {
@@ -260,10 +263,10 @@ func TestKillOfALoneMember(t *testing.T) {
 // A leader that is asked to end hands over first: no election timeout is waited for. The relays take connections when it is
 // gone, so that nothing else tells the others to elect.
 func TestHandOver(t *testing.T) {
-	const electionTimeout = 20 * time.Second
+	t.Parallel()
 	c := StartClusterOf(t, Programs(t).Server, 3, func(s *Server) {
 		behindRelay(t, s)
-		s.AddFlags(fmt.Sprint("--election-timeout=", electionTimeout.Milliseconds()))
+		s.AddFlags(fmt.Sprint("--election-timeout=", longestElection.Milliseconds()))
 	})
 	client := Client(t, c.Members...)
 	if _, err := client.Put(within(t), "load/before", "v"); err != nil {
@@ -278,7 +281,7 @@ func TestHandOver(t *testing.T) {
 	asked := time.Now()
 	leader.Signal(syscall.SIGTERM)
 	var after *pb.StatusResponse
-	Eventually(t, electionTimeout/2, "another leader", func() error {
+	Eventually(t, longestElection*4/5, "another leader", func() error {
 		if after, err = follower.Status(); err != nil {
 			return err
 		}
@@ -291,7 +294,7 @@ func TestHandOver(t *testing.T) {
 	if after.RaftTerm != before.RaftTerm+1 {
 		t.Errorf("term %d came after %d", after.RaftTerm, before.RaftTerm)
 	}
-	leader.AwaitExit(electionTimeout/2 - time.Since(asked))
+	leader.AwaitExit(longestElection*4/5 - time.Since(asked))
 	t.Logf("another leader after %s, gone after %s", handed, time.Since(asked))
 	if _, err := Client(t, c.Followers()...).Put(within(t), "load/after", "v"); err != nil {
 		t.Error(err)
@@ -302,9 +305,31 @@ func TestHandOver(t *testing.T) {
 	equal(t, c)
 }
 
+// The followers see that the leader's port refuses connections, so they wait for no election timeout.
+func TestAKilledLeaderIsReplacedAtOnce(t *testing.T) {
+	if !OursIsQuorate(t) {
+		t.Skip("etcd waits for the timeout")
+	}
+	t.Parallel()
+	c := start(t, fmt.Sprint("--election-timeout=", longestElection.Milliseconds()))
+	killed, follower := c.Leader(), c.Followers()[0]
+	before, err := follower.Status()
+	Must(t, err)
+
+	killed.Kill()
+	Eventually(t, longestElection*4/5, "another leader", func() error {
+		after, err := follower.Status()
+		if err == nil && (after.Leader == before.Leader || after.Leader == 0) {
+			err = Wanted("leader %x", after.Leader)
+		}
+		return err
+	})
+}
+
 // A member that missed more than the others keep in their logs gets a snapshot and is equal again. It takes clients only once
 // it has caught up, as etcd does: a watch from the present revision would otherwise begin in the past.
 func TestCatchUp(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	client := Client(t, c.Members...)
 	behind := c.Followers()[0]
@@ -374,6 +399,7 @@ func TestCatchUp(t *testing.T) {
 // Without a quorum nothing is acknowledged, and serializable reads are served, also by a member that starts then: it does not
 // wait for a leader to take clients. With a quorum everything goes on.
 func TestLossOfQuorum(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	client := Client(t, c.Members...)
 	if _, err := client.Put(within(t), "load/before", "v"); err != nil {
@@ -423,6 +449,7 @@ func TestLossOfQuorum(t *testing.T) {
 // write the commit index down within two heartbeats. A member that starts alone and cannot tell whether a change of rights is
 // committed serves no client: it might show what a quorum has forbidden.
 func TestAMemberAloneGuardsRights(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	if _, err := Client(t, c.Members...).Put(within(t), "a/secret", "v"); err != nil {
 		t.Fatal(err)
@@ -462,6 +489,7 @@ func TestAMemberAloneGuardsRights(t *testing.T) {
 // A write that failed because there was no leader must not happen when there is one again, as at etcd. The call and its command
 // end together.
 func TestWritesGivenUpWithoutALeader(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	alone := c.Followers()[0]
 	for _, s := range c.Members {
@@ -501,6 +529,7 @@ func TestWritesGivenUpWithoutALeader(t *testing.T) {
 
 // A member that was killed learns from its log that a version was named; until then it must not name one.
 func TestAClustersVersionOutlivesAKill(t *testing.T) {
+	t.Parallel()
 	c := StartCluster(t, Programs(t).Server, 1)
 	s := c.Members[0]
 	s.AwaitVersions()

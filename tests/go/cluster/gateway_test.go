@@ -5,7 +5,6 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
-	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -35,6 +34,7 @@ func gateway(t *testing.T, binary string, endpoints ...string) (string, *Log) {
 
 // A client of the gateway alone goes on while members die and come back; both gateways tell of it alike.
 func TestGateway(t *testing.T) {
+	t.Parallel()
 	for _, binary := range []string{Programs(t).Peer, Programs(t).Server} {
 		c := start(t)
 		var endpoints []string
@@ -42,7 +42,7 @@ func TestGateway(t *testing.T) {
 			endpoints = append(endpoints, s.ClientURL)
 		}
 		address, log := gateway(t, binary, endpoints...)
-		client, err := clientv3.New(clientv3.Config{Endpoints: []string{address}, DialTimeout: 5 * time.Second})
+		client, err := clientv3.New(clientv3.Config{Endpoints: []string{address}, DialTimeout: CallLimit})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -84,6 +84,7 @@ func TestGateway(t *testing.T) {
 
 // Command lines that start nothing end both gateways alike, and the proxies, too.
 func TestGatewaysCommandLine(t *testing.T) {
+	t.Parallel()
 	run := func(binary, program string, args []string) string {
 		process := exec.Command(binary, append([]string{program}, args...)...)
 		text, _ := process.CombinedOutput()

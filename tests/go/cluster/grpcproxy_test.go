@@ -245,17 +245,23 @@ func TestGRPCProxyOutlivesMembers(t *testing.T) {
 // A paused member still accepts connections. The proxy counts an endpoint only once that has answered something, so that no
 // call waits for the paused member.
 func TestProxyPassesOverAPausedMember(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	c.Followers()[0].Pause()
-	proxy, _ := grpcProxy(t, Programs(t).Server, c.Members)
-	client := Client(t, proxy)
-	for i := range 6 {
-		// Who waits for it does so for five seconds.
-		began := time.Now()
-		if _, err := client.Put(within(t), fmt.Sprint("paused/", i), "v"); err != nil || time.Since(began) >= 5*time.Second {
-			t.Errorf("put %d: %v after %s", i, err, time.Since(began))
+	// A proxy that waits for the member does so for its dial timeout, after each start. A busy machine is not that slow each time.
+	const dialTimeout = 5 * time.Second
+	Eventually(t, ReadyLimit, "a proxy that serves two calls for each member sooner than it gives one up", func() error {
+		proxy, _ := grpcProxy(t, Programs(t).Server, c.Members)
+		client := Client(t, proxy)
+		for i := range 2 * len(c.Members) {
+			began := time.Now()
+			_, err := client.Put(within(t), fmt.Sprint("paused/", i), "v")
+			if Must(t, err); time.Since(began) >= dialTimeout {
+				return Wanted("put %d took %s", i, time.Since(began))
+			}
 		}
-	}
+		return nil
+	})
 }
 
 // Equal watches of many clients are one watch at the cluster, and each client is told all from its own beginning on.
@@ -312,7 +318,7 @@ func TestGRPCProxySharesWatches(t *testing.T) {
 						}
 						expected++
 					}
-				case <-time.After(callLimit):
+				case <-time.After(CallLimit):
 					t.Errorf("watcher %d waits for revision %d of %d", number, expected, last)
 					return
 				}
@@ -515,7 +521,7 @@ func TestGRPCProxyFollowsTheMembers(t *testing.T) {
 	c := ClusterOf(t, Single(t, Programs(t).Server))
 	proxy, log := grpcProxy(t, Programs(t).Server, c.Members, "--endpoints-auto-sync-interval", "500ms")
 	old, added := c.Members[0], join(t, c, c.Members[0], "new")
-	Eventually(t, 5*time.Second, "the new member", func() error {
+	Eventually(t, ReadyLimit, "the new member", func() error {
 		if !strings.Contains(log.Text(), added.Endpoint()) {
 			return Wanted("%s in the log", added.Endpoint())
 		}

@@ -30,13 +30,8 @@ func stopWithCode(t *testing.T, s *Server, wanted int) {
 }
 
 func TestALongHistoryAfterAStart(t *testing.T) {
-	needsQuorate(t)
-	old := os.Getenv("LAST_RELEASE")
-	if old == "" {
-		t.Skip("LAST_RELEASE names no release")
-	}
 	t.Parallel()
-	s := Single(t, old)
+	s := Single(t, Earlier(t, Release03))
 	s.AwaitLog("raised the cluster's feature level: older releases cannot take part")
 	client := Client(t, s)
 	for round := range historyRounds {

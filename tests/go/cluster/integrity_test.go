@@ -98,7 +98,7 @@ func cutOff(t *testing.T, s *Server, number int) {
 // read answers what a member itself says of a key, and fails the test if that is wrong.
 func read(t *testing.T, s *Server, number int) error {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), callLimit)
+	ctx, cancel := context.WithTimeout(t.Context(), CallLimit)
 	defer cancel()
 	request := &pb.RangeRequest{Key: fmt.Appendf(nil, "rot/%05d", number), Serializable: true}
 	reply, err := pb.NewKVClient(s.Conn()).Range(ctx, request)
@@ -129,7 +129,7 @@ func repaired(t *testing.T, c *Cluster, s *Server) {
 }
 
 func alarms(t *testing.T, s *Server) ([]*pb.AlarmMember, error) {
-	ctx, cancel := context.WithTimeout(t.Context(), callLimit)
+	ctx, cancel := context.WithTimeout(t.Context(), CallLimit)
 	defer cancel()
 	reply, err := pb.NewMaintenanceClient(s.Conn()).Alarm(ctx, &pb.AlarmRequest{})
 	if err != nil {
@@ -149,6 +149,7 @@ func noAlarms(t *testing.T, s *Server) error {
 // Bytes of stored values change while the member runs: a transaction that compares one waits until the record came from another
 // member, and so does a read. Nothing else is disturbed.
 func TestARottenRecordIsRepaired(t *testing.T) {
+	t.Parallel()
 	needsQuorate(t)
 	c := start(t)
 	putAll(t, c.Members[0])
@@ -221,6 +222,7 @@ func bulkValue(number int) string {
 // A member with 100 MB of which some records rot gets these records, and serves all others meanwhile. When it can't open its store,
 // it gets what it does not have.
 func TestARepairCostsWhatIsBroken(t *testing.T) {
+	t.Parallel()
 	needsQuorate(t)
 	c := start(t)
 	var writers sync.WaitGroup
@@ -310,6 +312,7 @@ func TestARepairCostsWhatIsBroken(t *testing.T) {
 
 // A file that was cut off while the member was down keeps its store from being opened at all.
 func TestARottenSegmentIsRepairedAtTheStart(t *testing.T) {
+	t.Parallel()
 	needsQuorate(t)
 	c := start(t)
 	putAll(t, c.Members[0])
@@ -329,6 +332,7 @@ func TestARottenSegmentIsRepairedAtTheStart(t *testing.T) {
 
 // A member alone has nobody to be repaired from: it serves what is whole, and says so.
 func TestARottenRecordOfALoneMemberIsReported(t *testing.T) {
+	t.Parallel()
 	needsQuorate(t)
 	s := Single(t, Programs(t).Server)
 	putAll(t, s)
@@ -387,6 +391,7 @@ func sealFile(t *testing.T, client *clientv3.Client) {
 }
 
 func TestTheAlarmOfALoneMemberOutlivesARestartButNotARecovery(t *testing.T) {
+	t.Parallel()
 	needsQuorate(t)
 	s := Single(t, Programs(t).Server)
 	client := Client(t, s)
@@ -440,6 +445,7 @@ func TestTheAlarmOfALoneMemberOutlivesARestartButNotARecovery(t *testing.T) {
 
 // A member alone needs nobody if all the records that it still uses can be read.
 func TestALoneMemberReplacesAFileWhoseDamageTouchesNoKey(t *testing.T) {
+	t.Parallel()
 	needsQuorate(t)
 	t.Run("found at the start", func(t *testing.T) { replaceFileAlone(t, true) })
 	t.Run("found by a snapshot", func(t *testing.T) { replaceFileAlone(t, false) })
@@ -516,6 +522,7 @@ func compactAll(t *testing.T, client *clientv3.Client) {
 //
 // The alarm for want of space is over when there is room: nobody has to defragment or disarm.
 func TestTheQuotaEndsByItself(t *testing.T) {
+	t.Parallel()
 	needsQuorate(t)
 	c := start(t, "--quota-backend-bytes=2097152")
 	client := Client(t, c.Members...)
@@ -543,6 +550,7 @@ func TestTheQuotaEndsByItself(t *testing.T) {
 
 // etcd's form of it, for those that rely on it.
 func TestTheQuotaStaysWhenAsked(t *testing.T) {
+	t.Parallel()
 	needsQuorate(t)
 	s := Single(t, Programs(t).Server, "--quota-backend-bytes=2097152", "--quorate-sticky-nospace=true")
 	client := Client(t, s)

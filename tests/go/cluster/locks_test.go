@@ -4,7 +4,6 @@ import (
 	"context"
 	"syscall"
 	"testing"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -30,7 +29,7 @@ func TestALockCallThatEndsInAnOutageRemovesNoKey(t *testing.T) {
 	_, err = client.Put(within(t), "l/2", "", clientv3.WithLease(waiter))
 	Must(t, err)
 	pending := func(wanted string) {
-		Eventually(t, 10*time.Second, wanted+" pending writes", func() error {
+		Eventually(t, ReadyLimit, wanted+" pending writes", func() error {
 			_, page := Page(t, leader.ClientURL+"/metrics")
 			if found := Samples(page)["etcd_server_proposals_pending"]; found != wanted {
 				return Wanted("%s", found)

@@ -136,6 +136,7 @@ func TestClientsBeforeTheFirstLeader(t *testing.T) {
 // A cluster grows from one member to five and shrinks to one again, under load, and keeps everything. A removed member ends the
 // connections of its clients first, so that they do not wait for errors.
 func TestGrowAndShrink(t *testing.T) {
+	t.Parallel()
 	c := StartCluster(t, Programs(t).Server, 1)
 	first := c.Members[0]
 	writing := startLoad(t, Client(t, first), 4)
@@ -155,6 +156,7 @@ func TestGrowAndShrink(t *testing.T) {
 
 // A leader that is removed hands over; once out, it does not come back.
 func TestRemovedLeaderStaysOut(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	leader := c.Leader()
 	other := c.Followers()[0]
@@ -170,6 +172,7 @@ func TestRemovedLeaderStaysOut(t *testing.T) {
 
 // A removed member runs on while the others may need its vote. Its clients do not wait for its end.
 func TestClientsLeaveARemovedMemberThatStillVotes(t *testing.T) {
+	t.Parallel()
 	t.Run("Follower", func(t *testing.T) { clientsLeaveARemovedMember(t, false) })
 	t.Run("Leader", func(t *testing.T) { clientsLeaveARemovedMember(t, true) })
 }
@@ -222,6 +225,7 @@ func clientsLeaveARemovedMember(t *testing.T, isLeader bool) {
 
 // A learner serves what it holds, counts for nothing, and is promoted by the leader when it asked for that.
 func TestLearnersLife(t *testing.T) {
+	t.Parallel()
 	c := StartCluster(t, Programs(t).Server, 1)
 	first := c.Members[0]
 	client := Client(t, first)
@@ -284,6 +288,7 @@ func TestLearnersLife(t *testing.T) {
 
 // A learner that asks for it is promoted by the leader, and not before it runs.
 func TestAutoPromotion(t *testing.T) {
+	t.Parallel()
 	c := StartCluster(t, Programs(t).Server, 1)
 	first := c.Members[0]
 	s := NewServer(t, Programs(t).Server, "m1")
@@ -316,6 +321,7 @@ func TestAutoPromotion(t *testing.T) {
 // A member that joins with wrong settings names them and ends. A voter that lost its data is refused with
 // --initial-cluster-state=existing, too: with an empty log it could help to elect a leader that lacks an acknowledged write.
 func TestJoiningWithWrongSettings(t *testing.T) {
+	t.Parallel()
 	c := StartCluster(t, Programs(t).Server, 1)
 	first := c.Members[0]
 	for _, wrong := range []struct {
@@ -353,6 +359,7 @@ func TestJoiningWithWrongSettings(t *testing.T) {
 // A founding member may have voted before there was a leader. Without its data it could vote again in the same term, so the others
 // tell that they have heard from it.
 func TestAMemberThatTookPartAndLostItsDataIsRefused(t *testing.T) {
+	t.Parallel()
 	var founders []*Server
 	for n := range 5 {
 		founders = append(founders, NewServer(t, Programs(t).Server, fmt.Sprintf("m%d", n)))
@@ -384,6 +391,7 @@ func TestAMemberThatTookPartAndLostItsDataIsRefused(t *testing.T) {
 
 // A member whose folder is an older copy says so and does not vote: it has forgotten votes and entries that it acknowledged.
 func TestAnOlderFolderIsRefused(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	returned := c.Followers()[0]
 	returned.Signal(syscall.SIGTERM)
@@ -409,6 +417,7 @@ func TestAnOlderFolderIsRefused(t *testing.T) {
 
 // A voter that was added, and is started as if it made a new cluster, says what to change and leaves no folder.
 func TestAnAddedMemberStartedAsNew(t *testing.T) {
+	t.Parallel()
 	first := Single(t, Programs(t).Server)
 	added := NewServer(t, Programs(t).Server, "m9")
 	if _, err := Client(t, first).MemberAdd(within(t), []string{added.PeerURL}); err != nil {
@@ -424,6 +433,7 @@ func TestAnAddedMemberStartedAsNew(t *testing.T) {
 
 // A learner joins all the same, under its new id: a pod keeps the flags of its first start.
 func TestAMemberAddedAgainStartedAsNew(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	everybody := initial(c.Members...)
 	out := c.Followers()[0]
@@ -442,6 +452,7 @@ func TestAMemberAddedAgainStartedAsNew(t *testing.T) {
 // One survivor of three goes on alone, with everything that was acknowledged, and takes new members. It keeps the entries
 // behind its commit index: they may be acknowledged.
 func TestForcedNewCluster(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	writing := startLoad(t, Client(t, c.Members...), 4)
 	writing.goesOn(t, "the start", 200)
@@ -471,6 +482,7 @@ func TestForcedNewCluster(t *testing.T) {
 
 // Each member is stopped and started again, under load: a client that tries each call twice sees no failure.
 func TestRollingRestart(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	ctx, cancel := context.WithCancel(context.Background())
 	var wait sync.WaitGroup
@@ -480,7 +492,7 @@ func TestRollingRestart(t *testing.T) {
 		wait.Go(func() {
 			for n := 0; ctx.Err() == nil; n++ {
 				put := func() error {
-					call, cancel := context.WithTimeout(context.Background(), callLimit)
+					call, cancel := context.WithTimeout(context.Background(), CallLimit)
 					defer cancel()
 					_, err := client.Put(call, fmt.Sprint("rolling/", writer, "/", n), "v")
 					return err

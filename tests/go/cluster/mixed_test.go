@@ -16,6 +16,7 @@ import (
 
 // Members of etcd and of Quorate share no log: neither becomes a member of the other's cluster, and neither is harmed.
 func TestMembersOfEtcdNeverJoin(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	if !OursIsQuorate(t) {
 		return
@@ -75,6 +76,7 @@ func TestMembersOfEtcdNeverJoin(t *testing.T) {
 
 // What a learner answers is what etcd's learner answers, to every kind of request; watches it serves beyond.
 func TestALearnersAnswersAreEtcds(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	answers := func(binary string) []string {
 		first := Single(t, binary)

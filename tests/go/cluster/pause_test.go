@@ -16,6 +16,7 @@ import (
 // A leader that was paused while another one was elected tells nothing old when it goes on, and keeps no lease alive that
 // ended meanwhile: whatever it was asked waits in its sockets until it wakes.
 func TestAPausedLeaderTellsNothingOld(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	leader, followers := c.Leader(), c.Followers()
 	client := Client(t, followers...)
@@ -97,6 +98,7 @@ func TestAPausedLeaderTellsNothingOld(t *testing.T) {
 
 // What is asked of a follower while its leader is silent waits for the next leader, however long an election takes.
 func TestCallsWaitForASlowElection(t *testing.T) {
+	t.Parallel()
 	c := start(t, "--election-timeout=6000")
 	leader, follower := c.Leader(), c.Followers()[0]
 	kv := pb.NewKVClient(follower.Conn())
@@ -122,6 +124,7 @@ func TestCallsWaitForASlowElection(t *testing.T) {
 
 // A leader that reaches no quorum stops leading, and says so to those who require a leader.
 func TestALeaderWithoutAQuorumStepsDown(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	leader, followers := c.Leader(), c.Followers()
 	for _, s := range followers {
@@ -156,6 +159,7 @@ func TestALeaderWithoutAQuorumStepsDown(t *testing.T) {
 // No client can renew a lease while there is no quorum, so that time does not count. Otherwise all locks and registrations
 // would end at once after a long outage.
 func TestLeasesOutliveAnOutage(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	client := Client(t, c.Members...)
 	lease, err := client.Grant(within(t), 6)

@@ -97,6 +97,7 @@ func (r *relay) swallow(black bool) {
 // Members that reach each other through relays, at other addresses than they listen on. While those swallow everything, each
 // member serves its own copy and says that it has no leader; afterwards all go on.
 func TestMembersBehindRelays(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for _, binary := range []string{programs.Peer, programs.Server} {
 		var relays []*relay
@@ -150,6 +151,7 @@ func TestMembersBehindRelays(t *testing.T) {
 // A new cluster takes over the addresses of an old one, member by member: neither takes the other for its own, no data goes
 // over, and no alarm is raised, although each asks the others for their hashes.
 func TestANewClusterAtTheOldAddresses(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for _, binary := range []string{programs.Peer, programs.Server} {
 		flags := []string{"--corrupt-check-time=200ms", "--feature-gates=CompactHashCheck=true", "--compact-hash-check-time=200ms"}

@@ -119,6 +119,7 @@ func replaced(t *testing.T, c *Cluster, id string, rest []*Server, writing *load
 }
 
 func TestReplacingADeadMember(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	dead := c.Followers()[0]
 	var alive []*Server
@@ -136,6 +137,7 @@ func TestReplacingADeadMember(t *testing.T) {
 
 // The leader, even.
 func TestReplacingALivingMember(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	old := c.Leader()
 	rest := c.Followers()
@@ -150,6 +152,7 @@ func TestReplacingALivingMember(t *testing.T) {
 // of its sender, which is tried as well: without it the returning member could not answer its leader, and would serve no
 // client.
 func TestAMemberThatMovedIsFoundAgain(t *testing.T) {
+	t.Parallel()
 	// Who leads goes on leading meanwhile.
 	c := start(t, "--election-timeout=10000")
 	leader, moved, away := c.Leader(), c.Followers()[0], c.Followers()[1]
@@ -179,6 +182,7 @@ func TestAMemberThatMovedIsFoundAgain(t *testing.T) {
 
 // A member that was removed stays out and says why, whatever it is started with; wrong settings are named.
 func TestARemovedMemberCannotComeBack(t *testing.T) {
+	t.Parallel()
 	const removed = "the member has been permanently removed from the cluster"
 	// No load makes the members elect; whoever comes back has the usual timeout.
 	c := start(t, "--election-timeout=4000")
@@ -261,6 +265,7 @@ func voters(t *testing.T, client *clientv3.Client) (names []string) {
 // `member replace` must not remove a voter for which no new member comes. It refuses a URL that another member already has, and
 // a learner that was added to take another member's place.
 func TestNobodyLeavesForAMemberThatIsNoSuccessor(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	first, second, third := c.Members[0], c.Members[1], c.Members[2]
 	client := Client(t, third)
@@ -303,6 +308,7 @@ func TestNobodyLeavesForAMemberThatIsNoSuccessor(t *testing.T) {
 
 // The caller may claim that it resumes an earlier replacement. If that is wrong, no second member may be removed.
 func TestAResumedReplacementRemovesNobodyElse(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	first, second, third := c.Members[0], c.Members[1], c.Members[2]
 	client := Client(t, third)
@@ -324,6 +330,7 @@ func TestAResumedReplacementRemovesNobodyElse(t *testing.T) {
 // The command knows only the endpoint of the member that it replaces, which ends. It must ask the other members for the
 // outcome.
 func TestTheReplacedMemberWasTheOnlyEndpoint(t *testing.T) {
+	t.Parallel()
 	for _, size := range []int{3, 1} {
 		t.Run(fmt.Sprintf("of %d", size), func(t *testing.T) {
 			c := StartCluster(t, Programs(t).Server, size)
@@ -341,6 +348,7 @@ func TestTheReplacedMemberWasTheOnlyEndpoint(t *testing.T) {
 
 // The new member takes over the address of the old one, which is the only endpoint that the command knows.
 func TestASuccessorAtTheSameAddress(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	old, rest := c.Members[0], c.Members[1:]
 	s := NewServer(t, Programs(t).Server, "m9")

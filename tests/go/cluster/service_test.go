@@ -20,6 +20,7 @@ import (
 
 // Every member takes every request, whoever leads.
 func TestFollowersTakeAllRequests(t *testing.T) {
+	t.Parallel()
 	// None of them begins to lead meanwhile.
 	c := start(t, "--election-timeout=10000")
 	for number, s := range c.Followers() {
@@ -87,7 +88,7 @@ func TestFollowersTakeAllRequests(t *testing.T) {
 			select {
 			case response := <-watch:
 				seen += len(response.Events)
-			case <-time.After(callLimit):
+			case <-time.After(CallLimit):
 				t.Fatalf("the watch through %s gave %d of 3 events", s.Name, seen)
 			}
 		}
@@ -97,6 +98,7 @@ func TestFollowersTakeAllRequests(t *testing.T) {
 
 // Requests of one client reach all members, and go on when one is gone.
 func TestBalancedEndpoints(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	client := Client(t, c.Members...)
 	put := func(n int) {
@@ -149,6 +151,7 @@ func persist(t *testing.T, what string, ask func(context.Context) error) bool {
 
 // A lock is held by one at a time, through the loss of the leader too.
 func TestMutex(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	client := Client(t, c.Members...)
 	var group sync.WaitGroup
@@ -197,6 +200,7 @@ func TestMutex(t *testing.T) {
 
 // When the elected one's session ends, the next is elected, and observers see both.
 func TestElection(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	client := Client(t, c.Members...)
 	first, err := concurrency.NewSession(client, concurrency.WithTTL(6))
@@ -248,6 +252,7 @@ func TestElection(t *testing.T) {
 
 // A lease that is kept survives the leader; one that is not kept ends under the next leader too.
 func TestLeaseThroughLossOfLeader(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	client := Client(t, c.Members...)
 	kept, err := client.Grant(within(t), 5)
@@ -291,6 +296,7 @@ func TestLeaseThroughLossOfLeader(t *testing.T) {
 
 // A member is replaced: removed, its process ends by itself, its place is taken by a learner that is promoted.
 func TestReplacementOfAMember(t *testing.T) {
+	t.Parallel()
 	c := start(t)
 	client := Client(t, c.Members...)
 	var writes []acknowledged
@@ -350,6 +356,7 @@ func TestReplacementOfAMember(t *testing.T) {
 
 // The leader goes where it is sent.
 func TestMoveLeader(t *testing.T) {
+	t.Parallel()
 	// It goes nowhere else meanwhile.
 	c := start(t, "--election-timeout=10000")
 	leader, target := c.Leader(), c.Followers()[1]

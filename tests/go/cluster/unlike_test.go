@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"regexp"
 	"strings"
@@ -123,13 +124,13 @@ func TestARestartedMemberKnowsTheTimeOfLeases(t *testing.T) {
 // Its vote is of no use once the others have applied the removal, however long an election timeout is.
 func TestARemovedMemberEndsSoon(t *testing.T) {
 	t.Parallel()
-	c := StartCluster(t, Programs(t).Server, 3, "--election-timeout=10000", "--strict-reconfig-check=false")
+	c := start(t, fmt.Sprint("--election-timeout=", longestElection.Milliseconds()), "--strict-reconfig-check=false")
 	removed := c.Followers()[0]
 	status, err := removed.Status()
 	Must(t, err)
 	_, err = Client(t, c.Leader()).MemberRemove(within(t), status.Header.MemberId)
 	Must(t, err)
-	removed.AwaitExit(10 * time.Second)
+	removed.AwaitExit(longestElection * 4 / 5)
 }
 
 func TestAWriteThatItsClientGivesUpCountsAsFailed(t *testing.T) {
@@ -153,7 +154,7 @@ func TestAWriteThatItsClientGivesUpCountsAsFailed(t *testing.T) {
 	if _, err := client.Put(ctx, "k", "v"); err == nil {
 		t.Fatal("a write succeeds without a quorum")
 	}
-	Eventually(t, 10*time.Second, "the count", func() error {
+	Eventually(t, ReadyLimit, "the count", func() error {
 		if now := failed(); now == before {
 			return Wanted("%s", now)
 		}

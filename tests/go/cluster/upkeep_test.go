@@ -18,6 +18,7 @@ import (
 // A full store goes on with what keeps its users alive, as Kubernetes needs it: renewals of node leases, a leader's key, the mark
 // that comes before a compaction. Deleting and compacting ends the alarm, without a human.
 func TestAFullClusterFreesItself(t *testing.T) {
+	t.Parallel()
 	needsQuorate(t)
 	client := Client(t, start(t, "--quota-backend-bytes=16777216").Members...)
 	ctx, cancel := context.WithTimeout(t.Context(), 4*ReadyLimit)

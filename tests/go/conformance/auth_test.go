@@ -33,6 +33,7 @@ func logIn(t *testing.T, s *Side, name, password string) {
 }
 
 func TestAuth(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t, "--bcrypt-cost", "4")
 	pair.AwaitVersions(t)
 	add := func(s *Side, name, password string) {

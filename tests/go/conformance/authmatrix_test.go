@@ -330,6 +330,7 @@ func disableUnlessRoot(s *Side) {
 }
 
 func TestAuthMatrix(t *testing.T) {
+	t.Parallel()
 	table := calls()
 	for _, file := range []protoreflect.FileDescriptor{pb.File_rpc_proto, lockpb.File_v3lock_proto, electionpb.File_v3election_proto} {
 		for i := range file.Services().Len() {

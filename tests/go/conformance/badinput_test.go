@@ -52,6 +52,7 @@ func deep(levels int) []byte {
 }
 
 func TestBadInput(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	const kv = "/etcdserverpb.KV/"
 	pair.Each(t, []Script{
@@ -126,6 +127,7 @@ func TestBadInput(t *testing.T) {
 
 // What real etcd fails at: here our server alone is asked, and must refuse and live.
 func TestBadInputThatEndsEtcd(t *testing.T) {
+	t.Parallel()
 	server := Single(t, Programs(t).Server)
 	s := NewSide(server)
 	long := strings.Repeat("n", 40_000)

@@ -34,6 +34,7 @@ var inAnyOrder = own.With(Scrub{"members": func(v protoreflect.Value) string {
 func listLength(v protoreflect.Value) string { return fmt.Sprintf("%d URLs", v.List().Len()) }
 
 func TestMembers(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Each(t, []Script{
 		{"list", func(_ *testing.T, s *Side) {
@@ -108,6 +109,7 @@ func spaced(v protoreflect.Value) string {
 }
 
 func TestMaintenance(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.AwaitVersions(t)
 	pair.Each(t, []Script{
@@ -207,6 +209,7 @@ func TestMaintenance(t *testing.T) {
 
 // A full store refuses what would grow it, goes on with the rest, and is well again after compaction and disarm.
 func TestQuota(t *testing.T) {
+	t.Parallel()
 	pair := NewPairOf(t, func(s *Server) {
 		s.AddFlags("--quota-backend-bytes", "2000000")
 		// Ours would take the alarm back by itself once there is room. Etcd takes no notice of a variable that it does not know.

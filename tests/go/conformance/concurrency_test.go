@@ -15,6 +15,7 @@ import (
 
 // Locks and elections as the server offers them: names of keys, who holds, who waits, and the words of every refusal.
 func TestLocksAndElections(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Both(t, func(t *testing.T, s *Side) {
 		locks, elections := lockpb.NewLockClient(s.Server.Conn()), electionpb.NewElectionClient(s.Server.Conn())

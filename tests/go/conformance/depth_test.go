@@ -35,6 +35,7 @@ func inEachOther(levels int) *pb.TxnRequest {
 // Messages that nest as deep as allowed pass through all members. A deeper message of a client or a peer must end no member: a
 // decoder recurses, and an entry of the log that overflows the stack would end every member.
 func TestMessagesInEachOther(t *testing.T) {
+	t.Parallel()
 	if !OursIsQuorate(t) {
 		t.Skip("etcd has other bounds")
 	}

@@ -70,6 +70,7 @@ func while(ctx context.Context, s *Side, kind pb.AlarmType, call func() error) e
 
 // Every error that a lone member can be brought to, word for word on both servers: official clients compare status and text.
 func TestErrorsOfALoneMember(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t, "--bcrypt-cost=4")
 	pair.AwaitVersions(t)
 	pair.Both(t, func(t *testing.T, s *Side) {
@@ -229,6 +230,7 @@ func TestErrorsOfALoneMember(t *testing.T) {
 
 // Those of authentication, with signed tokens, which can be too old.
 func TestErrorsOfAuthentication(t *testing.T) {
+	t.Parallel()
 	secret := filepath.Join(t.TempDir(), "secret")
 	Must(t, os.WriteFile(secret, []byte("thirty-two bytes of a shared key"), 0o600))
 	pair := NewPair(t, "--bcrypt-cost=4", "--auth-token=jwt,sign-method=HS256,priv-key="+secret+",ttl=10m")
@@ -272,6 +274,7 @@ func TestErrorsOfAuthentication(t *testing.T) {
 
 // Those of a cluster that lost its leader or its quorum.
 func TestErrorsOfACluster(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for _, binary := range []string{programs.Peer, programs.Server} {
 		t.Run(filepath.Base(binary), func(t *testing.T) {

@@ -189,6 +189,7 @@ var neverShown = map[string]bool{
 // Of every family of etcd's that a member shows in the course of a life (a snapshot sent and received, a learner, an alarm,
 // members that come and go) there is one of that name, kind, labels and buckets here, and they are those that dashboards know.
 func TestMetricsFamilies(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	shown := map[string]map[string]*family{}
 	reasons := map[string][]string{}

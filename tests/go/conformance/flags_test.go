@@ -72,6 +72,7 @@ ETCD_CONFIG_FILE=/no
 `
 
 func TestFlagsAreReadAndRefused(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for line := range strings.Lines(strings.TrimSpace(commandLines)) {
 		line = strings.TrimSpace(line)
@@ -120,6 +121,7 @@ func outcome(t *testing.T, binary string, words []string) string {
 
 // Help has what is always the same where errors go, as etcd's has, and the flags where answers go.
 func TestHelpOfTheServer(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for _, binary := range []string{programs.Peer, programs.Server} {
 		var flags, usage strings.Builder

@@ -16,9 +16,6 @@ import (
 	. "quorate/tests/harness"
 )
 
-// callWait is how long a call that gets no answer is waited for.
-const callWait = 2 * time.Second
-
 // call is one HTTP/2 stream of somebody who does not use a gRPC library.
 type call struct {
 	name   string
@@ -70,7 +67,7 @@ func (c call) fields() []hpack.HeaderField {
 func (c call) run(t *testing.T, s *Side) string {
 	conn, framer := rawHTTP2(t, s)
 	defer conn.Close()
-	Must(t, conn.SetDeadline(time.Now().Add(callWait)))
+	Must(t, conn.SetDeadline(time.Now().Add(CallLimit)))
 	framer.AllowIllegalWrites = true
 	var block bytes.Buffer
 	encoder := hpack.NewEncoder(&block)
@@ -127,6 +124,7 @@ func (c call) run(t *testing.T, s *Side) string {
 
 // Calls that no gRPC library would make, and some that only other libraries than Go's make.
 func TestCallsAsTheyCome(t *testing.T) {
+	t.Parallel()
 	const ranged, watched = "/etcdserverpb.KV/Range", "/etcdserverpb.Watch/Watch"
 	const renewed = "/etcdserverpb.Lease/LeaseKeepAlive"
 	key := message(0, "\x0a\x01k")

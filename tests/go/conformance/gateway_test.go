@@ -20,6 +20,7 @@ import (
 
 // The JSON gateway: the same HTTP requests to both, answers compared byte for byte but for identities.
 func TestGateway(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	post := func(paths ...string) func(*testing.T, *Side) {
 		return func(t *testing.T, s *Side) {
@@ -274,6 +275,7 @@ func form(value any) string {
 
 // Tokens in the gateway's headers stand for users, as in gRPC's metadata.
 func TestGatewayTokens(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Both(t, func(t *testing.T, s *Side) {
 		for _, asked := range [][2]string{
@@ -315,6 +317,7 @@ func TestGatewayTokens(t *testing.T) {
 
 // A snapshot through the gateway: its pieces are lines, and together they are a database of etcd's.
 func TestGatewaySnapshot(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	// The snapshot names the version of the storage.
 	pair.AwaitVersions(t)
@@ -341,6 +344,7 @@ func TestGatewaySnapshot(t *testing.T) {
 
 // Both ends of a stream at once: what is said later is answered later, on the same request.
 func TestGatewayStreamBothWays(t *testing.T) {
+	t.Parallel()
 	server := Single(t, Programs(t).Server)
 	body, say := io.Pipe()
 	request, err := http.NewRequestWithContext(t.Context(), "POST", server.ClientURL+"/v3/watch", body)
@@ -375,6 +379,7 @@ func TestGatewayStreamBothWays(t *testing.T) {
 
 // A client that goes away leaves nothing behind: its watcher is gone, and what it waited for is given to the next.
 func TestGatewayClientGoesAway(t *testing.T) {
+	t.Parallel()
 	server := Single(t, Programs(t).Server)
 	post := func(ctx context.Context, path, body string) (*http.Response, error) {
 		request, err := http.NewRequestWithContext(ctx, "POST", server.ClientURL+path, strings.NewReader(body))
@@ -443,6 +448,7 @@ func TestGatewayClientGoesAway(t *testing.T) {
 
 // More than any message: refused, and the connection goes on.
 func TestGatewayBodyTooLarge(t *testing.T) {
+	t.Parallel()
 	server := Single(t, Programs(t).Server)
 	connection, err := net.Dial("tcp", server.Endpoint())
 	if err != nil {
@@ -470,6 +476,7 @@ func TestGatewayBodyTooLarge(t *testing.T) {
 
 // Who may ask: host names, origins, and a gateway that is switched off.
 func TestHTTPAccess(t *testing.T) {
+	t.Parallel()
 	for _, flags := range [][]string{
 		{"--host-whitelist", "localhost,good.example", "--cors", "http://a.example:80,https://b.example:443"},
 		{"--host-whitelist", "localhost", "--cors", "*"},

@@ -138,12 +138,13 @@ func (r speaker) broken(text string) string {
 	return text
 }
 
-// drawn are the random numbers of a test, of a seed that is printed, and how many rounds it goes.
+// drawn are the random numbers of a test, of a seed that is printed, and how many rounds it goes: in CI, half of them.
 func drawn(t *testing.T, rounds int) (func() speaker, int) {
 	// Fixed, so that two runs of the same commit differ in nothing; RANDOM_SEED=n looks further.
 	seed := uint64(Setting(t, "RANDOM_SEED", 1))
 	t.Logf("RANDOM_SEED=%d", seed)
-	return func() speaker { return speaker{rand.New(rand.NewPCG(seed, 1))} }, int(Setting(t, "RANDOM_ROUNDS", int64(rounds)))
+	rounds = int(Setting(t, "RANDOM_ROUNDS", int64(ByTier(rounds/2, rounds))))
+	return func() speaker { return speaker{rand.New(rand.NewPCG(seed, 1))} }, rounds
 }
 
 // request draws a path and a body: three of four are valid.

@@ -89,6 +89,7 @@ func shownHeaders(headers http.Header) string {
 }
 
 func TestHealthPages(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.AwaitVersions(t)
 	pages := func(t *testing.T, s *Side) {
@@ -129,6 +130,7 @@ func alarm(t *testing.T, s *Side, action pb.AlarmRequest_AlarmAction, kind pb.Al
 
 // Peer port: what other members and their operators ask there.
 func TestPeerPages(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.AwaitVersions(t)
 	pair.Both(t, func(t *testing.T, s *Side) {
@@ -155,6 +157,7 @@ func samples(t *testing.T, s *Side) map[string]string {
 }
 
 func TestMetrics(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.AwaitVersions(t)
 	// Families that describe the Go runtime, the process or bbolt's and rafthttp's own inside.
@@ -221,6 +224,7 @@ func TestMetrics(t *testing.T) {
 
 // What load balancers and gRPC clients ask beside etcd's own services.
 func TestHealthService(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Both(t, func(t *testing.T, s *Side) {
 		health := healthpb.NewHealthClient(s.Server.Conn())

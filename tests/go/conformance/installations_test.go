@@ -57,6 +57,7 @@ func TestOneLargeValueRaisesTheAlarm(t *testing.T) {
 
 // Alerts that were written for etcd 3.5 look for these lines.
 func TestAlarmsAreLogged(t *testing.T) {
+	t.Parallel()
 	s := OursAlone(t)
 	request := &pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, MemberID: 7, Alarm: pb.AlarmType_NOSPACE}
 	Must(t, only(s.Maintenance.Alarm(t.Context(), request)))

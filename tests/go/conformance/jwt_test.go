@@ -112,6 +112,7 @@ func use(s *Side, name, token string) {
 
 // Tokens that are signed here: both servers take the same ones.
 func TestSignedTokens(t *testing.T) {
+	t.Parallel()
 	rsaKey, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		t.Fatal(err)
@@ -135,7 +136,7 @@ func TestSignedTokens(t *testing.T) {
 	} {
 		t.Run(kind.method.Alg(), func(t *testing.T) {
 			setting := "--auth-token=jwt,sign-method=" + kind.method.Alg() + ",pub-key=" + kind.key.pubIn
-			signing := NewPair(t, "--bcrypt-cost=4", setting+",priv-key="+kind.key.privFile+",ttl=3s")
+			signing := NewPair(t, "--bcrypt-cost=4", setting+",priv-key="+kind.key.privFile+",ttl=1h")
 			verifying := NewPair(t, "--bcrypt-cost=4", setting)
 			signing.Both(t, enableAuthNoted)
 			verifying.Both(t, enableAuthNoted)
@@ -206,7 +207,7 @@ func TestSignedTokens(t *testing.T) {
 					})
 				})
 			}
-			// What the one server signed is good at the other, and at those that only check, until it is over.
+			// What the one server signed is good at the other, and at those that only check.
 			signing.Both(t, func(t *testing.T, s *Side) {
 				ctx, cancel := s.Context()
 				defer cancel()
@@ -219,19 +220,31 @@ func TestSignedTokens(t *testing.T) {
 						s.Note("at another", errorText(err))
 					}
 				}
-				Eventually(t, ReadyLimit, "the token's end", func() error {
-					ctx, cancel := s.Context()
-					defer cancel()
-					_, err := s.KV.Put(metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, reply.Token), put("a", "1"))
-					if err == nil {
-						return Wanted("a refusal")
-					}
-					s.Note("over", errorText(err))
-					return nil
-				})
 			})
 		})
 	}
+}
+
+func TestASignedTokenEnds(t *testing.T) {
+	t.Parallel()
+	public, private, err := ed25519.GenerateKey(rand.Reader)
+	Must(t, err)
+	key := newTokenKey(t, private, public)
+	pair := NewPair(t, "--bcrypt-cost=4", "--auth-token=jwt,sign-method=EdDSA,ttl=2s,pub-key="+key.pubIn+",priv-key="+key.privFile)
+	pair.Both(t, func(t *testing.T, s *Side) {
+		enableAuth(t, s)
+		reply, err := s.Auth.Authenticate(timeout(t, CallLimit), &pb.AuthenticateRequest{Name: "a", Password: "p"})
+		Must(t, err)
+		Eventually(t, ReadyLimit, "the token's end", func() error {
+			ctx := metadata.AppendToOutgoingContext(timeout(t, CallLimit), rpctypes.TokenFieldNameGRPC, reply.Token)
+			_, err := s.KV.Put(ctx, put("a", "1"))
+			if err == nil {
+				return Wanted("a refusal")
+			}
+			s.Note("over", errorText(err))
+			return nil
+		})
+	})
 }
 
 func enableAuthNoted(t *testing.T, s *Side) {
@@ -251,5 +264,5 @@ func shownToken(t *testing.T, private any, token string) string {
 	Must(t, err)
 	left := time.Until(end.Time).Seconds()
 	delete(claims, "exp")
-	return fmt.Sprintf("%v %v %v", parsed.Header, claims, left > 0 && left <= 3)
+	return fmt.Sprintf("%v %v %v", parsed.Header, claims, left > 1800 && left <= 3600)
 }

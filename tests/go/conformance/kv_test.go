@@ -41,6 +41,7 @@ func seed(s *Side) {
 }
 
 func TestRange(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Each(t, []Script{
 		{"empty store", func(_ *testing.T, s *Side) {
@@ -175,6 +176,7 @@ func stream(_ *testing.T, s *Side, request *pb.RangeRequest) {
 }
 
 func TestRangeStreamLarge(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Both(t, func(t *testing.T, s *Side) {
 		for i := range 60 {
@@ -187,6 +189,7 @@ func TestRangeStreamLarge(t *testing.T) {
 }
 
 func TestPut(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Each(t, []Script{
 		{"plain", func(_ *testing.T, s *Side) {
@@ -235,6 +238,7 @@ func TestPut(t *testing.T) {
 }
 
 func TestDeleteRange(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Each(t, []Script{
 		{"single", func(_ *testing.T, s *Side) {
@@ -270,6 +274,7 @@ func TestDeleteRange(t *testing.T) {
 
 // A pair of its own: after a compaction at revision 0, HashKV of the present answers the hash of then.
 func TestCompactionOfNothing(t *testing.T) {
+	t.Parallel()
 	NewPair(t).Both(t, func(_ *testing.T, s *Side) {
 		Do(s, s.KV.Compact, &pb.CompactionRequest{Revision: 2})
 		Do(s, s.Maintenance.HashKV, &pb.HashKVRequest{})
@@ -280,6 +285,7 @@ func TestCompactionOfNothing(t *testing.T) {
 }
 
 func TestCompaction(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Each(t, []Script{
 		{"history and compaction", func(_ *testing.T, s *Side) {

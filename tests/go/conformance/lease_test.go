@@ -40,6 +40,7 @@ func keepAlive(t *testing.T, s *Side, ids ...int64) {
 }
 
 func TestLease(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Each(t, []Script{
 		{"grant", func(_ *testing.T, s *Side) {
@@ -96,6 +97,7 @@ func TestLease(t *testing.T) {
 }
 
 func TestLeaseList(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Both(t, func(_ *testing.T, s *Side) {
 		Do(s, s.Lease.LeaseLeases, &pb.LeaseLeasesRequest{})
@@ -167,6 +169,7 @@ func TestLeaseKeptAlive(t *testing.T) {
 // The test asks for each lease as soon as its grant is answered. The node keeps the deadlines, so it must hear of the grant
 // before the client does: a single member answers the next read without a round that would wait for it.
 func TestLeaseIsKnownWhenGranted(t *testing.T) {
+	t.Parallel()
 	p := NewPair(t)
 	for _, side := range []*Side{p.Ours, p.Peer} {
 		lease := pb.NewLeaseClient(side.Server.Conn())

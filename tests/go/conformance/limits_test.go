@@ -18,6 +18,7 @@ import (
 // --max-request-bytes bounds what goes into the log, on both sides of its default, and a message that is far above it is
 // not read at all.
 func TestTheBoundOnRequestsIsWhatIsAsked(t *testing.T) {
+	t.Parallel()
 	for _, bound := range []int{1000, 3_000_000} {
 		t.Run(fmt.Sprint(bound), func(t *testing.T) {
 			t.Parallel()
@@ -68,6 +69,7 @@ func TestTheBoundOnLearnersIsWhatIsAsked(t *testing.T) {
 
 // Others may listen on a server's ports when --socket-reuse-port says so, and else not.
 func TestPortsAreSharedWhenAsked(t *testing.T) {
+	t.Parallel()
 	for _, flag := range []string{"--socket-reuse-port", "--socket-reuse-port=false"} {
 		t.Run(flag, func(t *testing.T) {
 			t.Parallel()
@@ -96,6 +98,7 @@ func TestPortsAreSharedWhenAsked(t *testing.T) {
 // With --initial-election-tick-advance=false, nobody asks for votes before an election timeout has passed since the start; by
 // default, nobody waits for it.
 func TestTheFirstElectionWaitsWhenAsked(t *testing.T) {
+	t.Parallel()
 	const timeout = 1500 * time.Millisecond
 	programs := Programs(t)
 	for _, binary := range []string{programs.Peer, programs.Server} {
@@ -114,7 +117,10 @@ func TestTheFirstElectionWaitsWhenAsked(t *testing.T) {
 		if !OursIsQuorate(t) {
 			t.Skip("etcd leaves it to chance: it waits for up to a second timeout")
 		}
-		// Ready at all means ready before ReadyLimit, which is shorter.
+		began := time.Now()
 		StartCluster(t, programs.Server, 3, "--heartbeat-interval=500", "--election-timeout=50000")
+		if took := time.Since(began); took >= 50*time.Second {
+			t.Errorf("ready after %s, which is an election timeout", took)
+		}
 	})
 }

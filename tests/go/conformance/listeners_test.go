@@ -70,6 +70,7 @@ func speaking(set func(*http.Protocols)) *http.Client {
 
 // With --listen-client-http-urls, pages and gateway are at the one address and gRPC at the other, plain and encrypted.
 func TestHTTPApart(t *testing.T) {
+	t.Parallel()
 	urls := map[*Server][4]string{}
 	pair := NewPairOf(t, func(s *Server) {
 		encrypted, pages, encryptedPages := "https://"+Address(t), "http://"+Address(t), "https://"+Address(t)
@@ -137,6 +138,7 @@ func rangeAt(address string, transport credentials.TransportCredentials) string 
 
 // Clients over unix sockets, plain and encrypted, with every kind of client, beside a TCP address.
 func TestClientsOverUnixSockets(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	folders := map[*Server]string{}
 	pair := NewPairOf(t, func(s *Server) {
@@ -169,7 +171,7 @@ func TestClientsOverUnixSockets(t *testing.T) {
 		}}}
 		s.Note("/health", shown(pages, "GET", "http://unix/health", "", ""))
 		s.Note("gateway", shown(pages, "POST", "http://unix/v3/kv/range", "", `{"key":"YQ=="}`))
-		client, err := clientv3.New(clientv3.Config{Endpoints: []string{"unix://" + folder + "/plain.sock"}, DialTimeout: 5 * time.Second})
+		client, err := clientv3.New(clientv3.Config{Endpoints: []string{"unix://" + folder + "/plain.sock"}, DialTimeout: CallLimit})
 		Must(t, err)
 		defer client.Close()
 		ctx, cancel := s.Context()
@@ -211,6 +213,7 @@ func TestClientsOverUnixSockets(t *testing.T) {
 // Members that reach each other over unix sockets, in their common working folder, plain and encrypted. Who comes through
 // one has no address that a certificate could be for.
 func TestMembersOverUnixSockets(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for name, binary := range map[string]string{"etcd": programs.Peer, "ours": programs.Server} {
 		for _, scheme := range []string{"unix", "unixs"} {
@@ -274,6 +277,7 @@ func TestMembersOverUnixSockets(t *testing.T) {
 
 // A socket that cannot be made ends the start.
 func TestUnixSocketThatCannotBeMade(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for _, binary := range []string{programs.Peer, programs.Server} {
 		command := exec.Command(binary, "--data-dir="+t.TempDir()+"/data", "--listen-peer-urls=http://"+Address(t),

@@ -15,6 +15,7 @@ import (
 
 // A voter is let in where the quorum outlives it, though it is down itself.
 func TestAdditionsWhileMembersAreDown(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for _, binary := range []string{programs.Peer, programs.Server} {
 		for _, c := range []struct {
@@ -77,6 +78,7 @@ func TestAdditionsWhileMembersAreDown(t *testing.T) {
 // Every member has the same hash at every revision that is left, and it is etcd's: with keys that were deleted and written
 // again, before and after compactions (one at a deletion) and defragmentation.
 func TestHashesOfAllMembers(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	found := map[string][]string{}
 	for _, binary := range []string{programs.Peer, programs.Server} {
@@ -135,6 +137,7 @@ func TestHashesOfAllMembers(t *testing.T) {
 // etcd_server_is_learner tells dashboards what a member is: when it joined by a snapshot, was started again, was promoted,
 // and was started again after that.
 func TestTheLearnersMetric(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for _, binary := range []string{programs.Peer, programs.Server} {
 		t.Run(filepath.Base(binary), func(t *testing.T) {
@@ -178,6 +181,7 @@ func TestTheLearnersMetric(t *testing.T) {
 // The pages for whoever looks into a server: figures as JSON, and with --log-level=debug the latest calls, of which none
 // shows a password.
 func TestDebugPages(t *testing.T) {
+	t.Parallel()
 	const secret = "open-sesame"
 	pair := NewPair(t, "--log-level=debug", "--bcrypt-cost=4")
 	pair.Both(t, func(t *testing.T, s *Side) {

@@ -50,6 +50,7 @@ func keepWriting(t *testing.T, s *Server) {
 }
 
 func TestProfilesAreReadByPprof(t *testing.T) {
+	t.Parallel()
 	OnBoth(t, func(t *testing.T, binary string) {
 		member, proxy := Single(t, binary, "--enable-pprof"), NewServer(t, binary, "proxy")
 		Beside(t, binary, "grpc-proxy", "start", "--enable-pprof", "--listen-addr", proxy.Endpoint(),
@@ -64,6 +65,7 @@ func TestProfilesAreReadByPprof(t *testing.T) {
 }
 
 func TestProfilesThatAreRefused(t *testing.T) {
+	t.Parallel()
 	NewPair(t).Both(t, func(t *testing.T, s *Side) { page(t, s, "GET", "/debug/pprof/heap", "") })
 	NewPair(t, "--enable-pprof").Both(t, func(t *testing.T, s *Side) {
 		for _, name := range []string{"nonsense", "heap?seconds=x", "heap?seconds=-1", "allocs?seconds=0"} {

@@ -53,6 +53,7 @@ func answers(t *testing.T, s *Side, wire string, methods ...string) string {
 
 // Requests as no client library writes them, but proxies, old programs and people with netcat do.
 func TestHTTPAsItComes(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.AwaitVersions(t)
 	const range1 = `{"key":"Zm9v"}`
@@ -125,6 +126,7 @@ func TestHTTPAsItComes(t *testing.T) {
 // Clients keep connections for their next request. Neither server closes one that rests, and both have the kernel ask now
 // and then whether the other side is still there: whoever vanished without a word must not hold its locks for ever.
 func TestConnectionsThatRest(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Both(t, func(t *testing.T, s *Side) {
 		connection, err := net.Dial("tcp", s.Server.Endpoint())

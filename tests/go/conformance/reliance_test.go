@@ -19,6 +19,7 @@ import (
 
 // Clients that are killed count as Canceled at once, not as something that failed here.
 func TestKilledWatchersAreCounted(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Both(t, func(t *testing.T, s *Side) {
 		for range 6 {
@@ -45,6 +46,7 @@ func TestKilledWatchersAreCounted(t *testing.T) {
 
 // As many watches through the gateway as there are streams but one, and a range beside them.
 func TestGatewayWatchesUpToTheBound(t *testing.T) {
+	t.Parallel()
 	for _, bound := range []int{3, 100, 1_000} {
 		t.Run(fmt.Sprint(bound), func(t *testing.T) {
 			pair := NewPair(t, fmt.Sprint("--max-concurrent-streams=", bound))
@@ -76,6 +78,7 @@ func TestGatewayWatchesUpToTheBound(t *testing.T) {
 // An empty store is far below a quota of 52 KiB, which a few values of 4 KiB fill; compaction makes room for more. With a
 // quota that is below anything, users and roles can still be made.
 func TestSmallQuotas(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t, "--quota-backend-bytes=53248", "--bcrypt-cost=4")
 	pair.Both(t, func(t *testing.T, s *Side) {
 		put4 := func() error {
@@ -135,6 +138,7 @@ func TestSmallQuotas(t *testing.T) {
 // A member whose others are gone: it says that it is not ready, within two seconds, and serves its own copy. And who is
 // asked to hand over, and is no leader, says so.
 func TestPagesWithoutQuorum(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	shown := map[string][]string{}
 	for _, binary := range []string{programs.Peer, programs.Server} {
@@ -220,6 +224,7 @@ func read(s *Server, path string) string {
 
 // Scripts defragment when much of the file is free, and look at the size afterwards.
 func TestDefragmentingShrinksTheDatabase(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Both(t, func(t *testing.T, s *Side) {
 		const values = 480

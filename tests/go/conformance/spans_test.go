@@ -67,6 +67,7 @@ func (c *collector) children(trace string) map[string][]*tracepb.Span {
 
 // A sampled call's span, what etcd names beneath it, and where its time goes.
 func TestSpans(t *testing.T) {
+	t.Parallel()
 	collectors := map[*Server]*collector{}
 	pair := NewPairOf(t, func(s *Server) {
 		collectors[s] = newCollector(t)
@@ -172,6 +173,7 @@ func TestSpans(t *testing.T) {
 
 // A read at a follower shows the round among the members that it waits for.
 func TestSpanOfALinearizableRead(t *testing.T) {
+	t.Parallel()
 	spans := newCollector(t)
 	cluster := StartCluster(t, Programs(t).Server, 3, "--enable-distributed-tracing", "--distributed-tracing-address="+spans.address)
 	if !OursIsQuorate(t) {

@@ -24,6 +24,7 @@ import (
 
 // Asked before every start by supervisors and test frameworks.
 func TestVersionsOfPrograms(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for _, pair := range [][]string{
 		{programs.Peer, programs.Server, "--version"}, {programs.PeerControl, programs.Control, "version"}, {programs.PeerUtility, programs.Utility, "version"},
@@ -76,6 +77,7 @@ func with(found []line, message string) []line {
 // Every flag that tools give, in every way that Go's flags can be written; variables that are none of etcd's; and what the
 // log says of all that at the start and of slow requests.
 func TestFlagsOfEveryKind(t *testing.T) {
+	t.Parallel()
 	pair := NewPairOf(t, func(s *Server) {
 		s.Environment = []string{"ETCD_VERIFY=all", "ETCD_UNSUPPORTED_ARCH=amd64", "ETCD_NO_SUCH_SETTING=1", "GODEBUG=http2debug=0", "GOFAIL_HTTP=127.0.0.1:1", "ETCD_MAX_TXN_OPS=64"}
 		s.AddFlags("--strict-reconfig-check", "--force-new-cluster=false", "--snapshot-count=1", "--snapshot-catchup-entries", "1", "--quota-backend-bytes", "53248",
@@ -132,6 +134,7 @@ func TestFlagsOfEveryKind(t *testing.T) {
 
 // A file of settings with etcd's names, empty values, and maps for TLS; it beats flags and variables.
 func TestConfigFile(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for _, kind := range []string{"yaml", "json"} {
 		for name, binary := range map[string]string{"etcd": programs.Peer, "ours": programs.Server} {
@@ -230,6 +233,7 @@ auto-compaction-retention: "1"
 
 // From the first line to the last one after SIGTERM: JSON, "ready" once, and nothing at level error, plain and with TLS.
 func TestLogOfALife(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for name, binary := range map[string]string{"etcd": programs.Peer, "ours": programs.Server} {
 		for _, size := range []int{1, 3} {
@@ -282,6 +286,7 @@ func TestLogOfALife(t *testing.T) {
 
 // A start whose quorum is missing waits, and gets ready when the others come, one by one.
 func TestMembersThatComeOneByOne(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for name, binary := range map[string]string{"etcd": programs.Peer, "ours": programs.Server} {
 		t.Run(name, func(t *testing.T) {
@@ -322,6 +327,7 @@ func TestMembersThatComeOneByOne(t *testing.T) {
 
 // A whole cluster with TLS on both sides is ready, used and stopped, and nothing waits for a timer.
 func TestAClusterIsQuick(t *testing.T) {
+	t.Parallel()
 	const electionTimeout = 50 * time.Second
 	began := time.Now()
 	cluster := StartClusterOf(t, Programs(t).Server, 3, func(s *Server) {
@@ -391,6 +397,7 @@ func awaitTold(t *testing.T, socket *net.UnixConn) {
 // Debian's unit for etcd has Type=notify. systemd kills the process as one that does not start unless it reports that it
 // serves.
 func TestServiceManagersAreTold(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for _, binary := range []string{programs.Peer, programs.Server} {
 		socket, variable := manager(t)
@@ -419,6 +426,7 @@ func TestServiceManagersAreToldOfALoneSurvivor(t *testing.T) {
 
 // Log rotation and profilers send signals that Go programs ignore, such as SIGUSR1. Their default action would end a member.
 func TestSignalsThatMeanNothing(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for _, binary := range []string{programs.Peer, programs.Server} {
 		s := Single(t, binary)

@@ -21,6 +21,7 @@ import (
 
 // Requests that clients compressed; the answers may be compressed or not.
 func TestCompressedRequests(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Both(t, func(t *testing.T, s *Side) {
 		packed := grpc.UseCompressor(gzip.Name)
@@ -50,6 +51,7 @@ func TestCompressedRequests(t *testing.T) {
 
 // Old clients name an endpoint's URL where HTTP/2 wants an authority.
 func TestURLAsAuthority(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Both(t, func(t *testing.T, s *Side) {
 		for _, authority := range []string{s.Server.ClientURL, strings.Replace(s.Server.ClientURL, "http:", "https:", 1), "http://localhost", "x"} {
@@ -79,6 +81,7 @@ func rawHTTP2(t *testing.T, s *Side) (net.Conn, *http2.Framer) {
 
 // A client that pings without end is told to calm down, and others go on.
 func TestPingFlood(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Both(t, func(t *testing.T, s *Side) {
 		conn, framer := rawHTTP2(t, s)
@@ -107,6 +110,7 @@ func TestPingFlood(t *testing.T) {
 
 // What a server tells of its bound on streams.
 func TestMaxConcurrentStreams(t *testing.T) {
+	t.Parallel()
 	for _, flag := range []string{"--max-concurrent-streams=7", "--max-concurrent-streams=4294967295", "--max-concurrent-streams=0"} {
 		t.Run(flag, func(t *testing.T) {
 			pair := NewPair(t, flag)
@@ -133,6 +137,7 @@ func TestMaxConcurrentStreams(t *testing.T) {
 // A client may still send while it is refused. The server reads the rest of the request before it ends the stream: over TLS a
 // reset can reach the client before it has read the answer.
 func TestRefusalsLetTheirRequestsEnd(t *testing.T) {
+	t.Parallel()
 	s := &Side{Server: Single(t, Programs(t).Server)}
 	conn, framer := rawHTTP2(t, s)
 	defer conn.Close()

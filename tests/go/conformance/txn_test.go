@@ -43,6 +43,7 @@ func version(key string, result pb.Compare_CompareResult, number int64) *pb.Comp
 func succeed(ops ...*pb.RequestOp) *pb.TxnRequest { return &pb.TxnRequest{Success: ops} }
 
 func TestTxnCompare(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	results := []pb.Compare_CompareResult{pb.Compare_EQUAL, pb.Compare_GREATER, pb.Compare_LESS, pb.Compare_NOT_EQUAL, 9}
 	check := func(s *Side, c *pb.Compare) {
@@ -108,6 +109,7 @@ func TestTxnCompare(t *testing.T) {
 }
 
 func TestTxnOperations(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	no := []*pb.Compare{version("a", pb.Compare_EQUAL, 99)}
 	pair.Each(t, []Script{
@@ -247,6 +249,7 @@ func TestTxnOperations(t *testing.T) {
 // TestAGuardThatFailsIsARead: what a transaction is left nothing to write by its comparisons costs no entry in the log, at
 // the leader and at a follower; the answer is that of etcd, which the other tests compare.
 func TestAGuardThatFailsIsARead(t *testing.T) {
+	t.Parallel()
 	c := StartCluster(t, Programs(t).Server, 3)
 	ctx := t.Context()
 	for _, s := range []*Server{c.Leader(), c.Followers()[0]} {

@@ -122,6 +122,7 @@ func write(t *testing.T, s *Side, key, value string) int64 {
 }
 
 func TestWatch(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Each(t, []Script{
 		{"live", func(t *testing.T, s *Side) {
@@ -291,6 +292,7 @@ func TestWatch(t *testing.T) {
 }
 
 func TestWatchCompacted(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Both(t, func(t *testing.T, s *Side) {
 		seed(s)
@@ -313,6 +315,7 @@ func TestWatchCompacted(t *testing.T) {
 }
 
 func TestWatchFragments(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Both(t, func(t *testing.T, s *Side) {
 		w := openWatch(t, s)
@@ -354,6 +357,7 @@ func TestWatchFragments(t *testing.T) {
 }
 
 func TestWatchProgress(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t, "--watch-progress-notify-interval", "200ms")
 	pair.Each(t, []Script{
 		{"on request", func(t *testing.T, s *Side) {
@@ -401,6 +405,7 @@ func TestWatchProgress(t *testing.T) {
 }
 
 func TestWatchOfManyKeys(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Both(t, func(t *testing.T, s *Side) {
 		w := openWatch(t, s)

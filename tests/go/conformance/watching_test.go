@@ -38,6 +38,7 @@ var ownSeries = regexp.MustCompile(`^(go_|quorate_|etcd_server_go_version|etcd_s
 
 // Every series of the one is a series of the other, with the same labels and the same buckets.
 func TestMetricsSeries(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t, "--metrics=extensive")
 	pair.AwaitVersions(t)
 	pair.Both(t, func(t *testing.T, s *Side) {
@@ -72,6 +73,7 @@ var watched = []string{
 }
 
 func TestDashboardFindsItsSeries(t *testing.T) {
+	t.Parallel()
 	cluster := StartCluster(t, Programs(t).Server, 3, "--metrics=extensive")
 	for _, member := range cluster.Members {
 		Eventually(t, ReadyLimit, "all series at "+member.Name, func() error {
@@ -102,6 +104,7 @@ func TestDashboardFindsItsSeries(t *testing.T) {
 
 // The further addresses serve metrics and health, and nothing else.
 func TestMetricsURLs(t *testing.T) {
+	t.Parallel()
 	for _, binary := range []string{Programs(t).Peer, Programs(t).Server} {
 		url := "http://" + Address(t)
 		server := NewServer(t, binary, "m0", "--listen-metrics-urls="+url)
@@ -151,6 +154,7 @@ func refusal(t *testing.T, binary string, flags []string) string {
 }
 
 func TestWrongFlags(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for _, flags := range [][]string{
 		{"--nosuchflag"}, {"extra"}, {"--snapshot-count=abc"}, {"--snapshot-count"}, {"--v2-deprecation=not-yet"},
@@ -177,6 +181,7 @@ func TestWrongFlags(t *testing.T) {
 // Each kind of command counts under etcd's name, with how often it went well and not. Reads, and log-ins, are commands of
 // etcd's log and not of ours; a lease's renewal the other way round.
 func TestAppliedCommandsByName(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t, "--bcrypt-cost=4")
 	pair.AwaitVersions(t)
 	counted := regexp.MustCompile(`^etcd_server_apply_duration_seconds_count\{op="((?:Put|DeleteRange|Txn|Compaction|Lease(?:Grant|Revoke)|Alarm|Auth(?:Enable|Disable|User|Role)\w*))",`)

@@ -67,6 +67,7 @@ func next(connection *websocket.Conn) string {
 // Streams of the gateway over WebSocket, for clients in browsers: each line is a message, and requests may follow one
 // another.
 func TestGatewayOverWebSocket(t *testing.T) {
+	t.Parallel()
 	pair := NewPair(t)
 	pair.Each(t, []Script{
 		{"watch", func(t *testing.T, s *Side) {
@@ -156,6 +157,7 @@ func TestGatewayOverWebSocket(t *testing.T) {
 
 // A browser can set no headers: the token comes as a subprotocol, or in a cookie. Over TLS, as well.
 func TestTokensOverWebSocket(t *testing.T) {
+	t.Parallel()
 	pair := NewPairOf(t, func(s *Server) { s.Secure(trustingAnybody(), "--auto-tls", "--bcrypt-cost=4") })
 	pair.Both(t, func(t *testing.T, s *Side) {
 		for _, asked := range [][2]string{
@@ -194,6 +196,7 @@ func postTLS(t *testing.T, s *Side, path, body string) string {
 // Pages of origins that are not listed get none. What etcd leaves unanswered until the client goes is answered at once, a
 // message beyond the bound ends the connection and says why, and a server that stops ends all of them.
 func TestWebSocketsBeyondEtcds(t *testing.T) {
+	t.Parallel()
 	s := OursAlone(t, "--cors=http://good.example:80")
 	for origin, wanted := range map[string]string{"http://good.example:80": "HTTP/1.1 101 ", "http://evil.example:80": "HTTP/1.1 403 "} {
 		connection, err := net.Dial("tcp", s.Server.Endpoint())

@@ -25,7 +25,7 @@ import (
 )
 
 // callLimit bounds each call and each look at the page.
-const callLimit = 20 * time.Second
+const callLimit = ReadyLimit
 
 // page is a browser that shows the dashboard of a member.
 type page struct {

@@ -28,7 +28,7 @@ import (
 	. "quorate/tests/harness"
 )
 
-const commandLimit = 20 * time.Second
+const commandLimit = ReadyLimit
 
 // command is one call of etcdctl. With until, the command is one that does not end by itself: it is interrupted when
 // its output holds that many lines.
@@ -274,18 +274,21 @@ func common() []command {
 }
 
 func TestEtcdctl(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	peer, ours := sessions(t, programs.PeerControl, programs.PeerControl)
 	compare(t, peer, ours, append(common(), recent()...))
 }
 
 func TestOldEtcdctl(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	peer, ours := sessions(t, programs.OldControl, programs.OldControl)
 	compare(t, peer, ours, common())
 }
 
 func TestOurEtcdctl(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	peer, ours := sessions(t, programs.PeerControl, programs.Control)
 	compare(t, peer, ours, append(common(), recent()...))
@@ -303,6 +306,7 @@ func recent() []command {
 
 // A lock that is held is released by an interrupt, and the exit code is 0.
 func TestLockIsReleasedOnInterrupt(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	for _, binary := range []string{programs.PeerControl, programs.Control} {
 		server := Single(t, programs.Server)

@@ -513,7 +513,8 @@ func (l line) untilEnd(text string) (before string, found bool) {
 // Command lines drawn from a seed, by etcdctl on real etcd and by ours on our server. The seed is printed and replays the run:
 // RANDOM_SEED=n RANDOM_COUNT=n.
 func TestRandomCommandLines(t *testing.T) {
-	seed, count := Setting(t, "RANDOM_SEED", 1), Setting(t, "RANDOM_COUNT", 400)
+	t.Parallel()
+	seed, count := Setting(t, "RANDOM_SEED", 1), Setting(t, "RANDOM_COUNT", ByTier[int64](150, 400))
 	fmt.Printf("RANDOM_SEED=%d RANDOM_COUNT=%d\n", seed, count)
 	programs := Programs(t)
 	// Passwords that are cheap to check.

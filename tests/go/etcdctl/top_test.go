@@ -12,6 +12,7 @@ import (
 
 // TestTop looks at a cluster with a member down, and at real etcd.
 func TestTop(t *testing.T) {
+	t.Parallel()
 	programs := Programs(t)
 	top := func(endpoints string, arguments ...string) (string, error) {
 		binary := filepath.Join(filepath.Dir(programs.Control), "quorate")

@@ -10,18 +10,22 @@ import (
 	"time"
 
 	"github.com/anishathalye/porcupine"
+
+	. "quorate/tests/harness"
 )
 
 const (
 	// decisionLimit bounds the search for an order of one key's calls. Hard cases take exponential time.
 	decisionLimit = 3 * time.Minute
-	// expiryGrace is how much later than its time a lease may end: an election, and a busy machine.
-	expiryGrace = 5 * time.Second
 	// registers, guarded and lockPrefix are the keys of the traffic.
 	registers  = "register/"
 	guarded    = "guarded"
 	lockPrefix = "lock/"
 )
+
+// expiryGrace is how much later than its time a lease may end. It is room for an election; in CI it only ends the wait for a lease that
+// never ends.
+var expiryGrace = ByTier(ReadyLimit, 5*time.Second)
 
 // problems are broken promises in words; each check adds its own.
 type problems []string

@@ -71,6 +71,7 @@ func TestEveryBrokenPromiseIsFound(t *testing.T) {
 		{"two events in the wrong order", "second: event 1", func(h *history) { slices.Reverse(second(h).events[1:3]) }},
 		{"a watch that fell silent", "second: from revision 6 on it ends with event 5 of 6", func(h *history) { second(h).events = second(h).events[:5] }},
 		{"a lease that ended early", "and gone at 2.9s", func(h *history) { h.gone["lease/1"] = 2900 * time.Millisecond }},
+		{"a lease that ended late", "still there", func(h *history) { h.gone["lease/1"] = 4*time.Second + expiryGrace }},
 		{"a lease that did not end", "still there", func(h *history) { delete(h.gone, "lease/1") }},
 		{"a write of a holder that was fenced off", "wrote without the lock", func(h *history) {
 			log(h, 7, func(e *change) { e.value = lockPrefix + "x 2" })

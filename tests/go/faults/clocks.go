@@ -78,7 +78,7 @@ func (f *field) livesThrough(s *Server) {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
 	for began := time.Now(); time.Since(began) < 2*lifeSeconds*time.Second; <-tick.C {
-		call, end := context.WithTimeout(ctx, 5*callLimit)
+		call, end := context.WithTimeout(ctx, CallLimit)
 		if _, err := client.Put(call, "much", s.Name); err != nil {
 			f.t.Errorf("no write through %s: %v", s.Name, err)
 		}

@@ -36,10 +36,8 @@ var events = []event{
 // DRILL_SEED draws their order, the replicas and the leader priorities. It ends after one round, or after DRILL_SECONDS. Only what
 // clients see is judged.
 func TestDrill(t *testing.T) {
-	old := os.Getenv("LAST_RELEASE")
-	if old == "" || !OursIsQuorate(t) {
-		t.Skip("LAST_RELEASE names no release")
-	}
+	t.Parallel()
+	old := Earlier(t, LastRelease)
 	seed, length := Setting(t, "DRILL_SEED", 3), time.Duration(Setting(t, "DRILL_SECONDS", 0))*time.Second
 	t.Logf("DRILL_SEED=%d", seed)
 	a := startApplications(newSite(t, old, uint64(seed)))

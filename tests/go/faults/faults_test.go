@@ -94,6 +94,7 @@ func (f *field) number(s *Server) int { return f.hosts[s].number }
 
 // TestFaults strikes with each nemesis for a while and checks the history.
 func TestFaults(t *testing.T) {
+	t.Parallel()
 	// Fixed, so that two runs of the same commit differ in nothing that is drawn.
 	seed := uint64(Setting(t, "FAULTS_SEED", 1))
 	length := time.Duration(Setting(t, "FAULTS_SECONDS", int64(strikeTime/time.Second))) * time.Second
@@ -110,7 +111,7 @@ func TestFaults(t *testing.T) {
 			f.traffic = startTraffic(t, seed, f.Members, f.net.host(firstClient), f.net.host(firstClient+1))
 			f.traffic.goesOn("the start", enough)
 			strikes, began := 0, time.Now()
-			for ; time.Since(began) < length; strikes++ {
+			for ; strikes == 0 || time.Since(began) < length; strikes++ {
 				n.strike(f)
 			}
 			struck := time.Since(began)

@@ -20,10 +20,12 @@ import (
 // start again and take writes, so that somebody can delete and compact; and it must have all that it acknowledged. If more was under way
 // than the member's reserve of 16 MiB holds, it needs room for that, too.
 func TestAFullDiskNeedsLittleRoomToStart(t *testing.T) {
+	t.Parallel()
 	if !OursIsQuorate(t) {
 		t.Skip("real etcd has a file for its log ready, and needs more")
 	}
-	for _, disk := range []struct{ megabytes, writers, spare int }{{73, 1, 4}, {76, 1, 4}, {79, 1, 4}, {100, 1, 4}, {127, 16, 4}, {180, 48, 44}} {
+	disks := []struct{ megabytes, writers, spare int }{{76, 1, 4}, {127, 16, 4}, {180, 48, 44}, {73, 1, 4}, {79, 1, 4}, {100, 1, 4}}
+	for _, disk := range ByTier(disks[:3], disks) {
 		t.Run(fmt.Sprint(disk.megabytes), func(t *testing.T) {
 			t.Parallel()
 			f := emptyField(t, 1, nemesis{flags: []string{"--quota-backend-bytes=8000000000"}})

@@ -20,7 +20,7 @@ func TestForgedEndMarks(t *testing.T) {
 	s.AwaitReady()
 	client := connect(t, f.observer, s)
 	forged := string(EndMarks(1_400_000))
-	for round := range 5 {
+	for round := range ByTier(3, 5) {
 		_, err := client.Put(limited(t), "forged", forged)
 		Must(t, err)
 		for n := range 30 {

@@ -3,7 +3,6 @@ package faults
 import (
 	"io"
 	"net/http"
-	"os"
 	"os/exec"
 	"strings"
 	"testing"
@@ -11,20 +10,11 @@ import (
 	. "quorate/tests/harness"
 )
 
-// earlierRelease is the binary that UPGRADE_FROM names. `cargo xtask test` builds 0.2.0 for it.
-func earlierRelease(t *testing.T) string {
-	old := os.Getenv("UPGRADE_FROM")
-	if old == "" || !OursIsQuorate(t) {
-		t.Skip("UPGRADE_FROM names no earlier release")
-	}
-	return old
-}
-
 // TestRollingUpgrade upgrades three members one after the other, under traffic, with every member as the leader at every step.
 // Half-way each command of a higher feature level is refused or takes its old way, and a member can go back.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
-	old, present := earlierRelease(t), Programs(t).Server
+	old, present := Earlier(t, Release02), Programs(t).Server
 	f := newField(t, old, 1, nemesis{})
 	f.traffic = startTraffic(t, 1, f.Members, f.net.host(firstClient), f.net.host(firstClient+1))
 	f.traffic.goesOn("the start", enough)
@@ -71,17 +61,24 @@ func TestRollingUpgrade(t *testing.T) {
 	}
 }
 
-// TestRollingUpgradeFromTheLastRelease does the same from level 3, with a backup that runs. The history gets its id at the end, and
-// a restore replays the log of both releases.
 func TestRollingUpgradeFromTheLastRelease(t *testing.T) {
 	t.Parallel()
-	old, present, place := os.Getenv("LAST_RELEASE"), Programs(t).Server, t.TempDir()
-	if old == "" || !OursIsQuorate(t) {
-		t.Skip("LAST_RELEASE names no release")
-	}
+	upgradeWithABackup(t, Earlier(t, LastRelease), "4")
+}
+
+// The history gets its id at the end of this upgrade.
+func TestRollingUpgradeFromLevel3(t *testing.T) {
+	t.Parallel()
+	upgradeWithABackup(t, Earlier(t, Release03), "3")
+}
+
+// upgradeWithABackup upgrades three members of a feature level under traffic, with a backup that runs. The first member also goes back
+// once. A restore replays the log of both releases.
+func upgradeWithABackup(t *testing.T, old, level string) {
+	present, place := Programs(t).Server, t.TempDir()
 	f := newField(t, old, 1, nemesis{})
 	first := f.Members[0]
-	f.awaitLevel("3", f.Members...)
+	f.awaitLevel(level, f.Members...)
 	if text, err := f.control(first, "backup", "start", place); err != nil {
 		t.Fatalf("%v: %s", err, text)
 	}
@@ -91,7 +88,7 @@ func TestRollingUpgradeFromTheLastRelease(t *testing.T) {
 
 	for step, binary := range []string{present, old, present, present, present} {
 		s := f.Members[max(0, step-2)]
-		f.awaitLevel("3", s)
+		f.awaitLevel(level, s)
 		s.Install(binary)
 		f.restart(s)
 		f.traffic.goesOn("an upgrade", 5*enough)
@@ -113,7 +110,7 @@ func TestRollingUpgradeFromTheLastRelease(t *testing.T) {
 // TestAnEarlierReleaseCannotJoin adds a member of an earlier release to a cluster whose level has risen.
 func TestAnEarlierReleaseCannotJoin(t *testing.T) {
 	t.Parallel()
-	old := earlierRelease(t)
+	old := Earlier(t, Release02)
 	first := Single(t, Programs(t).Server)
 	(&field{t: t}).awaitLevel("4", first)
 	guest := NewServer(t, old, "guest")

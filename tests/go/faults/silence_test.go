@@ -73,6 +73,9 @@ func TestSilence(t *testing.T) {
 		t.Skip("real etcd is on both sides")
 	}
 	rounds := int(Setting(t, "FAULTS_ROUNDS", 0))
+	if ByTier(rounds == 0, false) {
+		t.Skip("only an idle machine compares times; TestAKilledLeaderIsReplacedAtOnce of the cluster suite tests the mechanism")
+	}
 	losses := []struct {
 		name string
 		lose func(*field, *Server) (heal func())
@@ -145,7 +148,7 @@ func TestRollingRestart(t *testing.T) {
 			for n := 0; ctx.Err() == nil; n++ {
 				key := fmt.Sprintf("%d/%d", caller, n)
 				try := func() error {
-					call, cancel := context.WithTimeout(context.Background(), 5*callLimit)
+					call, cancel := context.WithTimeout(context.Background(), CallLimit)
 					defer cancel()
 					if n%2 == 0 {
 						_, err := client.Put(call, key, "v")
@@ -166,7 +169,7 @@ func TestRollingRestart(t *testing.T) {
 			}
 		})
 	}
-	for range 2 {
+	for range ByTier(1, 2) {
 		for _, s := range f.Members {
 			before := calls.Load()
 			Eventually(t, ReadyLimit, "calls", func() error {

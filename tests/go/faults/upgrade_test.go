@@ -43,6 +43,7 @@ const (
 // testdata/upgrade: it finds everything, and goes on. UPGRADE_RECORD=NAME writes such a folder and a backup with the binary that
 // QUORATE_BIN names.
 func TestUpgrade(t *testing.T) {
+	t.Parallel()
 	if name := os.Getenv("UPGRADE_RECORD"); name != "" {
 		record(t, filepath.Join(fixtures, name))
 	}

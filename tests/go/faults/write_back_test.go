@@ -14,6 +14,7 @@ import (
 // starts again, that write is in the page cache but not on the disk. Everything that the member acknowledged, before and after
 // this start, must survive a power cut.
 func TestFailedWriteBack(t *testing.T) {
+	t.Parallel()
 	if !OursIsQuorate(t) {
 		t.Skip("the log's files are ours")
 	}

@@ -6,38 +6,11 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	. "quorate/tests/harness"
 )
-
-// besideMax is how long another client's small put may take while a crowd of watchers comes and goes: what costs its square takes many
-// times as long, here and on slow machines.
-const besideMax = 2 * time.Second
-
-// putting puts until the returned function is called, which tells how long the slowest put took.
-func putting(t *testing.T, s *Side) func() time.Duration {
-	ctx, stop := context.WithCancel(t.Context())
-	ended := make(chan time.Duration)
-	go func() {
-		slowest := time.Duration(0)
-		for ctx.Err() == nil {
-			began := time.Now()
-			if err := only(s.KV.Put(context.WithoutCancel(ctx), put("beside", "v"))); err != nil {
-				t.Errorf("a put beside the watchers: %v", err)
-				break
-			}
-			slowest = max(slowest, time.Since(began))
-		}
-		ended <- slowest
-	}()
-	return func() time.Duration {
-		stop()
-		return <-ended
-	}
-}
 
 // watchCrowd makes watchers on a stream of its own, and returns when all are there.
 func watchCrowd(t *testing.T, ctx context.Context, client pb.WatchClient, watchers int, request func(int) *pb.WatchCreateRequest) pb.Watch_WatchClient {
@@ -80,20 +53,12 @@ func TestACrowdOfWatchersKeepsNobodyWaiting(t *testing.T) {
 		from, to := fmt.Sprintf("range%06d", number), fmt.Sprintf("range%06dx", number+1)
 		return &pb.WatchCreateRequest{Key: []byte(from), RangeEnd: []byte(to), StartRevision: revision}
 	}
-	check := func(what string, stop func() time.Duration) {
-		t.Helper()
-		slowest := stop()
-		t.Logf("%s: the slowest put beside them took %s", what, slowest)
-		if slowest > besideMax {
-			t.Errorf("%s: a put beside them took %s", what, slowest)
-		}
-	}
 	for what, request := range map[string]func(int) *pb.WatchCreateRequest{
 		"60,000 watchers of a key":  func(int) *pb.WatchCreateRequest { return &pb.WatchCreateRequest{Key: []byte("one")} },
 		"60,000 watchers of ranges": func(number int) *pb.WatchCreateRequest { return noPrefix(number, 0) },
 	} {
 		watching, hangUp := client()
-		stop := putting(t, beside)
+		stop := neighbour(t, beside, what, 1)
 		watchCrowd(t, t.Context(), watching, 60_000, request)
 		hangUp()
 		Eventually(t, ReadyLimit, "the watchers end", func() error {
@@ -102,7 +67,7 @@ func TestACrowdOfWatchersKeepsNobodyWaiting(t *testing.T) {
 			}
 			return nil
 		})
-		check(what, stop)
+		stop()
 	}
 	// A hundred thousand changes in a thousand revisions.
 	for range 1_000 {
@@ -117,7 +82,7 @@ func TestACrowdOfWatchersKeepsNobodyWaiting(t *testing.T) {
 	}
 	watching, hangUp := client()
 	defer hangUp()
-	stop := putting(t, beside)
+	stop := neighbour(t, beside, "500 watchers from the first revision on", 1)
 	var back sync.WaitGroup
 	for number := range 500 {
 		back.Go(func() {
@@ -138,5 +103,5 @@ func TestACrowdOfWatchersKeepsNobodyWaiting(t *testing.T) {
 		})
 	}
 	back.Wait()
-	check("500 watchers from the first revision on", stop)
+	stop()
 }

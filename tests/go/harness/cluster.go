@@ -9,6 +9,13 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
+const (
+	// statusLimit is shorter than CallLimit, because some tests wait for it to see that a member does not answer.
+	statusLimit = 10 * time.Second
+	// attemptLimit is for a request that is repeated, and may go to a paused member.
+	attemptLimit = 2 * time.Second
+)
+
 // Single starts one member and waits until it serves.
 func Single(t testing.TB, binary string, flags ...string) *Server {
 	t.Helper()
@@ -85,8 +92,10 @@ func (s *Server) Ended() bool {
 }
 
 // Status asks one member.
-func (s *Server) Status() (*pb.StatusResponse, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+func (s *Server) Status() (*pb.StatusResponse, error) { return s.statusWithin(statusLimit) }
+
+func (s *Server) statusWithin(limit time.Duration) (*pb.StatusResponse, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
 	return pb.NewMaintenanceClient(s.Conn()).Status(ctx, &pb.StatusRequest{})
 }
@@ -100,7 +109,7 @@ func (c *Cluster) Leader() *Server {
 			if s.Ended() {
 				continue
 			}
-			if status, err := s.Status(); err == nil && status.Leader != 0 && status.Leader == status.Header.MemberId {
+			if status, err := s.statusWithin(attemptLimit); err == nil && status.Leader != 0 && status.Leader == status.Header.MemberId {
 				leader = s
 				return nil
 			}
@@ -134,7 +143,7 @@ func (c *Cluster) Equal() {
 	for _, s := range c.Members {
 		maintenance := pb.NewMaintenanceClient(s.Conn())
 		Eventually(c.t, ReadyLimit, "the hash of "+s.Name, func() error {
-			ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+			ctx, cancel := context.WithTimeout(context.Background(), CallLimit)
 			defer cancel()
 			reply, err := maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: revision})
 			if err == nil {

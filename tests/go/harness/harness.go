@@ -77,8 +77,7 @@ func program(t testing.TB, variable, name string) string {
 	return ""
 }
 
-// Eventually waits until the condition gives nil, asking every 10 ms, and fails the test with its last error when the
-// deadline passes first.
+// Eventually waits until the condition gives nil, and fails the test with its last error when the deadline passes first.
 func Eventually(t testing.TB, limit time.Duration, what string, condition func() error) {
 	t.Helper()
 	if err := Within(limit, condition); err != nil {
@@ -88,18 +87,21 @@ func Eventually(t testing.TB, limit time.Duration, what string, condition func()
 
 // Within is Eventually for callers that handle the failure themselves.
 func Within(limit time.Duration, condition func() error) error {
-	deadline := time.Now().Add(limit)
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
+	pauseMin, pauseMax := 10*time.Millisecond, 200*time.Millisecond
+	if !testing.Testing() {
+		// A program that is no test measures how long it waits.
+		pauseMax = pauseMin
+	}
+
+	began := time.Now()
 	for {
 		err := condition()
-		if err == nil {
-			return nil
-		}
-		if time.Now().After(deadline) {
+		waited := time.Since(began)
+		if err == nil || waited > limit {
 			return err
 		}
-		<-tick.C
+		// Many conditions start a process or read all metrics, so a long wait asks less often and leaves the processors to others.
+		<-time.After(min(pauseMin+waited/10, pauseMax))
 	}
 }
 

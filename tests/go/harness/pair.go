@@ -12,8 +12,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// CallLimit bounds one request of a comparison.
-const CallLimit = 15 * time.Second
+// CallLimit ends a request that hangs.
+const CallLimit = 30 * time.Second
 
 // Pair is real etcd and our server with equal histories, each behind a Side.
 type Pair struct {

@@ -12,3 +12,39 @@ func Releases(t testing.TB) []string {
 	releases := []string{program(t, "OLD_ETCD", "etcd-old"), Programs(t).Peer, Programs(t).Next}
 	return append(releases, filepath.SplitList(os.Getenv("MORE_ETCDS"))...)
 }
+
+// Release is an earlier release of Quorate, as the variable that names its program.
+type Release string
+
+// CI has the last release, and the release check has all.
+const (
+	LastRelease Release = "LAST_RELEASE"
+	// Release03 has the feature level 3.
+	Release03 Release = "RELEASE_0_3"
+	// Release02 is the last one without feature levels.
+	Release02 Release = "RELEASE_0_2"
+)
+
+// Earlier returns the server of an earlier release. Without it the test is skipped, or fails in a run that must have it.
+func Earlier(t testing.TB, release Release) string {
+	t.Helper()
+	if !OursIsQuorate(t) {
+		t.Skip("etcd does not follow a release of Quorate")
+	}
+	path := os.Getenv(string(release))
+	if path != "" {
+		return path
+	}
+	if ByTier(release == LastRelease && os.Getenv("CI") != "", true) {
+		t.Fatalf("%s names no program, and this run must test that release", release)
+	}
+	t.Skipf("%s names no program", release)
+	return ""
+}
+
+// OnEachEarlier runs a test with the server of each earlier release.
+func OnEachEarlier(t *testing.T, test func(t *testing.T, earlier string)) {
+	for _, release := range []Release{LastRelease, Release03, Release02} {
+		t.Run(string(release), func(t *testing.T) { test(t, Earlier(t, release)) })
+	}
+}

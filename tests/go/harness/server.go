@@ -24,8 +24,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 )
 
-// ReadyLimit bounds the wait for a start, an election or a catch-up on a busy two-core machine.
-const ReadyLimit = 30 * time.Second
+// ReadyLimit ends a test that hangs in a start, an election or a catch-up. No test may take it for a bound on the server's speed.
+const ReadyLimit = time.Minute
 
 // Server is one member: a process, its folder, its addresses. It keeps both over Kill and Start.
 type Server struct {
@@ -217,7 +217,7 @@ func (s *Server) AddFlags(flags ...string) { s.flags = append(s.flags, flags...)
 
 // Healthy asks /health once.
 func (s *Server) Healthy() error {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), attemptLimit)
 	defer cancel()
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, s.pages()+"/health", nil)
 	if err != nil {
@@ -349,7 +349,7 @@ func (s *Server) CloseConn() {
 // Client opens etcd's own client on the given members.
 func Client(t testing.TB, members ...*Server) *clientv3.Client {
 	t.Helper()
-	config := clientv3.Config{DialTimeout: 5 * time.Second}
+	config := clientv3.Config{DialTimeout: CallLimit}
 	for _, member := range members {
 		config.Endpoints = append(config.Endpoints, member.ClientURL)
 		config.TLS = member.TLS
@@ -391,14 +391,12 @@ func (l *Log) Tail(lines int) string {
 // Logs reports whether the text is in the log, or comes in time. A member writes its log on a thread of its own, so a line can
 // come later than the event that it tells of.
 func (s *Server) Logs(text string) bool {
-	poll := time.NewTicker(10 * time.Millisecond)
-	defer poll.Stop()
-	for end := time.Now().Add(ReadyLimit); !strings.Contains(s.LogText(), text); <-poll.C {
-		if time.Now().After(end) {
-			return false
+	return Within(ReadyLimit, func() error {
+		if !strings.Contains(s.LogText(), text) {
+			return Wanted("%q", text)
 		}
-	}
-	return true
+		return nil
+	}) == nil
 }
 
 // AwaitLog waits until the member has logged each of the messages, word for word.

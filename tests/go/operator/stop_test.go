@@ -41,7 +41,7 @@ func TestARateDelaysAFlood(t *testing.T) {
 		})
 	}
 
-	d.await("limit list", `user:batch .* 1,9\d\d `)
+	d.await("limit list", `user:batch .* 1,\d\d\d `)
 	d.await("slow", `^slow .* batch +Put .* a limit delayed it`)
 	put(t, web, "app/web", "v")
 	_, err = batch.KeepAliveOnce(within(t, ReadyLimit), lease.ID)

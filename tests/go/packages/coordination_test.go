@@ -15,6 +15,7 @@ import (
 )
 
 func TestSessions(t *testing.T) {
+	t.Parallel()
 	onBoth(t, func(s *scene) {
 		// It asks for its lease every third of this.
 		session := s.session(concurrency.WithTTL(6))
@@ -45,6 +46,7 @@ func TestSessions(t *testing.T) {
 }
 
 func TestMutexes(t *testing.T) {
+	t.Parallel()
 	onBoth(t, func(s *scene) {
 		one, two := s.session(), s.session()
 		defer two.Close()
@@ -79,6 +81,7 @@ func TestMutexes(t *testing.T) {
 }
 
 func TestElections(t *testing.T) {
+	t.Parallel()
 	onBoth(t, func(s *scene) {
 		one, two := s.session(), s.session()
 		defer two.Close()
@@ -110,6 +113,7 @@ func TestElections(t *testing.T) {
 }
 
 func TestSoftwareTransactions(t *testing.T) {
+	t.Parallel()
 	levels := map[string]concurrency.Isolation{
 		"serializable snapshot": concurrency.SerializableSnapshot, "serializable": concurrency.Serializable,
 		"repeatable reads": concurrency.RepeatableReads, "read committed": concurrency.ReadCommitted,
@@ -161,6 +165,7 @@ func TestSoftwareTransactions(t *testing.T) {
 }
 
 func TestBarriers(t *testing.T) {
+	t.Parallel()
 	onBoth(t, func(s *scene) {
 		barrier := recipe.NewBarrier(s.client, "barrier")
 		s.must(barrier.Hold())
@@ -198,6 +203,7 @@ func TestBarriers(t *testing.T) {
 }
 
 func TestQueues(t *testing.T) {
+	t.Parallel()
 	onBoth(t, func(s *scene) {
 		queue := recipe.NewQueue(s.client, "queue")
 		for n := range 5 {
@@ -228,6 +234,7 @@ func TestQueues(t *testing.T) {
 }
 
 func TestReadWriteLocks(t *testing.T) {
+	t.Parallel()
 	onBoth(t, func(s *scene) {
 		one, two, three := s.session(), s.session(), s.session()
 		reader, other, writer := recipe.NewRWMutex(one, "rw"), recipe.NewRWMutex(two, "rw"), recipe.NewRWMutex(three, "rw")

@@ -23,6 +23,7 @@ import (
 
 // Keys that a client leases are answered from its memory until another one writes them.
 func TestLeasedKeys(t *testing.T) {
+	t.Parallel()
 	onBoth(t, func(s *scene) {
 		one, closeOne, err := leasing.NewKV(s.client, "leases/")
 		s.must(err)
@@ -60,6 +61,7 @@ func TestLeasedKeys(t *testing.T) {
 }
 
 func TestMirror(t *testing.T) {
+	t.Parallel()
 	onBoth(t, func(s *scene) {
 		// More than one page of the syncer.
 		const keys = 1100
@@ -105,6 +107,7 @@ func TestMirror(t *testing.T) {
 
 // A reader that was answered by one store does not go back to an older one.
 func TestOrderedReads(t *testing.T) {
+	t.Parallel()
 	onBoth(t, func(s *scene) {
 		behind := Single(s.t, s.binary)
 		violations := 0
@@ -135,6 +138,7 @@ func TestOrderedReads(t *testing.T) {
 }
 
 func TestNamespaces(t *testing.T) {
+	t.Parallel()
 	onBoth(t, func(s *scene) {
 		kv := namespace.NewKV(s.client.KV, "space/")
 		watcher := namespace.NewWatcher(s.client.Watcher, "space/")
@@ -176,6 +180,7 @@ func TestNamespaces(t *testing.T) {
 }
 
 func TestKubernetesInterface(t *testing.T) {
+	t.Parallel()
 	onBoth(t, func(s *scene) {
 		client, err := kubernetes.New(clientv3.Config{Endpoints: []string{s.side.Server.ClientURL}})
 		s.must(err)
@@ -223,6 +228,7 @@ func TestKubernetesInterface(t *testing.T) {
 
 // Programs find each other by the addresses that they keep in the store.
 func TestNaming(t *testing.T) {
+	t.Parallel()
 	onBoth(t, func(s *scene) {
 		manager, err := endpoints.NewManager(s.client, "service")
 		s.must(err)
@@ -269,6 +275,7 @@ func TestNaming(t *testing.T) {
 
 // The client's own watches, leases and calls go on through a restart of the server.
 func TestThroughARestart(t *testing.T) {
+	t.Parallel()
 	onBoth(t, func(s *scene) {
 		events := s.client.Watch(s.ctx, "", clientv3.WithPrefix())
 		session := s.session()

@@ -21,9 +21,8 @@ import (
 
 const (
 	// Fixed, so that two runs of the same commit differ in nothing; RANDOM_SEED=n looks further.
-	seedDefault  = 1
-	countDefault = 10_000
-	restarts     = 3
+	seedDefault = 1
+	restarts    = 3
 )
 
 // chances leaves out what depends on the moment or on chance in etcd itself.
@@ -51,8 +50,9 @@ func newRun(t *testing.T, seed int64, flags ...string) *run {
 }
 
 func TestRandom(t *testing.T) {
+	t.Parallel()
 	seed := Setting(t, "RANDOM_SEED", seedDefault)
-	count := Setting(t, "RANDOM_COUNT", countDefault)
+	count := Setting(t, "RANDOM_COUNT", ByTier[int64](4_000, 10_000))
 	// To stdout, where it is seen also if the process is ended from outside.
 	fmt.Printf("RANDOM_SEED=%d RANDOM_COUNT=%d\n", seed, count)
 	r := newRun(t, seed)

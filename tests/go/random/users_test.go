@@ -17,8 +17,6 @@ import (
 	. "quorate/tests/harness"
 )
 
-const usersCountDefault = 2_500
-
 var (
 	hostile   = NewHostile(rand.New(rand.NewPCG(1, 0)))
 	userNames = []string{"root", "ann", "bob", "cleo", hostile.Name()}
@@ -42,8 +40,9 @@ type people struct {
 type session struct{ user, peer, ours string }
 
 func TestRandomUsers(t *testing.T) {
+	t.Parallel()
 	seed := Setting(t, "RANDOM_SEED", seedDefault)
-	count := Setting(t, "RANDOM_COUNT", usersCountDefault)
+	count := Setting(t, "RANDOM_COUNT", ByTier[int64](1_500, 2_500))
 	fmt.Printf("RANDOM_SEED=%d RANDOM_COUNT=%d\n", seed, count)
 	p := &people{
 		run:     newRun(t, seed, "--bcrypt-cost", "4"),

@@ -48,8 +48,13 @@ type site struct {
 }
 
 func newSite(t *testing.T, server, utility string) *site {
+	// Where etcd is stuck, the test waits for all of the patience. If that is too little, only the comparison gets weaker.
+	patience := ReadyLimit
+	if !IsQuorate(t, server) {
+		patience = ByTier(15*time.Second, ReadyLimit)
+	}
 	backup := filepath.Join(t.TempDir(), "backup.db")
-	return &site{t: t, server: server, utility: utility, patience: ReadyLimit, backup: backup, written: data{}, unanswered: data{}}
+	return &site{t: t, server: server, utility: utility, patience: patience, backup: backup, written: data{}, unanswered: data{}}
 }
 
 func home(m *Server) string { return filepath.Dir(m.DataDir) }
@@ -94,7 +99,7 @@ func (s *site) bootstrapWithEtcd() *Server {
 	s.stop(syscall.SIGTERM, m)
 
 	// A debug build on a busy machine takes long to read etcd's preallocated log.
-	s.server, s.patience = own, 4*ReadyLimit
+	s.server, s.patience = own, 2*ReadyLimit
 	m.Install(own)
 	s.start(m)
 	s.serves(s.written)

@@ -32,10 +32,14 @@ const authRoom = "auth"
 var ownLines = regexp.MustCompile(`^lease \d+ ended$`)
 
 func TestEtcdAnswersAsTheScriptsSay(t *testing.T) {
+	t.Parallel()
 	runAll(t, Programs(t).Peer, append(slices.Clone(rooms), authRoom))
 }
 
-func TestQuorateAnswersAsTheScriptsSay(t *testing.T) { runAll(t, Programs(t).Server, rooms) }
+func TestQuorateAnswersAsTheScriptsSay(t *testing.T) {
+	t.Parallel()
+	runAll(t, Programs(t).Server, rooms)
+}
 
 func runAll(t *testing.T, binary string, rooms []string) {
 	for _, room := range rooms {

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/miekg/dns"
 
@@ -16,7 +15,7 @@ import (
 
 // lookUp returns the sorted data of the answers, or the code of an error. A truncated answer ends in "...".
 func lookUp(network, address, name string, kind uint16) string {
-	client := dns.Client{Net: network, Timeout: 5 * time.Second}
+	client := dns.Client{Net: network, Timeout: CallLimit}
 	reply, _, err := client.Exchange(new(dns.Msg).SetQuestion(name+".", kind), address)
 	if err != nil {
 		return err.Error()

@@ -14,7 +14,6 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	. "quorate/tests/harness"
 )
@@ -23,7 +22,7 @@ import (
 const docs = "../../../docs"
 
 // answerLimit is how long a page's answer may take to come true.
-const answerLimit = 30 * time.Second
+const answerLimit = ReadyLimit
 
 // step is a command of a page, and what it must print.
 type step struct {
@@ -297,6 +296,7 @@ func TestWebServers(t *testing.T) {
 
 // TestManual runs the pages of the manual that have commands to run, each on a machine of its own where nothing else runs.
 func TestManual(t *testing.T) {
+	t.Parallel()
 	pages, err := filepath.Glob(docs + "/*.md")
 	Must(t, err)
 	told := 0

@@ -28,6 +28,7 @@ func checkAs(t *testing.T, servers [2]*harness.Server, lines string) {
 
 // TestUsersAndRoles changes users and roles in every way, good and bad, while nobody needs a right for it.
 func TestUsersAndRoles(t *testing.T) {
+	t.Parallel()
 	checkAs(t, pair(t), `
 - GET /v2/keys
 - GET /v2/auth/users
@@ -116,6 +117,7 @@ root:p DELETE /v2/auth/enable
 
 // TestEveryCallAsEveryUser turns auth on and asks everything as everybody.
 func TestEveryCallAsEveryUser(t *testing.T) {
+	t.Parallel()
 	servers := pair(t)
 	checkAs(t, servers, `
 - PUT /v2/keys/open/a value=1
@@ -159,9 +161,14 @@ func TestEveryCallAsEveryUser(t *testing.T) {
 		"-", "root:rootpw", "root:wrong", "other:pw", "r:pw", "w:pw", "rw:pw", "all:pw", "nothing:pw", "nobody:pw", "Basic",
 		"Bearer",
 	}
+	strides := map[string]int{"root:wrong": 5, "other:pw": 5, "rw:pw": 5, "all:pw": 5, "nothing:pw": 5}
 	askAll := func(t *testing.T) {
-		for _, user := range everybody {
-			for _, call := range calls {
+		for turn, user := range everybody {
+			for number, call := range calls {
+				// etcd takes long to check a password, so in CI most users share the calls among them.
+				if stride := harness.ByTier(strides[user], 0); stride > 0 && (turn+number)%stride != 0 {
+					continue
+				}
 				if strings.HasPrefix(call, "GET /v2/stats/") {
 					// What the pages say is no matter of rights.
 					for _, server := range servers {
@@ -177,8 +184,9 @@ func TestEveryCallAsEveryUser(t *testing.T) {
 	}
 	t.Run("guests may do all with keys", askAll)
 	checkAs(t, servers, `root:rootpw PUT /v2/auth/roles/guest {"role":"guest","revoke":{"kv":{"read":["/*"],"write":["/*"]}},"grant":{"kv":{"read":["/exact"]}}}`)
-	// Checking a password takes etcd long: only those whose rights this changes, and one beside them.
+	// Only those whose rights this changes, and one beside them.
 	everybody = []string{"-", "r:pw", "nobody:pw"}
+	strides["r:pw"] = 3
 	t.Run("guests may do little", askAll)
 	checkAs(t, servers, `
 root:rootpw DELETE /v2/auth/roles/guest

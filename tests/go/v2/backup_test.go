@@ -25,6 +25,7 @@ func started(t *testing.T, binary, folder string, flags ...string) *harness.Serv
 
 // TestBackup copies the folder of a member that runs, by either program's own command, and starts a member on the copy.
 func TestBackup(t *testing.T) {
+	t.Parallel()
 	programs := harness.Programs(t)
 	for _, c := range []struct {
 		name, server, control string
@@ -74,6 +75,7 @@ func TestBackup(t *testing.T) {
 // TestBackupOfABusyMember takes copies while the member writes, compacts and replaces its files: each holds all that was
 // acknowledged before it began, and nothing between two keys is missing.
 func TestBackupOfABusyMember(t *testing.T) {
+	t.Parallel()
 	programs := harness.Programs(t)
 	member := harness.NewServer(t, programs.Server, "m0", "--snapshot-count", "50")
 	member.Start("", "new")

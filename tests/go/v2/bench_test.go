@@ -15,6 +15,7 @@ import (
 
 // TestBench has `quorate bench` write and read through the v2 API of both servers, and looks at what it wrote.
 func TestBench(t *testing.T) {
+	t.Parallel()
 	for _, server := range pair(t) {
 		t.Run(server.Name, func(t *testing.T) {
 			bench := func(words ...string) (string, int, error) {
@@ -49,6 +50,7 @@ func TestBench(t *testing.T) {
 
 // TestBenchKubernetes plays a small cluster twice on each server. Only the second run may compact.
 func TestBenchKubernetes(t *testing.T) {
+	t.Parallel()
 	harness.OnBoth(t, func(t *testing.T, binary string) {
 		server := harness.Single(t, binary)
 		ctx, cancel := context.WithTimeout(context.Background(), 2*harness.ReadyLimit)

@@ -18,6 +18,7 @@ import (
 // TestBodiesThatNobodyWants sends more than fits into one read with requests that are refused by their heads: each is
 // answered, and the connection stays.
 func TestBodiesThatNobodyWants(t *testing.T) {
+	t.Parallel()
 	for _, server := range pair(t) {
 		connection, err := net.Dial("tcp", strings.TrimPrefix(server.ClientURL, "http://"))
 		if err != nil {
@@ -52,6 +53,7 @@ func TestBodiesThatNobodyWants(t *testing.T) {
 // TestAWaitBreaksOffWithItsServer stops servers while clients wait. The answer must break off: libraries take an orderly end
 // for an answer without an event, and ask another member only after a break.
 func TestAWaitBreaksOffWithItsServer(t *testing.T) {
+	t.Parallel()
 	for _, server := range pair(t) {
 		var waiting []waiter
 		for _, query := range []string{"wait=true", "wait=true&stream=true&recursive=true", "wait=true&waitIndex=1000000"} {
@@ -70,6 +72,7 @@ func TestAWaitBreaksOffWithItsServer(t *testing.T) {
 // A library for URLs drops what follows a number sign. In the path of a v2 request the sign belongs to the key: without it the
 // request would change another key.
 func TestAPathKeepsItsNumberSign(t *testing.T) {
+	t.Parallel()
 	var told [2]string
 	for number, server := range pair(t) {
 		ask(server, request{method: "PUT", path: "/v2/keys/a", form: "value=good"})

@@ -56,6 +56,7 @@ func node(n *client.Node) string {
 
 // TestGoClient calls everything that the Go client of v2 can, at etcd 3.4 and at us.
 func TestGoClient(t *testing.T) {
+	t.Parallel()
 	servers := pair(t)
 	var told [2]string
 	for i, server := range servers {

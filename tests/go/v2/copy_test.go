@@ -59,10 +59,12 @@ func TestCopy(t *testing.T) {
 	}
 	await("copied 7 keys and 5 directories")
 	// Of a refresh the source tells no watcher. Its owner keeps the key for two lives, with more refreshes than the source remembers.
-	refreshes := 0
+	refreshes, pace := 0, time.NewTicker(10*time.Millisecond)
+	defer pace.Stop()
 	for began := time.Now(); time.Since(began) < 11*time.Second || refreshes <= 1000; refreshes++ {
 		checkOne(source, "PUT", "/v2/keys/live?prevExist=true", "refresh=true&ttl=5")
 		checkOne(target, "GET", "/v2/keys/live", "")
+		<-pace.C
 	}
 	checkOne(source, "DELETE", "/v2/keys/live", "")
 	checkOne(source, "PUT", "/v2/keys/file", "dir=true")

@@ -269,6 +269,7 @@ set --ttl 99999999999999999999 /a b
 
 // TestCommandLine runs Debian's etcdctl and ours against etcd 3.4 and against us: all four must tell the same.
 func TestCommandLine(t *testing.T) {
+	t.Parallel()
 	type side struct {
 		name, program string
 		server        *harness.Server
@@ -301,6 +302,7 @@ func TestCommandLine(t *testing.T) {
 // The server wants a certificate, or has one from an unknown authority. Since TLS 1.3 a server refuses after the handshake, so
 // the refusal arrives as a failed read; the command must still name the reason and end with etcdctl's exit code.
 func TestCommandsWithoutACertificate(t *testing.T) {
+	t.Parallel()
 	authority := harness.NewAuthority(t, "ca")
 	server := harness.NewServer(t, harness.Programs(t).Server, "m0")
 	certificate, client := authority.Issue("server", harness.For(server.Endpoint())), authority.Issue("client", nil)

@@ -10,6 +10,7 @@ import (
 
 // Every error of etcd 3.4's list that a request alone can meet with: number, text and status are what clients compare.
 func TestErrorsByNumber(t *testing.T) {
+	t.Parallel()
 	servers := pair(t)
 	for _, server := range servers {
 		for _, made := range []request{
@@ -57,6 +58,7 @@ func TestErrorsByNumber(t *testing.T) {
 
 // Without a leader that could be asked, etcd's number for it.
 func TestErrorWithoutALeader(t *testing.T) {
+	t.Parallel()
 	for _, binary := range []string{oldEtcd(t), harness.Programs(t).Server} {
 		flags := []string{}
 		if binary == oldEtcd(t) {

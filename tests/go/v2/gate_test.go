@@ -15,6 +15,7 @@ import (
 
 // TestV3AuthClosesV2 holds what etcd has not: while v3's auth is on and v2's is off, the v2 API is v3's root's alone.
 func TestV3AuthClosesV2(t *testing.T) {
+	t.Parallel()
 	server := harness.NewServer(t, harness.Programs(t).Server, "m0")
 	server.Start("", "new")
 	server.AwaitReady()
@@ -76,6 +77,7 @@ func TestV3AuthClosesV2(t *testing.T) {
 // TestWatchEndsWithItsRight holds what etcd has not: who loses the right to a key while watching it is sent nothing that
 // happens afterwards, by a role, by the user's end, or by auth that is turned on.
 func TestWatchEndsWithItsRight(t *testing.T) {
+	t.Parallel()
 	server := harness.NewServer(t, harness.Programs(t).Server, "m0")
 	server.Start("", "new")
 	server.AwaitReady()

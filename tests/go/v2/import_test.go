@@ -84,6 +84,7 @@ func newCluster(server *harness.Server) []string {
 // TestImport takes over what a stopped or killed etcd 3.4 held of the v2 API: of its log alone, and of a snapshot with the
 // log behind it. So does a start on etcd's folder. A backup of ours holds it again, and etcd 3.7 passes it over.
 func TestImport(t *testing.T) {
+	t.Parallel()
 	programs := harness.Programs(t)
 	for _, c := range []struct {
 		name   string

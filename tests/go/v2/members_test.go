@@ -43,6 +43,7 @@ func ids(t testing.TB, server *harness.Server) map[string]string {
 
 // TestChangesOfTheOnlyMember asks what costs no quorum.
 func TestChangesOfTheOnlyMember(t *testing.T) {
+	t.Parallel()
 	servers := pair(t)
 	for _, line := range []string{
 		`DELETE /v2/members/OWN`,
@@ -95,6 +96,7 @@ func TestChangesOfTheOnlyMember(t *testing.T) {
 // the changes: a new member that learns from a snapshot that its name is published must not wait for the answer to its own
 // proposal, which never comes.
 func TestMembersComeAndGo(t *testing.T) {
+	t.Parallel()
 	var transcripts [2]strings.Builder
 	for i, binary := range []string{oldEtcd(t), harness.Programs(t).Server} {
 		var flags []string

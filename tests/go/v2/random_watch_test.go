@@ -60,6 +60,7 @@ func (w waiter) heard(t *testing.T) string {
 // TestRandomWatches lets many wait, once or for ever, for a key or all below it, from now, from the past or the future on,
 // while keys change: each hears the same from both servers.
 func TestRandomWatches(t *testing.T) {
+	t.Parallel()
 	random := drawn(t)
 	servers := pair(t)
 	key := func() string {

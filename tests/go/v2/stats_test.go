@@ -31,6 +31,7 @@ type leaderPage struct {
 
 // TestLeaderStatistics reads what the leader says of its followers; nobody else says it.
 func TestLeaderStatistics(t *testing.T) {
+	t.Parallel()
 	for _, binary := range []string{oldEtcd(t), harness.Programs(t).Server} {
 		var flags []string
 		if binary == oldEtcd(t) {
@@ -83,6 +84,7 @@ var storeSeries = regexp.MustCompile(`(?m)^(etcd_debugging_store_\S+) (\d+)$`)
 
 // TestMetricsOfTheTree sends one list of requests to both servers: what they do is counted alike.
 func TestMetricsOfTheTree(t *testing.T) {
+	t.Parallel()
 	requests := []request{
 		{method: "PUT", path: "/v2/keys/a", form: "value=1"},
 		{method: "PUT", path: "/v2/keys/a", form: "value=2&prevExist=true"},

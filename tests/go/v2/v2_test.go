@@ -28,7 +28,7 @@ func oldEtcd(t testing.TB) string {
 func pair(t testing.TB) [2]*harness.Server {
 	servers := [2]*harness.Server{
 		harness.NewServer(t, oldEtcd(t), "m0", "--enable-v2=true"),
-		harness.NewServer(t, harness.Programs(t).Server, "m0"),
+		harness.NewServer(t, harness.Programs(t).Server, "m0", "--bcrypt-cost=4"),
 	}
 	for _, server := range servers {
 		server.Start("", "new")
@@ -136,6 +136,7 @@ func check(t *testing.T, servers [2]*harness.Server, r request) {
 
 // TestEveryField sends every method, field and error.
 func TestEveryField(t *testing.T) {
+	t.Parallel()
 	servers := pair(t)
 	for _, line := range strings.Split(strings.TrimSpace(requests), "\n") {
 		fields := strings.SplitN(line, " ", 3)
@@ -322,6 +323,7 @@ func drawn(t *testing.T) *rand.Rand {
 
 // TestRandomRequests draws requests from a seed.
 func TestRandomRequests(t *testing.T) {
+	t.Parallel()
 	random := drawn(t)
 	servers := pair(t)
 	for range 600 {
@@ -336,6 +338,7 @@ func TestRandomRequests(t *testing.T) {
 // kombu takes the last message of an unsorted listing as the next one. Such a listing begins at another place after each
 // change, so that a consumer comes to every message while new ones arrive.
 func TestUnsortedListingsStarveNobody(t *testing.T) {
+	t.Parallel()
 	for name, place := range map[string]func(count int) int{
 		"first": func(int) int { return 0 },
 		"last":  func(count int) int { return count - 1 },

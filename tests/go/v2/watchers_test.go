@@ -46,11 +46,11 @@ func figure(t *testing.T, server *harness.Server, name string) float64 {
 }
 
 // TestTenThousandWatchers lets many clients wait, each on a connection of its own: what they cost is bounded, and one
-// change reaches all of them. What they cost etcd is told beside it.
+// change reaches all of them. The release check tells beside it what they cost etcd.
 func TestTenThousandWatchers(t *testing.T) {
+	t.Parallel()
 	servers := pair(t)
-	var costs [2]float64
-	for i, server := range servers {
+	for _, server := range harness.ByTier(servers[1:], servers[:]) {
 		before := figure(t, server, "process_resident_memory_bytes")
 		connections := make([]net.Conn, watchers)
 		for j := range connections {
@@ -73,7 +73,11 @@ func TestTenThousandWatchers(t *testing.T) {
 			}
 			return nil
 		})
-		costs[i] = (figure(t, server, "process_resident_memory_bytes") - before) / watchers
+		cost := (figure(t, server, "process_resident_memory_bytes") - before) / watchers
+		t.Logf("%s: a watcher costs %.0f bytes", server.ClientURL, cost)
+		if server == servers[1] && cost > watcherBytesMax {
+			t.Errorf("a waiting watcher costs %.0f bytes; %d are allowed", cost, watcherBytesMax)
+		}
 		for j := range 100 {
 			ask(server, request{method: "PUT", path: fmt.Sprintf("/v2/keys/w/%d", j), form: "value=changed"})
 		}
@@ -112,9 +116,5 @@ func TestTenThousandWatchers(t *testing.T) {
 			}
 			return nil
 		})
-	}
-	t.Logf("bytes a watcher: etcd 3.4 %.0f, ours %.0f", costs[0], costs[1])
-	if costs[1] > watcherBytesMax {
-		t.Errorf("a waiting watcher costs %.0f bytes; %d are allowed", costs[1], watcherBytesMax)
 	}
 }

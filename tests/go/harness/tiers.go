@@ -1,0 +1,12 @@
+package harness
+
+import "os"
+
+// ByTier picks what CI does, or what the release check does, which sets RELEASE_CHECK=1. CI tests each guarantee. The release check adds
+// repeats and bulk, and enforces the bounds on time that only an idle machine keeps.
+func ByTier[T any](inCI, inReleaseCheck T) T {
+	if os.Getenv("RELEASE_CHECK") == "1" {
+		return inReleaseCheck
+	}
+	return inCI
+}
