@@ -18,9 +18,9 @@ const { Etcd3 } = require('etcd3');
 const { ConstantBackoff, noop } = require('cockatiel');
 
 /** Milliseconds for a start, an expiry or a reconnection on a busy machine. */
-const READY_LIMIT = 30_000;
+const READY_LIMIT = 60_000;
 /** Milliseconds for one case. */
-const CASE_LIMIT = 90_000;
+const CASE_LIMIT = 180_000;
 
 let addresses = 0;
 
@@ -159,7 +159,7 @@ class Side {
     const client = new Etcd3({
       hosts: this.servers.map(server => server.endpoint),
       faultHandling: { host: () => noop, global: noop, watchBackoff: new ConstantBackoff(50) },
-      defaultCallOptions: context => (context.isStream ? {} : { deadline: Date.now() + 15_000 }),
+      defaultCallOptions: context => (context.isStream ? {} : { deadline: Date.now() + 30_000 }),
       grpcOptions: { 'grpc.initial_reconnect_backoff_ms': 50, 'grpc.max_reconnect_backoff_ms': 200 },
       ...options,
     });

@@ -17,10 +17,10 @@ import threading
 import time
 import urllib.request
 
-READY_LIMIT = 30.0
+READY_LIMIT = 60.0
 """Seconds for a start, an expiry or a client's reconnection on a busy machine."""
 
-CALL_LIMIT = 15
+CALL_LIMIT = 30
 """Seconds for one call of a client."""
 
 CASE_LIMIT = 300.0
@@ -39,13 +39,15 @@ def program(variable, name):
 
 def eventually(what, condition, limit=READY_LIMIT):
     """Asks until the condition gives something true, and gives that; fails when the deadline passes first."""
-    deadline = time.monotonic() + limit
+    began = time.monotonic()
     while True:
         answer = condition()
         if answer:
             return answer
-        assert time.monotonic() < deadline, f"{what}: not within {limit} s"
-        time.sleep(0.01)
+        waited = time.monotonic() - began
+        assert waited < limit, f"{what}: not within {limit} s"
+        # Many conditions start a process, so a long wait asks less often.
+        time.sleep(min(0.01 + waited / 10, 0.2))
 
 
 def _address():

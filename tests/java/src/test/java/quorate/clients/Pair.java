@@ -10,7 +10,7 @@ import java.util.List;
 /** Runs the same case against real etcd and Quorate at the same time, and compares what the client showed. */
 final class Pair {
     /** Bounds one case. */
-    private static final long CASE_MS_MAX = 90_000;
+    private static final long CASE_MS_MAX = 180_000;
 
     /** What is asked of each side. */
     interface Case {

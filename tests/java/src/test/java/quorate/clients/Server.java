@@ -21,7 +21,7 @@ import java.util.concurrent.atomic.AtomicInteger;
  */
 final class Server {
     /** Bounds a start, an expiry or a reconnection on a busy machine. */
-    static final Duration READY_LIMIT = Duration.ofSeconds(30);
+    static final Duration READY_LIMIT = Duration.ofSeconds(60);
 
     private static final AtomicInteger ADDRESSES = new AtomicInteger();
 
