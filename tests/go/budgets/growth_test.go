@@ -19,8 +19,10 @@ import (
 const (
 	// few and many are how much of something there is.
 	few, many = 2_000, 10 * few
-	// noise is the processor's time that a member may take for other things meanwhile. It is counted in steps of 10 ms.
+	// noise is the processor's time that a member may take for other things meanwhile.
 	noise = 200 * time.Millisecond
+	// tick is the unit in which that time is counted. On a fast machine few items may cost less than one.
+	tick = 10 * time.Millisecond
 	// slack is how much dearer each one may be among many: trees become deeper, and caches smaller.
 	slack = 2.5
 )
@@ -44,7 +46,7 @@ func TestCostGrowsNoFasterThanTheWork(t *testing.T) {
 			first := l.cost(func() { work(l, few) })
 			second := l.cost(func() { work(l, many) })
 			t.Logf("%d: %s, %d: %s", few, first, many, second)
-			if most := time.Duration(slack*many/few*float64(first)) + noise; second > most {
+			if most := time.Duration(slack*many/few*float64(first+tick)) + noise; second > most {
 				t.Errorf("%d took %s and %d took %s", few, first, many, second)
 			}
 		})
@@ -76,7 +78,7 @@ func (l *load) processorTime() time.Duration {
 		Must(l.t, err)
 		ticks += time.Duration(number)
 	}
-	return ticks * 10 * time.Millisecond
+	return ticks * tick
 }
 
 // each makes calls with numbers that were not used, several at a time.

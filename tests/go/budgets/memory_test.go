@@ -34,12 +34,13 @@ func paddedWaiters(path string) holder {
 			ask(n.t, ctx, conn, path, request)
 		}
 
-		// A server that refused all of them would hold nothing.
+		// A server that refused all of them would hold nothing. It may refuse nearly all that come at once, so more follow singly.
 		Eventually(n.t, ReadyLimit, "a call that waits", func() error {
 			n.await(1)
 			queue := &pb.RangeRequest{Key: []byte("app/lock/"), RangeEnd: end("app/lock"), CountOnly: true}
 			reply, err := pb.NewKVClient(n.s.Conn()).Range(n.ctx, queue)
 			if must(n.t, err); reply.Count < 2 {
+				ask(n.t, ctx, conn, path, request)
 				return Wanted("two keys, there are %d", reply.Count)
 			}
 			return nil
@@ -122,12 +123,10 @@ func TestWaitingRequestsAreCounted(t *testing.T) {
 // TestManyConnectionsStayBelowTheMemoryBound fills the bounds together, from connections that each stay below their share.
 func TestManyConnectionsStayBelowTheMemoryBound(t *testing.T) {
 	t.Parallel()
-	budget, each := ByTier(defaultBudget/8, defaultBudget), ByTier(22, 135)
 	atEachDoor(t, withUsers, func(t *testing.T, n *neighbour) {
-		n.memoryMax.Add(int64(2*budget - memoryMax))
 		holders := slices.Repeat([]holder{longWatchers, paddedWaiters("/v3lockpb.Lock/Lock")}, 6)
-		n.within("watchers and locks of 12 connections", func() { n.hold(each, holders...) })
-	}, budgetFlag(budget))
+		n.within("watchers and locks of 12 connections", func() { n.hold(135, holders...) })
+	})
 }
 
 // TestUnreadRangesAreCounted asks for 2.8 GB and reads none of it. A sorted range cannot be streamed from the index as others are.

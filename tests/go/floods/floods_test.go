@@ -137,8 +137,7 @@ func TestAnswersThatNobodyTakes(t *testing.T) {
 func TestAFloodOfAnswersHoldsNobodyUp(t *testing.T) {
 	// Who waits for all answers that are ready to be made does one or two gets meanwhile; who has turns does dozens. Both
 	// take longer on a busy machine, so that the count says it, and no clock. A put waits for the disk as well.
-	const callsMin = 5
-	madeBytes := ByTier(250e6, 500e6)
+	const callsMin, madeBytes = 5, 500_000_000
 	s := OursAlone(t, "--warning-unary-request-duration=1h")
 	ctx, cancel := context.WithTimeout(t.Context(), 8*ReadyLimit)
 	defer cancel()
