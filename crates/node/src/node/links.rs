@@ -12,19 +12,26 @@ use std::collections::BTreeMap;
 /// A member counts as served for so many election timeouts after its last reply.
 const SERVED_TIMEOUTS: u64 = 2;
 
-/// The results of a leader's tests.
+/// A link is broken if more tests in a row have failed. A member that dies fails at most so many while it counts as served.
+const FAILURES_MAX: u64 = SERVED_TIMEOUTS + 1;
+
+/// The results of a leader's tests, by successor and other member.
 #[derive(Default)]
 pub(super) struct Links {
-    /// The tick at which a test last returned, by successor and other member.
+    /// The tick at which a test last returned.
     returned: BTreeMap<(u64, u64), u64>,
+    /// The number of tests that were sent since then.
+    unanswered: BTreeMap<(u64, u64), u64>,
 }
 
 impl Links {
     /// Tests the links between `successor` and all other members that this leader serves.
     pub(super) fn test(&mut self, replica: &mut Replica, handover: &Handover, successor: u64) {
         self.returned.retain(|_, tick| is_recent(replica, *tick));
+        self.unanswered.retain(|&(one, other), _| are_members(replica, one, other));
 
         for other in served(replica, handover, successor) {
+            *self.unanswered.entry((successor, other)).or_default() += 1;
             let test = LinkTest { leader: replica.config.id, successor, other, is_answer: false };
             replica.send_kind(successor, Kind::LinkTest(test));
         }
@@ -37,16 +44,24 @@ impl Links {
             replica.send_kind(test.successor, Kind::LinkTest(LinkTest { is_answer: true, ..test }));
         } else if id == test.successor {
             replica.send_kind(if test.is_answer { test.leader } else { test.other }, Kind::LinkTest(test));
-        } else if [test.successor, test.other].iter().all(|&member| replica.consensus.matched(member).is_some()) {
+        } else if are_members(replica, test.successor, test.other) {
+            self.unanswered.remove(&(test.successor, test.other));
             self.returned.insert((test.successor, test.other), replica.ticks);
         }
     }
 
-    /// Returns whether all tests of `successor` have returned within the last election timeout.
+    /// Returns whether all tests of `successor` have returned within the last election timeout. A broken link counts even while its
+    /// other member is down, because that member would be cut off after its restart.
     pub(super) fn reaches_all(&self, replica: &Replica, handover: &Handover, successor: u64) -> bool {
         let has_returned = |other| self.returned.get(&(successor, other)).is_some_and(|&tick| is_recent(replica, tick));
-        served(replica, handover, successor).into_iter().all(has_returned)
+        let has_broken_link =
+            self.unanswered.iter().any(|(&(one, _), &count)| one == successor && count > FAILURES_MAX);
+        !has_broken_link && served(replica, handover, successor).into_iter().all(has_returned)
     }
+}
+
+fn are_members(replica: &Replica, one: u64, other: u64) -> bool {
+    [one, other].iter().all(|&member| replica.consensus.matched(member).is_some())
 }
 
 fn is_recent(replica: &Replica, tick: u64) -> bool {

@@ -56,17 +56,36 @@ fn a_member_that_cannot_reach_another_gets_the_lead_only_when_it_can() {
 }
 
 #[test]
-fn a_replica_that_would_be_cut_off_holds_the_lead_back_and_one_that_is_down_does_not() {
+fn a_replica_that_would_be_cut_off_holds_the_lead_back_even_while_it_restarts() {
+    let mut cluster = with_a_replica();
+    cluster.cut = vec![(3, 4)];
+    assert_eq!(leaders(&mut cluster, 50), [1]);
+
+    cluster.crash(4);
+    assert_eq!(leaders(&mut cluster, 20), [1]);
+
+    cluster.cut.clear();
+    cluster.start(4);
+    assert_eq!(leaders(&mut cluster, 5), [1, 3]);
+}
+
+#[test]
+fn a_replica_that_dies_behind_a_working_link_does_not_hold_the_lead_back() {
+    let mut cluster = with_a_replica();
+    assert_eq!(leaders(&mut cluster, 2), [1]);
+
+    cluster.crash(4);
+    assert_eq!(leaders(&mut cluster, 10), [1, 3]);
+}
+
+/// Returns a cluster that prefers member 3 as its leader, and has member 4 as a replica.
+fn with_a_replica() -> Cluster {
     let mut cluster = with_priorities([0, 0, 1]);
     let replica = Member { is_replica: true, ..member(4, true) };
     cluster.input(1, Input::Propose(vec![change(1, Action::Add, replica, false)]));
     cluster.settle();
     add_member(&mut cluster, 4);
-    cluster.cut = vec![(3, 4)];
-    assert_eq!(leaders(&mut cluster, 50), [1]);
-
-    cluster.crash(4);
-    assert_eq!(leaders(&mut cluster, 4), [1, 3]);
+    cluster
 }
 
 #[test]
