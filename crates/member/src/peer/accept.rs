@@ -147,6 +147,7 @@ fn presented(answer: PeerResponse, transport: &Transport) -> PeerResponse {
     let answer = with_header(answer, SEED_HEADER, &format!("{:x}", transport.seed()));
 
     let config = transport.config();
+    let answer = with_header(answer, PROCESS_HEADER, &format!("{:x}", config.process));
     let vouched = [
         (CERTIFICATE_HEADER, config.dialer.separate_certificate().map(|own| own.digest())),
         (KEY_HEADER, config.keyring.as_ref().map(|keyring| keyring.public_key())),

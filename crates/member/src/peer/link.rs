@@ -10,13 +10,13 @@
 
 use super::clock::{self, ClockWatch, DriftChange, Reading};
 use super::config::PeerConfig;
-use super::dial::{DialError, Route, Upgraded, dial, upgrade};
+use super::dial::{DialError, Route, Upgraded, dial, header_in, upgrade};
 use super::lane::{Lane, Receipts};
 use super::offers::{DIRECT_TIMEOUT, Offers};
 use super::queue::{Queued, QueuedKind};
 use super::release::{Release, TOO_OLD};
 use super::reminder::Reminder;
-use super::{CONTROL_PATH, STREAM_PATH};
+use super::{CONTROL_PATH, PROCESS_HEADER, STREAM_PATH};
 use crate::cluster_clock::{ClusterClock, SteadyReading};
 use crate::mailbox::Mailbox;
 use crate::membership::{Certainty, DOUBLED};
@@ -41,8 +41,9 @@ use tokio::time::sleep;
 const BACKOFF_MIN: Duration = Duration::from_millis(1);
 /// Longest pause between connection attempts.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
-/// This process exits when a peer has reported for this long that another process runs as this member. The delay is
-/// needed because, after a power loss, this member's old connections can seem alive for some seconds.
+/// This process exits when a peer has reported for this long that another process runs as this member. One peer's word is
+/// enough, because two processes with one vote could elect two leaders. The delay is needed because, after a power loss, this
+/// member's old connections can seem alive for some seconds.
 const DOUBLED_MAX: Duration = Duration::from_secs(10);
 /// Interval between the probes that measure the round-trip time to the peer.
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
@@ -69,6 +70,8 @@ struct State {
     active_since: Option<Instant>,
     /// The release that the peer reported on the main connection.
     release: Option<Release>,
+    /// The peer's process that answered on the latest main connection. Releases up to 0.4.0 do not name it.
+    process: Option<u64>,
     /// When the last probe, probe reply or new connection arrived from the peer.
     heard: Option<Instant>,
     /// The latest reading of the peer's wall clock.
@@ -290,6 +293,12 @@ impl Link {
     /// Returns the peer's release, or `None` if the peer is not connected.
     pub fn release(&self) -> Option<Release> {
         self.state.lock().release.clone()
+    }
+
+    /// Returns whether this member sends its messages to this process of the peer.
+    pub(super) fn reaches(&self, process: u64) -> bool {
+        let state = self.state.lock();
+        state.active_since.is_some() && state.process == Some(process)
     }
 
     /// Returns the peer's estimated wall-clock time in ns since 1970, or `None` if the peer is not connected or has not
@@ -518,6 +527,9 @@ impl Link {
             let status = format!("the peer runs Quorate {}", release.version);
             return Err(DialError::Rejected { status, body: TOO_OLD.to_owned() });
         }
+
+        let process = header_in(&head, PROCESS_HEADER).and_then(|text| u64::from_str_radix(text, 16).ok());
+        self.state.lock().process = process;
         Ok((stream, release))
     }
 

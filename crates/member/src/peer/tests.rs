@@ -255,6 +255,21 @@ fn a_second_process_of_a_member_is_not_heard_while_the_first_one_is_there() {
     });
 }
 
+/// A member restarts, and a forgotten copy of its peer is the first to connect. If the copy kept that place, the real peer would exit.
+#[test]
+fn the_process_at_the_listed_url_displaces_a_copy_that_came_first() {
+    run(async {
+        let (one, two) = pair().await;
+        wait_until_connected(&one, &two).await;
+        let (real, [copy, third]) = (one.transport.config().process, [u64::MAX, u64::MAX - 1]);
+
+        let connection = tokio::spawn(std::future::pending::<()>());
+        two.transport.replace_receiving(1, copy, super::transport::Task(connection.abort_handle()));
+        assert!(two.transport.is_doubled(1, third));
+        assert!(!two.transport.is_doubled(1, real));
+    });
+}
+
 /// The URL of the member is corrected in an entry that no member has applied yet. The member must announce the URL from its own
 /// flags as well as the one in the store: without its vote that entry may never commit.
 #[test]

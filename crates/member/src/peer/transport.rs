@@ -376,14 +376,14 @@ impl Transport {
     }
 
     /// Returns whether the member `from` is already connected from a different process, which means that a copy of its
-    /// data folder is running. This member cannot know which process is the right one, but it must accept messages from
-    /// only one of them.
+    /// data directory is running. This member must accept messages from only one of them. It prefers the process that it
+    /// reaches itself, because it tries the URLs of the member table first. Otherwise the first process stays.
     pub fn is_doubled(&self, from: u64, process: u64) -> bool {
         let peers = self.inner.peers.lock();
         let Some(peer) = peers.by_id.get(&from) else { return false };
         let is_other = |known: &Receiving| known.process != process && known.process != 0 && process != 0;
         let is_there = |known: &&Receiving| !known.task.0.is_finished() && peer.link.was_heard_lately();
-        peer.receiving.as_ref().filter(is_there).is_some_and(is_other)
+        peer.receiving.as_ref().filter(is_there).is_some_and(is_other) && !peer.link.reaches(process)
     }
 
     /// Returns the wall-clock times of those of these members that are connected, in ns since 1970.
