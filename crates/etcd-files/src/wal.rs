@@ -306,7 +306,11 @@ fn hides_records(data: &[u8]) -> bool {
         let record = WalRecord::decode(data.get(start..end).filter(|bytes| !bytes.is_empty())?).ok()?;
         Some((record, start.checked_add(usize::try_from(padded_bytes).ok()?)?))
     };
-    (0..data.len()).step_by(RECORD_ALIGNMENT as usize).any(|at| {
+
+    // Most of a preallocated file is zeros, where no record begins.
+    const ZEROS: [u8; 4096] = [0; 4096];
+    let zero_bytes = ZEROS.len() * data.rchunks_exact(ZEROS.len()).take_while(|block| *block == ZEROS).count();
+    (0..data.len() - zero_bytes).step_by(RECORD_ALIGNMENT as usize).any(|at| {
         let Some((first, next)) = record_at(at) else { return false };
         let Some((second, _)) = record_at(next) else { return false };
         let crc = crc32c::crc32c_append(first.crc, &second.data.unwrap_or_default());
