@@ -1,6 +1,23 @@
-//! Runs thousands of seeds. Each must pass, and give the same run when repeated. `cargo xtask soak` runs many more.
+//! Runs seeds of every kind of world. Each must pass, and give the same run when repeated.
+//!
+//! The ranges and counts below are those of the release check. Other runs take a part of each. `cargo xtask soak` runs many more.
 
 use quorate_sim::world::{Counts, Options, Report, run};
+use std::ops::Range;
+
+/// Returns the fraction of the seeds that this run takes, as its denominator.
+fn divisor() -> u64 {
+    if std::env::var("RELEASE_CHECK").is_ok_and(|value| value == "1") { 1 } else { 4 }
+}
+
+fn seeds(all: Range<u64>) -> Range<u64> {
+    all.start..all.start + (all.end - all.start) / divisor()
+}
+
+/// Returns how often something must have happened, if it must happen `count` times in all seeds. Fewer seeds vary more.
+fn enough(count: u64) -> u64 {
+    count / (2 * divisor() - 1)
+}
 
 fn again(seed: u64, flags: &str) -> String {
     format!("cargo run --release -p quorate-sim --example sim -- --seed {seed}{flags} --trace")
@@ -14,7 +31,7 @@ fn green(report: &Report, flags: &str) {
 }
 
 /// Runs seeds and answers what happened in all of them together.
-fn all_green(seeds: std::ops::Range<u64>) -> Counts {
+fn all_green(seeds: Range<u64>) -> Counts {
     let mut sum = Counts::default();
     for seed in seeds {
         let report = run(seed, Options::default());
@@ -36,37 +53,37 @@ fn all_green(seeds: std::ops::Range<u64>) -> Counts {
 
 /// A run in which nothing happens proves nothing: each kind of thing happened, and most calls were answered.
 fn lively(sum: Counts) {
-    assert!(sum.answered > 60_000, "{sum:?}");
+    assert!(sum.answered > enough(60_000), "{sum:?}");
     assert!(sum.answered > 2 * (sum.unknown + sum.refused), "{sum:?}");
-    assert!(sum.watch_events > 30_000, "{sum:?}");
-    assert!(sum.compressions > 100 && sum.yields > 50, "{sum:?}");
+    assert!(sum.watch_events > enough(30_000), "{sum:?}");
+    assert!(sum.compressions > enough(100) && sum.yields > enough(50), "{sum:?}");
     let rarer = [sum.crashes, sum.snapshots, sum.checkpoints, sum.leases_expired, sum.leader_changes, sum.unknown];
-    assert!(rarer.iter().all(|count| *count > 100), "{sum:?}");
+    assert!(rarer.iter().all(|count| *count > enough(100)), "{sum:?}");
 }
 
 #[test]
-fn seeds_0_to_700_are_green() {
-    lively(all_green(0..700));
+fn plain_seeds_are_green() {
+    lively(all_green(seeds(0..700)));
 }
 
 /// Many clients ask all the time: half of all answers that a run of the tests checks.
 #[test]
 fn busy_seeds_are_green() {
     let (mut answered, mut watch_events) = (0, 0);
-    for seed in 30_000..30_100 {
+    for seed in seeds(30_000..30_100) {
         let report = run(seed, Options { busy: true, ..Options::default() });
         green(&report, " --busy");
         answered += report.counts.answered;
         watch_events += report.counts.watch_events;
     }
-    assert!(answered > 100_000 && watch_events > 50_000, "{answered} {watch_events}");
+    assert!(answered > enough(100_000) && watch_events > enough(50_000), "{answered} {watch_events}");
 }
 
 /// Clients take a lock from each other, in worlds of every kind: nobody has it beside another one, nor writes as if.
 #[test]
 fn a_lock_has_one_holder() {
     let (mut handovers, mut late_writes) = (0, 0);
-    for seed in 0..240 {
+    for seed in seeds(0..240) {
         let locks = Options { locks: true, ..Options::default() };
         let (options, flags) = match seed % 6 {
             0 => (Options { members: true, ..locks }, " --locks --members"),
@@ -79,27 +96,27 @@ fn a_lock_has_one_holder() {
         handovers += report.counts.handovers;
         late_writes += report.counts.late_writes;
     }
-    assert!(handovers > 500 && late_writes > 50, "{handovers} handovers, {late_writes} late writes");
+    assert!(handovers > enough(500) && late_writes > enough(50), "{handovers} handovers, {late_writes} late writes");
 }
 
 /// Members lose their folders under all other faults. No acknowledged write is lost, and each gets its vote back.
 #[test]
 fn members_without_data_come_back() {
     let (mut lost_folders, mut replacements) = (0, 0);
-    for seed in 0..400 {
+    for seed in seeds(0..400) {
         let report = run(seed, Options { auto: true, ..Options::default() });
         green(&report, " --auto");
         lost_folders += report.counts.lost_folders;
         replacements += report.counts.replacements;
     }
-    assert!(lost_folders > 300 && replacements > 200, "{lost_folders} lost, {replacements} replaced");
+    assert!(lost_folders > enough(300) && replacements > enough(200), "{lost_folders} lost, {replacements} replaced");
 }
 
 /// The members upload a backup while all the faults strike, and what is there at the end is restored.
 #[test]
 fn a_backup_gives_back_what_the_cluster_had() {
     let (mut restores, mut gaps) = (0, 0);
-    for seed in 0..600 {
+    for seed in seeds(0..600) {
         let backup = Options { backup: true, ..Options::default() };
         let (options, flags) = match seed % 5 {
             0 => (Options { members: true, ..backup }, " --members --backup"),
@@ -111,14 +128,14 @@ fn a_backup_gives_back_what_the_cluster_had() {
         restores += report.counts.restores;
         gaps += report.counts.backup_gaps;
     }
-    assert!(restores > 1_500 && gaps < 60, "{restores} restores, {gaps} gaps");
+    assert!(restores > enough(1_500) && gaps < 60 / divisor(), "{restores} restores, {gaps} gaps");
 }
 
 /// One thread of a member stands still while the others go on, for several election timeouts.
 #[test]
 fn single_threads_may_stand_still() {
     let (mut answered, mut leader_changes) = (0, 0);
-    for seed in 0..600 {
+    for seed in seeds(0..600) {
         let threads = Options { threads: true, ..Options::default() };
         let (options, flags) = match seed % 4 {
             0 => (Options { members: true, ..threads }, " --threads --members"),
@@ -130,7 +147,7 @@ fn single_threads_may_stand_still() {
         answered += report.counts.answered;
         leader_changes += report.counts.leader_changes;
     }
-    assert!(answered > 50_000 && leader_changes > 1_000, "{answered} {leader_changes}");
+    assert!(answered > enough(50_000) && leader_changes > enough(1_000), "{answered} {leader_changes}");
 }
 
 /// Syncs and round trips take up to nearly an election timeout. Leaders are elected, writes commit and leases end all
@@ -141,7 +158,7 @@ fn single_threads_may_stand_still() {
 #[test]
 fn slow_clusters_make_progress() {
     let (mut leases_expired, mut renewals, mut leader_changes) = (0, 0, 0);
-    for seed in 0..300 {
+    for seed in seeds(0..300) {
         let locks = seed % 3 == 0;
         let report = run(seed, Options { slow: true, locks, ..Options::default() });
         green(&report, if locks { " --locks --slow" } else { " --slow" });
@@ -150,7 +167,7 @@ fn slow_clusters_make_progress() {
         leader_changes += report.counts.leader_changes;
     }
     assert!(
-        leases_expired > 900 && renewals > 1_000 && leader_changes > 900,
+        leases_expired > enough(900) && renewals > enough(1_000) && leader_changes > enough(900),
         "{leases_expired} {renewals} {leader_changes}"
     );
 }
@@ -159,24 +176,24 @@ fn slow_clusters_make_progress() {
 #[test]
 fn seeds_with_an_administrator_are_green() {
     let mut answered = 0;
-    for seed in 0..400 {
+    for seed in seeds(0..400) {
         let report = run(seed, Options { admin: true, ..Options::default() });
         green(&report, " --admin");
         answered += report.counts.answered;
     }
-    for seed in 40_000..40_100 {
+    for seed in seeds(40_000..40_100) {
         let report = run(seed, Options { admin: true, busy: true, members: true, ..Options::default() });
         green(&report, " --members --admin --busy");
         answered += report.counts.answered;
     }
-    assert!(answered > 100_000, "{answered}");
+    assert!(answered > enough(100_000), "{answered}");
 }
 
 /// An operator adds, promotes, moves, removes and replaces members while all the faults strike.
 #[test]
 fn seeds_are_green_with_changing_members() {
     let (mut changes, mut replacements, mut replicas, mut snapshots, mut answered) = (0, 0, 0, 0, 0);
-    for seed in 0..500 {
+    for seed in seeds(0..500) {
         let report = run(seed, Options { members: true, ..Options::default() });
         green(&report, " --members");
         replicas += report.counts.replicas;
@@ -185,13 +202,16 @@ fn seeds_are_green_with_changing_members() {
         snapshots += report.counts.snapshots;
         answered += report.counts.answered;
     }
-    assert!(changes > 1_000 && replacements > 30 && replicas > 50, "{changes} {replacements} {replicas}");
-    assert!(snapshots > 500 && answered > 30_000, "{snapshots} {answered}");
+    assert!(
+        changes > enough(1_000) && replacements > enough(30) && replicas > enough(50),
+        "{changes} {replacements} {replicas}"
+    );
+    assert!(snapshots > enough(500) && answered > enough(30_000), "{snapshots} {answered}");
 }
 
 #[test]
 fn a_seed_gives_the_same_run_twice() {
-    for seed in 5000..5150 {
+    for seed in seeds(5000..5150) {
         let options = Options { members: seed % 3 == 0, locks: seed % 10 == 0, ..Options::default() };
         let (first, second) = (run(seed, options), run(seed, options));
         assert_eq!(
@@ -206,25 +226,25 @@ fn a_seed_gives_the_same_run_twice() {
 #[test]
 fn a_member_with_a_broken_file_refuses_to_start_or_serves_nothing_wrong() {
     let mut noticed = 0;
-    for seed in 0..250 {
+    for seed in seeds(0..250) {
         let report = run(seed, Options { rot: true, ..Options::default() });
         green(&report, " --rot");
         noticed += report.counts.refused_starts + report.counts.files_done_without;
     }
-    assert!(noticed > 70, "only {noticed} of 250 broken files were noticed");
+    assert!(noticed > enough(70), "only {noticed} broken files were noticed");
 }
 
 /// As long as the voters that can run are a quorum, they serve; fewer of them tell nothing wrong.
 #[test]
 fn a_broken_member_among_changing_ones_costs_nothing_while_there_is_a_quorum() {
     let (mut noticed, mut changes) = (0, 0);
-    for seed in 20_500..20_750 {
+    for seed in seeds(20_500..20_750) {
         let report = run(seed, Options { rot: true, members: true, ..Options::default() });
         green(&report, " --rot --members");
         noticed += report.counts.refused_starts + report.counts.files_done_without;
         changes += report.counts.changes;
     }
-    assert!(noticed > 100 && changes > 250, "{noticed} broken files noticed, {changes} changes");
+    assert!(noticed > enough(100) && changes > enough(250), "{noticed} broken files noticed, {changes} changes");
 }
 
 /// Stores come to differ behind the members' backs: whoever differs is named, and no other; serves nobody; and is like
@@ -232,14 +252,14 @@ fn a_broken_member_among_changing_ones_costs_nothing_while_there_is_a_quorum() {
 #[test]
 fn stores_that_differ_are_found_and_repaired() {
     let (mut diverged, mut repairs, mut rounds) = (0, 0, 0);
-    for seed in 0..600 {
+    for seed in seeds(0..600) {
         let report = run(seed, Options { integrity: true, ..Options::default() });
         green(&report, " --integrity");
         diverged += report.counts.diverged;
         repairs += report.counts.repairs;
         rounds += report.counts.rounds;
     }
-    assert!(diverged > 100 && repairs > 100 && rounds > 5_000, "{diverged} {repairs} {rounds}");
+    assert!(diverged > enough(100) && repairs > enough(100) && rounds > enough(5_000), "{diverged} {repairs} {rounds}");
 }
 
 /// Bits of a store turn over, under a running member and before a start: what is broken is found by a reader or in the
@@ -247,11 +267,11 @@ fn stores_that_differ_are_found_and_repaired() {
 #[test]
 fn stores_that_rot_are_repaired() {
     let (mut repairs, mut records) = (0, 0);
-    for seed in 0..600 {
+    for seed in seeds(0..600) {
         let report = run(seed, Options { integrity: true, rot: true, ..Options::default() });
         green(&report, " --integrity --rot");
         repairs += report.counts.repairs;
         records += report.counts.records_repaired;
     }
-    assert!(repairs > 10 && records > 100, "{repairs} stores, {records} records");
+    assert!(repairs > enough(10) && records > enough(100), "{repairs} stores, {records} records");
 }

@@ -1,12 +1,10 @@
 //! Instances with checks, on both servers.
 
-mod common;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, AtomicU32, Ordering::SeqCst};
 use std::time::Duration;
 
-use common::{Cluster, Kind, keys, soon};
+use crate::common::{Cluster, Kind, keys, soon};
 use quorate_client::{Check, CheckedRegistration, Instance, Listing, Namespace, SessionOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;

@@ -1,10 +1,8 @@
 //! Every example runs, against both servers, and does what its page says.
 
-mod common;
-
 use std::process::Stdio;
 
-use common::{Cluster, Kind, eventually, keys, soon, value};
+use crate::common::{Cluster, Kind, eventually, keys, soon, value};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};
 

@@ -1,13 +1,11 @@
 //! Sessions and locks: order, fences, and what a holder learns when, under partition, pause, expiry and another
 //! language.
 
-mod common;
-
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use common::proxy::{Mode, Proxy};
-use common::{
+use crate::common::proxy::{Mode, Proxy};
+use crate::common::{
     Cluster, Kind, TTL, eventually, keys, lost_early, namespace_at, renewed, session, session_of, soon, value,
 };
 use quorate_client::etcd_client::{Txn, TxnOp};

@@ -1,10 +1,8 @@
 //! The recipes of the command line beside those of the library, on both servers: each finds what the other wrote.
 
-mod common;
-
 use std::process::Stdio;
 
-use common::{Cluster, Kind, keys, soon};
+use crate::common::{Cluster, Kind, keys, soon};
 use quorate_client::{Instance, SessionOptions};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdout, Command};

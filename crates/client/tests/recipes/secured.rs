@@ -1,8 +1,6 @@
 //! Recipes through TLS by a user who may touch one namespace only: what is granted works, and nothing else does.
 
-mod common;
-
-use common::{Cluster, Kind, LIMIT, eventually, soon, value};
+use crate::common::{Cluster, Kind, LIMIT, eventually, soon, value};
 use quorate_client::etcd_client::{Certificate, Client, Permission, TlsOptions};
 use quorate_client::{Error, Instance, Namespace, Session, SessionOptions, connect_options};
 

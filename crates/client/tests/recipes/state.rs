@@ -1,11 +1,9 @@
 //! Tests the recipes that keep state: transactions, mirrors, membership, a leader's configuration, and health.
 
-mod common;
-
 use std::time::Duration;
 
-use common::proxy::{Mode, Proxy};
-use common::{Cluster, Kind, LIMIT, TTL, eventually, keys, namespace_at, session, soon, transfer, value};
+use crate::common::proxy::{Mode, Proxy};
+use crate::common::{Cluster, Kind, LIMIT, TTL, eventually, keys, namespace_at, session, soon, transfer, value};
 use quorate_client::etcd_client::Client;
 use quorate_client::{
     Commit, Error, HealthMonitor, HealthState, MirrorOptions, SessionOptions, Standing, connect_options,

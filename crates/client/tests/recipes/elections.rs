@@ -1,11 +1,9 @@
 //! Tests elections: one leader at a time, the order of candidates, recovery after a loss, and clients in another
 //! language.
 
-mod common;
-
 use std::process::Stdio;
 
-use common::{Cluster, Kind, LIMIT, eventually, keys, session, soon, value};
+use crate::common::{Cluster, Kind, LIMIT, eventually, keys, session, soon, value};
 use quorate_client::{Candidate, Error, SessionOptions, Status};
 use tokio::io::{AsyncBufReadExt, BufReader};
 

@@ -1,11 +1,9 @@
 //! Observers, ephemeral keys and the registry: nothing missed over cuts, restarts and compactions; present while alive.
 
-mod common;
-
 use std::time::Duration;
 
-use common::proxy::{Mode, Proxy};
-use common::{
+use crate::common::proxy::{Mode, Proxy};
+use crate::common::{
     Cluster, Kind, LIMIT, TTL, eventually, keys, namespace_at, renewed, session, session_of, short, soon, value,
 };
 use quorate_client::etcd_client::Client;

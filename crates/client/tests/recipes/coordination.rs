@@ -1,12 +1,10 @@
 //! Tests the other locks, barriers and queues: who is admitted, and what happens when a participant vanishes.
 
-mod common;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 
-use common::proxy::{Mode, Proxy};
-use common::{Cluster, Kind, TTL, eventually, keys, namespace_at, session, session_of, soon, value};
+use crate::common::proxy::{Mode, Proxy};
+use crate::common::{Cluster, Kind, TTL, eventually, keys, namespace_at, session, session_of, soon, value};
 use quorate_client::etcd_client::{Txn, TxnOp};
 use quorate_client::{Error, Namespace, SessionOptions};
 
