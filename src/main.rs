@@ -9,7 +9,7 @@ mod static_names;
 
 use quorate_cli::{Called, Offer, Page};
 use quorate_profile::heap::Sampled;
-use quorate_server::{entry, recover};
+use quorate_server::entry;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -56,11 +56,11 @@ fn main() -> ExitCode {
     let code = match name {
         "etcd" => serve(&arguments, entry::Called::AsEtcd),
         "etcdctl" if std::env::var_os("ETCDCTL_API").is_some_and(|api| api == "2") => {
-            quorate_cli::v2::main(&arguments, Called::AsEtcd)
+            quorate_ctl_v2::main(&arguments, Called::AsEtcd)
         }
-        "etcdctl" => quorate_cli::ctl::main(arguments, Called::AsEtcd),
+        "etcdctl" => quorate_ctl::main(arguments, Called::AsEtcd),
         quorate_cli::guard::NAME => quorate_cli::guard::main(),
-        "etcdutl" => quorate_cli::utl::main(arguments, Called::AsEtcd),
+        "etcdutl" => quorate_utl::main(arguments, Called::AsEtcd),
         _ => {
             let command = if arguments.is_empty() { String::new() } else { arguments.remove(0) };
             run(&command, arguments)
@@ -136,10 +136,20 @@ fn write_manual(arguments: &[String]) -> i32 {
             return 2;
         }
     };
-    let mut pages = quorate_cli::manual_pages();
+    let mut pages = [
+        quorate_ctl::manual_pages(),
+        quorate_utl::manual_pages(),
+        quorate_utl::backup_manual_pages(),
+        quorate_utl::setup_manual_pages(),
+    ]
+    .concat();
     pages.push(Page::of_text("quorate", "a replicated key-value and coordination store", HELP));
     pages.push(Page::of_flags("quorate server", "Runs a member of a cluster", entry::flags()));
-    pages.push(Page::of_text("quorate recover", "Brings back a cluster that has lost its quorum", recover::HELP));
+    pages.push(Page::of_text(
+        "quorate recover",
+        "Brings back a cluster that has lost its quorum",
+        quorate_recover::HELP,
+    ));
     match quorate_cli::write_manual(Path::new(folder), &pages) {
         Ok(()) => {
             println!("{} manual pages written to {folder}", pages.len());
@@ -155,14 +165,14 @@ fn write_manual(arguments: &[String]) -> i32 {
 fn run(command: &str, mut arguments: Vec<String>) -> i32 {
     match command {
         "server" => serve(&arguments, entry::Called::AsQuorate),
-        "ctl" if speaks_v2(&mut arguments) => quorate_cli::v2::main(&arguments, Called::AsQuorate),
-        "ctl" => quorate_cli::ctl::main(arguments, Called::AsQuorate),
-        "utl" => quorate_cli::utl::main(arguments, Called::AsQuorate),
-        "backup" => quorate_cli::utl::backup_main(arguments),
-        "init" => quorate_cli::utl::init_main(&arguments),
-        "cert" => quorate_cli::utl::cert_main(&arguments),
-        "recover" => recover::main(&arguments),
-        "bench" => quorate_cli::bench::main(arguments),
+        "ctl" if speaks_v2(&mut arguments) => quorate_ctl_v2::main(&arguments, Called::AsQuorate),
+        "ctl" => quorate_ctl::main(arguments, Called::AsQuorate),
+        "utl" => quorate_utl::main(arguments, Called::AsQuorate),
+        "backup" => quorate_utl::backup_main(arguments),
+        "init" => quorate_utl::init_main(&arguments),
+        "cert" => quorate_utl::cert_main(&arguments),
+        "recover" => quorate_recover::main(&arguments),
+        "bench" => quorate_bench::main(arguments),
         "demo" => quorate_cli::demo::main(&called_as(), &arguments),
         "gateway" | "grpc-proxy" => {
             arguments.insert(0, command.to_owned());

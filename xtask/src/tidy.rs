@@ -15,7 +15,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 /// The crates and the crates of ours that each may name. An edge is added here, in a commit that says why.
-const EDGES: [(&str, &[&str]); 24] = [
+const EDGES: [(&str, &[&str]); 34] = [
     // The forms of text that users know from etcd's tools.
     ("quorate-go-compat", &[]),
     // Asking name servers: both who starts a member and who talks to one may have to.
@@ -71,40 +71,185 @@ const EDGES: [(&str, &[&str]); 24] = [
         "quorate-member",
         &["quorate-go-compat", "quorate-net", "quorate-proto", "quorate-store", "quorate-node", "quorate-telemetry"],
     ),
+    // A member's part in the continuous backup.
     (
-        "quorate-server",
+        "quorate-uploader",
+        &[
+            "quorate-go-compat",
+            "quorate-net",
+            "quorate-member",
+            "quorate-proto",
+            "quorate-store",
+            "quorate-node",
+            "quorate-backup",
+            "quorate-object-storage",
+            "quorate-datadir",
+        ],
+    ),
+    // Every request passes through it. It knows no protocol.
+    (
+        "quorate-request",
         &[
             "quorate-go-compat",
             "quorate-net",
             "quorate-member",
             "quorate-telemetry",
-            "quorate-daemon",
+            "quorate-proto",
+            "quorate-store",
+            "quorate-node",
+            "quorate-uploader",
+        ],
+    ),
+    (
+        "quorate-v3",
+        &[
+            "quorate-go-compat",
+            "quorate-net",
+            "quorate-member",
+            "quorate-telemetry",
             "quorate-proto",
             "quorate-store",
             "quorate-node",
             "quorate-etcd-files",
-            "quorate-datadir",
             "quorate-backup",
-            "quorate-object-storage",
+            "quorate-datadir",
+            "quorate-uploader",
+            "quorate-request",
+        ],
+    ),
+    // The v2 API changes members through the v3 API's handlers.
+    (
+        "quorate-v2",
+        &[
+            "quorate-go-compat",
+            "quorate-net",
+            "quorate-member",
+            "quorate-telemetry",
+            "quorate-proto",
+            "quorate-store",
+            "quorate-request",
+            "quorate-v3",
+        ],
+    ),
+    // Flags become the settings of the crates below.
+    (
+        "quorate-config",
+        &[
+            "quorate-go-compat",
+            "quorate-net",
+            "quorate-member",
+            "quorate-telemetry",
+            "quorate-proto",
+            "quorate-datadir",
             "quorate-dns",
+            "quorate-uploader",
+            "quorate-request",
         ],
     ),
     (
+        "quorate-recover",
+        &[
+            "quorate-go-compat",
+            "quorate-net",
+            "quorate-member",
+            "quorate-telemetry",
+            "quorate-proto",
+            "quorate-store",
+            "quorate-backup",
+            "quorate-object-storage",
+            "quorate-datadir",
+            "quorate-config",
+        ],
+    ),
+    (
+        "quorate-server",
+        &[
+            "quorate-go-compat",
+            "quorate-net",
+            "quorate-daemon",
+            "quorate-member",
+            "quorate-telemetry",
+            "quorate-proto",
+            "quorate-store",
+            "quorate-node",
+            "quorate-backup",
+            "quorate-datadir",
+            "quorate-dns",
+            "quorate-uploader",
+            "quorate-request",
+            "quorate-v3",
+            "quorate-v2",
+            "quorate-config",
+            "quorate-recover",
+        ],
+    ),
+    // What the tools share. No tool knows the code of the server.
+    (
         "quorate-cli",
         &[
-            "quorate-net",
             "quorate-go-compat",
             "quorate-proto",
             "quorate-store",
             "quorate-etcd-files",
-            "quorate-datadir",
             "quorate-backup",
             "quorate-object-storage",
+            "quorate-datadir",
+            "quorate-net",
+        ],
+    ),
+    (
+        "quorate-ctl",
+        &[
+            "quorate-go-compat",
+            "quorate-proto",
+            "quorate-store",
+            "quorate-backup",
+            "quorate-datadir",
             "quorate-dns",
+            "quorate-net",
+            "quorate-cli",
+        ],
+    ),
+    // It connects as `ctl` does, and so does `bench`.
+    (
+        "quorate-ctl-v2",
+        &["quorate-go-compat", "quorate-store", "quorate-datadir", "quorate-net", "quorate-cli", "quorate-ctl"],
+    ),
+    (
+        "quorate-bench",
+        &["quorate-go-compat", "quorate-proto", "quorate-store", "quorate-net", "quorate-cli", "quorate-ctl"],
+    ),
+    (
+        "quorate-utl",
+        &[
+            "quorate-go-compat",
+            "quorate-proto",
+            "quorate-store",
+            "quorate-etcd-files",
+            "quorate-backup",
+            "quorate-object-storage",
+            "quorate-datadir",
+            "quorate-dns",
+            "quorate-net",
+            "quorate-cli",
         ],
     ),
     ("quorate-sim", &["quorate-proto", "quorate-store", "quorate-node", "quorate-backup", TESTING]),
-    ("quorate", &["quorate-server", "quorate-proxy", "quorate-cli", "quorate-net", "quorate-profile"]),
+    (
+        "quorate",
+        &[
+            "quorate-server",
+            "quorate-recover",
+            "quorate-proxy",
+            "quorate-cli",
+            "quorate-ctl",
+            "quorate-ctl-v2",
+            "quorate-utl",
+            "quorate-bench",
+            "quorate-net",
+            "quorate-profile",
+        ],
+    ),
     // The coverage-guided targets reach every decoder; those of the server are included as files.
     ("quorate-fuzz", &["quorate-go-compat", "quorate-net", "quorate-proto", "quorate-store", "quorate-node", TESTING]),
     // For applications, against any store with etcd's API: it knows the published client only.

@@ -3,7 +3,7 @@
 //! The members and their folder are removed when this process ends, unless it is killed.
 
 use crate::child::{status_text, terminate};
-use crate::ctl::interrupt::Interrupt;
+use crate::interrupt::Interrupt;
 use crate::loopback::{Seat, seats};
 use anyhow::{Context, anyhow};
 use std::fs::File;

@@ -14,15 +14,15 @@ const ANSWER_BYTES_MAX: u64 = 16 << 10;
 
 /// The name and the ports of one member, which stay when its process is started again.
 #[derive(Clone, Debug)]
-pub(crate) struct Seat {
-    pub(crate) name: String,
-    pub(crate) client_port: u16,
-    pub(crate) peer_port: u16,
+pub struct Seat {
+    pub name: String,
+    pub client_port: u16,
+    pub peer_port: u16,
 }
 
 /// Finds free ports for the members. Each wish has a member's number, its client port and its peer port. A port that is
 /// taken, or 0, is replaced by a free one.
-pub(crate) fn seats(wishes: impl Iterator<Item = (usize, u16, u16)>) -> io::Result<Vec<Seat>> {
+pub fn seats(wishes: impl Iterator<Item = (usize, u16, u16)>) -> io::Result<Vec<Seat>> {
     // All listeners are held until all ports are known, or the system might give one twice.
     let mut held = Vec::new();
     let mut free = |wish: u16| {
@@ -40,12 +40,12 @@ pub(crate) fn seats(wishes: impl Iterator<Item = (usize, u16, u16)>) -> io::Resu
 
 impl Seat {
     /// Where clients find the member, as `host:port`.
-    pub(crate) fn address(&self) -> String {
+    pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.client_port)
     }
 
     /// The member's command line, with etcd's flags. Its data is in `folder`, under its name.
-    pub(crate) fn flags(&self, cluster: &[Self], folder: &Path) -> Vec<OsString> {
+    pub fn flags(&self, cluster: &[Self], folder: &Path) -> Vec<OsString> {
         let url = |port: u16| format!("http://127.0.0.1:{port}");
         let cluster: Vec<String> =
             cluster.iter().map(|seat| format!("{}={}", seat.name, url(seat.peer_port))).collect();
@@ -62,7 +62,7 @@ impl Seat {
     }
 
     /// Sends an HTTP GET to the member, and returns the raw response with its headers.
-    pub(crate) async fn get(&self, path: &str) -> io::Result<Vec<u8>> {
+    pub async fn get(&self, path: &str) -> io::Result<Vec<u8>> {
         let mut stream = TcpStream::connect(self.address()).await?;
         let request = format!("GET {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", self.address());
         stream.write_all(request.as_bytes()).await?;

@@ -9,32 +9,31 @@ use quorate_go_compat::flags::{Flag, Kind, Values};
 use quorate_go_compat::word;
 use std::path::PathBuf;
 
-pub(crate) const DATA_DIR: Flag = Flag::new("data-dir", Kind::Text, "Path to the output data directory");
-pub(crate) const WAL_DIR: Flag =
-    Flag::new("wal-dir", Kind::Text, "Path to the WAL directory (use --data-dir if none given)");
-pub(crate) const INITIAL_CLUSTER: Flag =
+pub const DATA_DIR: Flag = Flag::new("data-dir", Kind::Text, "Path to the output data directory");
+pub const WAL_DIR: Flag = Flag::new("wal-dir", Kind::Text, "Path to the WAL directory (use --data-dir if none given)");
+pub const INITIAL_CLUSTER: Flag =
     Flag::new("initial-cluster", Kind::Text, "Initial cluster configuration for restore bootstrap")
         .or("default=http://localhost:2380");
-pub(crate) const TOKEN: Flag = Flag::new(
+pub const TOKEN: Flag = Flag::new(
     "initial-cluster-token",
     Kind::Text,
     "Initial cluster token for the etcd cluster during restore bootstrap",
 )
 .or("etcd-cluster");
-pub(crate) const PEER_URLS: Flag = Flag::new(
+pub const PEER_URLS: Flag = Flag::new(
     "initial-advertise-peer-urls",
     Kind::Text,
     "List of this member's peer URLs to advertise to the rest of the cluster",
 )
 .or("http://localhost:2380");
-pub(crate) const NAME: Flag = Flag::new("name", Kind::Text, "Human-readable name for this member").or("default");
+pub const NAME: Flag = Flag::new("name", Kind::Text, "Human-readable name for this member").or("default");
 /// A path that a word names.
-pub(crate) fn path(word: &str) -> PathBuf {
+pub fn path(word: &str) -> PathBuf {
     PathBuf::from(word::os_string(word))
 }
 
 /// The folders of `--data-dir` (or `default`) and `--wal-dir`.
-pub(crate) fn folders(values: &Values, default: &str) -> Folders {
+pub fn folders(values: &Values, default: &str) -> Folders {
     let data = match values.text("data-dir") {
         "" => default,
         text => text,
@@ -44,20 +43,20 @@ pub(crate) fn folders(values: &Values, default: &str) -> Folders {
 }
 
 /// The flags that start a member there.
-pub(crate) fn folders_text(folders: &Folders) -> String {
+pub fn folders_text(folders: &Folders) -> String {
     let wal = folders.wal.as_ref().map(|folder| format!(" --wal-dir {}", folder.display())).unwrap_or_default();
     format!("--data-dir {}{wal}", folders.data.display())
 }
 
 /// Returns the instruction for starting a member on the new folder, with the restore's flags that still apply.
-pub(crate) fn next_step(values: &Values, folders: &Folders) -> String {
+pub fn next_step(values: &Values, folders: &Folders) -> String {
     let given = ["initial-cluster", "initial-advertise-peer-urls"].iter().filter(|name| values.is_given(name));
     let flags: String = given.map(|name| format!(" --{name} {}", values.text(name))).collect();
     format!("Start it with: quorate server --name {} {}{flags}", values.text("name"), folders_text(folders))
 }
 
 /// A line with the seed of an imported folder, if other members must have the same; else nothing.
-pub(crate) fn seed_note(cluster: &NewCluster, built: &Built) -> String {
+pub fn seed_note(cluster: &NewCluster, built: &Built) -> String {
     if cluster.members.len() < 2 {
         return String::new();
     }
@@ -65,7 +64,7 @@ pub(crate) fn seed_note(cluster: &NewCluster, built: &Built) -> String {
 }
 
 /// The cluster that the flags of a restore describe.
-pub(crate) fn cluster(values: &Values) -> Result<NewCluster, String> {
+pub fn cluster(values: &Values) -> Result<NewCluster, String> {
     NewCluster::parse(
         values.text("initial-cluster"),
         values.text("initial-cluster-token"),

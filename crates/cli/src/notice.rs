@@ -24,17 +24,17 @@ enum Task {
 static WRITER: OnceLock<SyncSender<Task>> = OnceLock::new();
 
 /// Writes a line to the standard output.
-pub(crate) fn report(line: String) {
+pub fn report(line: String) {
     send(Task::Output(line + "\n"));
 }
 
 /// Writes a line to the standard error.
-pub(crate) fn warn(line: String) {
+pub fn warn(line: String) {
     send(Task::Error(line + "\n"));
 }
 
 /// Waits a short time for the lines so far to be written.
-pub(crate) fn flush() {
+pub fn flush() {
     if WRITER.get().is_some() {
         let (flushed, done) = channel();
         send(Task::Flush(flushed));

@@ -14,18 +14,22 @@ use quorate_go_compat::word;
 /// The exit code that a shell reports for a program that SIGPIPE has killed.
 pub(crate) const READER_GONE: i32 = 141;
 
+#[macro_export]
 macro_rules! print {
     ($($text:tt)*) => { $crate::output::print(format_args!($($text)*)) };
 }
 
+#[macro_export]
 macro_rules! println {
     ($($text:tt)*) => { $crate::output::print(format_args!("{}\n", format_args!($($text)*))) };
 }
 
+#[macro_export]
 macro_rules! eprint {
     ($($text:tt)*) => { $crate::output::eprint(format_args!($($text)*)) };
 }
 
+#[macro_export]
 macro_rules! eprintln {
     ($($text:tt)*) => { $crate::output::eprint(format_args!("{}\n", format_args!($($text)*))) };
 }
@@ -34,13 +38,13 @@ macro_rules! eprintln {
 ///
 /// # Errors
 /// Nothing more can be written.
-pub(crate) fn write(bytes: &[u8]) -> Result<(), Error> {
+pub fn write(bytes: &[u8]) -> Result<(), Error> {
     let mut output = std::io::stdout().lock();
     output.write_all(bytes).and_then(|()| output.flush())
 }
 
 /// Writes to the standard output; ends the program if that cannot be done.
-pub(crate) fn print(text: Arguments<'_>) {
+pub fn print(text: Arguments<'_>) {
     if let Err(error) = write(&word::bytes(&text.to_string())) {
         if error.kind() != ErrorKind::BrokenPipe {
             eprint(format_args!("Error: {}\n", fault(&error)));
@@ -51,7 +55,7 @@ pub(crate) fn print(text: Arguments<'_>) {
 }
 
 /// Writes to the standard error, where there is one.
-pub(crate) fn eprint(text: Arguments<'_>) {
+pub fn eprint(text: Arguments<'_>) {
     let written = std::io::stderr().lock().write_all(&word::bytes(&text.to_string()));
     if written.is_err_and(|error| error.kind() == ErrorKind::BrokenPipe) {
         std::process::exit(READER_GONE);
@@ -59,6 +63,6 @@ pub(crate) fn eprint(text: Arguments<'_>) {
 }
 
 /// Returns the message for a failed write to the standard output.
-pub(crate) fn fault(error: &Error) -> String {
+pub fn fault(error: &Error) -> String {
     format!("write /dev/stdout: {error}")
 }

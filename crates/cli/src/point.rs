@@ -5,14 +5,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The value of a flag that takes a revision or a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Point {
+pub enum Point {
     Revision(i64),
     Time { unix_s: i64 },
 }
 
 impl Point {
     /// Parses a revision or a time. The error shows the accepted forms.
-    pub(crate) fn read(text: &str) -> Result<Self, String> {
+    pub fn read(text: &str) -> Result<Self, String> {
         match Target::read(text, since_1970())? {
             Target::Revision(revision) => Ok(Self::Revision(revision)),
             Target::Time(unix_s) => Ok(Self::Time { unix_s }),
@@ -22,7 +22,7 @@ impl Point {
 }
 
 /// Reads "10m", "10m ago", "-10m" or a time with its zone.
-pub(crate) fn unix_s(text: &str) -> Result<i64, String> {
+pub fn unix_s(text: &str) -> Result<i64, String> {
     read_time(text, since_1970())
 }
 
@@ -31,7 +31,7 @@ pub(crate) fn since_1970() -> Duration {
 }
 
 /// The time of day, s since 1970.
-pub(crate) fn now_s() -> i64 {
+pub fn now_s() -> i64 {
     quorate_go_compat::since_1970_ns(SystemTime::now()) / 1_000_000_000
 }
 

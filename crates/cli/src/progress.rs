@@ -13,7 +13,7 @@ const INTERVAL: Duration = Duration::from_millis(200);
 const LOOK_EVERY: u64 = 1_024;
 
 /// A line that counts up.
-pub(crate) struct Progress {
+pub struct Progress {
     what: &'static str,
     /// What is counted for each that is shown.
     unit: u64,
@@ -26,12 +26,12 @@ pub(crate) struct Progress {
 
 impl Progress {
     /// Counts `what`, in the plural.
-    pub(crate) fn new(what: &'static str) -> Self {
+    pub fn new(what: &'static str) -> Self {
         Self::in_units(1, what)
     }
 
     /// Counts bytes, and shows megabytes.
-    pub(crate) fn of_bytes() -> Self {
+    pub fn of_bytes() -> Self {
         Self::in_units(1 << 20, "MB")
     }
 
@@ -47,12 +47,12 @@ impl Progress {
     }
 
     /// Reports the count so far.
-    pub(crate) fn tell(&mut self, count: u64) {
+    pub fn tell(&mut self, count: u64) {
         self.report_of(count, 0);
     }
 
     /// Reports the count so far and the total, which is 0 if it is unknown.
-    pub(crate) fn report_of(&mut self, count: u64, total: u64) {
+    pub fn report_of(&mut self, count: u64, total: u64) {
         if !self.is_terminal || count < self.until_look {
             return;
         }

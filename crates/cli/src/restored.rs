@@ -25,18 +25,18 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub(crate) const BACKUP: Flag = Flag::new(
+pub const BACKUP: Flag = Flag::new(
     "backup",
     Kind::Text,
     "URL of a continuous backup that has the values, where the cluster has none any more",
 );
 /// The flag that selects a backup's order. It has another name here, because `get` already has etcdctl's `--order`.
-pub(crate) const ORDER_OF_BACKUP: Flag = Flag::new(
+pub const ORDER_OF_BACKUP: Flag = Flag::new(
     "backup-order",
     Kind::Text,
     "Beginning of an order's name, as `quorate backup list` shows it, if several clusters share the place",
 );
-pub(crate) const KEY_FILE: Flag =
+pub const KEY_FILE: Flag =
     Flag::new("key-file", Kind::Text, "The members' --quorate-backup-key-file, if the backup is encrypted")
         .offering(Hint::File);
 
@@ -50,12 +50,12 @@ impl From<Point> for Target {
 }
 
 /// The moment that `--to` names.
-pub(crate) fn target(text: &str) -> Result<Target, String> {
+pub fn target(text: &str) -> Result<Target, String> {
     Target::read(text, since_1970())
 }
 
 /// The key of `--key-file`, if it is given.
-pub(crate) fn key(values: &Values) -> anyhow::Result<Option<Key>> {
+pub fn key(values: &Values) -> anyhow::Result<Option<Key>> {
     let file = values.text("key-file");
     if file.is_empty() {
         return Ok(None);
@@ -65,13 +65,13 @@ pub(crate) fn key(values: &Values) -> anyhow::Result<Option<Key>> {
 }
 
 /// Opens a backup, and finds what a moment is restored from. `order`: the beginning of an order's name; empty: any.
-pub(crate) fn find(url: &str, order: &str, target: Target, key: Option<Key>) -> anyhow::Result<RestorePoint> {
+pub fn find(url: &str, order: &str, target: Target, key: Option<Key>) -> anyhow::Result<RestorePoint> {
     let selector = Selector { order: order.to_owned(), ..Selector::new(target, now_s()) };
     RestorePoint::find(Box::new(open(url, Purpose::Read)?), selector, key)
 }
 
 /// Prints the warnings of a restore.
-pub(crate) fn print_notes(outcome: &Outcome) {
+pub fn print_notes(outcome: &Outcome) {
     outcome.notes().iter().for_each(|note| eprintln!("{note}"));
 }
 
@@ -79,7 +79,7 @@ pub(crate) fn print_notes(outcome: &Outcome) {
 const PIECE_BYTES: usize = 1 << 20;
 
 /// A restored store in a temporary folder.
-pub(crate) struct Restored {
+pub struct Restored {
     store: Store,
     _folder: Folder,
 }
@@ -94,7 +94,7 @@ impl Drop for Folder {
 
 impl Restored {
     /// Restores a moment for one of `ctl`'s commands.
-    pub(crate) async fn at(target: Target, values: &Values) -> anyhow::Result<(Self, Outcome)> {
+    pub async fn at(target: Target, values: &Values) -> anyhow::Result<(Self, Outcome)> {
         let (url, order, key) =
             (values.text("backup").to_owned(), values.text("backup-order").to_owned(), key(values)?);
         let restored = tokio::task::spawn_blocking(move || Self::of(&mut find(&url, &order, target, key)?)).await?;
@@ -102,7 +102,7 @@ impl Restored {
     }
 
     /// Restores what was found.
-    pub(crate) fn of(found: &mut RestorePoint) -> anyhow::Result<(Self, Outcome)> {
+    pub fn of(found: &mut RestorePoint) -> anyhow::Result<(Self, Outcome)> {
         found.restore(&mut |note| eprintln!("{note}"), |source| {
             let mut progress = Progress::of_bytes();
             Self::fill(source, &mut |bytes| progress.report_of(bytes, source.base().bytes))
@@ -117,19 +117,19 @@ impl Restored {
         Ok((Self { store, _folder: folder }, reached))
     }
 
-    pub(crate) fn store(&self) -> &Store {
+    pub fn store(&self) -> &Store {
         &self.store
     }
 
     /// Answers as a server would.
-    pub(crate) fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
+    pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         let reply = self.store.reader().range(request)?;
         let header = Some(ResponseHeader { revision: reply.revision, ..Default::default() });
         Ok(RangeResponse { header, kvs: reply.items.decode()?, more: reply.more, count: reply.count })
     }
 
     /// Writes etcd's snapshot file.
-    pub(crate) fn export(&self, path: &Path) -> anyhow::Result<()> {
+    pub fn export(&self, path: &Path) -> anyhow::Result<()> {
         let written = self.write(path);
         if written.is_err() {
             let _ = std::fs::remove_file(path);

@@ -5,19 +5,19 @@ use quorate_go_compat::flags::{Flag, Kind, Values};
 use quorate_proto::quoratepb::BackupRetention;
 use std::time::Duration;
 
-pub(crate) const KEEP: Flag = Flag::new("keep", Kind::Duration, "How long every revision is kept (at first 168h)");
-pub(crate) const KEEP_HOURLY: Flag =
+pub const KEEP: Flag = Flag::new("keep", Kind::Duration, "How long every revision is kept (at first 168h)");
+pub const KEEP_HOURLY: Flag =
     Flag::new("keep-hourly", Kind::Duration, "How long the last moment of each hour is kept (at first 720h)");
-pub(crate) const KEEP_DAILY: Flag =
+pub const KEEP_DAILY: Flag =
     Flag::new("keep-daily", Kind::Duration, "How long the last moment of each day is kept (at first 8760h)");
 
 /// The times that the flags name, s.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Given([Option<i64>; 3]);
+pub struct Given([Option<i64>; 3]);
 
 impl Given {
     /// Parses the flags. The error is a message for the user.
-    pub(crate) fn read(values: &Values) -> Result<Self, String> {
+    pub fn read(values: &Values) -> Result<Self, String> {
         let mut given = [None; 3];
         for (seconds, name) in given.iter_mut().zip(["keep", "keep-hourly", "keep-daily"]) {
             // A negative duration reads as zero, which would remove everything.
@@ -30,16 +30,16 @@ impl Given {
         Ok(Self(given))
     }
 
-    pub(crate) fn is_empty(self) -> bool {
+    pub fn is_empty(self) -> bool {
         self.0 == [None; 3]
     }
 
-    pub(crate) fn is_complete(self) -> bool {
+    pub fn is_complete(self) -> bool {
         !self.0.contains(&None)
     }
 
     /// `kept` with these times in place of its own.
-    pub(crate) fn over(self, kept: BackupRetention) -> BackupRetention {
+    pub fn over(self, kept: BackupRetention) -> BackupRetention {
         let [all_s, hourly_s, daily_s] = self.0;
         BackupRetention {
             all_s: all_s.unwrap_or(kept.all_s),
@@ -50,7 +50,7 @@ impl Given {
 }
 
 /// A retention as people read it.
-pub(crate) fn describe(retention: BackupRetention) -> String {
+pub fn describe(retention: BackupRetention) -> String {
     let BackupRetention { all_s, hourly_s, daily_s } = retention;
     let [all, hourly, daily] = [all_s, hourly_s, daily_s].map(|seconds| {
         let text = duration_text(Duration::from_secs(seconds.unsigned_abs()));

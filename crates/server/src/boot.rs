@@ -15,20 +15,14 @@ mod settings;
 
 pub use ready::Greeting;
 
-use crate::activity::Activity;
-use crate::audit::AuditLog;
-use crate::auth::Authenticator;
-use crate::backup::{self, Backup};
-use crate::config::Config;
 use crate::dns::DnsServer;
-use crate::recover::Desk;
-use crate::request::{Gate, Observers};
 use crate::state::ServerState;
 use anyhow::Context;
 use data::{Data, ensure_can_begin, find_start_first, hold_folders, lock_folders, open_data, with_advice};
 use ports::{Claims, Clients, Tls};
 use quorate_backup::key::Key;
 use quorate_backup::ship;
+use quorate_config::Config;
 use quorate_daemon::{StopSignals, reason};
 use quorate_datadir::held::HeldFolders;
 use quorate_datadir::switch;
@@ -39,9 +33,15 @@ use quorate_net::client_threads::{self, ClientThreads};
 use quorate_net::listen::ensure_files;
 use quorate_net::load::Loads;
 use quorate_net::thread;
+use quorate_recover::Desk;
+use quorate_request::activity::Activity;
+use quorate_request::audit::AuditLog;
+use quorate_request::auth::Authenticator;
+use quorate_request::{Gate, Observers};
 use quorate_telemetry::logging::FATAL;
 use quorate_telemetry::metrics::{Metrics, history};
 use quorate_telemetry::spans::{self, Tracer};
+use quorate_uploader::Backup;
 use ready::become_ready;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -328,7 +328,7 @@ impl Server {
 
 fn backup_of(config: &Config, running: &RunningMember, key: Option<Key>) -> Arc<Backup> {
     let identity = running.handle().identity();
-    let home = backup::home(
+    let home = quorate_uploader::home(
         &config.folders.data,
         &[&config.clients.advertise_urls, &config.cluster.initial_advertise_peer_urls],
     );

@@ -1,7 +1,7 @@
 //! The server as a program: from the arguments to the exit code.
 
 use crate::boot::{self, Greeting};
-use crate::config::{self, ConfigError, Parsed};
+use quorate_config::{ConfigError, Parsed};
 use quorate_daemon::raise_open_files;
 use quorate_net::version;
 use quorate_telemetry::logging::{self, FATAL, LogFormat};
@@ -18,16 +18,16 @@ pub enum Called {
 
 /// Runs the server with the arguments behind its name, until it is stopped; the exit code.
 pub fn main(arguments: &[String], called: Called) -> i32 {
-    let mut config = match config::parse(arguments, &config::environment()) {
+    let mut config = match quorate_config::parse(arguments, &quorate_config::environment()) {
         Ok(Parsed::Run(config)) => *config,
         Ok(Parsed::Help) => {
             match called {
                 // As etcd does it: what is always the same goes where errors go.
-                Called::AsEtcd => eprint!("{}", config::usage_text()),
+                Called::AsEtcd => eprint!("{}", quorate_config::usage_text()),
                 // Also what a pager is to show.
-                Called::AsQuorate => print!("{}", config::usage_text()),
+                Called::AsQuorate => print!("{}", quorate_config::usage_text()),
             }
-            print!("{}", config::flags_text());
+            print!("{}", quorate_config::flags_text());
             return 0;
         }
         Ok(Parsed::Version) => {
@@ -39,8 +39,8 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
         }
         Err(ConfigError::Usage { message, flag }) => {
             match (called, flag) {
-                (Called::AsQuorate, Some(flag)) => eprintln!("{message}\n{}", config::expectation_text(flag)),
-                _ => eprint!("{message}\n{}", config::usage_text()),
+                (Called::AsQuorate, Some(flag)) => eprintln!("{message}\n{}", quorate_config::expectation_text(flag)),
+                _ => eprint!("{message}\n{}", quorate_config::usage_text()),
             }
             return 2;
         }
@@ -71,23 +71,23 @@ fn refuse(reason: &str) -> i32 {
 /// What may stand behind the words of `quorate server`, for a shell that completes them: words with their explanations,
 /// and whether names of files may stand there, too.
 pub fn offered(before: &[String], typed: &str) -> (Vec<(String, &'static str)>, bool) {
-    let flag_of = |word: &str| config::FLAGS.iter().find(|flag| word.strip_prefix("--") == Some(flag.name));
+    let flag_of = |word: &str| quorate_config::FLAGS.iter().find(|flag| word.strip_prefix("--") == Some(flag.name));
     let awaited = match typed.split_once('=') {
         Some((flag, _)) => flag_of(flag),
-        None => before.last().and_then(|word| flag_of(word)).filter(|flag| flag.kind != config::Kind::Bool),
+        None => before.last().and_then(|word| flag_of(word)).filter(|flag| flag.kind != quorate_config::Kind::Bool),
     };
     match awaited.map(|flag| flag.kind) {
-        Some(config::Kind::Choice(choices)) => {
+        Some(quorate_config::Kind::Choice(choices)) => {
             (choices.iter().map(|choice| ((*choice).to_owned(), "")).collect(), false)
         }
-        Some(kind) => (Vec::new(), kind == config::Kind::Text),
-        None => (config::FLAGS.iter().map(|flag| (format!("--{}", flag.name), flag.help)).collect(), false),
+        Some(kind) => (Vec::new(), kind == quorate_config::Kind::Text),
+        None => (quorate_config::FLAGS.iter().map(|flag| (format!("--{}", flag.name), flag.help)).collect(), false),
     }
 }
 
 /// Every flag of the server: name, default, use.
 pub fn flags() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
-    config::FLAGS.iter().map(|flag| (flag.name, flag.default, flag.help))
+    quorate_config::FLAGS.iter().map(|flag| (flag.name, flag.default, flag.help))
 }
 
 /// What `quorate --version` prints.

@@ -3,9 +3,8 @@
 //! Owns the questions to the others' peer ports and every reason not to join. The log and the data come later, by raft.
 //! Invariant: whoever passes has the id that the cluster gave it, and knows everybody whom the cluster knows.
 
-use crate::config::ClusterSettings;
 use anyhow::{anyhow, bail, ensure};
-use quorate_datadir::member_ids::{cluster_id, member_id};
+use quorate_config::ClusterSettings;
 use quorate_go_compat::urls::{Address, parse as parse_url};
 use quorate_member::peer::{CLUSTER_LEVEL_HEADER, ETCD_CLUSTER_HEADER, HEARD_HEADER, SEED_HEADER, VERSION_HEADER};
 use quorate_net::client::http1::{Fetched, fetch};
@@ -48,19 +47,6 @@ pub(crate) enum Beginning {
     Empty,
     /// With a snapshot from a member that was restored or imported. It must not lead before: that would discard the data.
     FromSnapshot,
-}
-
-/// The members that the settings name, and the id of their cluster.
-pub(crate) fn first_members(config: &ClusterSettings) -> (Vec<Member>, u64) {
-    let member = |(name, urls): (&String, &Vec<String>)| Member {
-        id: member_id(urls, &config.initial_cluster_token),
-        name: name.clone(),
-        peer_ur_ls: urls.clone(),
-        ..Member::default()
-    };
-    let members: Vec<Member> = config.initial_cluster.iter().map(member).collect();
-    let cluster_id = cluster_id(&members.iter().map(|member| member.id).collect::<Vec<_>>());
-    (members, cluster_id)
 }
 
 /// The cluster that `--initial-cluster` names, and this member's id in it; the error is etcd's word with an explanation.

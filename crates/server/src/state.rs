@@ -3,8 +3,7 @@
 //! Pages about this member (health, metrics) read their figures from this state, and show no keys. The services get
 //! only the [`Gate`].
 
-use crate::config::Features;
-use crate::request::Gate;
+use quorate_config::Features;
 use quorate_member::peer::Trust;
 use quorate_member::{Lag, MemberHandle};
 use quorate_net::access::{DebugPages, HttpSettings};
@@ -12,6 +11,7 @@ use quorate_net::client_threads::ClientThreads;
 use quorate_net::connection::ConnectionSettings;
 use quorate_net::load::Loads;
 use quorate_net::tls::TlsAcceptor;
+use quorate_request::Gate;
 use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 

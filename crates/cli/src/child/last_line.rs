@@ -17,11 +17,11 @@ const END_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The last line of a command's outputs that is not empty.
 #[derive(Default)]
-pub(crate) struct LastLine(watch::Sender<String>);
+pub struct LastLine(watch::Sender<String>);
 
 impl LastLine {
     /// Returns the line, once the command has ended.
-    pub(crate) async fn read(self) -> String {
+    pub async fn read(self) -> String {
         let mut line = self.0.subscribe();
         drop(self);
         let _ = tokio::time::timeout(END_TIMEOUT, line.wait_for(|_| false)).await;

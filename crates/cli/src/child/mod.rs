@@ -7,7 +7,7 @@ pub mod guard;
 mod last_line;
 mod process;
 
-pub(crate) use last_line::LastLine;
+pub use last_line::LastLine;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -28,16 +28,16 @@ use quorate_go_compat::{duration_text, io_text};
 
 /// How a child ended without success.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct ChildFault {
+pub struct ChildFault {
     /// The exit code for this process.
-    pub(crate) code: i32,
+    pub code: i32,
     /// The error, worded as Go's `os/exec` words it.
-    pub(crate) message: String,
+    pub message: String,
 }
 
 /// A signal that reaches this process while it runs a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stop {
+pub enum Stop {
     /// Ctrl-C. A terminal sends it to the command, too, so it is not passed on.
     Interrupt,
     Terminate,
@@ -86,7 +86,7 @@ const SIGNALS: [&str; 16] = [
 ];
 
 /// The longest variable that a command gets. Linux starts no program with one of 128 KiB.
-pub(crate) const VARIABLE_BYTES_MAX: usize = 100 << 10;
+pub const VARIABLE_BYTES_MAX: usize = 100 << 10;
 
 /// A command that was asked to end has so long to do it.
 const GRACE: Duration = Duration::from_secs(1);
@@ -97,7 +97,7 @@ const LOOK_PAUSE: Duration = Duration::from_millis(20);
 ///
 /// # Errors
 /// It could not be started, or ended without success.
-pub(crate) async fn run(words: &[String], variables: &[(&str, String)]) -> Result<(), ChildFault> {
+pub async fn run(words: &[String], variables: &[(&str, String)]) -> Result<(), ChildFault> {
     run_until(words, variables, std::future::pending()).await.map(drop)
 }
 
@@ -106,7 +106,7 @@ pub(crate) async fn run(words: &[String], variables: &[(&str, String)]) -> Resul
 ///
 /// # Errors
 /// It could not be started, or ended by itself without success.
-pub(crate) async fn run_until(
+pub async fn run_until(
     words: &[String],
     variables: &[(&str, String)],
     over: impl Future<Output = ()>,
@@ -120,7 +120,7 @@ pub(crate) async fn run_until(
 ///
 /// # Errors
 /// It could not be started, or ended by itself without success.
-pub(crate) async fn supervise(
+pub async fn supervise(
     words: &[String],
     variables: &[(&str, String)],
     stops: impl AsyncFnMut() -> Stop,
@@ -197,7 +197,7 @@ async fn attend(
 ///
 /// # Errors
 /// The reason why it did not succeed, for the user.
-pub(crate) async fn run_line(
+pub async fn run_line(
     line: &str,
     variables: &[(&str, String)],
     last_line: Option<&LastLine>,
@@ -218,7 +218,7 @@ pub(crate) async fn run_line(
 
 /// Replaces this process with the command (`exec`), which thus inherits the input and gets the signals. Returns only on
 /// failure.
-pub(crate) fn replace_process(words: &[String], variables: &[(&str, String)]) -> ChildFault {
+pub fn replace_process(words: &[String], variables: &[(&str, String)]) -> ChildFault {
     not_run(&words[0], &command_of(words, variables).as_std_mut().exec())
 }
 
@@ -272,7 +272,7 @@ fn check_status(program: &str, status: io::Result<ExitStatus>) -> Result<(), Chi
 }
 
 /// Asks a child to end.
-pub(crate) fn terminate(child: &Child) {
+pub fn terminate(child: &Child) {
     send(child, Signal::TERM);
 }
 

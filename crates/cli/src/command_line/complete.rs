@@ -51,7 +51,7 @@ impl Offer {
 }
 
 /// The answer to `arguments`, if they are a question about the tool whose tree starts at `root`.
-pub(crate) fn answer<Action>(root: &'static Command<Action>, arguments: &[String]) -> Option<String> {
+pub fn answer<Action>(root: &'static Command<Action>, arguments: &[String]) -> Option<String> {
     let (question, words) = arguments.split_first()?;
     if question != QUESTION && question != BRIEF_QUESTION {
         return None;

@@ -62,7 +62,7 @@ fn head(name: &str, use_: &str) -> String {
 }
 
 /// A page for the tool and one for each of its commands. `program` is the command path of the tree's root.
-pub(crate) fn pages<Action>(root: &'static Command<Action>, program: &str) -> Vec<Page> {
+pub fn pages<Action>(root: &'static Command<Action>, program: &str) -> Vec<Page> {
     let mut pages = Vec::new();
     add_pages(&mut pages, &[root], program);
     pages

@@ -7,12 +7,12 @@
 //! This is no general parser: which word is the command, where a flag's value ends, and what an error looks like are
 //! fixed by what etcd's tools accept and print, down to the suggestions for a misspelt command.
 
-pub(crate) mod complete;
-pub(crate) mod manual;
-pub(crate) mod select;
-pub(crate) mod shell;
-pub(crate) mod tree;
-pub(crate) mod usage;
+pub mod complete;
+pub mod manual;
+pub mod select;
+pub mod shell;
+pub mod tree;
+pub mod usage;
 
 /// By which name a tool was started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

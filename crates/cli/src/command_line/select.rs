@@ -21,7 +21,7 @@ const ELSEWHERE: [((&str, &str), &str); 3] = [
 ];
 
 /// The result of parsing a command line.
-pub(crate) enum Selection<Action: 'static> {
+pub enum Selection<Action: 'static> {
     /// Run the command with these values.
     Run(&'static Action, Values),
     /// Print this to the standard output and succeed.
@@ -32,20 +32,20 @@ pub(crate) enum Selection<Action: 'static> {
 
 /// The text for an unknown help topic. etcd's tools print it to the standard error, and succeed.
 #[derive(Debug)]
-pub(crate) struct UnknownTopic(pub(crate) String);
+pub struct UnknownTopic(pub String);
 
 /// Why words cannot be read as a command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("Error: {message}\n{advice}\n")]
-pub(crate) struct Refusal {
+pub struct Refusal {
     /// What is wrong.
-    pub(crate) message: String,
+    pub message: String,
     /// What to do about it.
-    pub(crate) advice: String,
+    pub advice: String,
 }
 
 /// Finds what `arguments` ask of the tool whose tree starts at `root`; `program` is what the tool is called.
-pub(crate) fn select<Action>(root: &'static Command<Action>, program: &str, arguments: &[String]) -> Selection<Action> {
+pub fn select<Action>(root: &'static Command<Action>, program: &str, arguments: &[String]) -> Selection<Action> {
     let (path, arguments) = match find(root, program, arguments) {
         Ok(found) => found,
         Err(refusal) => return Selection::Refuse(refusal),
@@ -68,7 +68,7 @@ pub(crate) fn select<Action>(root: &'static Command<Action>, program: &str, argu
 }
 
 /// Answers `help WORDS`: the help of the command that the words name.
-pub(crate) fn help_topic<Action>(
+pub fn help_topic<Action>(
     root: &'static Command<Action>,
     program: &str,
     topic: &[String],
@@ -86,7 +86,7 @@ pub(crate) fn help_topic<Action>(
 }
 
 /// The usage text of the command that the words name.
-pub(crate) fn usage_for<Action>(root: &'static Command<Action>, program: &str, arguments: &[String]) -> String {
+pub fn usage_for<Action>(root: &'static Command<Action>, program: &str, arguments: &[String]) -> String {
     match find(root, program, arguments) {
         Ok((path, _)) => usage::usage(&path, program),
         Err(refusal) => refusal.advice,

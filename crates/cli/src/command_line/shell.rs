@@ -13,7 +13,7 @@ use quorate_go_compat::word;
 const SCRIPTS: [(&str, &str); 4] = [("bash", BASH), ("zsh", ZSH), ("fish", FISH), ("powershell", POWER_SHELL)];
 
 /// Returns a tool's `completion` command, without a group.
-pub(crate) const fn completion<Action: Copy>(action: Action) -> Command<Action> {
+pub const fn completion<Action: Copy>(action: Action) -> Command<Action> {
     // Field by field because a destructor for `Action` cannot run in a constant.
     let mut command = Command::leaf("completion [bash|zsh|fish|powershell]", "Generate completion script", action);
     command.long = EXPLANATION;
@@ -43,7 +43,7 @@ For every session, put it where the shell looks for such scripts:
 ///
 /// # Errors
 /// What is wrong with the words.
-pub(crate) fn write(words: &[String], program: &str) -> Result<String, String> {
+pub fn write(words: &[String], program: &str) -> Result<String, String> {
     let [name] = words else { return Err(format!("accepts 1 arg(s), received {}", words.len())) };
     match SCRIPTS.iter().find(|(shell, _)| shell == name) {
         Some((_, template)) => Ok(script(template, program)),

@@ -7,41 +7,41 @@ use futures::future::LocalBoxFuture;
 use quorate_go_compat::flags::{Flag, Hint};
 
 /// A command, with what it needs to be found, explained and run. `Action` is what the tool runs for it.
-pub(crate) struct Command<Action: 'static> {
+pub struct Command<Action: 'static> {
     /// The words of the usage line, of which the first is the name.
-    pub(crate) usage: &'static str,
-    pub(crate) aliases: &'static [&'static str],
+    pub usage: &'static str,
+    pub aliases: &'static [&'static str],
     /// The line of the parent's list of commands.
-    pub(crate) short: &'static str,
+    pub short: &'static str,
     /// The opening text of the help, if `short` is not enough.
-    pub(crate) long: &'static str,
-    pub(crate) examples: &'static str,
+    pub long: &'static str,
+    pub examples: &'static str,
     /// An example for help under this program's own name; lines, in which `PROGRAM` stands for the command path.
-    pub(crate) lesson: &'static str,
+    pub lesson: &'static str,
     /// Whether the usage line is complete without a mention of flags.
-    pub(crate) usage_names_all: bool,
+    pub usage_names_all: bool,
     /// The heading in the parent's list of commands; empty where the parent has one list only.
-    pub(crate) group: &'static str,
-    pub(crate) flags: &'static [Flag],
+    pub group: &'static str,
+    pub flags: &'static [Flag],
     /// What a shell may offer for its words.
-    pub(crate) words: Hint,
+    pub words: Hint,
     /// Flags that the command's children take too, and whether help shows them.
-    pub(crate) inherited: &'static [Flag],
-    pub(crate) shows_inherited: bool,
-    pub(crate) children: &'static [Self],
+    pub inherited: &'static [Flag],
+    pub shows_inherited: bool,
+    pub children: &'static [Self],
     /// Whether etcd's tool lacks this command. It is then hidden when the program runs under etcd's name.
-    pub(crate) is_own: bool,
+    pub is_own: bool,
     /// Whether an abbreviation that also fits an older sibling means that sibling.
-    pub(crate) is_newer: bool,
+    pub is_newer: bool,
     /// For the root command: whether etcd's tool answers `--help` with the usage alone.
-    pub(crate) helps_briefly: bool,
+    pub helps_briefly: bool,
     /// None for a command that only groups others.
-    pub(crate) action: Option<Action>,
+    pub action: Option<Action>,
 }
 
 impl<Action> Command<Action> {
     /// A command that groups others.
-    pub(crate) const fn parent(usage: &'static str, short: &'static str, children: &'static [Self]) -> Self {
+    pub const fn parent(usage: &'static str, short: &'static str, children: &'static [Self]) -> Self {
         Self {
             usage,
             aliases: &[],
@@ -64,7 +64,7 @@ impl<Action> Command<Action> {
     }
 
     /// A command that does something.
-    pub(crate) const fn leaf(usage: &'static str, short: &'static str, action: Action) -> Self
+    pub const fn leaf(usage: &'static str, short: &'static str, action: Action) -> Self
     where
         Action: Copy,
     {
@@ -74,50 +74,50 @@ impl<Action> Command<Action> {
     }
 
     /// The same command under a heading of its parent's list.
-    pub(crate) const fn group(mut self, group: &'static str) -> Self {
+    pub const fn group(mut self, group: &'static str) -> Self {
         self.group = group;
         self
     }
 
     /// The same command with a longer text at the start of its help.
-    pub(crate) const fn long(mut self, long: &'static str) -> Self {
+    pub const fn long(mut self, long: &'static str) -> Self {
         self.long = long;
         self
     }
 
     /// The same command with flags of its own.
-    pub(crate) const fn flags(mut self, flags: &'static [Flag]) -> Self {
+    pub const fn flags(mut self, flags: &'static [Flag]) -> Self {
         self.flags = flags;
         self
     }
 
     /// The same command with an example for help.
-    pub(crate) const fn lesson(mut self, lesson: &'static str) -> Self {
+    pub const fn lesson(mut self, lesson: &'static str) -> Self {
         self.lesson = lesson;
         self
     }
 
     /// The same command with these commands below it.
-    pub(crate) const fn children(mut self, children: &'static [Self]) -> Self {
+    pub const fn children(mut self, children: &'static [Self]) -> Self {
         self.children = children;
         self
     }
 
     /// The same command, hidden where the tool is called by etcd's name.
-    pub(crate) const fn own(mut self) -> Self {
+    pub const fn own(mut self) -> Self {
         self.is_own = true;
         self
     }
 
     /// Marks the command as newer, so that an ambiguous abbreviation still means its older sibling.
-    pub(crate) const fn newer(mut self) -> Self {
+    pub const fn newer(mut self) -> Self {
         self.is_newer = true;
         self
     }
 
     /// Returns the subcommand that has this word as its name or alias, or whose name is the only one that begins with
     /// it.
-    pub(crate) fn find_child(&self, word: &str) -> Option<&'static Self> {
+    pub fn find_child(&self, word: &str) -> Option<&'static Self> {
         let names = |child: &Self| std::iter::once(child.name()).chain(child.aliases.iter().copied());
         if let Some(child) = self.children.iter().find(|child| names(child).any(|name| name == word)) {
             return Some(child);
@@ -130,18 +130,18 @@ impl<Action> Command<Action> {
     }
 
     /// Returns the subcommand of this name, which must exist.
-    pub(crate) fn child(&self, name: &str) -> &'static Self {
+    pub fn child(&self, name: &str) -> &'static Self {
         self.children.iter().find(|child| child.name() == name).expect("the program names its own command")
     }
 
     /// The word it is called by.
-    pub(crate) fn name(&self) -> &'static str {
+    pub fn name(&self) -> &'static str {
         self.usage.split(' ').next().unwrap_or_default()
     }
 }
 
 /// An `async fn` as the action of a command. Each has a future of its own type, so a tree holds them behind this trait.
-pub(crate) trait AsyncAction<Input, Error>: Sync {
+pub trait AsyncAction<Input, Error>: Sync {
     /// Calls the function.
     fn start(&self, input: Input) -> LocalBoxFuture<'_, Result<(), Error>>;
 }

@@ -7,7 +7,7 @@ use quorate_go_compat::flags::Flag;
 use quorate_go_compat::flags_help;
 
 /// What `--help` prints for the last command of the path.
-pub(crate) fn help<Action>(path: &[&'static Command<Action>], program: &str) -> String {
+pub fn help<Action>(path: &[&'static Command<Action>], program: &str) -> String {
     let command = path.last().expect("a path is never empty");
     let description = match command.long {
         _ if path[0].helps_briefly && is_etcds(path, program) => "",
@@ -41,7 +41,7 @@ fn lesson<Action>(path: &[&'static Command<Action>], program: &str) -> String {
 }
 
 /// What is printed behind an error in the flags of the last command of the path.
-pub(crate) fn usage<Action>(path: &[&'static Command<Action>], program: &str) -> String {
+pub fn usage<Action>(path: &[&'static Command<Action>], program: &str) -> String {
     let command = path.last().expect("a path is never empty");
     let full_name = words(path, program);
     let mut text = String::from("Usage:\n");

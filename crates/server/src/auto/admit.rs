@@ -1,6 +1,6 @@
 //! A running member's answer to one without data. Every member describes its cluster, and the leader adds the newcomer.
 
-use crate::config::{ClusterSettings, InitialClusterState};
+use quorate_config::{ClusterSettings, InitialClusterState};
 use quorate_member::MemberHandle;
 use quorate_member::peer::{Admission, Transport};
 use quorate_member::{CallError, FOUNDING_TERM};

@@ -9,22 +9,22 @@ mod waiting;
 
 pub(crate) use admit::admission;
 
-use crate::backup::holds_cluster;
-use crate::config::{Config, Finding};
 use crate::join::Beginning;
-use crate::recover::Desk;
 use census::{Census, Verdict};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use prost::Message;
+use quorate_config::{Config, Finding};
 use quorate_member::peer::{JOIN_PATH, Trust, post};
 use quorate_net::listen::Listener;
 use quorate_net::thread::spawn_low_priority;
 use quorate_net::tls::TlsDialer;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{JoinReply, JoinRequest};
+use quorate_recover::Desk;
 use quorate_store::meta::feature_level::FeatureLevel;
+use quorate_uploader::holds_cluster;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};

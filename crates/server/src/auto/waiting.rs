@@ -2,7 +2,6 @@
 
 use super::Ports;
 use super::census::Census;
-use crate::recover::Desk;
 use http::header::HeaderValue;
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -18,6 +17,7 @@ use quorate_net::load::Loads;
 use quorate_net::reply::{content, refusal};
 use quorate_net::tls::Accepted;
 use quorate_proto::etcdserverpb::Member;
+use quorate_recover::Desk;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;

@@ -2,12 +2,10 @@
 
 use super::room::{self, make_room};
 use crate::auto::{self, Place, Ports};
-use crate::backup;
-use crate::config::{Config, Finding, InitialClusterState};
 use crate::discovery;
-use crate::join::{self, Beginning, first_members};
-use crate::recover::next_order;
+use crate::join::{self, Beginning};
 use anyhow::{Context, Error, bail, ensure};
+use quorate_config::{Config, Finding, InitialClusterState};
 use quorate_datadir::adopt;
 use quorate_datadir::disk::Durability;
 use quorate_datadir::held::{HeldFolders, Locks};
@@ -19,6 +17,7 @@ use quorate_net::tls::TlsDialer;
 use quorate_node::wal::{self, Wal, WalConfig};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{Checkpoint, ConfState, LeaseRecord};
+use quorate_recover::next_order;
 use quorate_store::auth::Act;
 use quorate_store::error::{DiskError, advice};
 use quorate_store::meta::history;
@@ -295,7 +294,7 @@ impl Data {
         // The first checkpoint must not release entries that the backup still lacks.
         let reader = storage.store.reader();
         let free_bytes = room::free_bytes(&config.folders.wal_folder());
-        let (from, bytes_max) = backup::wanted_log(&reader.backup(), config.backup.hold_bytes, free_bytes);
+        let (from, bytes_max) = quorate_uploader::wanted_log(&reader.backup(), config.backup.hold_bytes, free_bytes);
         storage.wal.hold(from, bytes_max)?;
 
         log_unlike_flag(config, reader.cluster().membership().get(storage.identity.member_id));
@@ -330,7 +329,7 @@ fn log_defragmentation(threshold_megabytes: u64, stats: &StoreStats) {
 
 /// The start of a member that the settings name as one of the first.
 fn as_founder(config: &Config, beginning: Beginning) -> (wal::Identity, Bootstrap) {
-    let (members, cluster_id) = first_members(&config.cluster);
+    let (members, cluster_id) = config.cluster.first_members();
     let own = members.iter().find(|member| member.name == config.cluster.name).expect("only a first member founds");
     let identity = wal::Identity { cluster_id, member_id: own.id };
 
@@ -382,7 +381,7 @@ async fn find_place(
         std::fs::remove_dir_all(&store).with_context(|| format!("cannot remove {}", store.display()))?;
     }
 
-    let (first, cluster_id) = first_members(&config.cluster);
+    let (first, cluster_id) = config.cluster.first_members();
     Ok(match auto::find_place(config, first, cluster_id, ports()?, dialer).await {
         Place::Founder(beginning) => as_founder(config, beginning),
         Place::Added { cluster_id, member_id, members } => as_added(cluster_id, member_id, members),

@@ -1,7 +1,7 @@
 //! The start on a data folder of etcd, and what the log says about it. [`quorate_datadir::adopt`] does the work.
 
-use crate::config::Config;
 use anyhow::Context;
+use quorate_config::Config;
 use quorate_datadir::adopt::{self, Adoption};
 use quorate_datadir::layout::Folders;
 use quorate_go_compat::Moment;

@@ -1,14 +1,12 @@
 //! The ports of a member: their certificates, their addresses, and the tasks that accept connections on them.
 
 use super::ready::Served;
-use crate::api::promotion;
 use crate::auto;
-use crate::config::Config;
 use crate::http::watching;
 use crate::port::accept_clients;
-use crate::recover::Desk;
 use crate::state::ServerState;
 use anyhow::Context;
+use quorate_config::Config;
 use quorate_datadir::layout::REVISION_SEGMENT_BYTES;
 use quorate_go_compat::urls::Address;
 use quorate_member::peer::{Token, Trust};
@@ -16,6 +14,8 @@ use quorate_member::{RunningMember, peer};
 use quorate_net::connection::Traffic;
 use quorate_net::listen::{Claim, Listener, ReusePort, claim_all, client_connections_max, listen_all};
 use quorate_net::tls::{Endpoint, Protocol, TlsAcceptor, TlsDialer};
+use quorate_recover::Desk;
+use quorate_v3::promotion;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,6 +1,6 @@
 //! The moment from which a member serves: it is known to its cluster by name and addresses.
 
-use crate::config::Config;
+use quorate_config::Config;
 use quorate_daemon::notify_ready;
 use quorate_member::MemberHandle;
 use quorate_member::peer::Transport;

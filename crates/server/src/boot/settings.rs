@@ -1,7 +1,6 @@
 //! Turns the server's [`Config`] into the settings of its parts, and logs it at the start.
 
-use crate::config::{Config, InitialClusterState};
-use crate::request;
+use quorate_config::{Config, InitialClusterState};
 use quorate_go_compat::duration_text;
 use quorate_go_compat::urls::Address;
 use quorate_member::peer::Token;
@@ -41,8 +40,12 @@ pub(super) fn of_member(config: &Config) -> MemberConfig {
     }
 }
 
-pub(super) fn of_requests(config: &Config, client_threads: usize, stopping: request::Stopping) -> request::Settings {
-    request::Settings {
+pub(super) fn of_requests(
+    config: &Config,
+    client_threads: usize,
+    stopping: quorate_request::Stopping,
+) -> quorate_request::Settings {
+    quorate_request::Settings {
         election_timeout: Duration::from_millis(config.consensus.election_timeout_ms),
         strict_reconfig: config.cluster.strict_reconfig_check,
         learners_max: u32::try_from(config.cluster.max_learners).unwrap_or(u32::MAX),

@@ -3,8 +3,8 @@
 //! Owns the names that members get: the own one by the address that the own URL leads to, the others numbers, as in etcd.
 
 use super::is_auto;
-use crate::config::{ClusterSettings, parse_cluster};
 use anyhow::{anyhow, ensure};
+use quorate_config::{ClusterSettings, parse_cluster};
 use quorate_dns::Srv;
 use quorate_go_compat::urls::parse as parse_url;
 use std::collections::BTreeMap;
@@ -129,7 +129,7 @@ fn find_service(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Parsed, parse};
+    use quorate_config::{Parsed, parse};
 
     struct Zone(&'static [(&'static str, &'static str, u16)]);
 

@@ -6,8 +6,8 @@ mod dns;
 mod registry;
 mod service;
 
-use crate::config::{ClusterSettings, Config, Finding, InitialClusterState, member_text, parse_cluster};
 use anyhow::{anyhow, ensure};
+use quorate_config::{ClusterSettings, Config, Finding, InitialClusterState, member_text, parse_cluster};
 use quorate_datadir::member_ids::member_id;
 use quorate_net::tls::{Protocol, TlsDialer, TlsSettings};
 use std::borrow::Cow;

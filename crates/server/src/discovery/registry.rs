@@ -4,11 +4,11 @@
 //! each puts a key of its id, with its name and URLs as value; the first of them by creation are the cluster.
 
 use super::{Pauses, Registered, SIZE_MAX, WAIT_TIMEOUT, is_auto, own_entry, parse_size, settled};
-use crate::config::{ClusterSettings, RegistrySettings};
 use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
+use quorate_config::{ClusterSettings, RegistrySettings};
 use quorate_net::client::remote::{Remote, RemoteSettings};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};

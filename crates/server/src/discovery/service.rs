@@ -4,11 +4,11 @@
 //! URLs as value; the first of them by creation are the cluster. Invariant: a member's key is made once, and never changed.
 
 use super::{Pauses, RETRY_PAUSE, Registered, WAIT_TIMEOUT, is_auto, own_entry, parse_size, settled};
-use crate::config::ClusterSettings;
 use anyhow::{anyhow, bail, ensure};
 use bytes::Bytes;
 use http::{Method, Request, StatusCode};
 use http_body_util::Full;
+use quorate_config::ClusterSettings;
 use quorate_go_compat::urls::Address;
 use quorate_net::client::http1::ask;
 use quorate_net::tls::TlsDialer;

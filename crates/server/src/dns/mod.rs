@@ -12,7 +12,8 @@ mod udp;
 use age::Age;
 use anyhow::Context;
 use parking_lot::Mutex;
-use quorate_dns::{Origin, Transport, Zone};
+use quorate_config::DnsSettings;
+use quorate_dns::{Transport, Zone};
 use quorate_member::MemberHandle;
 use quorate_net::listen::listen_tcp;
 use quorate_net::thread::spawn_low_priority;
@@ -20,23 +21,7 @@ use quorate_store::reader::StoreReader;
 use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
 use tokio::sync::{Notify, watch};
-
-/// The settings of the DNS server.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DnsSettings {
-    /// The host of `--quorate-dns-listen`. An empty one means all addresses.
-    pub host: String,
-    /// The port of `--quorate-dns-listen`.
-    pub port: u16,
-    /// `--quorate-dns-zone`.
-    pub origin: Origin,
-    /// `--quorate-dns-prefix`, with a slash at its end.
-    pub prefix: Vec<u8>,
-    /// `--quorate-dns-max-age`, if it sets a bound.
-    pub max_age: Option<Duration>,
-}
 
 /// The sockets of the DNS server, before it serves them.
 pub(crate) struct DnsServer {

@@ -6,7 +6,6 @@
 
 use super::method_not_allowed;
 use super::path::redirect;
-use crate::request::{Freshness, Origin, Request};
 use crate::state::ServerState;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -21,6 +20,7 @@ use quorate_net::grpc::body::ReplyBody;
 use quorate_net::json::status_text;
 use quorate_net::reply::{HTML, JSON, content, json};
 use quorate_proto::method::Method as ApiMethod;
+use quorate_request::{Freshness, Origin, Request};
 use quorate_store::auth::Act;
 use ring::digest::{SHA256, digest};
 use std::sync::LazyLock;

@@ -1,6 +1,5 @@
 //! Whether this member serves: `/health`, `/livez`, `/readyz`.
 
-use crate::api::maintenance::alarm_text;
 use crate::state::ServerState;
 use http::header::{HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use http::{Response, StatusCode};
@@ -11,6 +10,7 @@ use quorate_net::query::parameters;
 use quorate_net::reply::{TEXT, content, refusal};
 use quorate_node::api::Refusal;
 use quorate_proto::etcdserverpb::{AlarmType, RangeRequest};
+use quorate_v3::maintenance::alarm_text;
 use serde_json::json;
 use std::fmt::Write;
 

@@ -7,11 +7,8 @@ mod health;
 mod path;
 pub(crate) mod watching;
 
-use crate::activity::Client;
-use crate::gateway::{self, socket};
-use crate::request::{ClientProtocol, Origin};
+use crate::metrics_page;
 use crate::state::ServerState;
-use crate::{metrics_page, v2};
 use flate2::Compression;
 use flate2::bufread::GzEncoder;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap, HeaderValue, ORIGIN};
@@ -23,7 +20,10 @@ use quorate_net::reply::{JSON, content, method_not_allowed, not_found, refusal, 
 use quorate_net::routes::{self, asked_path};
 use quorate_net::turns;
 use quorate_proto::quoratepb::Counts;
+use quorate_request::activity::Client;
+use quorate_request::{ClientProtocol, Origin};
 use quorate_telemetry::profiles;
+use quorate_v3::gateway::{self, socket};
 use std::future::ready;
 use std::io::Read;
 use std::sync::Arc;
@@ -50,9 +50,9 @@ pub(crate) fn answer(server: &Arc<ServerState>, info: &ConnectionInfo, request: 
         return Box::pin(ready(opened(Response::new(ReplyBody::Empty))));
     }
     let server = server.clone();
-    if server.http.v2 && v2::is_v2(request.uri().path()) {
+    if server.http.v2 && quorate_v2::is_v2(request.uri().path()) {
         let origin = Origin::new(ClientProtocol::V2, info);
-        return Box::pin(async move { opened(v2::answer(&server.gate, origin, request).await) });
+        return Box::pin(async move { opened(quorate_v2::answer(&server.gate, origin, request).await) });
     }
     let origin = Origin::new(ClientProtocol::Page, info);
     Box::pin(async move { opened(route(&server, origin, request).await) })

@@ -1,0 +1,154 @@
+//! The settings with which a member founds or joins its cluster, and the rules that they must meet for either.
+
+use super::discovery::Finding;
+use quorate_datadir::member_ids::{cluster_id, member_id};
+use quorate_go_compat::urls;
+use quorate_proto::etcdserverpb::Member;
+use std::collections::BTreeMap;
+
+/// Who this member is, and how it founds or joins its cluster.
+#[derive(Clone, Debug)]
+pub struct ClusterSettings {
+    /// `--name`.
+    pub name: String,
+    /// Where members are told to connect.
+    pub initial_advertise_peer_urls: Vec<String>,
+    /// The same if the operator gave them. They are right at every start, while the cluster's table may still name the place from
+    /// which the member was moved.
+    pub given_peer_urls: Vec<String>,
+    /// Names and peer URLs (sorted) of the first members.
+    pub initial_cluster: BTreeMap<String, Vec<String>>,
+    /// How a member without data learns of the first members.
+    pub finding: Finding,
+    /// Whether the cluster is new.
+    pub initial_cluster_state: InitialClusterState,
+    /// `--initial-cluster-token`.
+    pub initial_cluster_token: String,
+    /// `--quorate-replica`. It counts only when the member joins.
+    pub is_replica: bool,
+    /// `--strict-reconfig-check`.
+    pub strict_reconfig_check: bool,
+    /// `--max-learners`.
+    pub max_learners: usize,
+    /// `--force-new-cluster`.
+    pub force_new_cluster: bool,
+}
+
+/// `--initial-cluster-state`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InitialClusterState {
+    /// The members of `--initial-cluster` make it together.
+    New,
+    /// This member was added to it.
+    Existing,
+    /// The member finds out by asking the others.
+    Auto,
+}
+
+impl ClusterSettings {
+    /// Returns the members that the settings name, and the id of their cluster.
+    pub fn first_members(&self) -> (Vec<Member>, u64) {
+        let member = |(name, urls): (&String, &Vec<String>)| Member {
+            id: member_id(urls, &self.initial_cluster_token),
+            name: name.clone(),
+            peer_ur_ls: urls.clone(),
+            ..Member::default()
+        };
+        let members: Vec<Member> = self.initial_cluster.iter().map(member).collect();
+        let cluster_id = cluster_id(&members.iter().map(|member| member.id).collect::<Vec<_>>());
+        (members, cluster_id)
+    }
+
+    /// The first members in the form of `--initial-cluster`.
+    pub fn initial_cluster_text(&self) -> String {
+        self.initial_cluster.iter().map(|(name, urls)| member_text(name, urls)).collect::<Vec<_>>().join(",")
+    }
+
+    /// What a member without data must fulfil to help make a new cluster; etcd's words.
+    pub fn verify_bootstrap(&self) -> Result<(), String> {
+        if self.initial_cluster.is_empty() {
+            return Err("initial cluster unset and no discovery URL found".to_owned());
+        }
+        let own = self.own_initial_urls()?;
+        let advertised = &self.initial_advertise_peer_urls;
+        if urls::are_equal(own, advertised) {
+            return self.verify_distinct_urls();
+        }
+        let missing: Vec<&String> = own.iter().filter(|url| !advertised.contains(url)).collect();
+        if !missing.is_empty() {
+            return Err(format!(
+                "--initial-cluster has {} but missing from --initial-advertise-peer-urls={}",
+                member_text(&self.name, missing),
+                advertised.join(",")
+            ));
+        }
+        let missing: Vec<&String> = advertised.iter().filter(|url| !own.contains(url)).collect();
+        if !missing.is_empty() {
+            return Err(format!(
+                "--initial-advertise-peer-urls has {} but missing from --initial-cluster={}",
+                missing.iter().map(|url| url.as_str()).collect::<Vec<_>>().join(","),
+                member_text(&self.name, own)
+            ));
+        }
+        self.verify_distinct_urls()
+    }
+
+    /// Checks the settings of a replica without data. It can only join, so it must know of another member.
+    pub fn verify_replica(&self) -> Result<(), &'static str> {
+        let knows_nobody = self.initial_cluster.keys().all(|name| *name == self.name);
+        match self.finding {
+            _ if self.initial_cluster_state != InitialClusterState::Auto => {
+                Err("--quorate-replica needs --initial-cluster-state=auto")
+            }
+            Finding::Service(_) | Finding::Registry(_) => Err(
+                "--quorate-replica needs --initial-cluster or --discovery-srv: a discovery service would count it as a voter",
+            ),
+            Finding::Listed if knows_nobody => {
+                Err("--quorate-replica needs the voters of a cluster in --initial-cluster")
+            }
+            Finding::Listed | Finding::Dns { .. } => Ok(()),
+        }
+    }
+
+    /// What a member without data must fulfil to join a running cluster; etcd's words.
+    pub fn verify_join(&self) -> Result<(), String> {
+        self.own_initial_urls()?;
+        self.verify_distinct_urls()
+    }
+
+    fn own_initial_urls(&self) -> Result<&Vec<String>, String> {
+        let own = self.initial_cluster.get(&self.name);
+        own.ok_or_else(|| format!("couldn't find local name {:?} in the initial cluster configuration", self.name))
+    }
+
+    fn verify_distinct_urls(&self) -> Result<(), String> {
+        let mut seen = std::collections::BTreeSet::new();
+        if !self.initial_cluster.values().flatten().all(|url| seen.insert(url)) {
+            return Err(format!("initial cluster {} has duplicate url", self.initial_cluster_text()));
+        }
+        Ok(())
+    }
+}
+
+/// `a=http://x:1,a=http://x:2,b=http://y:1` to names with sorted URLs.
+pub fn parse_cluster(text: &str) -> Result<BTreeMap<String, Vec<String>>, String> {
+    let mut members: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for pair in text.split(',').filter(|pair| !pair.is_empty()) {
+        let (name, url) = pair.split_once('=').unwrap_or((pair, ""));
+        let (name, url) = (name.trim(), url.trim());
+        if name.is_empty() || url.is_empty() {
+            return Err(format!("error setting up initial cluster: empty URL given for {name:?}"));
+        }
+        urls::parse(url).map_err(|reason| format!("error setting up initial cluster: {reason}"))?;
+        members.entry(name.to_owned()).or_default().push(url.to_owned());
+    }
+    for urls in members.values_mut() {
+        urls.sort();
+    }
+    Ok(members)
+}
+
+/// One member as [`parse_cluster`] reads it: `a=http://x:1,a=http://x:2`.
+pub fn member_text<'a>(name: &str, urls: impl IntoIterator<Item = &'a String>) -> String {
+    urls.into_iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(",")
+}

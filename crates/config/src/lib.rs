@@ -1,0 +1,40 @@
+//! Settings: from the command line, the environment or a file to one checked [`Config`].
+//!
+//! Owns every flag's name, kind, default and help (one table) and every message about a bad one. Does not open, listen
+//! or create anything. The invariant: a `Config` that exists is consistent, so nothing below checks it again.
+
+mod audit;
+mod checks;
+mod cluster;
+mod discovery;
+mod dns;
+mod features;
+mod file;
+mod given;
+mod help;
+mod integrity;
+mod operability;
+mod parse;
+mod parts;
+mod security;
+mod table;
+mod yaml;
+
+#[cfg(test)]
+mod etcd_flags;
+#[cfg(test)]
+mod tests;
+
+pub use checks::Config;
+pub use cluster::{ClusterSettings, InitialClusterState};
+pub use cluster::{member_text, parse_cluster};
+pub use discovery::{Finding, Password, RegistrySettings};
+pub use dns::DnsSettings;
+pub use features::Features;
+pub use given::Note;
+pub use help::{expectation_text, flags_text, usage_text};
+pub use integrity::IntegritySettings;
+pub use operability::{AutoCompaction, Operability};
+pub use parse::{ConfigError, Parsed, environment, parse};
+pub use parts::{ClientSettings, ConsensusSettings, LimitSettings, LogSettings, PeerSettings};
+pub use table::{FLAGS, Flag, Kind, Section, Support};

@@ -1,0 +1,84 @@
+//! Reads a folder in which each file is a setting, as `render --to-folder` writes one.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use quorate_go_compat::{quote, saved};
+
+use super::{Source, read_bounded, shown, unreadable};
+use crate::action::config::Budget;
+
+struct Reader {
+    /// The folder's path without symbolic links.
+    root: PathBuf,
+    trims: bool,
+    source: Source,
+    budget: Budget,
+    /// The paths that are still to be read, relative to the root.
+    waiting: Vec<PathBuf>,
+}
+
+pub(super) fn read(folder: &Path, trims: bool) -> Result<Source, String> {
+    let root = fs::canonicalize(folder).map_err(|error| unreadable(folder, &error))?;
+    let mut reader =
+        Reader { root, trims, source: Source::default(), budget: Budget::default(), waiting: vec![PathBuf::new()] };
+    while let Some(path) = reader.waiting.pop() {
+        reader.visit(&path).map_err(|error| unreadable(&folder.join(path), &error))?;
+    }
+
+    let mut source = reader.source;
+    source.skipped.sort();
+    for path in &source.skipped {
+        eprintln!("Left out, as a hidden file or a backup: {}", quote(path));
+    }
+    if source.settings.is_empty() {
+        return Err(format!("{} is empty, or has only hidden files", shown(folder)));
+    }
+    Ok(source)
+}
+
+impl Reader {
+    fn visit(&mut self, path: &Path) -> io::Result<()> {
+        let name = path.as_os_str().as_bytes().to_vec();
+        if path.file_name().is_some_and(|name| is_litter(name.as_bytes())) {
+            self.source.skipped.push(name);
+            return Ok(());
+        }
+
+        // A link in a repository must not publish other files of the machine that applies it.
+        let real = fs::canonicalize(self.root.join(path))?;
+        if !real.starts_with(&self.root) {
+            return Err(io::Error::other("it is a link that leaves the folder"));
+        }
+
+        if real.is_dir() {
+            for entry in fs::read_dir(&real)? {
+                let below = path.join(entry?.file_name());
+                self.budget.take(below.as_os_str().len()).map_err(io::Error::other)?;
+                self.waiting.push(below);
+            }
+        } else if real.is_file() {
+            let bytes = read_bounded(File::open(real)?)?;
+            self.budget.take(bytes.len()).map_err(io::Error::other)?;
+            self.source.settings.insert(name, if self.trims { trimmed(bytes) } else { bytes }.into());
+        } else {
+            return Err(io::Error::other("it is neither a file nor a folder"));
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether a name is one that version control, an editor or a file manager leaves behind.
+fn is_litter(name: &[u8]) -> bool {
+    matches!(name, [b'.', ..] | [.., b'~'] | [b'#', .., b'#'] | b"Thumbs.db" | b"desktop.ini" | b"__MACOSX")
+}
+
+/// Removes what an editor adds to a text. Other files stay as they are.
+fn trimmed(bytes: Vec<u8>) -> Vec<u8> {
+    match saved::text(&bytes) {
+        Ok(text) if !text.contains('\0') => text.replace("\r\n", "\n").trim_end_matches('\n').into(),
+        _ => bytes,
+    }
+}

@@ -1,0 +1,122 @@
+//! Reads the settings of a folder, or of a file in YAML, JSON or the form of `consul kv export`.
+//!
+//! `--prune` deletes what a source lacks. So a source is read whole or not at all, and one without settings is an
+//! error.
+
+mod consul;
+mod folder;
+mod json;
+#[cfg(test)]
+mod tests;
+mod tree;
+mod yaml;
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+use quorate_go_compat::flags::Values;
+use quorate_go_compat::{escape, io_text, quote, saved, word};
+
+use super::{BYTES_MAX, Settings};
+use crate::action::pages;
+use tree::{Content, Flaw};
+
+/// The content of a source.
+#[derive(Default)]
+pub(super) struct Source {
+    pub(super) settings: Settings,
+    /// The files and folders that were not read.
+    skipped: Vec<Vec<u8>>,
+}
+
+impl Source {
+    /// Reads the source that a word names, for the keys below `prefix`.
+    pub(super) fn read(name: &str, prefix: &[u8], values: &Values) -> Result<Self, String> {
+        let path = PathBuf::from(word::os_string(name));
+        let strip = values.given("strip").map(|strip| word::bytes(&pages::folder(strip)));
+
+        let mut source = if name != "-" && path.is_dir() {
+            folder::read(&path, values.is_set("trim"))?
+        } else {
+            let bytes = if name == "-" { read_bounded(io::stdin()) } else { File::open(&path).and_then(read_bounded) };
+            let bytes = bytes.map_err(|error| unreadable(&path, &error))?;
+
+            let is_json = path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json"));
+            let settings = parse(&bytes, is_json, if strip.is_some() { b"" } else { prefix });
+            Self {
+                settings: settings
+                    .map_err(|Flaw { line, reason }| format!("{}, line {line}: {reason}", shown(&path)))?,
+                skipped: Vec::new(),
+            }
+        };
+
+        if let Some(strip) = strip {
+            source = source.without(&strip).map_err(|reason| format!("{}: {reason}", shown(&path)))?;
+        }
+        Ok(source)
+    }
+
+    /// Returns whether a setting may be in a part of the source that was not read.
+    pub(super) fn has_skipped(&self, name: &[u8]) -> bool {
+        self.skipped.iter().any(|path| matches!(name.strip_prefix(&path[..]), Some([] | [b'/', ..])))
+    }
+
+    fn without(self, start: &[u8]) -> Result<Self, String> {
+        let rest = |name: &Vec<u8>| name.strip_prefix(start).map(<[u8]>::to_vec);
+        let settings = self.settings.into_iter().map(|(name, value)| match rest(&name) {
+            Some(rest) => Ok((rest, value)),
+            None => Err(format!("{} does not begin with --strip={}", quote(&name), quote(start))),
+        });
+        Ok(Self {
+            settings: settings.collect::<Result<_, _>>()?,
+            skipped: self.skipped.iter().filter_map(rest).collect(),
+        })
+    }
+}
+
+/// Reads a file. Its content decides the form, but one that `is_json` by its name is never read as YAML, which takes
+/// more for valid.
+fn parse(bytes: &[u8], is_json: bool, prefix: &[u8]) -> Result<Settings, Flaw> {
+    let text = saved::text(bytes).map_err(|error| Flaw::new(error.line, format!("{error}; save it as UTF-8")))?;
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+
+    // The parser of YAML would take a zero byte for the end of the file.
+    let is_control = |letter: char| letter < ' ' && letter != '\t';
+    if let Some(index) = text.lines().position(|line| line.contains(is_control)) {
+        return Err(Flaw::new(index + 1, "it has a control character; save the file as UTF-8"));
+    }
+
+    // YAML would take a comment in JSON for a part of the next name.
+    let is_json =
+        is_json || (["{", "//", "/*"].iter().any(|start| text.trim_start().starts_with(start)) && text.contains("\":"));
+    let empty = || Flaw::new(1, "the file is empty, or has no settings. To delete all keys, use `del --prefix`");
+    let root = match json::read(&text) {
+        Err(_) if !is_json || text.trim().is_empty() => yaml::read(&text)?.ok_or_else(empty)?,
+        read => read?,
+    };
+
+    let settings = match &root.content {
+        Content::Map(fields) => tree::flatten(fields, !prefix.is_empty())?,
+        Content::List(entries) => consul::read(entries, prefix)?,
+        Content::Scalar(_) | Content::Null => {
+            return Err(Flaw::new(root.line, "this is one text, not settings like `name: value`"));
+        }
+    };
+    let has_only_folders = settings.iter().all(|(name, value)| value.is_empty() && matches!(name[..], [] | [.., b'/']));
+    if has_only_folders { Err(empty()) } else { Ok(settings) }
+}
+
+fn read_bounded(input: impl Read) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    input.take(BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > BYTES_MAX { Err(io::Error::other("it has more than 64 MiB")) } else { Ok(bytes) }
+}
+
+fn unreadable(path: &Path, error: &io::Error) -> String {
+    format!("cannot read {}: {}", shown(path), io_text::reason(error))
+}
+
+fn shown(path: &Path) -> String {
+    if path == Path::new("-") { "the standard input".to_owned() } else { escape(path.as_os_str().as_encoded_bytes()) }
+}

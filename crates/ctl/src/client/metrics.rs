@@ -1,0 +1,42 @@
+//! Fetches a server's `/metrics` page.
+//!
+//! The request uses the same transport and TLS settings as gRPC calls.
+
+use std::time::Duration;
+
+use http_body_util::Full;
+use hyper::{Request, header};
+use quorate_net::client::http1;
+
+use super::connect::Route;
+use crate::settings::Settings;
+use crate::transport::dial_for_http1;
+
+/// The largest page of metrics that is read.
+const PAGE_BYTES_MAX: usize = 64 << 20;
+
+/// Fetches the page from an endpoint.
+///
+/// # Errors
+/// Why there is none, for the user.
+pub(crate) async fn metrics_page(settings: &Settings, endpoint: &str, timeout: Duration) -> Result<String, String> {
+    tokio::time::timeout(timeout, page(settings, endpoint)).await.map_err(|_| "i/o timeout".to_owned())?
+}
+
+/// The value of a metric without labels, as the page writes it.
+pub(crate) fn metric<'page>(page: &'page str, name: &str) -> Option<&'page str> {
+    page.lines().find_map(|line| line.strip_prefix(name)).map(str::trim).filter(|text| !text.is_empty())
+}
+
+async fn page(settings: &Settings, endpoint: &str) -> Result<String, String> {
+    let route = Route::read(&[endpoint.to_owned()], settings.tls.as_ref())?;
+    let target = route.targets.first().expect("one endpoint was read");
+    let tls = route.tls.as_ref().map(|tls| tls.for_http1());
+    let stream = dial_for_http1(target, tls.as_ref()).await.map_err(|error| error.to_string())?;
+    let request = Request::get("/metrics").header(header::HOST, &target.name).body(Full::default());
+    let request = request.map_err(|error| error.to_string())?;
+    let reply = http1::send(stream, request).await.map_err(|error| error.to_string())?;
+    let body = reply.body.read(PAGE_BYTES_MAX).await;
+    let body = body.map_err(|error| format!("reading {endpoint}/metrics: {error}"))?;
+    Ok(String::from_utf8_lossy(&body).into_owned())
+}

@@ -1,0 +1,87 @@
+//! The entry point of `ctl`: parses the command line, runs the command and returns the exit code.
+//!
+//! Only this file prints `Error:` and chooses the exit code.
+
+use super::advice::advice;
+use super::invocation::{Action, Invocation, OWN_PROGRAM};
+use super::tree;
+use quorate_cli::command_line::select::{Selection, select};
+use quorate_cli::command_line::{Called, complete, manual};
+use quorate_cli::failure::{self, Failure};
+use quorate_cli::print::write_out;
+
+/// Runs etcdctl's commands; `arguments` are the words behind the program's name. Returns the exit code.
+pub fn main(arguments: Vec<String>, called: Called) -> i32 {
+    let program = match called {
+        Called::AsEtcd => "etcdctl",
+        Called::AsQuorate => OWN_PROGRAM,
+    };
+    let selection = match complete::answer(tree::root(program), &arguments) {
+        Some(answer) => Selection::Help(answer),
+        None => select(tree::root(program), program, &arguments),
+    };
+    finish(selection, program)
+}
+
+pub fn manual_pages() -> Vec<manual::Page> {
+    manual::pages(tree::root(OWN_PROGRAM), OWN_PROGRAM)
+}
+
+/// Does what was selected; returns the exit code.
+fn finish(selection: Selection<Action>, program: &'static str) -> i32 {
+    let names_revision =
+        matches!(&selection, Selection::Run(_, values) if ["rev", "at"].iter().any(|name| values.is_given(name)));
+    let result = match selection {
+        Selection::Run(action, values) => {
+            run(action, Invocation { values, program, root: tree::root(program), etcdctl_root: &tree::ROOT })
+        }
+        Selection::Help(text) => write_out(text.as_bytes()),
+        Selection::Refuse(refusal) => {
+            eprint!("{refusal}");
+            return failure::SERVER;
+        }
+    };
+    match result {
+        Ok(()) => 0,
+        Err(failure) => {
+            if !failure.message.is_empty() {
+                eprintln!("Error: {}", failure.message);
+            }
+            if program == OWN_PROGRAM
+                && let Some(advice) = advice(&failure.message, names_revision)
+            {
+                eprintln!("What to do: {advice}");
+            }
+            failure.code
+        }
+    }
+}
+
+fn run(action: &Action, invocation: Invocation) -> Result<(), Failure> {
+    // What is renewed must not wait for somebody to read what is printed: tasks have a thread of their own.
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::failed(format!("cannot start: {error}")))?;
+    let result = runtime.block_on(action.start(invocation));
+    // A thread that still waits for a line of input must not hold up the end.
+    runtime.shutdown_background();
+    quorate_cli::notice::flush();
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{OWN_PROGRAM, tree};
+    use quorate_cli::command_line::usage::help;
+
+    #[test]
+    fn summaries_name_the_tool_as_it_was_called() {
+        let shown = |program: &str| help(&[tree::root(program)], program);
+        assert!(shown("etcdctl").contains("Use `etcdctl lease --help`"));
+        let ours = shown(OWN_PROGRAM);
+        assert!(ours.contains("Use `quorate ctl lease --help`") && !ours.contains("`etcdctl "), "{ours}");
+        assert!(shown("etcdctl").contains("version of etcdctl") && ours.contains("version of quorate ctl"), "{ours}");
+    }
+}

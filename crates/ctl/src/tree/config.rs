@@ -1,0 +1,73 @@
+//! The commands that move settings between files, keys and programs. Only `quorate ctl` has them.
+
+use super::{Action, KEY_VALUE, QUIET_PERIOD, leaf};
+use crate::action::config;
+use quorate_cli::command_line::tree::Command;
+use quorate_go_compat::flags::{Flag, Hint, Kind};
+
+const STRIP: Flag = Flag::new("strip", Kind::Text, "take this prefix off the names in the source");
+const TRIM: Flag =
+    Flag::new("trim", Kind::Bool, "read a folder's text files without byte order mark, CR and last line end");
+
+pub(super) const CONFIG: Command<Action> = Command::parent(
+    "config",
+    "Brings settings from files into keys, and from keys into programs",
+    &[APPLY, DIFF, EXPORT, RUN],
+)
+.group(KEY_VALUE)
+.newer();
+
+const APPLY: Command<Action> = Command {
+    words: Hint::File,
+    ..leaf(
+        "apply <prefix> <source> [options]",
+        "Writes the settings of a file or folder, in one revision",
+        &config::apply,
+    )
+    .long(
+        "Writes the settings that differ from the keys below a prefix, in one revision.
+
+The source is a folder, a YAML or JSON file, the output of `consul kv export`, or - for the standard input.
+",
+    )
+    .flags(&[
+        Flag::new("prune", Kind::Bool, "also delete the keys that the source lacks"),
+        Flag::new("in-parts", Kind::Bool, "allow several revisions if the change does not fit into one transaction"),
+        STRIP,
+        TRIM,
+    ])
+    .lesson("PROGRAM config apply config/app app.yaml --prune\nconsul kv export app/ | PROGRAM config apply app -")
+};
+
+const DIFF: Command<Action> = Command {
+    words: Hint::File,
+    ..leaf(
+        "diff <prefix> <source> [options]",
+        "Compares keys with a file or folder; exit code 1 if they differ",
+        &config::diff,
+    )
+    .flags(&[Flag::new("prune", Kind::Bool, "also show the keys that the source lacks").or("true"), STRIP, TRIM])
+    .lesson("PROGRAM config diff config/app app.yaml")
+};
+
+const EXPORT: Command<Action> =
+    leaf("export <prefix> [options]", "Prints the keys below a prefix as a file of settings", &config::export)
+        .flags(&[Flag::new("format", Kind::Text, "yaml, json, or consul for `consul kv import`")
+            .or("yaml")
+            .offering(Hint::OneOf(&["yaml", "json", "consul"]))])
+        .lesson("PROGRAM config export config/app > app.yaml");
+
+const RUN: Command<Action> = leaf(
+    "run <prefix> [options] -- <command> [arg1 arg2 ...]",
+    "Runs a command with the keys as variables: db/host is DB_HOST",
+    &config::run,
+)
+.flags(&[
+    Flag::new("restart", Kind::Bool, "restart the command when its variables change"),
+    QUIET_PERIOD,
+    Flag::new("stop-timeout", Kind::Duration, "time after which a restart kills a command that has not ended")
+        .or("30s"),
+    Flag::new("override", Kind::Bool, "let keys replace variables that are already set"),
+    Flag::new("allow", Kind::Texts, "variables that keys may set in any case, such as LD_LIBRARY_PATH"),
+])
+.lesson("PROGRAM config run config/app -- env\nPROGRAM config run config/app --restart -- ./server");

@@ -1,0 +1,179 @@
+//! `get`, `put`, `del`, `txn`, `compaction` and `watch`.
+
+use super::{Action, CONSISTENCY, KEY_VALUE, leaf};
+use crate::action::{history, kv, maintenance, revision, rollback, txn, watch};
+use quorate_cli::command_line::tree::Command;
+use quorate_cli::restored::{BACKUP, KEY_FILE, ORDER_OF_BACKUP};
+use quorate_go_compat::flags::{Flag, Hint, Kind};
+
+/// With what etcdctl does not have: the first four.
+const OWN_GET_FLAGS: &[Flag] = &[
+    Flag::new("at", Kind::Text, "Read what was there at a time: \"10m ago\" or \"2026-12-24T10:15:00Z\""),
+    BACKUP,
+    KEY_FILE,
+    ORDER_OF_BACKUP,
+    CONSISTENCY,
+    Flag::new("order", Kind::Text, "Order of results; ASCEND or DESCEND (ASCEND by default)")
+        .offering(Hint::OneOf(&["ASCEND", "DESCEND"])),
+    Flag::new("sort-by", Kind::Text, "Sort target; CREATE, KEY, MODIFY, VALUE, or VERSION")
+        .offering(Hint::OneOf(&["CREATE", "KEY", "MODIFY", "VALUE", "VERSION"])),
+    Flag::new("limit", Kind::Int, "Maximum number of results"),
+    Flag::new("prefix", Kind::Bool, "Get keys with matching prefix"),
+    Flag::new("from-key", Kind::Bool, "Get keys that are greater than or equal to the given key using byte compare"),
+    Flag::new("rev", Kind::Int, "Specify the kv revision"),
+    Flag::new("keys-only", Kind::Bool, "Get only the keys"),
+    Flag::new("count-only", Kind::Bool, "Get only the count"),
+    Flag::new("print-value-only", Kind::Bool, "Only write values when using the \"simple\" output format"),
+    Flag::new("min-create-rev", Kind::Int, "Minimum create revision"),
+    Flag::new("max-create-rev", Kind::Int, "Maximum create revision"),
+    Flag::new("min-mod-rev", Kind::Int, "Minimum modification revision"),
+    Flag::new("max-mod-rev", Kind::Int, "Maximum modification revision"),
+    Flag::new("stream", Kind::Bool, "Use the RangeStream RPC"),
+];
+
+/// `get`; also an operation of a transaction.
+const GET_FLAGS: &[Flag] = OWN_GET_FLAGS.split_at(4).1;
+
+pub(super) const OWN_GET: Command<Action> = Command { action: Some(&kv::get_at), ..GET.flags(OWN_GET_FLAGS) };
+
+pub(super) const GET: Command<Action> =
+    leaf("get [options] <key> [range_end]", "Gets the key or a range of keys", &kv::get)
+        .group(KEY_VALUE)
+        .flags(GET_FLAGS)
+        .lesson(
+            "PROGRAM get greeting\nPROGRAM get config/ --prefix --keys-only\n\
+             PROGRAM get a z --limit=10 --sort-by=MODIFY --order=DESCEND -w json",
+        );
+
+/// `put`; also an operation of a transaction.
+pub(super) const PUT: Command<Action> = leaf(
+    "put [options] <key> <value> (<value> can also be given from stdin)",
+    "Puts the given key into the store",
+    &kv::put,
+)
+.group(KEY_VALUE)
+.long(
+    "Puts the given key into the store.
+
+A <value> that begins with '-' would be read as a flag; '--' in front of it ends the flags:
+
+  put <key> -- <value>
+  put -- <key> <value>
+
+Without a <value>, and without --ignore-value, the value is read from standard input:
+
+  cat file | put <key>
+",
+)
+.flags(&[
+    Flag::new("lease", Kind::Text, "lease ID (in hexadecimal) to attach to the key").or("0"),
+    Flag::new("prev-kv", Kind::Bool, "return the previous key-value pair before modification"),
+    Flag::new("ignore-value", Kind::Bool, "updates the key using its current value"),
+    Flag::new("ignore-lease", Kind::Bool, "updates the key using its current lease"),
+])
+.lesson("PROGRAM put greeting hello\nPROGRAM put config/limits --lease=32695410dcc0ca06 < limits.json");
+
+/// `del`; also an operation of a transaction.
+pub(super) const DEL: Command<Action> =
+    leaf("del [options] <key> [range_end]", "Removes the specified key or range of keys [key, range_end)", &kv::delete)
+        .group(KEY_VALUE)
+        .flags(&[
+            Flag::new("prefix", Kind::Bool, "delete keys with matching prefix"),
+            Flag::new("prev-kv", Kind::Bool, "return deleted key-value pairs"),
+            Flag::new(
+                "from-key",
+                Kind::Bool,
+                "delete keys that are greater than or equal to the given key using byte compare",
+            ),
+            Flag::new("range", Kind::Bool, "delete range of keys"),
+        ])
+        .lesson("PROGRAM del greeting\nPROGRAM del config/ --prefix --prev-kv");
+
+pub(super) const TXN: Command<Action> =
+    leaf("txn [options]", "Txn processes all the requests in one transaction", &txn::txn)
+        .group(KEY_VALUE)
+        .long(
+            "Txn processes all the requests in one transaction.
+
+A transaction is read from standard input in three parts, each ended by an empty line: conditions, the requests if all
+of them hold, and the requests if one does not.
+
+  mod(\"key1\") > \"0\"
+
+  put key1 \"overwrote-key1\"
+
+  put key1 \"created-key1\"
+  put key2 \"some extra key\"
+
+A condition compares ver (or version), c (create), m (mod), val (value) or lease of a key by =, !=, < or >.
+",
+        )
+        .flags(&[Flag::new("interactive", Kind::Bool, "Input transaction in interactive mode").short('i')]);
+
+pub(super) const COMPACTION: Command<Action> = Command {
+    aliases: &["compact"],
+    ..leaf("compaction [options] <revision>", "Compacts the event history in etcd", &maintenance::compact)
+        .group(KEY_VALUE)
+        .flags(&[Flag::new(
+            "physical",
+            Kind::Bool,
+            "'true' to wait for compaction to physically remove all old revisions",
+        )])
+        .lesson("PROGRAM compaction 1234")
+};
+
+pub(super) const HISTORY: Command<Action> = leaf("history <key>", "Shows each value that a key had", &history::history)
+    .group(KEY_VALUE)
+    .long("Shows each value that a key had, with its revision and its author, since the last compaction.")
+    .flags(&[
+        BACKUP,
+        KEY_FILE,
+        ORDER_OF_BACKUP,
+        Flag::new("at", Kind::Text, "With --backup: the time or revision up to which it is read"),
+    ])
+    .lesson("PROGRAM history greeting\nPROGRAM history greeting --backup=s3://backups/prod --at=\"20h ago\"");
+
+pub(super) const REVISION: Command<Action> =
+    leaf("revision [options]", "Shows the revision of now or of a time", &revision::revision)
+        .group(KEY_VALUE)
+        .long("Shows the newest revision, or that of an earlier time: nothing that was written later is in it.")
+        .flags(&[Flag::new("at", Kind::Text, "time, such as \"10m ago\" or \"2026-12-24T10:15:00Z\"")])
+        .lesson("PROGRAM revision\nPROGRAM get config/ --prefix --rev=$(PROGRAM revision --at=\"10m ago\")");
+
+pub(super) const ROLLBACK: Command<Action> = leaf(
+    "rollback <prefix> --to=<revision or time>",
+    "Gives keys the values that they had earlier",
+    &rollback::rollback,
+)
+.group(KEY_VALUE)
+.long(
+    "Gives the keys with a prefix the values that they had at an earlier revision or time, and shows what it changes.
+
+Keys that did not exist then are deleted. A key that another client changes at the same time is left and named, and so
+are keys on leases. `history` shows the revisions of a key. After a compaction only a backup has older ones: --backup.
+",
+)
+.flags(&[
+    Flag::new("to", Kind::Text, "revision or time whose values are written again, such as 1234 or \"10m ago\""),
+    Flag::new("dry-run", Kind::Bool, "only show what would be written"),
+    BACKUP,
+    KEY_FILE,
+    ORDER_OF_BACKUP,
+])
+.lesson("PROGRAM rollback config/ --to=\"10m ago\" --dry-run\nPROGRAM rollback config/ --to=1234");
+
+/// `watch`; also a line of its own interactive form.
+pub(super) const WATCH: Command<Action> = leaf(
+    "watch [options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
+    "Watches events stream on keys or prefixes",
+    &watch::watch,
+)
+.group(KEY_VALUE)
+.flags(&[
+    Flag::new("interactive", Kind::Bool, "Interactive mode").short('i'),
+    Flag::new("prefix", Kind::Bool, "Watch on a prefix if prefix is set"),
+    Flag::new("rev", Kind::Int, "Revision to start watching"),
+    Flag::new("prev-kv", Kind::Bool, "get the previous key-value pair before the event happens"),
+    Flag::new("progress-notify", Kind::Bool, "get periodic watch progress notification from server"),
+])
+.lesson("PROGRAM watch config/ --prefix --rev=1\nPROGRAM watch greeting -- sh -c \"echo $ETCD_WATCH_VALUE\"");

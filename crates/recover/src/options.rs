@@ -1,0 +1,93 @@
+//! The command line of `quorate recover`: its own flags, among those of a member.
+
+use quorate_backup::target::Target;
+use quorate_config::{Config, Parsed};
+use quorate_go_compat::parse_duration;
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// The text of `quorate recover --help`.
+pub const HELP: &str = "Brings back a cluster that has lost its quorum for good. Start all members that you have, also those without
+data, and run this on the machine of one. It shows what each member and the backup hold, asks, and makes a new cluster of the
+newest data. The members keep their old data in their data folders.
+
+Usage:
+  quorate recover [flags] [the member's flags or --config-file=FILE]
+
+Flags:
+  --from=SOURCE         a member's name, \"backup\", the URL of a continuous backup, or the whole path of a snapshot file on this
+                        member (default: the newest data)
+  --to=MOMENT           a revision or a time in the backup, such as \"2026-12-24T10:15:00Z\" or \"2h ago\"
+  --order=NAME          the beginning of an order's name, if several clusters share the place of the backup
+  --lost=NAME,...       members that do not answer, and that you have made sure do not run
+  --lock-pause=DURATION how long after the loss no new lock is granted, so that holders of lost locks notice (default 60s)
+  --dry-run             only show what there is
+  --yes                 do not ask
+
+The member's settings name the other members and prove that you may do this. Without any, they are taken from the variable
+QUORATE_RECOVER_FLAGS, or else from /etc/quorate/quorate.yaml.
+";
+
+const PACKAGE_SETTINGS: &str = "/etc/quorate/quorate.yaml";
+const SETTINGS_VARIABLE: &str = "QUORATE_RECOVER_FLAGS";
+/// The TTL of a session in etcd's recipes.
+const LOCK_PAUSE: Duration = Duration::from_secs(60);
+const LOCK_PAUSE_MAX: Duration = Duration::from_secs(24 * 3_600);
+
+/// The operator's wishes.
+#[derive(Debug, Default)]
+pub(super) struct Options {
+    pub(super) from: Option<String>,
+    pub(super) to: Option<Target>,
+    pub(super) order: String,
+    pub(super) lost: Vec<String>,
+    pub(super) lock_pause: Duration,
+    pub(super) is_dry_run: bool,
+    pub(super) is_agreed: bool,
+}
+
+/// Reads the command line. `None`: it asks for help.
+pub(super) fn read(arguments: &[String]) -> Result<Option<(Options, Config)>, String> {
+    let (options, mut settings) = split(arguments)?;
+    let environment = quorate_config::environment();
+    if settings.is_empty() && !environment.iter().any(|(name, _)| name == "ETCD_CONFIG_FILE" || name == "ETCD_NAME") {
+        settings = match environment.iter().find(|(name, _)| name == SETTINGS_VARIABLE) {
+            Some((_, flags)) => flags.split_whitespace().map(str::to_owned).collect(),
+            None if Path::new(PACKAGE_SETTINGS).exists() => vec![format!("--config-file={PACKAGE_SETTINGS}")],
+            None => Vec::new(),
+        };
+    }
+
+    match quorate_config::parse(&settings, &environment).map_err(|error| error.to_string())? {
+        Parsed::Run(config) => Ok(Some((options, *config))),
+        Parsed::Help | Parsed::Version => Ok(None),
+    }
+}
+
+/// Returns the command's own flags, and all other words.
+fn split(arguments: &[String]) -> Result<(Options, Vec<String>), String> {
+    let (mut options, mut others) = (Options { lock_pause: LOCK_PAUSE, ..Options::default() }, Vec::new());
+    let mut words = arguments.iter();
+    while let Some(word) = words.next() {
+        let (name, attached) = word.split_once('=').map_or((word.as_str(), None), |(name, value)| (name, Some(value)));
+        let mut value = || {
+            let value = attached.or_else(|| words.next().map(String::as_str));
+            value.filter(|value| !value.is_empty()).ok_or_else(|| format!("{name} needs a value"))
+        };
+        match name {
+            "--from" => options.from = Some(value()?.to_owned()),
+            "--to" => {
+                options.to =
+                    Some(Target::read(value()?, SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())?)
+            }
+            "--order" => options.order = value()?.to_owned(),
+            "--lost" => options.lost.extend(value()?.split(',').map(str::to_owned)),
+            "--lock-pause" => options.lock_pause = parse_duration(value()?)?.min(LOCK_PAUSE_MAX),
+            "--dry-run" | "--yes" if attached.is_some() => return Err(format!("{name} takes no value")),
+            "--dry-run" => options.is_dry_run = true,
+            "--yes" => options.is_agreed = true,
+            _ => others.push(word.clone()),
+        }
+    }
+    Ok((options, others))
+}

@@ -1,0 +1,211 @@
+//! A member's work on the data of a recovery: to look at a backup, and to build the new history. Both may take long.
+
+use super::votes;
+use anyhow::{Context, ensure};
+use quorate_backup::catalog::{Run, survey};
+use quorate_backup::choice::{Selector, owner};
+use quorate_backup::key::{describe, fits, id_of};
+use quorate_backup::succession::family;
+use quorate_backup::target::Target;
+use quorate_config::Config;
+use quorate_datadir::build::Built;
+use quorate_datadir::from_backup::RestorePoint;
+use quorate_datadir::initial_cluster::NewCluster;
+use quorate_datadir::recover::survey_in_use;
+use quorate_datadir::restore::{HashCheck, restore};
+use quorate_datadir::switch;
+use quorate_go_compat::{Moment, counted};
+use quorate_object_storage::{Purpose, open};
+use quorate_proto::etcdserverpb::Member;
+use quorate_proto::quoratepb::{Holding, RecoveryPlan, RecoverySource, Replaced, Succession};
+use quorate_store::meta::history::{Beginning, Loss, NextOrder, PAUSE_LEASE};
+use std::path::Path;
+use std::time::SystemTime;
+
+pub(super) fn now_s() -> i64 {
+    quorate_go_compat::since_1970_ns(SystemTime::now()) / 1_000_000_000
+}
+
+/// The order with which a backup goes on after a new beginning.
+pub fn next_order(config: &Config, url: Option<String>) -> NextOrder {
+    NextOrder { run: rand::random::<u64>().max(1), unix_s: now_s(), url, flag_url: config.backup.to.clone() }
+}
+
+fn find(config: &Config, source: &RecoverySource, purpose: Purpose) -> anyhow::Result<RestorePoint> {
+    let target = match (source.revision, source.unix_s) {
+        (0, 0) => Target::End,
+        (0, unix_s) => Target::Time(unix_s),
+        (revision, _) => Target::Revision(revision),
+    };
+    let selector = Selector { order: source.order.clone(), ..Selector::new(target, now_s()) };
+    RestorePoint::find(Box::new(open(&source.place, purpose)?), selector, config.backup.key()?)
+}
+
+fn is_file(source: &RecoverySource) -> anyhow::Result<bool> {
+    let is_file = Path::new(&source.place).is_absolute() && Path::new(&source.place).is_file();
+    ensure!(
+        !is_file || (source.revision, source.unix_s) == (0, 0),
+        "a snapshot file has only one moment, so --to does not apply"
+    );
+    Ok(is_file)
+}
+
+/// Describes the newest end of the backup that holds the wanted moment. Of a file it only checks that it can be opened.
+pub(super) fn inspect(config: &Config, source: &RecoverySource) -> anyhow::Result<Holding> {
+    if is_file(source)? {
+        std::fs::File::open(&source.place).context("the member's user cannot read it")?;
+        return Ok(Holding::default());
+    }
+
+    // The operator waits for the answer, so the storage gets few attempts.
+    let found = find(config, source, Purpose::Upload)?;
+    let (manifest, own_key) = (found.plan.run.manifest.as_ref(), id_of(found.key.as_ref()));
+    if let Some(needed) = manifest.map(|manifest| manifest.key_id).filter(|&needed| !fits(found.key.as_ref(), needed)) {
+        anyhow::bail!(
+            "the backup has {}, and the member has {} (--quorate-backup-key-file)",
+            describe(needed),
+            describe(own_key)
+        );
+    }
+
+    let (index, term, revision) = found.source().end()?;
+    let stretches = found.runs.iter().flat_map(|run| run.stretches());
+    let origin = format!("It is order {}, of {}.", found.plan.run.folder, owner(&found.plan.run));
+    let ended = manifest.filter(|manifest| manifest.has_ended);
+    let ended = ended.map(|_| "It was stopped or moved then. If it went on in another place, name that with --from.");
+    // The orders of its own ancestors are no surprise.
+    let others = found.plan.others.clone().filter(|_| manifest.is_none_or(|manifest| manifest.ancestors.is_empty()));
+    Ok(Holding {
+        history: manifest.and_then(|manifest| manifest.history),
+        revision,
+        index,
+        term,
+        unix_s: found.plan.stretch.until_s,
+        is_doubtful: ended.is_some(),
+        highest_revision: stretches.map(|stretch| stretch.revision).max().unwrap_or(0),
+        notes: [Some(origin), others, ended.map(str::to_owned)].into_iter().flatten().collect(),
+        ..Holding::default()
+    })
+}
+
+/// Builds the new history beside the member's data. Returns sentences on the result.
+pub(super) fn prepare(
+    config: &Config,
+    plan: &RecoveryPlan,
+    progress: &mut dyn FnMut(u64),
+) -> anyhow::Result<Vec<String>> {
+    let (folders, mut notes) = (config.folders.clone(), Vec::new());
+    switch::discard(&folders)?;
+    let prepared = switch::prepared(&folders);
+    // Only the data comes from the source. The backup may know of later revisions, orders and retentions.
+    let known = known_orders(config, plan);
+    let revisions = known.iter().flat_map(Run::stretches).map(|stretch| stretch.revision);
+    let loss = Loss {
+        known_revision: revisions.fold(plan.known_revision, i64::max),
+        unix_s: now_s(),
+        lock_pause_s: plan.lock_pause_s,
+    };
+    let begun = known.iter().filter_map(|run| Moment::unix_s_of_file_name(&run.folder));
+    let unix_s = begun.map(|begun_s| begun_s + 1).fold(loss.unix_s, i64::max);
+    let beginning = |url| Beginning {
+        parent_term: plan.known_term,
+        loss: Some(loss),
+        succession: succession(plan, &known),
+        backup: Some(NextOrder { unix_s, ..next_order(config, url) }),
+        ..Beginning::default()
+    };
+
+    let built = match &plan.source {
+        None => {
+            let survivor = survey_in_use(&folders)?;
+            survivor.copy(&prepared, &new_cluster(config, plan, survivor.cluster_id()), beginning(None), progress)?
+        }
+        Some(source) if is_file(source)? => restore(
+            Path::new(&source.place),
+            &prepared,
+            &new_cluster(config, plan, 0),
+            HashCheck::Required,
+            Beginning {
+                retention: known.iter().rev().find_map(|run| run.manifest.as_ref()?.retention),
+                ..beginning(None)
+            },
+            progress,
+        )?,
+        Some(source) => {
+            let mut found = find(config, source, Purpose::Read)?;
+            let cluster =
+                new_cluster(config, plan, found.plan.run.manifest.as_ref().map_or(0, |manifest| manifest.cluster_id));
+            let tell = &mut |note| notes.push(note);
+            let (built, outcome) =
+                found.build(&prepared, &cluster, beginning(Some(source.place.clone())), tell, &mut |bytes, _| {
+                    progress(bytes)
+                })?;
+            notes.extend(outcome.doubt());
+            built
+        }
+    };
+    notes.extend(result_lines(config, &built, loss));
+    Ok(notes)
+}
+
+/// Lists the histories that the recovery replaces, including those that earlier recoveries made of the same data.
+fn succession(plan: &RecoveryPlan, known: &[Run]) -> Succession {
+    let ids = family(known, plan.witnessed.iter().copied().chain([plan.taken_history]));
+    let mut histories: Vec<Replaced> =
+        ids.into_iter().map(|id| Replaced { id, is_witnessed: plan.witnessed.contains(&id) }).collect();
+
+    // A long list loses its beginning.
+    histories.sort_by_key(|replaced| (replaced.is_witnessed, replaced.id == plan.taken_history));
+    Succession { histories, displaced: plan.displaced.clone() }
+}
+
+/// The orders in the place of the flags and in that of the source, as far as they can be read now. Each place has its oldest first.
+fn known_orders(config: &Config, plan: &RecoveryPlan) -> Vec<Run> {
+    let mut places = vec![config.backup.to.as_str()];
+    places.extend(plan.source.iter().map(|source| source.place.as_str()));
+    places.retain(|place| !place.is_empty() && !Path::new(place).is_file());
+    places.dedup();
+    places.into_iter().filter_map(|place| survey(&open(place, Purpose::Upload).ok()?).ok()).flatten().collect()
+}
+
+/// The cluster with this member as its only voter, and a place for each other one. All have new ids, since the old ones may have
+/// voted. A `cluster_id` of 0 is not known.
+fn new_cluster(config: &Config, plan: &RecoveryPlan, cluster_id: u64) -> NewCluster {
+    let (member_id, peer_ur_ls) = (rand::random::<u64>().max(1), config.cluster.initial_advertise_peer_urls.clone());
+    let member = Member { id: member_id, name: config.cluster.name.clone(), peer_ur_ls, ..Member::default() };
+    let mut members: Vec<Member> = plan.invited.iter().map(votes::placeholder).chain([member]).collect();
+    members.sort_by_key(|member| member.id);
+    NewCluster {
+        members,
+        member_id,
+        cluster_id: if cluster_id == 0 { config.cluster.first_members().1 } else { cluster_id },
+    }
+}
+
+fn result_lines(config: &Config, built: &Built, loss: Loss) -> Vec<String> {
+    let checkpoint = &built.checkpoint;
+    let leases = checkpoint.leases.iter().filter(|lease| lease.id != PAUSE_LEASE).count() as u64;
+    let mut lines = vec![format!(
+        "Prepared on {}: the data of revision {} with {}, as revision {}",
+        config.cluster.name,
+        built.latest_revision,
+        counted(leases, "lease"),
+        checkpoint.revision
+    )];
+
+    if loss.lock_pause_s > 0 {
+        lines.push(format!(
+            "Locks: for the first {} s no new lock is granted, so that holders of lost locks notice first",
+            loss.lock_pause_s
+        ));
+    }
+    let order = checkpoint.backup.as_ref().and_then(|backup| backup.order.as_ref());
+    lines.push(match order {
+        Some(order) if order.run != 0 => format!("Backup: goes on in {}, with its retention", order.url),
+        _ if !config.backup.to.is_empty() && order.is_none_or(|order| order.url.is_empty()) => {
+            format!("Backup: begins in {}", config.backup.to)
+        }
+        _ => "Backup: none runs; `quorate ctl backup start` begins one".to_owned(),
+    });
+    lines
+}

@@ -1,0 +1,289 @@
+//! Collects the user, the key and the cost of a call while it runs. When the call ends, reports them to the statistics
+//! of clients and keys (`activity`) and to the audit log.
+
+use super::{Request, keys};
+use crate::activity::{Client, DELAYED, encode_author, short_name};
+use crate::audit::{AuditLog, Event, Kind as AuditKind, Outcome};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_go_compat::{duration_text, size_text};
+use quorate_member::Stages;
+use quorate_proto::quoratepb::notable_call::Kind;
+use quorate_proto::quoratepb::{Counts, NotableCall};
+use quorate_store::apply::reply::{OperationAnswer, TxnAnswer};
+use quorate_store::auth::Act;
+use quorate_store::reader::RangeReply;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+/// A call that takes at least this long counts as slow, and is added to the list of notable calls that operators can
+/// query. If `--warning-unary-request-duration` is shorter, that duration applies instead.
+const SLOW: Duration = Duration::from_millis(100);
+/// A call counts as large if its request or reply has at least this many bytes. Operators can query recent large calls.
+/// Calls whose duration is not measured, such as Watch and Lock, never count as large (see `Ended::took`).
+const LARGE_BYTES: u64 = 1_000_000;
+/// Maximum number of bytes that are copied from a request's key for the statistics. The statistics keep only the first
+/// `NAME_BYTES_MAX` bytes of a key (see `activity::ranking`), so this limit must not be lower than that one.
+const KEY_BYTES_MAX: usize = 256;
+/// The cost of visiting one key of typical length, in the store's units of work (see its `apply::cost`). A read's work
+/// divided by this constant is an estimate of how many keys the read visited.
+const KEY_WORK: u64 = 160;
+
+/// Facts that are collected while a call runs, and reported to the statistics and the audit log when it ends.
+#[derive(Default)]
+pub(super) struct Notes {
+    user: OnceLock<Arc<str>>,
+    /// The first key in the request. The statistics attribute the whole call to this key.
+    key: OnceLock<Bytes>,
+    /// The estimated number of keys that the call has read, written or deleted.
+    keys_touched: AtomicU64,
+    /// The call's CPU cost, in the store's units of work (see its `apply::cost`). It is noted for transactions that run
+    /// as reads, and for writes whose cost is estimated before they are proposed. Unlike `keys_touched`, it includes
+    /// the comparisons of a transaction.
+    txn_work: AtomicU64,
+    /// The time for which the operator's rate limits have delayed the call.
+    delay_microseconds: AtomicU64,
+    /// The store's revision after the call's last write. For a write of the v2 API, this is the v2 index instead.
+    pub(super) revision: AtomicI64,
+    /// The size of the request's only message.
+    pub(super) received: AtomicU64,
+    /// The bytes of a streamed reply that were sent so far.
+    pub(super) streamed: AtomicU64,
+    /// The id of the lease that the call has granted, or 0 if it has granted none.
+    pub(super) granted: AtomicI64,
+    pub(super) effects: Mutex<Effects>,
+}
+
+/// What the operations of a call did. It is noted only for the audit log.
+#[derive(Default)]
+pub(super) struct Effects {
+    /// The `succeeded` flag of the call's transaction, followed by that of each nested transaction that ran.
+    pub(super) branches: Vec<bool>,
+    /// The number of keys that each deletion removed, in the order in which the deletions ran.
+    pub(super) deleted: Vec<i64>,
+}
+
+/// A call that has ended.
+pub(super) struct Ended<'a> {
+    pub(super) method: &'a str,
+    pub(super) outcome: Outcome<'a>,
+    pub(super) started: Instant,
+    /// The call's duration. It is `None` for calls such as Watch and Lock, whose duration depends on clients and says
+    /// nothing about the server's speed.
+    pub(super) took: Option<Duration>,
+    pub(super) bytes_in: u64,
+    pub(super) bytes_out: u64,
+    /// The part of `bytes_out` that is already in the connection's statistics, because a streamed reply is counted
+    /// while it is sent.
+    pub(super) bytes_counted: u64,
+}
+
+impl Request {
+    pub(super) fn client(&self) -> Option<&Client> {
+        Client::of(&self.origin.connection)
+    }
+
+    /// Returns the name of the request's authenticated user. While authentication is off, returns the common name in
+    /// the client's certificate, if there is one.
+    pub(super) fn user(&self) -> Option<&Arc<str>> {
+        let certified = || {
+            self.origin
+                .common_name
+                .as_ref()
+                .filter(|name| !name.is_empty() && !self.gate.handle.reader().access().auth_enabled())
+        };
+        self.notes.user.get().or_else(certified)
+    }
+
+    pub(super) fn note_user(&self, name: &Arc<str>) {
+        self.notes.user.get_or_init(|| name.clone());
+    }
+
+    /// Notes the first key that the request names. The statistics attribute the whole call to that key.
+    pub fn note_act(&self, act: Act<'_>) {
+        if let Some(key) = keys::first(act, KEY_BYTES_MAX) {
+            self.note_key(key);
+        }
+    }
+
+    pub(super) fn note_key(&self, key: Bytes) {
+        let _ = self.notes.key.set(key);
+    }
+
+    pub fn note_keys_touched(&self, count: u64) {
+        self.notes.keys_touched.fetch_add(count, Relaxed);
+    }
+
+    pub fn note_txn_work(&self, work: u64) {
+        self.notes.txn_work.fetch_add(work, Relaxed);
+    }
+
+    /// Estimates how many keys the call has read, written or deleted.
+    fn keys_touched(&self) -> u64 {
+        // A transaction's comparisons visit keys that `notes.keys_touched` does not count. So also estimate the number
+        // of keys from the transaction's CPU cost (`txn_work`). Ignore an estimate below 100 keys, because a small
+        // transaction's cost is mostly the fixed overhead of its operations.
+        let by_work = Some(self.notes.txn_work.load(Relaxed) / KEY_WORK).filter(|&keys| keys >= 100);
+        self.notes.keys_touched.load(Relaxed).max(by_work.unwrap_or(0))
+    }
+
+    pub fn note_range(&self, reply: &RangeReply) {
+        self.note_keys_touched((reply.work / KEY_WORK).max(reply.items.len() as u64));
+    }
+
+    /// Notes how many keys a transaction's operations touched and, for the audit log, which branches it took.
+    pub fn note_txn(&self, answer: &TxnAnswer) {
+        if self.gate.audit.is_some() {
+            self.notes.effects.lock().branches.push(answer.succeeded);
+        }
+        for operation in &answer.operations {
+            match operation {
+                OperationAnswer::Range(reply) => self.note_range(reply),
+                OperationAnswer::Put(_) => self.note_keys_touched(1),
+                OperationAnswer::DeleteRange(answer) => self.note_deleted(answer.deleted),
+                OperationAnswer::Txn(nested) => self.note_txn(nested),
+                OperationAnswer::Nothing => {}
+            }
+        }
+    }
+
+    /// Notes the number of keys that a deletion has removed.
+    pub fn note_deleted(&self, keys: i64) {
+        self.note_keys_touched(keys.unsigned_abs());
+        if self.gate.audit.is_some() {
+            self.notes.effects.lock().deleted.push(keys);
+        }
+    }
+
+    /// Notes that the call has granted a lease.
+    pub fn note_grant(&self, lease: i64) {
+        self.notes.granted.store(lease, Relaxed);
+        self.gate.activity.note_lease(self.connection(), lease);
+    }
+
+    pub(super) fn note_delay(&self, delay: Duration) {
+        self.notes.delay_microseconds.store(delay.as_micros() as u64, Relaxed);
+    }
+
+    /// Returns the encoded `Author` (user, address and time) that is stored with each key that this request writes.
+    pub fn author(&self) -> Bytes {
+        let (user, unix_s) = (self.user(), self.gate.activity.unix_s());
+        self.client().map_or_else(|| encode_author(user, None, unix_s), |client| client.author(user, unix_s))
+    }
+
+    /// Adds `counts` to the statistics of this request's connection.
+    pub fn count(&self, counts: &Counts) {
+        if let Some(client) = self.client() {
+            client.count(self.user(), counts);
+        }
+    }
+
+    /// Adds `change`, which may be negative, to the number of watchers in the connection's statistics.
+    pub fn count_watchers(&self, change: i64) {
+        if let Some(client) = self.client() {
+            client.watchers.fetch_add(change.cast_unsigned(), Relaxed);
+        }
+    }
+
+    /// Adds a finished call to the statistics of its connection and its key. If the call was slow, large or refused,
+    /// also adds it to the list of notable calls.
+    pub(super) fn account(&self, call: &Ended<'_>) {
+        self.account_for(self.notes.key.get().map(|key| &key[..]), call);
+    }
+
+    pub(super) fn account_for(&self, key: Option<&[u8]>, call: &Ended<'_>) {
+        let keys_touched = self.keys_touched();
+        let counts = Counts { calls: 1, bytes_in: call.bytes_in, bytes_out: call.bytes_out, work: 1 + keys_touched };
+        self.count(&Counts { bytes_out: call.bytes_out - call.bytes_counted, ..counts });
+        if let Some(key) = key {
+            self.gate.activity.count_key(key, &counts);
+        }
+
+        let is_slow = call.took.is_some_and(|took| took >= SLOW.min(self.gate.limits().slow_request));
+        let is_large = call.took.is_some() && call.bytes_in.max(call.bytes_out) >= LARGE_BYTES;
+        if is_slow || is_large || matches!(call.outcome, Outcome::Refused(_)) {
+            self.note_call(key.unwrap_or_default(), call, is_slow);
+        }
+    }
+
+    #[cold]
+    fn note_call(&self, key: &[u8], call: &Ended<'_>, is_slow: bool) {
+        let (kind, cause) = match call.outcome {
+            Outcome::Refused(error) => (Kind::Refused, error.to_owned()),
+            Outcome::Unknown(error) if is_slow => (Kind::Slow, format!("{}; {error}", self.slow_cause(call))),
+            _ if is_slow => (Kind::Slow, self.slow_cause(call)),
+            _ if call.bytes_in > call.bytes_out => (Kind::Large, format!("a request of {}", size_text(call.bytes_in))),
+            _ => (Kind::Large, format!("a reply of {}", size_text(call.bytes_out))),
+        };
+
+        self.gate.activity.note_call(NotableCall {
+            kind: kind as i32,
+            method: call.method.to_owned(),
+            key: Bytes::copy_from_slice(&key[..key.len().min(KEY_BYTES_MAX)]),
+            connection: self.client().map_or(0, |client| client.id),
+            address: self.client().map_or("", Client::address).to_owned(),
+            user: self.user().map_or("", |user| short_name(user)).to_owned(),
+            microseconds: call.took.map_or(0, |took| took.as_micros() as u64),
+            bytes_in: call.bytes_in,
+            bytes_out: call.bytes_out,
+            cause,
+            ..NotableCall::default()
+        });
+    }
+
+    /// Names the step in which a slow call spent the most time.
+    fn slow_cause(&self, call: &Ended<'_>) -> String {
+        let delay = Duration::from_micros(self.notes.delay_microseconds.load(Relaxed));
+        let rest = call.took.unwrap_or_default().saturating_sub(delay);
+        if delay > rest {
+            return format!("{DELAYED} for {}", rounded(delay));
+        }
+
+        let command = self.command.load(Relaxed);
+        let keys_touched = self.keys_touched();
+        let Stages { queue, log, apply } = self.gate.handle.stages(command, call.started + delay);
+        let steps = [
+            (queue, "in the queue for the log"),
+            (log, "for the disks of a quorum"),
+            (apply, "for the store to apply it"),
+        ];
+        let longest = steps.into_iter().filter_map(|(time, step)| Some((time?, step))).max();
+
+        match longest {
+            Some((time, step)) if command != 0 && time > rest / 3 => format!("it waited {} {step}", rounded(time)),
+            _ if self.gate.handle.status().leader == 0 => "there was no leader".to_owned(),
+            _ if command != 0 && apply.is_none() => "the cluster had not committed it yet".to_owned(),
+            _ if keys_touched >= 1_000 || call.bytes_out >= LARGE_BYTES => {
+                format!("it visited {keys_touched} keys and sent {}", size_text(call.bytes_out))
+            }
+            _ => "it waited for other calls, the leader or its client".to_owned(),
+        }
+    }
+
+    /// Returns the audit log if auditing is on and the call must be reported to it.
+    ///
+    /// A read is reported only if it was refused, or if some audit rule may record reads. All other calls are reported.
+    pub(super) fn audit_log(&self, kind: AuditKind, outcome: Outcome<'_>) -> Option<&AuditLog> {
+        let is_plain_read = kind == AuditKind::Read && !matches!(outcome, Outcome::Refused(_));
+        self.gate.audit.as_deref().filter(|audit| !is_plain_read || audit.may_record_reads())
+    }
+
+    /// Completes an event with the request's connection, user and revision, and passes it to the audit log.
+    pub(super) fn audit(&self, log: &AuditLog, event: Event<'_>) {
+        let client = self.client();
+        log.record(&Event {
+            connection: client.map_or(0, |client| client.id),
+            address: client.map_or("", Client::address),
+            ip: client.and_then(Client::ip),
+            user: self.user().map(|user| &**user),
+            has_proposed: self.command.load(Relaxed) != 0,
+            revision: self.notes.revision.load(Relaxed),
+            ..event
+        });
+    }
+}
+
+fn rounded(time: Duration) -> String {
+    duration_text(Duration::from_millis(time.as_millis() as u64))
+}

@@ -1,0 +1,277 @@
+//! Tells operators who does what at this member: the connections, the heaviest keys and clients, and calls that stood out.
+//!
+//! Everything here is in memory, belongs to one member, and has a fixed bound whatever clients send. The tools ask each member and add
+//! the answers up. A call costs one lock of its connection's record, and one of its thread's tables.
+
+mod client;
+mod events;
+mod ranking;
+mod windows;
+
+pub use client::Client;
+pub(crate) use client::{encode_author, short_name};
+
+use parking_lot::Mutex;
+use quorate_member::MemberHandle;
+use quorate_member::peer::Transport;
+use quorate_net::beat;
+use quorate_net::client_threads::PerThread;
+use quorate_net::load::{Loads, Opened, Resource};
+use quorate_proto::quoratepb::activity_request::{By, Window};
+use quorate_proto::quoratepb::notable_call::Kind;
+use quorate_proto::quoratepb::{ClusterEvent, Connection, Counts, NotableCall, Ranking};
+use ranking::NAME_BYTES_MAX;
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+use windows::{Tables, Windows};
+
+/// The interval at which the counts move to the windows, in seconds.
+const TICK_S: u64 = 5;
+
+/// The most closed connections, notable calls of each kind, and events that are kept.
+const CLOSED_MAX: usize = 1_024;
+const NOTABLE_MAX: usize = 128;
+const EVENTS_MAX: usize = 64;
+/// The most calls of a connection that counts as a short visit.
+const SHORT_VISIT_CALLS: u64 = 10;
+/// The most connections of each state in one response.
+const LISTED_MAX: usize = 1_024;
+/// The most leases whose connection is known.
+const LEASES_MAX: usize = 100_000;
+/// The cause of a slow call begins like this if it waited for a rate limit.
+pub(crate) const DELAYED: &str = "a limit delayed it";
+/// A longer cause is cut.
+const CAUSE_BYTES_MAX: usize = 200;
+
+/// The ids of connections have this many bits, so that they are short enough to type.
+const ID_BITS: u32 = 48;
+
+/// The activity of this member's clients.
+pub struct Activity {
+    handle: MemberHandle,
+    loads: Arc<Loads>,
+    next_id: AtomicU64,
+    /// The counts since the last tick.
+    shards: PerThread<Arc<Mutex<Tables>>>,
+    windows: Mutex<Windows>,
+    /// These three lists have the oldest entry first.
+    closed: Mutex<VecDeque<Connection>>,
+    notable: Mutex<[VecDeque<NotableCall>; 3]>,
+    events: Mutex<VecDeque<ClusterEvent>>,
+    /// For each lease, the connection that granted or renewed it last.
+    leases: Mutex<HashMap<i64, u64>>,
+}
+
+impl Activity {
+    pub fn new(handle: MemberHandle, loads: Arc<Loads>, client_threads: usize) -> Self {
+        Self {
+            handle,
+            loads,
+            next_id: AtomicU64::new(rand::random()),
+            shards: PerThread::new(client_threads),
+            windows: Mutex::new(Windows::new(Instant::now())),
+            closed: Mutex::default(),
+            notable: Mutex::default(),
+            events: Mutex::default(),
+            leases: Mutex::default(),
+        }
+    }
+
+    /// Keeps the windows and the events current. Runs forever.
+    pub async fn run(self: Arc<Self>, peers: Transport) {
+        self.note_event(format!("Member {} started.", self.handle.identity().name));
+        let mut known = events::facts(&self.handle, &peers);
+        for second in 1_u64.. {
+            beat::next(Duration::from_secs(1)).await;
+            let facts = events::facts(&self.handle, &peers);
+            events::changes(&known, &facts).into_iter().for_each(|text| self.note_event(text));
+            known = facts;
+
+            if second % TICK_S == 0 {
+                self.gather(true);
+                if self.leases.lock().len() > LEASES_MAX / 2 && second % (12 * TICK_S) == 0 {
+                    self.forget_ended_leases();
+                }
+            }
+        }
+    }
+
+    /// Returns the cluster's time of day, in seconds since 1970.
+    pub fn unix_s(&self) -> i64 {
+        self.handle.cluster_clock().now_ns(Instant::now()) / 1_000_000_000
+    }
+
+    /// Begins the record of a connection.
+    pub fn open(&self, connection: &Opened) {
+        // The highest bit gives every id the same number of digits.
+        let id = (self.next_id.fetch_add(1, Relaxed) % (1 << ID_BITS)) | (1 << (ID_BITS - 1));
+        connection.attach(Client::new(id, connection, self.unix_s(), self.shards.own().clone()));
+    }
+
+    /// Ends the record of a connection. A short visit that used no data is not listed, so that probes and tools do not displace clients.
+    pub fn close(&self, connection: &Opened, reason: &str) {
+        let Some(client) = Client::of(connection) else { return };
+        client.close();
+
+        let described = client.describe(Instant::now());
+        let is_long = described.total.is_some_and(|total| total.calls > SHORT_VISIT_CALLS);
+        if is_long || client.uses_data.load(Relaxed) || connection.close_reason().is_some() {
+            let close_reason = cut(connection.close_reason().unwrap_or(reason)).to_owned();
+            let closed = Connection { closed_unix_s: self.unix_s(), close_reason, ..described };
+            push(&mut self.closed.lock(), closed, CLOSED_MAX);
+        }
+    }
+
+    /// Counts a call for its key, and for the prefixes of that key.
+    pub(crate) fn count_key(&self, key: &[u8], counts: &Counts) {
+        let mut tables = self.shards.own().lock();
+        tables.by(By::Keys).add(key, counts);
+        for prefix in prefixes(&key[..key.len().min(NAME_BYTES_MAX)]) {
+            tables.by(By::Prefixes).add(prefix, counts);
+        }
+    }
+
+    /// Records that a connection has granted or renewed a lease.
+    pub fn note_lease(&self, connection: &Opened, lease: i64) {
+        let mut leases = self.leases.lock();
+        if let Some(client) =
+            Client::of(connection).filter(|_| leases.len() < LEASES_MAX || leases.contains_key(&lease))
+        {
+            leases.insert(lease, client.id);
+        }
+    }
+
+    /// Keeps a call that stood out. A client's refusals for one cause share an entry, and so do its delays by a limit.
+    /// A flood of either therefore displaces no others.
+    pub(crate) fn note_call(&self, call: NotableCall) {
+        let key = call.key[..call.key.len().min(NAME_BYTES_MAX)].to_vec().into();
+        let mut call = NotableCall { key, cause: cut(&call.cause).to_owned(), unix_s: self.unix_s(), count: 1, ..call };
+
+        fn host(call: &NotableCall) -> Option<&str> {
+            call.address.rsplit_once(':').map(|(host, _)| host)
+        }
+        let ring = &mut self.notable.lock()[call.kind() as usize];
+        let is_like = |known: &NotableCall| {
+            let has_same_cause = match call.kind() {
+                Kind::Refused => known.cause == call.cause,
+                _ => known.cause.starts_with(DELAYED) && call.cause.starts_with(DELAYED),
+            };
+            has_same_cause && (&known.user, &known.method, host(known)) == (&call.user, &call.method, host(&call))
+        };
+        let earlier = ring.iter().rposition(is_like);
+        call.count += earlier.and_then(|position| ring.remove(position)).map_or(0, |earlier| earlier.count);
+        push(ring, call, NOTABLE_MAX);
+    }
+
+    fn note_event(&self, text: String) {
+        push(&mut self.events.lock(), ClusterEvent { unix_s: self.unix_s(), text: cut(&text).to_owned() }, EVENTS_MAX);
+    }
+
+    /// Returns the open connections.
+    pub fn connections(&self) -> Vec<Opened> {
+        self.loads.connections()
+    }
+
+    /// Returns the busiest open connections and the newest closed ones, at most `count` of each.
+    pub fn clients(&self, count: usize) -> Vec<Connection> {
+        let (count, now, connections) = (count.min(LISTED_MAX), Instant::now(), self.connections());
+        self.forget_ended_leases();
+        let mut leases = HashMap::<u64, u64>::new();
+        self.leases.lock().values().for_each(|id| *leases.entry(*id).or_default() += 1);
+
+        // A connection that only holds much must not drop out of a short list.
+        let weight = |connection: &Opened, client: &Client| {
+            client.rate(now) + (connection.unread() + connection.held(Resource::Watchers)) as f64 / 65_536.0
+        };
+        let open = connections.iter().filter_map(|connection| Some((connection, Client::of(connection)?)));
+        let mut open: Vec<_> =
+            open.map(|(connection, client)| (weight(connection, client), connection, client)).collect();
+        open.sort_by(|one, other| other.0.total_cmp(&one.0));
+
+        let described = open.into_iter().take(count).map(|(_, connection, client)| Connection {
+            leases: leases.get(&client.id).copied().unwrap_or(0),
+            unread_bytes: connection.unread() as u64,
+            ..client.describe(now)
+        });
+        let mut listed: Vec<Connection> = described.collect();
+        listed.extend(self.closed.lock().iter().rev().take(count).cloned());
+        listed
+    }
+
+    pub fn ranking(&self, by: By, window: Window) -> Ranking {
+        self.gather(false);
+        self.windows.lock().ranking(Instant::now(), by, window)
+    }
+
+    /// Returns the notable calls of all kinds.
+    pub fn notable(&self) -> Vec<NotableCall> {
+        self.notable.lock().iter().flatten().cloned().collect()
+    }
+
+    /// Returns the events, oldest first.
+    pub fn events(&self) -> Vec<ClusterEvent> {
+        self.events.lock().iter().cloned().collect()
+    }
+
+    /// Moves all counts to the windows.
+    fn gather(&self, is_tick: bool) {
+        let tick = is_tick.then(Instant::now);
+        self.connections().iter().filter_map(Client::of).for_each(|client| client.flush(tick));
+
+        let mut windows = self.windows.lock();
+        for shard in self.shards.iter() {
+            let tables = std::mem::take(&mut *shard.lock());
+            windows.add(Instant::now(), &tables);
+        }
+    }
+
+    fn forget_ended_leases(&self) {
+        // The store's lock may take a while, and renewals must not wait for it.
+        let mut known: Vec<i64> = self.leases.lock().keys().copied().collect();
+        known.retain(|&lease| self.handle.reader().leases().ttl(lease).is_none());
+
+        let mut leases = self.leases.lock();
+        for ended in known {
+            leases.remove(&ended);
+        }
+    }
+}
+
+fn push<T>(ring: &mut VecDeque<T>, entry: T, length_max: usize) {
+    if ring.len() == length_max {
+        ring.pop_front();
+    }
+    ring.push_back(entry);
+}
+
+fn cut(text: &str) -> &str {
+    client::shortened(text, CAUSE_BYTES_MAX)
+}
+
+/// Returns the first two folders of a key, such as "/registry/" and "/registry/pods/". A key in no folder has one prefix, which ends
+/// before its first digit or after its first punctuation mark.
+fn prefixes(key: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut ends = memchr::memchr_iter(b'/', key).filter(|&slash| slash > 0).map(|slash| slash + 1);
+    let first = ends.next().unwrap_or_else(|| {
+        let mark = key.iter().skip(1).position(|byte| !byte.is_ascii_alphabetic() && byte.is_ascii());
+        mark.map_or(key.len(), |mark| mark + 1 + usize::from(!key[mark + 1].is_ascii_digit()))
+    });
+    [Some(first), ends.next()].into_iter().flatten().map(|end| &key[..end])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_counts_for_its_first_two_folders() {
+        let of = |key: &'static str| {
+            prefixes(key.as_bytes()).map(|prefix| str::from_utf8(prefix).unwrap()).collect::<Vec<_>>()
+        };
+        assert_eq!(of("/registry/pods/default/a"), ["/registry/", "/registry/pods/"]);
+        assert_eq!(of("flood/17"), ["flood/"]);
+        assert_eq!([of("job-17"), of("k17"), of("/plain"), of("")], [["job-"], ["k"], ["/plain"], [""]]);
+    }
+}

@@ -1,0 +1,275 @@
+//! Applies the operator's limits to an authorized call. A rate limit delays the call, and a block (a ban of a user or
+//! an address) refuses it.
+//!
+//! Administrative calls are exempt, so an operator can always remove a limit. Users with the role root are exempt from
+//! blocks.
+
+use super::throttle::Throttle;
+use super::{Authorized, ClientProtocol, Gate, keys};
+use crate::activity::Client;
+use futures::FutureExt;
+use futures::future::{BoxFuture, ready};
+use quorate_net::beat;
+use quorate_net::connection::ANSWER_WAIT;
+use quorate_net::grpc::failure::TOO_MANY_REQUESTS;
+use quorate_net::grpc::status::{Code, Status};
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::limit::{Kind, Scope};
+use quorate_proto::quoratepb::{LimitChange, LimitStatus};
+use quorate_store::auth::{Act, cluster_caller};
+use quorate_store::meta::limits::{has_ended, is_same_limit};
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+/// The error for a blocked (banned) user or address. Clients retry a call that fails with the code `Unavailable`, so
+/// they recover by themselves when the block ends.
+const BLOCKED: Status =
+    Status { code: Code::Unavailable, message: Cow::Borrowed("quorate: an operator has blocked this user or address") };
+
+/// The key that `etcdctl endpoint health` reads. Reads of this key are exempt from the operator's limits, so that a
+/// limit cannot make the member look unhealthy.
+const HEALTH_KEY: &str = "health";
+
+/// A future that delays or refuses a call. It resolves to `Ok` once the rate limits let the call pass, or to the error
+/// that refuses the call.
+pub type Admission = BoxFuture<'static, Result<(), Status>>;
+
+/// The class of a call, which decides which of the operator's limits apply to it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Demand {
+    /// The call renews or revokes a lease, releases a lock, or resigns from an election. Rate limits do not delay such
+    /// a call, but it is refused if the operator has blocked its user or address.
+    Upkeep,
+    Read,
+    Write,
+}
+
+impl Authorized {
+    /// Applies the operator's rate limits and blocks to a call. Returns `None` if the call may proceed at once, and
+    /// otherwise a future that delays or refuses it. A write may also be refused because the audit log cannot be
+    /// written.
+    pub fn admit(&self, act: Act<'_>) -> Option<Admission> {
+        let demand = match act {
+            Act::Range(range) if range.key == HEALTH_KEY && range.range_end.is_empty() => return None,
+            _ if self.releases(act) => Demand::Upkeep,
+            Act::Txn(_) if self.request.reads_only.load(Relaxed) => Demand::Read,
+            Act::Range(_) | Act::Watch { .. } | Act::Inspect { .. } | Act::Observe(_) => Demand::Read,
+            Act::LeaseTimeToLive { .. } | Act::LeaseLeases => Demand::Read,
+            Act::Put(_) | Act::DeleteRange(_) | Act::Txn(_) | Act::LeaseGrant => Demand::Write,
+            Act::Contend { .. } | Act::Proclaim { .. } => Demand::Write,
+            Act::Unlock(_) | Act::Resign(_) => Demand::Write,
+            Act::LeaseRenew(_) | Act::LeaseRevoke(_) => Demand::Upkeep,
+            Act::Compact | Act::Alarm(_) | Act::AuthChange | Act::UserGet(_) | Act::RoleGet(_) => return None,
+            Act::Call(_) | Act::Members | Act::Unknown => return None,
+        };
+        self.admit_demand(demand, act)
+    }
+
+    /// Returns whether the request seems to release a lock or to resign from an election: it deletes a single key that
+    /// has a lease. Returns false for a transaction that would delete nothing because its comparison currently fails.
+    fn releases(&self, act: Act<'_>) -> bool {
+        let is_futile = || matches!(act, Act::Txn(txn) if self.reader().txn_only_reads(txn));
+        keys::released(act).is_some_and(|key| self.reader().leases().is_attached(key)) && !is_futile()
+    }
+
+    /// Like [`Self::admit`], but takes `self` by value. Returns:
+    /// - `Ok(self)` if the call may proceed at once.
+    /// - `Err(future)` otherwise. The future yields `self` after a delay, or the error that refuses the call.
+    ///
+    /// During the delay, the boxed future holds `self`. This keeps the caller's own future small.
+    pub fn admitted(self, act: Act<'_>) -> Result<Self, BoxFuture<'static, Result<Self, Status>>> {
+        match self.admit(act) {
+            None => Ok(self),
+            Some(admission) => Err(admission.map(|waited| waited.map(|()| self)).boxed()),
+        }
+    }
+
+    /// Like [`Self::admit`], but the caller classifies the call with `demand`. `act` only supplies the keys that are
+    /// matched against rate limits on prefixes.
+    pub fn admit_demand(&self, demand: Demand, act: Act<'_>) -> Option<Admission> {
+        let (gate, client) = (self.gate(), self.request.client());
+        if let Some(client) = client {
+            client.note_use(self.request.user(), self.is_v2());
+        }
+
+        if gate.handle.reader().access().limits_mark() == 0 {
+            self.refusal(demand)
+        } else {
+            self.admit_limited(demand, act)
+        }
+    }
+
+    fn refusal(&self, demand: Demand) -> Option<Admission> {
+        let refusal = if demand == Demand::Write { self.gate().write_refusal() } else { None };
+        refusal.map(|status| ready(Err(status)).boxed())
+    }
+
+    fn admit_limited(&self, demand: Demand, act: Act<'_>) -> Option<Admission> {
+        let gate = self.gate();
+        if self.is_blocked() {
+            return Some(ready(Err(BLOCKED)).boxed());
+        }
+        if demand == Demand::Upkeep {
+            return None;
+        }
+
+        let (throttles, now_unix_s) = (gate.throttles.current(self.reader()), gate.activity.unix_s());
+        let (user, ip) = (self.request.user().map(|user| &**user), self.request.client().and_then(Client::ip));
+        let applies = |throttle: &&Arc<Throttle>| {
+            let is_named = match throttle.limit.scope() {
+                Scope::Prefix => keys::any(act, &mut |key, end| keys::overlaps(key, end, &throttle.limit.name)),
+                Scope::User | Scope::Address => throttle.names(user, ip),
+            };
+            is_named && throttle.limit.kind() == Kind::Requests && throttle.is_in_force(now_unix_s)
+        };
+
+        // Collect in `ahead` the first rate limit that delays the call, and all limits after it. Do not call `try_pass`
+        // on those later limits yet: it would count the call against their rates now, although the call runs only after
+        // the delay. `wait_for` checks them then.
+        let mut ahead = Vec::new();
+        for throttle in throttles.iter().filter(applies) {
+            if throttle.limit.dry_run {
+                throttle.hits.fetch_add(u64::from(!throttle.try_pass()), Relaxed);
+            } else if !ahead.is_empty() || !throttle.try_pass() {
+                ahead.push(throttle.clone());
+            }
+        }
+        if ahead.is_empty() { self.refusal(demand) } else { Some(self.clone().wait_for(ahead, demand).boxed()) }
+    }
+
+    async fn wait_for(self, throttles: Vec<Arc<Throttle>>, demand: Demand) -> Result<(), Status> {
+        let (gate, began) = (self.gate(), Instant::now());
+        gate.metrics.counts.calls_limited.increment();
+        let _noted = scopeguard::guard((), |()| self.request.note_delay(began.elapsed()));
+        let _aside = self.connection().set_aside(self.request.notes.received.load(Relaxed) as usize);
+        let unnoticed = if self.request.origin.protocol == ClientProtocol::Grpc { Duration::ZERO } else { ANSWER_WAIT };
+
+        let refresh = || {
+            gate.throttles.current(self.reader());
+            gate.activity.unix_s()
+        };
+        let passing = async {
+            for throttle in throttles.iter().filter(|throttle| !throttle.try_pass()) {
+                throttle.hits.fetch_add(1, Relaxed);
+                let time_left = self.request.latest_start.get().map(|&latest| latest - Instant::now());
+                let turn = throttle.pass(self.connection().number().into(), time_left, unnoticed, refresh);
+                self.request.in_time(turn).await.ok_or(TOO_MANY_REQUESTS)?;
+            }
+            Ok(())
+        };
+        self.request.unless_stopped(passing).await?;
+
+        match self.refusal(demand) {
+            _ if self.is_blocked() => Err(BLOCKED),
+            Some(refusal) => refusal.await,
+            None => Ok(()),
+        }
+    }
+
+    fn is_v2(&self) -> bool {
+        self.request.origin.protocol == ClientProtocol::V2
+    }
+
+    /// Fails if the operator has blocked the call's user or address since it was admitted.
+    pub fn check_unblocked(&self) -> Result<(), Status> {
+        if self.reader().access().limits_mark() != 0 && self.is_blocked() { Err(BLOCKED) } else { Ok(()) }
+    }
+
+    /// Returns whether the operator has blocked the call's user or address. If so, increments that block's `hits`, its
+    /// count of refused calls.
+    fn is_blocked(&self) -> bool {
+        let gate = self.gate();
+        let block = self
+            .request
+            .client()
+            .and_then(|client| gate.block_of(self.request.user().map(|user| &**user), self.is_v2(), client));
+        block.is_some_and(|block| {
+            block.hits.fetch_add(1, Relaxed);
+            gate.metrics.counts.calls_limited.increment();
+            true
+        })
+    }
+}
+
+impl Gate {
+    /// Returns whether `user` is the v2 API's root, or a v3 user with the role root. A v3 user can have any name, so the
+    /// name alone does not tell the API.
+    pub fn is_root(&self, user: &str, is_v2: bool) -> bool {
+        if is_v2 {
+            user == "v2/root"
+        } else {
+            self.handle.reader().access().auth().user(user).is_some_and(|user| user.is_root())
+        }
+    }
+
+    fn block_of(&self, user: Option<&str>, is_v2: bool, client: &Client) -> Option<Arc<Throttle>> {
+        let throttles = self.throttles.current(self.handle.reader());
+        let mut blocks = throttles.iter().filter(|throttle| throttle.limit.kind() == Kind::Block);
+        let block = blocks.find(|block| block.names(user, client.ip()) && block.is_in_force(self.activity.unix_s()))?;
+        (!user.is_some_and(|user| self.is_root(user, is_v2))).then(|| block.clone())
+    }
+
+    /// Returns the operator's limits that are in force. The `hits` of a limit count the calls that it has delayed or
+    /// refused at this member. For a dry-run limit, they count the calls that it would have delayed or refused.
+    pub(super) fn limit_statuses(&self) -> Vec<LimitStatus> {
+        let (throttles, now_unix_s) = (self.throttles.current(self.handle.reader()), self.activity.unix_s());
+        let mut statuses = self.handle.reader().access().limits();
+        statuses.retain(|status| status.limit.as_ref().is_some_and(|limit| !has_ended(limit.until_unix_s, now_unix_s)));
+
+        for LimitStatus { limit, hits, .. } in &mut statuses {
+            let is_own =
+                |throttle: &&Arc<Throttle>| limit.as_ref().is_some_and(|limit| is_same_limit(limit, &throttle.limit));
+            *hits += throttles.iter().find(is_own).map_or(0, |throttle| throttle.hits.load(Relaxed));
+        }
+        statuses
+    }
+
+    /// Runs forever, and periodically closes the connections of clients that the operator has blocked. On the leader,
+    /// it also proposes to remove the limits that have expired.
+    pub async fn keep_limits(self: Arc<Self>) {
+        loop {
+            beat::next(Duration::from_millis(500)).await;
+            // Call `current` for its side effect: it frees the state (`Throttle`) of each limit that the operator has
+            // removed. Requests call it only while some limit exists, so they would never free the last limit's state.
+            self.throttles.current(self.handle.reader());
+            if self.handle.reader().access().limits_mark() == 0 {
+                continue;
+            }
+            let limits: Vec<_> =
+                self.handle.reader().access().limits().into_iter().filter_map(|status| status.limit).collect();
+            if limits.iter().any(|limit| limit.kind() == Kind::Block) {
+                self.close_blocked();
+            }
+
+            let now_unix_s = self.activity.unix_s();
+            if self.handle.is_leader() && limits.iter().any(|limit| has_ended(limit.until_unix_s, now_unix_s)) {
+                // Applying any `LimitChange` removes the limits that have expired by its `now_unix_s`, so an empty
+                // change is enough. If the proposal fails, the next iteration tries again.
+                let change = Box::new(LimitChange { now_unix_s, ..LimitChange::default() });
+                let _ = self.handle.propose(Some(cluster_caller()), Operation::LimitChange(change)).await;
+            }
+        }
+    }
+
+    /// Closes the connections of clients that the operator has blocked. This ends the watches and waiting calls that
+    /// began before the block.
+    ///
+    /// A connection stays open if it is newer than the last change of the limits. It was blocked from the start, so it
+    /// has no calls to end. And its client needs the connection to receive the error that explains the block.
+    /// A connection that several users share is not closed for one of them.
+    fn close_blocked(&self) {
+        for connection in self.activity.connections() {
+            let Some(client) = Client::of(&connection).filter(|client| client.uses_data.load(Relaxed)) else {
+                continue;
+            };
+            let block = self.block_of(client.user().as_deref(), client.is_v2(), client);
+            if block.is_some_and(|block| block.limit.scope() == Scope::Address || !client.is_shared())
+                && self.throttles.have_changed_since(client.opened)
+            {
+                connection.close("an operator has blocked its user or address");
+            }
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! The audit log: one line of JSON for each call that the rules select.
+//!
+//! Calls append their lines to a bounded buffer, and a thread writes the buffer to the file. So no call ever waits for that disk. Each
+//! line takes a sequence number even if it is dropped, and a later line counts the dropped ones, so a reader sees every gap.
+
+mod allowance;
+mod event;
+mod rules;
+
+pub use event::{Event, Kind};
+pub(crate) use event::{KeyUse, Outcome};
+pub use rules::Rules;
+
+use allowance::Allowance;
+use anyhow::Context;
+use parking_lot::{Condvar, Mutex};
+use quorate_go_compat::Moment;
+use quorate_telemetry::logging::{LogRotation, RotatingFile};
+use quorate_telemetry::metrics::Metrics;
+use std::fs::OpenOptions;
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant, SystemTime};
+
+/// The most bytes of lines that wait. The writer holds at most as many again.
+const BUFFER_BYTES_MAX: usize = 8 << 20;
+/// The log counts as failing when this many bytes wait. The rest of the buffer is for the calls that are under way.
+const BEHIND_BYTES: usize = BUFFER_BYTES_MAX / 4;
+/// Lines gather for this long, so that one write serves many calls.
+const GATHER_TIME: Duration = Duration::from_millis(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// This much of the file's end is searched for the last sequence number. It is more than two lines can have.
+const TAIL_BYTES: u64 = 256 << 10;
+/// The names of keys and users are not for every local user to read.
+const FILE_MODE: u32 = 0o600;
+
+/// The flags of the audit log.
+#[derive(Clone, Debug)]
+pub struct AuditSettings {
+    pub path: PathBuf,
+    pub rules: Rules,
+    pub rotation: LogRotation,
+    /// Whether writes are refused while the log fails.
+    pub refuses_writes: bool,
+}
+
+pub struct AuditLog {
+    settings: AuditSettings,
+    /// The field with the member's name.
+    member: Vec<u8>,
+    metrics: Arc<Metrics>,
+    buffer: Mutex<Buffer>,
+    /// Signals the first line in an empty buffer, and the end of a write.
+    changed: Condvar,
+    /// Whether the last write failed, or too many bytes wait.
+    is_failing: AtomicBool,
+    /// Bound the lines of calls that failed, so that those cannot push all other lines out of the files. Callers without a user have
+    /// a bound of their own, so they cannot hide the refusals of users.
+    failures_of_users: Mutex<Allowance>,
+    failures_of_others: Mutex<Allowance>,
+}
+
+struct Buffer {
+    lines: Vec<u8>,
+    /// The sequence number of the newest line.
+    sequence: u64,
+    /// The number of lines that were dropped since the last one that was kept.
+    dropped: u64,
+    /// The sequence number of the newest line that the file has taken.
+    written: u64,
+    is_writing: bool,
+}
+
+/// How the file ended when this process found it.
+struct Tail {
+    sequence: u64,
+    /// Whether it has lines, and the last one is not the event `stop`.
+    is_incomplete: bool,
+    /// Whether it ends within a line, as it can after a loss of power.
+    is_torn: bool,
+}
+
+impl AuditLog {
+    /// Opens the file and starts its thread.
+    pub fn start(settings: &AuditSettings, member_name: &str, metrics: Arc<Metrics>) -> anyhow::Result<Arc<Self>> {
+        let path = &settings.path;
+        let opened = Tail::read(path).and_then(|tail| Ok((tail, RotatingFile::open(path.clone(), settings.rotation)?)));
+        let (tail, file) = opened.with_context(|| format!("cannot open --quorate-audit-log={}", path.display()))?;
+
+        let lines = if tail.is_torn { b"\n".to_vec() } else { Vec::new() };
+        let buffer = Buffer { lines, sequence: tail.sequence, dropped: 0, written: tail.sequence, is_writing: false };
+        let mut member = Vec::new();
+        event::put_text(&mut member, "member", member_name.as_bytes());
+        let log = Arc::new(Self {
+            settings: settings.clone(),
+            member,
+            metrics,
+            buffer: Mutex::new(buffer),
+            changed: Condvar::new(),
+            is_failing: AtomicBool::new(false),
+            failures_of_users: Mutex::new(Allowance::new(Instant::now())),
+            failures_of_others: Mutex::new(Allowance::new(Instant::now())),
+        });
+        let gap = if tail.is_incomplete { ",\"after_gap\":true" } else { "" };
+        log.append(format!(",\"event\":\"start\"{gap}").as_bytes());
+
+        let writer = log.clone();
+        quorate_net::thread::spawn("audit", move || writer.write_forever(file))
+            .context("cannot start the audit log")?;
+        Ok(log)
+    }
+
+    /// Returns whether a read that succeeded could be recorded. If not, the caller need not describe it.
+    pub(crate) fn may_record_reads(&self) -> bool {
+        self.settings.rules.may_record_reads()
+    }
+
+    pub fn refuses_writes(&self) -> bool {
+        self.settings.refuses_writes && self.is_failing.load(Relaxed)
+    }
+
+    /// Records a call if the rules select it.
+    pub fn record(&self, event: &Event<'_>) {
+        if !self.settings.rules.record(event) {
+            return;
+        }
+
+        if !event.is_futile() {
+            return self.append(&event.fields());
+        }
+
+        // Refusals can come without end. They must leave the buffer and the files to the calls that change something.
+        let allowance = if event.user.is_some() { &self.failures_of_users } else { &self.failures_of_others };
+        if self.refuses_writes() || allowance.lock().is_spent(Instant::now()) {
+            return self.drop_line(&mut self.buffer.lock());
+        }
+        let fields = event.fields();
+        allowance.lock().spend(fields.len());
+        self.append(&fields);
+    }
+
+    /// Adds the last line, and waits until the file has all lines or the deadline has passed.
+    pub fn stop(&self, deadline: Instant) {
+        self.append(b",\"event\":\"stop\"");
+        let is_busy = |buffer: &mut Buffer| buffer.is_writing || !buffer.lines.is_empty();
+        let mut buffer = self.buffer.lock();
+        if self.changed.wait_while_until(&mut buffer, is_busy, deadline).timed_out() {
+            let (path, lines) = (self.settings.path.display().to_string(), buffer.sequence - buffer.written);
+            tracing::error!(path, lines, "the last lines of the audit log could not be written, and are lost");
+        }
+    }
+
+    fn append(&self, fields: &[u8]) {
+        let time = Moment::of(SystemTime::now()).for_line();
+        let mut buffer = self.buffer.lock();
+        if buffer.lines.len() + fields.len() > BUFFER_BYTES_MAX {
+            return self.drop_line(&mut buffer);
+        }
+
+        if buffer.lines.is_empty() {
+            self.changed.notify_all();
+        }
+        self.count_dropped(&mut buffer);
+        self.put_line(&mut buffer, &time, fields);
+        if buffer.lines.len() > BEHIND_BYTES {
+            self.set_failing(Some(&"the file does not take the lines as fast as they come"));
+        }
+    }
+
+    fn put_line(&self, buffer: &mut Buffer, time: &str, fields: &[u8]) {
+        buffer.sequence += 1;
+        let mut digits = itoa::Buffer::new();
+        let sequence = digits.format(buffer.sequence).as_bytes();
+        for part in [b"{\"seq\":", sequence, b",\"time\":\"", time.as_bytes(), b"\"", &self.member, fields, b"}\n"] {
+            buffer.lines.extend_from_slice(part);
+        }
+    }
+
+    fn drop_line(&self, buffer: &mut Buffer) {
+        buffer.sequence += 1;
+        buffer.dropped += 1;
+        self.metrics.counts.audit_lines_dropped.increment();
+    }
+
+    /// Adds the line that counts the dropped lines, if there are any.
+    fn count_dropped(&self, buffer: &mut Buffer) {
+        if buffer.dropped > 0 {
+            let fields = format!(",\"event\":\"dropped\",\"lines\":{}", std::mem::take(&mut buffer.dropped));
+            self.put_line(buffer, &Moment::of(SystemTime::now()).for_line(), fields.as_bytes());
+        }
+    }
+
+    fn set_failing(&self, reason: Option<&dyn std::fmt::Display>) {
+        if self.is_failing.swap(reason.is_some(), Relaxed) == reason.is_some() {
+            return;
+        }
+
+        self.metrics.counts.audit_failing.set(i64::from(reason.is_some()));
+        let path = self.settings.path.display().to_string();
+        match reason {
+            Some(reason) => tracing::warn!(path, error = reason.to_string(), "cannot write the audit log"),
+            None => tracing::info!(path, "the audit log is written again"),
+        }
+    }
+
+    fn write_forever(&self, mut file: RotatingFile) {
+        loop {
+            self.changed.wait_while(&mut self.buffer.lock(), |buffer| buffer.lines.is_empty());
+            std::thread::sleep(GATHER_TIME);
+            let (lines, newest) = {
+                let mut buffer = self.buffer.lock();
+                buffer.is_writing = true;
+                let next = Vec::with_capacity(buffer.lines.len());
+                (std::mem::replace(&mut buffer.lines, next), buffer.sequence - buffer.dropped)
+            };
+
+            while let Err(error) = file.write_whole(&lines, SystemTime::now()) {
+                self.set_failing(Some(&error));
+                std::thread::sleep(RETRY_PAUSE);
+            }
+
+            let mut buffer = self.buffer.lock();
+            (buffer.is_writing, buffer.written) = (false, newest);
+            if self.is_failing.load(Relaxed) {
+                self.count_dropped(&mut buffer);
+            }
+            if buffer.lines.len() <= BEHIND_BYTES {
+                self.set_failing(None);
+            }
+            self.changed.notify_all();
+        }
+    }
+}
+
+impl Tail {
+    /// Reads the end of the file, which it creates if it is missing.
+    fn read(path: &Path) -> io::Result<Self> {
+        let file = OpenOptions::new().read(true).append(true).create(true).mode(FILE_MODE).open(path)?;
+        let length = file.metadata()?.len();
+        let mut tail = vec![0; length.min(TAIL_BYTES) as usize];
+        file.read_exact_at(&mut tail, length - length.min(TAIL_BYTES))?;
+
+        let number = |line: &[u8]| serde_json::from_slice::<serde_json::Value>(line).ok()?["seq"].as_u64();
+        Ok(Self {
+            sequence: tail.rsplit(|&byte| byte == b'\n').find_map(number).unwrap_or(0),
+            is_incomplete: !tail.is_empty() && !tail.ends_with(b",\"event\":\"stop\"}\n"),
+            is_torn: tail.last().is_some_and(|&last| last != b'\n'),
+        })
+    }
+}

@@ -1,0 +1,37 @@
+//! The time, on each clock that tokens use, as an argument.
+
+use quorate_member::MemberHandle;
+use quorate_store::meta::feature_level::FeatureLevel;
+use std::time::Instant;
+
+/// One moment.
+#[derive(Clone, Copy, Debug)]
+pub struct Moment {
+    /// On the clock that never goes back: for how long.
+    pub(crate) steady: Instant,
+    /// The time of day that the members agree on, ms since 1970.
+    pub(crate) wall_ms: u64,
+    /// The cluster's steady clock. `None`: members of older releases remain, which know only the time of day.
+    pub cluster: Option<ClusterTime>,
+}
+
+/// A reading of the cluster's steady clock.
+#[derive(Clone, Copy, Debug)]
+pub struct ClusterTime {
+    /// Names the clock: another one begins with each restart of all members.
+    pub(crate) origin_ms: u64,
+    pub(crate) age_ms: u64,
+}
+
+impl Moment {
+    /// This one.
+    pub fn now(handle: &MemberHandle) -> Self {
+        let (steady, clock) = (Instant::now(), handle.cluster_clock());
+        let milliseconds = |ns: i64| u64::try_from(ns / 1_000_000).unwrap_or(0);
+        let cluster = (handle.reader().cluster().feature_level() >= FeatureLevel::V0_3).then(|| {
+            let reading = clock.steady_reading(steady);
+            ClusterTime { origin_ms: milliseconds(reading.origin_ns), age_ms: reading.age.as_millis() as u64 }
+        });
+        Self { steady, wall_ms: milliseconds(clock.now_ns(steady)), cluster }
+    }
+}

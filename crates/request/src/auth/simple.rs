@@ -1,0 +1,258 @@
+//! Simple tokens: who logged in and when, sealed with the cluster's token key.
+//!
+//! The key is part of the replicated auth state, so each member accepts what any member issued: also one that was
+//! restarted, or that joined after the log-in; and a log-in costs no entry in the log. A token lives for a TTL after it was
+//! issued, or after the member that is asked saw it last. It ends sooner when its user's password changes or the user goes
+//! (the caller compares [`Session::revision`] with the user's), and when authentication is turned off, which takes the key
+//! away.
+
+use crate::auth::moment::{ClusterTime, Moment};
+use crate::auth::sessions::{Session, Sessions, Use};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use rand::Rng;
+use ring::hmac;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// Bytes of a token key.
+pub const KEY_BYTES: usize = 32;
+
+/// The first byte of what is sealed. Format 2 needs feature level 3, and has a [`ClusterTime`] behind the head.
+const FORMAT_1: u8 = 1;
+const FORMAT_2: u8 = 2;
+
+/// Format, revision, time of issue (ms since 1970), a random number.
+const HEAD_BYTES: usize = 1 + 8 + 8 + 8;
+const CLUSTER_TIME_BYTES: usize = 8 + 8;
+
+/// Issues and checks simple tokens.
+#[derive(Debug)]
+pub struct SimpleTokens {
+    ttl: Duration,
+    sessions: Sessions,
+    /// The origin of the steady clock by which the sessions were admitted; 0: there was none yet.
+    origin_ms: AtomicU64,
+}
+
+/// What a token's first part says, whether its seal is good or not.
+struct Body<'a> {
+    revision: u64,
+    issued_ms: u64,
+    cluster: Option<ClusterTime>,
+    name: &'a str,
+}
+
+impl Body<'_> {
+    /// Only the time of day is left for a token from before a restart of all members. A token from the near future is fresh, since
+    /// clocks differ a little; the age of one from the far future is unknown.
+    fn age(&self, now: Moment) -> Duration {
+        Duration::from_millis(match (self.cluster, now.cluster) {
+            (Some(issued), Some(now)) if issued.origin_ms == now.origin_ms => now.age_ms.abs_diff(issued.age_ms),
+            _ => now.wall_ms.abs_diff(self.issued_ms),
+        })
+    }
+}
+
+impl SimpleTokens {
+    /// Tokens that live for `ttl` after each use.
+    pub(crate) fn new(ttl: Duration) -> Self {
+        Self { ttl, sessions: Sessions::default(), origin_ms: AtomicU64::new(0) }
+    }
+
+    /// A new token for a user whose password was checked at an auth revision.
+    pub(crate) fn issue(&self, key: &Bytes, session: &Session, now: Moment) -> String {
+        let mut body = Vec::with_capacity(HEAD_BYTES + CLUSTER_TIME_BYTES + session.name.len());
+        body.push(if now.cluster.is_some() { FORMAT_2 } else { FORMAT_1 });
+        body.extend_from_slice(&session.revision.to_be_bytes());
+        body.extend_from_slice(&now.wall_ms.to_be_bytes());
+        body.extend_from_slice(&rand::rng().next_u64().to_be_bytes());
+        if let Some(ClusterTime { origin_ms, age_ms }) = now.cluster {
+            body.extend_from_slice(&origin_ms.to_be_bytes());
+            body.extend_from_slice(&age_ms.to_be_bytes());
+        }
+        body.extend_from_slice(session.name.as_bytes());
+
+        let seal = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), &body);
+        let mut token = URL_SAFE_NO_PAD.encode(&body);
+        token.push('.');
+        URL_SAFE_NO_PAD.encode_string(seal.as_ref(), &mut token);
+        token
+    }
+
+    /// A member that starts cut off judges tokens by its own wall clock. It judges them again when it gets the cluster's clock.
+    fn follow_clock(&self, now: Moment) {
+        if let Some(ClusterTime { origin_ms, .. }) = now.cluster
+            && self.origin_ms.load(Ordering::Relaxed) != origin_ms
+            && self.origin_ms.swap(origin_ms, Ordering::Relaxed) != 0
+        {
+            self.sessions.clear();
+        }
+    }
+
+    /// What a good token says; `None`: forged, or over.
+    pub(crate) fn check(&self, key: &Bytes, token: &[u8], now: Moment) -> Option<Session> {
+        self.follow_clock(now);
+        let known = self.sessions.find(key, token, now.steady, Use::Renews(self.ttl));
+        if known.is_some() {
+            return known;
+        }
+        // Without the lock, as with JSON Web Tokens.
+        let (body, seal) = split(token)?;
+        hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, key), &body, &seal).ok()?;
+        let said = read(&body)?;
+        if said.age(now) >= self.ttl {
+            return None;
+        }
+        let session = Session { name: said.name.into(), revision: said.revision };
+        self.sessions.enter(key, token, session.clone(), now.steady + self.ttl);
+        Some(session)
+    }
+}
+
+/// The auth revision that a token claims, its seal unseen.
+pub(crate) fn claimed_revision(token: &[u8]) -> Option<u64> {
+    let (body, _) = split(token)?;
+    read(&body).map(|body| body.revision)
+}
+
+fn split(token: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+    let dot = token.iter().position(|&byte| byte == b'.')?;
+    let decode = |part: &[u8]| URL_SAFE_NO_PAD.decode(part).ok();
+    Some((decode(&token[..dot])?, decode(&token[dot + 1..])?))
+}
+
+fn read(body: &[u8]) -> Option<Body<'_>> {
+    let number = |at: usize| body.get(at..at + 8)?.try_into().ok().map(u64::from_be_bytes);
+    let (cluster, name_at) = match *body.first()? {
+        FORMAT_1 => (None, HEAD_BYTES),
+        FORMAT_2 => {
+            let time = ClusterTime { origin_ms: number(HEAD_BYTES)?, age_ms: number(HEAD_BYTES + 8)? };
+            (Some(time), HEAD_BYTES + CLUSTER_TIME_BYTES)
+        }
+        _ => return None,
+    };
+
+    let name = std::str::from_utf8(body.get(name_at..)?).ok()?;
+    Some(Body { revision: number(1)?, issued_ms: number(9)?, cluster, name })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Instant;
+
+    const TTL: Duration = Duration::from_secs(300);
+
+    fn moments() -> impl Fn(u64) -> Moment {
+        let begin = Instant::now();
+        move |seconds| Moment {
+            steady: begin + Duration::from_secs(seconds),
+            wall_ms: 1_000_000 + seconds * 1_000,
+            cluster: Some(ClusterTime { origin_ms: 7, age_ms: seconds * 1_000 }),
+        }
+    }
+
+    fn session() -> Session {
+        Session { name: "user".into(), revision: 9 }
+    }
+
+    #[test]
+    fn every_member_with_the_key_accepts_a_token() {
+        let at = moments();
+        let key = Bytes::from_static(&[7; KEY_BYTES]);
+        let token = SimpleTokens::new(TTL).issue(&key, &session(), at(0));
+        let other = SimpleTokens::new(TTL);
+        assert_eq!(other.check(&key, token.as_bytes(), at(299)), Some(session()));
+        assert_eq!(claimed_revision(token.as_bytes()), Some(9));
+        let wrong_key = Bytes::from_static(&[8; KEY_BYTES]);
+        assert_eq!(other.check(&wrong_key, token.as_bytes(), at(1)), None);
+    }
+
+    #[test]
+    fn a_token_lives_on_by_being_used() {
+        let at = moments();
+        let key = Bytes::from_static(&[7; KEY_BYTES]);
+        let tokens = SimpleTokens::new(TTL);
+        let token = tokens.issue(&key, &session(), at(0));
+        for seconds in [200, 400, 600] {
+            assert!(tokens.check(&key, token.as_bytes(), at(seconds)).is_some(), "{seconds}");
+        }
+        assert_eq!(tokens.check(&key, token.as_bytes(), at(900)), None);
+        assert_eq!(SimpleTokens::new(TTL).check(&key, token.as_bytes(), at(300)), None);
+    }
+
+    /// Each of ten thousand clients uses its token once in two thirds of the time to live. A full table drops the token that
+    /// was used least recently, and never refuses a new one: a client whose use is not noted would be logged out.
+    #[test]
+    fn ten_thousand_clients_stay_logged_in() {
+        let at = moments();
+        let key = Bytes::from_static(&[7; KEY_BYTES]);
+        let tokens = SimpleTokens::new(TTL);
+        let issued: Vec<String> = (0..10_000).map(|_| tokens.issue(&key, &session(), at(0))).collect();
+        for round in 1..=5 {
+            let thrown_out =
+                issued.iter().filter(|token| tokens.check(&key, token.as_bytes(), at(200 * round)).is_none()).count();
+            assert_eq!(thrown_out, 0, "round {round}");
+        }
+    }
+
+    #[test]
+    fn a_changed_token_is_none() {
+        let at = moments();
+        let key = Bytes::from_static(&[7; KEY_BYTES]);
+        let tokens = SimpleTokens::new(TTL);
+        let token = tokens.issue(&key, &session(), at(0)).into_bytes();
+        assert_ne!(token, tokens.issue(&key, &session(), at(0)).into_bytes(), "two log-ins, two tokens");
+        for position in 0..token.len() {
+            let mut changed = token.clone();
+            changed[position] = if changed[position] == b'A' { b'B' } else { b'A' };
+            assert_eq!(tokens.check(&key, &changed, at(0)), None, "{position}");
+        }
+        for text in ["", ".", "nonsense", "nonsense.5", "AQ.AQ"] {
+            assert_eq!(tokens.check(&key, text.as_bytes(), at(0)), None, "{text}");
+            assert_eq!(claimed_revision(text.as_bytes()), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_time_of_day_counts_only_for_a_token_of_another_steady_clock() {
+        let at = moments();
+        let key = Bytes::from_static(&[7; KEY_BYTES]);
+        let is_good = |issued: Moment, now: Moment| {
+            let token = SimpleTokens::new(TTL).issue(&key, &session(), issued);
+            SimpleTokens::new(TTL).check(&key, token.as_bytes(), now).is_some()
+        };
+        assert!(is_good(at(0), Moment { wall_ms: 0, ..at(299) }));
+        assert!(!is_good(at(0), Moment { wall_ms: at(0).wall_ms, ..at(300) }));
+
+        let restarted = Some(ClusterTime { origin_ms: 8, age_ms: 0 });
+        for issued in [at(0), Moment { cluster: None, ..at(0) }] {
+            assert!(is_good(issued, Moment { cluster: restarted, ..at(299) }));
+            assert!(!is_good(issued, Moment { cluster: restarted, ..at(300) }));
+        }
+    }
+
+    #[test]
+    fn a_token_that_a_wrong_clock_admitted_ends_when_the_member_rejoins() {
+        let at = moments();
+        let key = Bytes::from_static(&[7; KEY_BYTES]);
+        let token = SimpleTokens::new(TTL).issue(&key, &session(), at(0));
+        let restarted = SimpleTokens::new(TTL);
+        let alone =
+            Moment { wall_ms: at(0).wall_ms, cluster: Some(ClusterTime { origin_ms: 8, age_ms: 0 }), ..at(900) };
+        assert!(restarted.check(&key, token.as_bytes(), alone).is_some());
+        assert_eq!(restarted.check(&key, token.as_bytes(), at(901)), None);
+    }
+
+    #[test]
+    fn clocks_may_differ() {
+        let at = moments();
+        let key = Bytes::from_static(&[7; KEY_BYTES]);
+        let ahead = SimpleTokens::new(TTL).issue(&key, &session(), at(100));
+        assert!(SimpleTokens::new(TTL).check(&key, ahead.as_bytes(), at(0)).is_some());
+        let far_ahead = SimpleTokens::new(TTL).issue(&key, &session(), at(3_600));
+        assert_eq!(SimpleTokens::new(TTL).check(&key, far_ahead.as_bytes(), at(0)), None);
+    }
+}

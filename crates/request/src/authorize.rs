@@ -1,0 +1,190 @@
+//! Identifies the user of a request, checks the user's permissions, and creates the [`Authorized`].
+//!
+//! The store's [`authorize`](quorate_store::auth::AuthView::authorize) makes the decision. While authentication is off,
+//! this step only reads one atomic value.
+
+use super::Request;
+use super::authorized::{Authorized, Principal, V2_USER_PREFIX};
+use crate::auth::{Credentials, Identity, Moment, Standing, Unidentified, fingerprint};
+use quorate_member::CallError;
+use quorate_net::grpc::failure::INVALID_AUTH_TOKEN;
+use quorate_net::grpc::status::Status;
+use quorate_net::turns;
+use quorate_proto::method::Access;
+use quorate_store::auth::{Act, AuthError};
+use std::sync::Arc;
+
+/// The estimated CPU cost of checking the permissions for one lease. The unit is that of the thread's scheduler
+/// (`turns`): the time to encode one byte of a reply.
+const LEASE_WORK: u64 = 128;
+
+/// How up to date the users and roles must be when a request is authorized.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Freshness {
+    /// Uses the users and roles as this member has them now, although they may be stale. This works without a leader.
+    Applied,
+    /// First waits until this member has applied all acknowledged writes (a read barrier), and then checks the
+    /// permission. The wait also makes the handler's reads linearizable.
+    Linearizable,
+    /// Uses the users and roles as this member has them now. If the check fails, the member catches up with the leader
+    /// and checks again, because the permission may have been granted a moment ago.
+    ///
+    /// The check can also pass although the permission has just been revoked. So a write is checked again by the apply
+    /// loop, and a read is checked again by its handler after reading. Lease renewals that bypass the Raft log get no
+    /// second check.
+    Provisional,
+}
+
+/// The reason why a request is refused: its auth token was not accepted, or its user lacks the permission.
+enum Refusal {
+    Token(Unidentified),
+    Rights(AuthError),
+}
+
+impl Request {
+    /// Identifies the user and checks that the user may perform the act.
+    pub async fn authorize(self: &Arc<Self>, act: Act<'_>, freshness: Freshness) -> Result<Authorized, Status> {
+        if freshness == Freshness::Linearizable {
+            self.gate.handle.read_barrier().await?;
+        }
+        if matches!(act, Act::LeaseLeases) && self.gate.handle.reader().access().auth_enabled() {
+            // Authorizing a request to list the leases checks the keys of every lease. That can take long, even if the
+            // request is refused. So first wait in `turns::next`, which lets the connections of this thread take turns
+            // at expensive work. `turns::made` reports the amount of work to that scheduler.
+            Box::pin(turns::next(self.connection())).await;
+            turns::made(LEASE_WORK * self.gate.handle.reader().stats().leases);
+        }
+        match self.try_authorize(act) {
+            Ok(authorized) => Ok(authorized),
+            // Boxing this rare path keeps the future of a permitted call small.
+            Err(refusal) => Box::pin(self.authorize_again(act, freshness, refusal)).await,
+        }
+    }
+
+    /// The synchronous fast path of [`Self::authorize`]. It avoids creating a future in the common case.
+    ///
+    /// Returns `None` if authentication is on, or if this member must first catch up with the leader. The caller must
+    /// then use `authorize`.
+    pub fn authorize_at_once(self: &Arc<Self>, act: Act<'_>, freshness: Freshness) -> Option<Authorized> {
+        let handle = &self.gate.handle;
+        let is_fresh = freshness != Freshness::Linearizable || handle.is_up_to_date();
+        if is_fresh && !handle.reader().access().auth_enabled() { self.try_authorize(act).ok() } else { None }
+    }
+
+    /// Handles a failed authorization. If stale users or roles on this member may have caused the refusal, waits until
+    /// the member has caught up with the leader, and checks again. Otherwise returns the refusal as an error.
+    async fn authorize_again(
+        self: &Arc<Self>,
+        act: Act<'_>,
+        freshness: Freshness,
+        refusal: Refusal,
+    ) -> Result<Authorized, Status> {
+        let may_be_stale = match refusal {
+            Refusal::Token(reason) => reason == Unidentified::Ahead,
+            Refusal::Rights(_) => freshness == Freshness::Provisional,
+        };
+        if !may_be_stale {
+            return Err(self.status_of(refusal));
+        }
+
+        self.catch_up().await?;
+        self.authorize_applied(act)
+    }
+
+    /// Authorizes against the state that this member has applied, without waiting. If the token was issued after a
+    /// change of users or roles that this member has not applied yet, the token is refused as invalid.
+    pub fn authorize_applied(self: &Arc<Self>, act: Act<'_>) -> Result<Authorized, Status> {
+        self.try_authorize(act).map_err(|refusal| self.status_of(refusal))
+    }
+
+    /// Authorizes like [`Self::authorize_applied`], but returns `None` if the token was issued after a change of users
+    /// or roles that this member has not applied yet. The caller must then [catch up](Self::catch_up) and try again.
+    pub fn authorize_unless_behind(self: &Arc<Self>, act: Act<'_>) -> Option<Result<Authorized, Status>> {
+        match self.try_authorize(act) {
+            Err(Refusal::Token(Unidentified::Ahead)) => None,
+            outcome => Some(outcome.map_err(|refusal| self.status_of(refusal))),
+        }
+    }
+
+    /// Waits until this member has applied every change of users and roles that was acknowledged before this call.
+    pub async fn catch_up(&self) -> Result<(), CallError> {
+        self.gate.handle.read_barrier().await
+    }
+
+    fn try_authorize(self: &Arc<Self>, act: Act<'_>) -> Result<Authorized, Refusal> {
+        let reader = self.gate.handle.reader();
+        // `auth_mark` changes with every change of users or roles. Read it before the permission check: if users or
+        // roles change during the check, `Authorized::confirmed` then sees a different value and checks again.
+        let mark = reader.access().auth_mark();
+        if !reader.access().auth_enabled() || matches!(act, Act::Call(method) if method.access() == Access::Public) {
+            return Ok(Authorized::new(self, Principal::Unidentified, mark));
+        }
+
+        let who = self.identify().map_err(Refusal::Token)?;
+        self.note_principal(&who);
+        reader.access().authorize(who.caller(reader).as_ref(), act).map_err(Refusal::Rights)?;
+        Ok(Authorized::new(self, who, mark))
+    }
+
+    /// Lets the user of a simple token stay identified for as long as this request lasts and the password stays the same. A client
+    /// cannot give an open stream another token. A JSON Web Token still ends at the time that it names.
+    pub fn keep_identity(&self) {
+        if self.proven.get().is_none()
+            && self.gate.handle.reader().access().auth_enabled()
+            && let Ok(Principal::User(identity @ Identity { standing: Standing::Follows, .. })) = self.identify()
+        {
+            let _ = self.proven.set(Box::new(identity));
+        }
+    }
+
+    /// Identifies the user of a call that failed before it was authorized, so that operators can see who sent the call.
+    pub(super) fn identify_late(&self) {
+        if self.gate.handle.reader().access().auth_enabled()
+            && self.user().is_none()
+            && let Ok(who) = self.identify()
+        {
+            self.note_principal(&who);
+        }
+    }
+
+    pub(super) fn note_principal(&self, who: &Principal) {
+        match who {
+            Principal::User(identity) => self.note_user(&identity.name),
+            Principal::V2User(name) => self.note_user(&format!("{V2_USER_PREFIX}{name}").into()),
+            Principal::Unidentified | Principal::Anonymous => {}
+        }
+    }
+
+    /// Identifies the user by the request's token or, without a token, by the client's certificate.
+    fn identify(&self) -> Result<Principal, Unidentified> {
+        let Some(credentials) = &self.credentials else {
+            return Ok(Principal::Anonymous);
+        };
+
+        let view = self.gate.handle.reader().access().auth();
+        if let Some(token) = credentials.token() {
+            let identity = self.gate.authenticator.tokens.identify(token, &view, Moment::now(&self.gate.handle));
+            let proven =
+                || self.proven.get().filter(|proven| proven.is_current(&view)).map(|proven| Identity::clone(proven));
+            return identity.or_else(|reason| proven().ok_or(reason)).map(Principal::User);
+        }
+        Ok(match credentials.common_name() {
+            Some(name) => {
+                Principal::User(Identity { name: name.clone(), proven: view.revision(), standing: Standing::Follows })
+            }
+            None => Principal::Anonymous,
+        })
+    }
+
+    /// Converts a refusal into the error for the client, and logs an invalid token.
+    fn status_of(&self, refusal: Refusal) -> Status {
+        match refusal {
+            Refusal::Rights(error) => error.into(),
+            Refusal::Token(_) => {
+                let token = self.credentials.as_deref().and_then(Credentials::token).unwrap_or_default();
+                tracing::warn!("token-fingerprint" = fingerprint(token), "invalid auth token");
+                INVALID_AUTH_TOKEN
+            }
+        }
+    }
+}

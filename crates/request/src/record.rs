@@ -1,0 +1,248 @@
+//! Records the end of every call: updates the metrics and the statistics of the busiest keys and clients, ends the
+//! tracing span, writes the audit log, and logs the call if it was slow.
+//!
+//! Each call is counted exactly once. A call that is dropped before its end counts as cancelled by the client.
+
+use super::Request;
+use super::account::Ended;
+use super::slow::{self, Outcome};
+use crate::audit::Outcome as Audited;
+use bytes::Bytes;
+use futures::Stream;
+use http::HeaderMap;
+use http::header::HeaderValue;
+use quorate_net::grpc::body::{Chunk, ChunkStream};
+use quorate_net::grpc::failure::{DEADLINE_EXCEEDED, STOPPED};
+use quorate_net::grpc::reply::Reply;
+use quorate_net::grpc::status::{Code, Status};
+use quorate_proto::method::{Kind, Method};
+use quorate_proto::quoratepb::Counts;
+use quorate_telemetry::metrics::Metrics;
+use quorate_telemetry::spans::{OpenSpan, Stages, TRACEPARENT};
+use std::borrow::Cow;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+use tokio::time::{Sleep, sleep_until};
+
+/// The status that is recorded for a call that the client abandoned.
+const GIVEN_UP: Status = Status { code: Code::Canceled, message: Cow::Borrowed("context canceled") };
+
+/// Tracks one call from its start to its end, for metrics, tracing and the log of slow requests.
+pub struct Record {
+    pub(super) request: Arc<Request>,
+    pub(super) method: Method,
+    pub(super) started: Instant,
+    has_ended: bool,
+    span: Option<Box<OpenSpan>>,
+    /// The request message, kept for the slow-request log and the audit log. It is `None` until the message arrives. If
+    /// the message never arrives, the call is not logged as slow, because it spent its time waiting for the client.
+    message: Option<Bytes>,
+}
+
+impl Record {
+    pub fn start(request: Arc<Request>, method: Method, metadata: &HeaderMap) -> Self {
+        request.gate.metrics.method(method).started.increment();
+        let traceparent = || metadata.get(TRACEPARENT).map(HeaderValue::as_bytes);
+        let span = request.gate.tracer.as_ref().and_then(|tracer| tracer.begin(method, traceparent()));
+        Self { request, method, started: Instant::now(), has_ended: false, span, message: None }
+    }
+
+    pub fn request(&self) -> &Arc<Request> {
+        &self.request
+    }
+
+    pub fn method(&self) -> Method {
+        self.method
+    }
+
+    /// Returns the `Stages` in which the call records its progress for tracing, or `None` if the call is not traced.
+    pub fn stages(&self) -> Option<Arc<Stages>> {
+        self.span.as_ref().map(|span| span.stages())
+    }
+
+    /// Counts the call's only request message in the metrics, and keeps it for the slow-request log and the audit log.
+    pub fn received(&mut self, message: &Bytes) {
+        self.request.measure_received(self.method, message);
+        self.request.notes.received.store(message.len() as u64, Relaxed);
+        self.message = Some(message.clone());
+    }
+
+    /// Records the outcome and returns it. A streamed reply is returned in a wrapper, which counts each message as it
+    /// is sent, and ends the stream with an error at `deadline`.
+    pub fn finish(mut self, outcome: Result<Reply, Status>, deadline: Option<Instant>) -> Result<Reply, Status> {
+        match outcome {
+            Ok(Reply::Message(bytes)) => {
+                self.sent(1, bytes.len());
+                self.end(Outcome::Message(&bytes));
+                Ok(Reply::Message(bytes))
+            }
+            Ok(Reply::Stream(stream)) => {
+                // An `Observe` call, which follows the leader of an election, can run for days. So write its line to
+                // the audit log now, and not when the call ends.
+                if self.method == Method::Observe {
+                    self.request.audit_now(self.method, self.message.as_ref(), Audited::Done);
+                }
+                let deadline = deadline.map(|deadline| Box::pin(sleep_until(deadline.into())));
+                Ok(Reply::Stream(Box::pin(Recorded { stream, deadline, record: self })))
+            }
+            Err(status) => {
+                self.end(Outcome::Refused(&status));
+                Err(status)
+            }
+        }
+    }
+
+    fn sent(&self, messages: u64, bytes: usize) {
+        let metrics = &self.request.gate.metrics;
+        metrics.method(self.method).messages_sent.add(messages);
+        metrics.counts.client_sent_bytes.add(bytes as u64);
+    }
+
+    fn end(&mut self, answer: Outcome<'_>) {
+        debug_assert!(!self.has_ended, "a call ends once");
+        self.has_ended = true;
+        let took = self.started.elapsed();
+        let message = self.message.take();
+        if let Some(message) = message.as_ref().filter(|_| slow::is_logged(self.method)) {
+            slow::log_if_slow(self, message, answer, took);
+        }
+        self.account(message.as_ref(), answer, took);
+
+        let code = if let Outcome::Refused(status) = answer { status.code } else { Code::Ok };
+        count(&self.request.gate.metrics, self.method, self.request.reads_only.load(Relaxed), code, took.as_secs_f64());
+        if let Some(span) = self.span.take() {
+            span.end(code);
+        }
+    }
+
+    fn account(&self, message: Option<&Bytes>, answer: Outcome<'_>, took: Duration) {
+        let streamed = self.request.notes.streamed.load(Relaxed);
+        let (outcome, bytes_out) = match answer {
+            Outcome::Message(bytes) => (Audited::Done, bytes.len() as u64),
+            Outcome::Pieces(_) => (Audited::Done, streamed),
+            Outcome::Refused(status) => (self.request.failure(status), streamed),
+        };
+
+        let is_timed = message.is_some() && (slow::is_logged(self.method) || self.method == Method::RangeStream);
+        self.request.account(&Ended {
+            method: self.method.name(),
+            outcome,
+            started: self.started,
+            took: is_timed.then_some(took),
+            bytes_in: message.map_or(0, |message| message.len() as u64),
+            bytes_out,
+            bytes_counted: streamed,
+        });
+        self.request.audit_call(self.method, message, outcome);
+    }
+}
+
+/// Updates the counters and latency histograms for a call that has ended.
+fn count(metrics: &Metrics, method: Method, reads_only: bool, code: Code, seconds: f64) {
+    let counters = metrics.method(method);
+    counters.handled[code as usize].increment();
+    if code != Code::Ok && method.kind() == Kind::Unary {
+        // As in etcd, the error response of a unary call counts as a sent message.
+        counters.messages_sent.increment();
+    }
+
+    let histogram = match (reads_only, code == Code::Ok) {
+        (true, true) => &metrics.reading_txn_times.succeeded_seconds,
+        (true, false) => &metrics.reading_txn_times.failed_seconds,
+        (false, true) => &counters.succeeded_seconds,
+        (false, false) => &counters.failed_seconds,
+    };
+    histogram.observe(seconds);
+    if let Some(histogram) = &counters.handling_seconds {
+        histogram.observe(seconds);
+    }
+    if matches!(method, Method::Range | Method::RangeStream) {
+        let times = &metrics.range_times;
+        let histogram = if code == Code::Ok { &times.succeeded_seconds } else { &times.failed_seconds };
+        histogram.observe(seconds);
+    }
+}
+
+impl Drop for Record {
+    fn drop(&mut self) {
+        if !self.has_ended {
+            self.end(Outcome::Refused(&GIVEN_UP));
+        }
+    }
+}
+
+impl Request {
+    /// Classifies a failed call for the audit log: `Unknown` if the call may have taken effect despite the error, and
+    /// `Refused` otherwise. Also identifies the call's user, if the call failed before that was done.
+    #[cold]
+    fn failure<'a>(&self, status: &'a Status) -> Audited<'a> {
+        self.identify_late();
+
+        let is_cut_off = matches!(status.code, Code::Canceled | Code::DeadlineExceeded) || *status == STOPPED;
+        let was_proposed = status.code == Code::Unavailable && self.command.load(Relaxed) != 0;
+        if is_cut_off || was_proposed { Audited::Unknown(&status.message) } else { Audited::Refused(&status.message) }
+    }
+
+    /// Counts a message of a client's stream in the metrics and in the connection's statistics. In the statistics, each
+    /// LeaseKeepAlive message counts as a call of its own.
+    pub fn count_received(&self, method: Method, message: &[u8]) {
+        self.measure_received(method, message);
+        let calls = u64::from(method == Method::LeaseKeepAlive);
+        self.count(&Counts { calls, bytes_in: message.len() as u64, bytes_out: 0, work: calls });
+    }
+
+    fn measure_received(&self, method: Method, message: &[u8]) {
+        self.gate.metrics.method(method).messages_received.increment();
+        self.gate.metrics.counts.client_received_bytes.add(message.len() as u64);
+    }
+}
+
+/// A streamed reply. When the stream ends, it records the end of the call in the metrics and logs.
+struct Recorded {
+    stream: ChunkStream,
+    deadline: Option<Pin<Box<Sleep>>>,
+    record: Record,
+}
+
+impl Stream for Recorded {
+    type Item = Result<Chunk, Status>;
+
+    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Self { stream, deadline, record } = self.get_mut();
+        if record.has_ended {
+            return Poll::Ready(None);
+        }
+
+        let is_late = deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready());
+        let item = if is_late { Some(Err(DEADLINE_EXCEEDED)) } else { ready!(stream.as_mut().poll_next(cx)) };
+
+        match &item {
+            Some(Ok(chunk)) => {
+                record.sent(chunk.messages, chunk.bytes.len());
+                record.request.notes.streamed.fetch_add(chunk.bytes.len() as u64, Relaxed);
+                record.request.count(&Counts { bytes_out: chunk.bytes.len() as u64, ..Counts::default() });
+            }
+            Some(Err(status)) => record.end(Outcome::Refused(status)),
+            None => record.end(Outcome::Pieces(record.request.notes.streamed.load(Relaxed))),
+        }
+        Poll::Ready(item)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_telemetry::metrics::{Histogram, MetricsDetail};
+
+    #[test]
+    fn times_of_methods_are_kept_when_they_are_asked_for() {
+        let metrics = Metrics::with_detail(MetricsDetail::Extensive);
+        count(&metrics, Method::Put, false, Code::Ok, 0.1);
+        let counted = metrics.method(Method::Put).handling_seconds.as_ref().map(Histogram::count);
+        assert_eq!(counted, Some(1));
+        assert!(Metrics::new().method(Method::Put).handling_seconds.is_none());
+    }
+}

@@ -1,0 +1,213 @@
+//! The member's part in the cluster's continuous backup.
+//!
+//! Owns the settings, what of the log stays until it is uploaded, and the thread that uploads. What is uploaded, and by which member,
+//! is decided in `quorate-backup`. Invariant: no caller waits for any of this, whatever becomes of the storage.
+
+mod copy;
+mod order;
+mod trial;
+mod upload;
+
+pub use order::{Refusal, start, stop};
+
+use quorate_backup::health::Health;
+use quorate_backup::key::Key;
+use quorate_backup::ship::{End, Member};
+use quorate_datadir::layout::Folders;
+use quorate_member::LogHold;
+use quorate_member::MemberHandle;
+use quorate_member::peer::Transport;
+use quorate_net::beat;
+use quorate_net::thread::spawn_low_priority;
+use quorate_proto::quoratepb::BackupManifest;
+use quorate_store::meta::backup::BackupView;
+use ring::digest::{Context, SHA256};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex, Notify};
+use upload::Bell;
+
+/// How often the state of the backup is looked at.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a member that stops waits for its last upload.
+const LAST_UPLOAD_WAIT: Duration = Duration::from_secs(5);
+
+/// How long a quorum may take to confirm that this member is current, and for how long that counts as now.
+const CONFIRMATION_WAIT: Duration = Duration::from_secs(1);
+
+/// Settings of the backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct BackupSettings {
+    /// `--quorate-backup-to`; empty: only what clients order.
+    pub to: String,
+    /// `--quorate-backup-key-file`.
+    pub key_file: Option<PathBuf>,
+    /// `--quorate-backup-hold-bytes`.
+    pub hold_bytes: u64,
+}
+
+impl BackupSettings {
+    /// Reads the key, if there is one.
+    pub fn key(&self) -> anyhow::Result<Option<Key>> {
+        let Some(path) = &self.key_file else { return Ok(None) };
+        let contents =
+            std::fs::read(path).map_err(|error| anyhow::anyhow!("cannot read {}: {error}", path.display()))?;
+        let key = Key::of(&contents).map_err(|reason| anyhow::anyhow!("{}: {reason}", path.display()))?;
+        Ok(Some(key))
+    }
+}
+
+/// Whether a place has a copy of a cluster's store. An order without a manifest may be any cluster's.
+pub fn holds_cluster(url: &str, cluster_id: u64, token_hash: u64) -> Result<bool, String> {
+    let storage = quorate_object_storage::open(url, quorate_object_storage::Purpose::Upload)
+        .map_err(|error| error.to_string())?;
+    let runs = quorate_backup::catalog::survey(&storage).map_err(|error| error.to_string())?;
+
+    let is_own =
+        |manifest: &BackupManifest| manifest.cluster_id == cluster_id || manifest.cluster_token_hash == token_hash;
+    Ok(runs.iter().any(|run| !run.bases.is_empty() && run.manifest.as_ref().is_none_or(is_own)))
+}
+
+/// A hash of where a member runs.
+pub fn home(data_dir: &Path, urls: &[&[String]]) -> u64 {
+    let mut hash = Context::new(&SHA256);
+    hash.update(data_dir.canonicalize().as_deref().unwrap_or(data_dir).as_os_str().as_encoded_bytes());
+    urls.iter().for_each(|urls| hash.update(urls.join(",").as_bytes()));
+    u64::from_le_bytes(*hash.finish().as_ref().first_chunk().expect("it has thirty-two bytes"))
+}
+
+/// A member's part.
+pub struct Backup {
+    handle: MemberHandle,
+    peers: Transport,
+    folders: Folders,
+    settings: BackupSettings,
+    member: Member,
+    /// Ends the wait for the next look.
+    look_now: Notify,
+    /// Held by the thread that uploads.
+    uploading: Arc<Mutex<()>>,
+    bell: Bell,
+    /// When this member last had every change, by both clocks.
+    confirmed: parking_lot::Mutex<Option<(Instant, i64)>>,
+}
+
+impl Backup {
+    pub fn new(
+        handle: MemberHandle,
+        peers: Transport,
+        folders: Folders,
+        settings: BackupSettings,
+        member: Member,
+    ) -> Arc<Self> {
+        let look_now = Notify::new();
+        let (uploading, bell, confirmed) = (Arc::default(), Bell::default(), parking_lot::Mutex::default());
+        Arc::new(Self { handle, peers, folders, settings, member, look_now, uploading, bell, confirmed })
+    }
+
+    /// Sees to the backup for as long as the member runs.
+    pub async fn run(self: Arc<Self>, log: LogHold, free_bytes: fn(&Path) -> u64) {
+        tokio::spawn(order::follow_settings(self.clone()));
+        let (mut held, mut tried) = ((0, 0), 0);
+        loop {
+            let view = self.handle.reader().backup();
+            let wanted = wanted_log(&view, self.settings.hold_bytes, free_bytes(&self.folders.wal_folder()));
+            // What is free changes all the time: only less of it matters at once.
+            if wanted.0 != held.0 || wanted.1 < held.1 {
+                held = wanted;
+                log.set(wanted.0, wanted.1);
+            }
+
+            if let Some(trial) = view.state.trial.filter(|trial| trial.id != tried) {
+                tried = trial.id;
+                tokio::spawn(trial::take_part(self.clone(), trial));
+            }
+            self.keep_uploading();
+
+            tokio::select! {
+                () = beat::next(LOOK_INTERVAL) => {}
+                () = self.look_now.notified() => {}
+            }
+        }
+    }
+
+    /// Starts the thread if a backup runs. It ends by itself when there is none any more.
+    fn keep_uploading(self: &Arc<Self>) {
+        if self.handle.reader().backup().running().is_none() {
+            return;
+        }
+        let Ok(uploading) = self.uploading.clone().try_lock_owned() else { return };
+        let (backup, runtime) = (self.clone(), Handle::current());
+        let work = move || {
+            upload::run(&backup, &runtime);
+            drop(uploading);
+        };
+        if let Err(error) = spawn_low_priority("backup", work) {
+            tracing::warn!(error = error.to_string(), "cannot start the thread for the backup");
+        }
+    }
+
+    /// Has the thread take up a new order at once.
+    pub fn wake(&self) {
+        self.look_now.notify_one();
+    }
+
+    /// Has a quorum confirm that this member has every change so far, if a backup runs.
+    pub async fn confirm(&self) {
+        if self.handle.status().leader == 0 || self.handle.reader().backup().running().is_none() {
+            return;
+        }
+        let asked = (Instant::now(), unix_s(&self.handle));
+        if let Ok(Ok(())) = tokio::time::timeout(CONFIRMATION_WAIT, self.handle.read_barrier()).await {
+            *self.confirmed.lock() = Some(asked);
+        }
+    }
+
+    /// See [`quorate_backup::ship::Now::stale_since_s`].
+    fn stale_since_s(&self) -> Option<i64> {
+        match *self.confirmed.lock() {
+            _ if self.handle.status().is_newest => None,
+            Some((at, _)) if at.elapsed() < CONFIRMATION_WAIT => None,
+            confirmed => Some(confirmed.map_or(0, |(_, unix_s)| unix_s)),
+        }
+    }
+
+    /// Ends this member's part without a last upload, which would make its history look alive beside its successor's.
+    pub fn abandon(&self) {
+        self.bell.ring(End::Superseded);
+    }
+
+    /// Uploads what this member has applied. It is called when the member has parted from its clients.
+    pub async fn finish(self: &Arc<Self>) {
+        self.bell.ring(if self.handle.status().sole_voter { End::Cluster } else { End::Member });
+        self.keep_uploading();
+        match tokio::time::timeout(LAST_UPLOAD_WAIT, self.uploading.clone().lock_owned()).await {
+            // No further thread begins.
+            Ok(uploading) => std::mem::forget(uploading),
+            Err(_) => tracing::warn!("the last upload of the backup takes too long; it goes on at the next start"),
+        }
+    }
+}
+
+/// The time of day, s since 1970.
+pub fn unix_s(handle: &MemberHandle) -> i64 {
+    handle.cluster_clock().now_ns(Instant::now()) / 1_000_000_000
+}
+
+/// Whether the backup is safe, as far as this member knows.
+pub fn health(handle: &MemberHandle, view: &BackupView) -> Health {
+    let members = handle.reader().cluster().members();
+    Health::of(view, unix_s(handle), |id| {
+        members.iter().find(|member| member.id == id).map(|member| member.name.clone())
+    })
+}
+
+/// From which entry on the log is wanted, and how many bytes of it may be held beside what the member itself needs.
+pub fn wanted_log(view: &BackupView, hold_bytes: u64, free_bytes: u64) -> (u64, u64) {
+    match view.running() {
+        Some((_, mark)) => (mark.index + 1, hold_bytes.min(free_bytes / 2)),
+        None => (u64::MAX, 0),
+    }
+}

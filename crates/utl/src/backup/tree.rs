@@ -1,0 +1,86 @@
+//! The commands of `quorate backup`, with their flags and texts.
+
+use super::prune::prune;
+use super::verify::verify;
+use super::{export, list, restore};
+use crate::action::{Action, run};
+use crate::tree::{BUMP_REVISION, MARK_COMPACTED};
+use quorate_cli::command_line::shell::completion;
+use quorate_cli::command_line::tree::Command;
+use quorate_cli::new_member::{DATA_DIR, INITIAL_CLUSTER, NAME, PEER_URLS, TOKEN, WAL_DIR};
+use quorate_cli::restored::KEY_FILE;
+use quorate_cli::retention::{KEEP, KEEP_DAILY, KEEP_HOURLY};
+use quorate_go_compat::flags::{Flag, Kind};
+
+const TO: Flag =
+    Flag::new("to", Kind::Text, "The moment: a revision, a time (\"2026-12-24T10:15:00Z\", \"2h ago\"), or \"end\"")
+        .or("end");
+const FROM_ORDER: Flag = Flag::new(
+    "order",
+    Kind::Text,
+    "Beginning of an order's name, as `list` shows it, if several clusters share the place",
+);
+
+const ACCEPT_DIFFERENCES: Flag = Flag::new(
+    "accept-differences",
+    Kind::Bool,
+    "Go on where the restored data differs from what a member had that uploaded it",
+);
+
+static RESTORE_FLAGS: [Flag; 12] = [
+    TO,
+    FROM_ORDER,
+    KEY_FILE,
+    ACCEPT_DIFFERENCES,
+    DATA_DIR,
+    WAL_DIR,
+    INITIAL_CLUSTER,
+    TOKEN,
+    PEER_URLS,
+    NAME,
+    BUMP_REVISION,
+    MARK_COMPACTED,
+];
+
+pub(crate) static ROOT: Command<Action> = Command::parent(
+    "backup",
+    "",
+    &[
+        completion(Action::Completion),
+        Command::leaf(
+            "export <url> <filename>",
+            "Writes a moment as etcd's snapshot file, for etcdutl and `quorate utl`",
+            run(export),
+        )
+        .flags(&[TO, FROM_ORDER, KEY_FILE, ACCEPT_DIFFERENCES])
+        .lesson("PROGRAM export s3://backups/prod etcd.db --to=\"2h ago\""),
+        Command::leaf("help [command]", "Help about any command", Action::Help),
+        Command::leaf("list <url>", "Lists what can be restored", run(list)).lesson("PROGRAM list s3://backups/prod"),
+        Command::leaf("prune <url>", "Removes what need not be kept any more", run(prune))
+            .flags(&[
+                KEEP,
+                KEEP_HOURLY,
+                KEEP_DAILY,
+                FROM_ORDER,
+                Flag::new("running", Kind::Text, "Beginning of the name of the order that members still carry out"),
+                Flag::new("dry-run", Kind::Bool, "Only say what would be removed"),
+            ])
+            .long("The members do this by themselves, as `quorate ctl backup start` told them. Times that are not given here stay \
+                 as they were told.")
+            .lesson("PROGRAM prune /backup --keep=24h --dry-run"),
+        Command::leaf(
+            "restore <url> --data-dir {output dir} [options]",
+            "Makes a member's data directory of any moment",
+            run(restore),
+        )
+        .flags(&RESTORE_FLAGS)
+        .lesson("PROGRAM restore s3://backups/prod --to=\"2026-12-24T10:15:00Z\" --data-dir=new"),
+        Command::leaf(
+            "verify <url>",
+            "Restores into a temporary directory, compares with what the members had, and reads all other objects",
+            run(verify),
+        )
+        .flags(&[TO, FROM_ORDER, KEY_FILE])
+        .lesson("PROGRAM verify s3://backups/prod"),
+    ],
+);

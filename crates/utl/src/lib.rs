@@ -1,0 +1,27 @@
+//! `utl`: the commands for the files of a stopped member. It has the arguments and output of etcdutl 3.7.5, and further
+//! commands.
+//!
+//! `quorate_datadir` and `quorate_etcd_files` do the work on files. Every command that changes something reports what
+//! it changed.
+
+// Its `print!` and `println!` replace those of the standard library, which panic on a closed pipe.
+#[macro_use]
+extern crate quorate_cli;
+
+mod action;
+mod backup;
+mod bbolt;
+mod check;
+mod entry;
+mod folders;
+mod hash;
+mod import;
+mod in_place;
+mod log;
+mod output;
+mod recover;
+mod setup;
+mod snapshot;
+mod tree;
+
+pub use entry::{backup_main, backup_manual_pages, cert_main, init_main, main, manual_pages, setup_manual_pages};

@@ -1,0 +1,163 @@
+//! The tree of commands, with their flags and texts.
+//!
+//! The commands that etcdutl also has keep its names and texts.
+
+use super::action::{Action, run};
+use super::{bbolt, check, hash, import, in_place, recover, snapshot};
+use quorate_cli::command_line::shell::completion;
+use quorate_cli::command_line::tree::Command;
+use quorate_cli::new_member::{DATA_DIR, INITIAL_CLUSTER, NAME, PEER_URLS, TOKEN, WAL_DIR};
+use quorate_go_compat::flags::{Flag, Hint, Kind};
+
+pub(super) const BUMP_REVISION: Flag =
+    Flag::new("bump-revision", Kind::Uint, "How much to increase the latest revision after restore");
+pub(super) const MARK_COMPACTED: Flag = Flag::new(
+    "mark-compacted",
+    Kind::Bool,
+    "Mark the latest revision after restore as the point of scheduled compaction (required if --bump-revision > 0, \
+     disallowed otherwise)",
+);
+
+static RESTORE_FLAGS: [Flag; 10] = [
+    DATA_DIR,
+    WAL_DIR,
+    INITIAL_CLUSTER,
+    TOKEN,
+    PEER_URLS,
+    NAME,
+    Flag::new(
+        "skip-hash-check",
+        Kind::Bool,
+        "Ignore snapshot integrity hash value (required if copied from data directory)",
+    ),
+    Flag::new(
+        "initial-memory-map-size",
+        Kind::Uint,
+        "Initial memory map size of the database in bytes. It uses the default value if not defined or defined to 0",
+    )
+    .or("10737418240"),
+    BUMP_REVISION,
+    MARK_COMPACTED,
+];
+
+static IMPORT_FLAGS: [Flag; 9] = [
+    DATA_DIR,
+    WAL_DIR,
+    Flag::new("etcd-wal-dir", Kind::Text, "The --wal-dir that etcd was started with, if it was"),
+    INITIAL_CLUSTER,
+    TOKEN,
+    PEER_URLS,
+    NAME,
+    BUMP_REVISION,
+    MARK_COMPACTED,
+];
+
+static RECOVER_FLAGS: [Flag; 9] = [
+    DATA_DIR,
+    WAL_DIR,
+    Flag::new("old-wal-dir", Kind::Text, "The --wal-dir that the surviving member was started with, if it was"),
+    Flag::new("initial-cluster-token", Kind::Text, "Token of the new cluster: another one than the old cluster's")
+        .or("recovered-cluster"),
+    Flag::new("initial-advertise-peer-urls", Kind::Text, "Peer URLs of the new member (the old ones if none given)"),
+    Flag::new("name", Kind::Text, "Name of the new member (the old one if none given)"),
+    Flag::new(
+        "bump-revision",
+        Kind::Uint,
+        "How far the revision jumps, with all before marked as compacted, so that nobody takes the new cluster for the old one; \
+         0 keeps the revision and older values",
+    )
+    .or("1000000000"),
+    Flag::new("mark-compacted", Kind::Bool, "Goes without saying when the revision jumps"),
+    Flag::new("yes", Kind::Bool, "Make it without asking"),
+];
+
+static SNAPSHOT: [Command<Action>; 2] = [
+    Command::leaf(
+        "restore <filename> --data-dir {output dir} [options]",
+        "Restores an etcd member snapshot to an etcd directory",
+        run(snapshot::restore),
+    )
+    .flags(&RESTORE_FLAGS),
+    Command::leaf("status <filename>", "Gets backend snapshot status of a given file", run(snapshot::status)).long(
+        "When --write-out is set to simple, this command prints out comma-separated status lists for each endpoint.\n\
+         The items in the lists are hash, revision, total keys, total size.\n",
+    ),
+];
+
+pub(super) static ROOT: Command<Action> = Command {
+    inherited: &[
+        Flag::new("write-out", Kind::Text, "set the output format (fields, json, protobuf, simple, table)")
+            .short('w')
+            .or("simple")
+            .offering(Hint::OneOf(&["fields", "json", "protobuf", "simple", "table"])),
+        Flag::new("timeout", Kind::Duration, "time to wait to obtain a file lock on db file, 0 to block indefinitely")
+            .or("10s"),
+    ],
+    helps_briefly: true,
+    ..Command::parent(
+        "etcdutl",
+        "",
+        &[
+            Command::parent("bbolt", "Inspects a snapshot file or the data file of etcd", &bbolt::COMMANDS).own(),
+            Command::leaf("check [data dir]", "Verifies every checksum of a stopped member's files", run(check::check))
+                .own()
+                .flags(&[
+                    Flag::new("data-dir", Kind::Text, "Path to the data directory of a stopped member"),
+                    Flag::new("wal-dir", Kind::Text, "The --wal-dir that the member is started with, if it is"),
+                ]),
+            completion(Action::Completion),
+            Command::leaf(
+                "defrag",
+                "Defragments the storage of the etcd",
+                Action::Run { required: &["data-dir"], words: None, run: in_place::defrag },
+            )
+            .flags(&[Flag::new(
+                "data-dir",
+                Kind::Text,
+                "Required. Defragments a data directory not in use by etcd.",
+            )]),
+            Command::leaf(
+                "hashkv <filename>",
+                "Prints the KV history hash of a given file",
+                Action::Run { required: &[], words: Some(1), run: hash::hash },
+            )
+            .flags(&[Flag::new("rev", Kind::Int, "maximum revision to hash (default: latest revision)")]),
+            Command::leaf("help [command]", "Help about any command", Action::Help),
+            Command::leaf(
+                "import <etcd data dir> --data-dir {output dir} [options]",
+                "Makes a data directory of the one of a stopped etcd (3.4 to 3.8)",
+                run(import::import),
+            )
+            .own()
+            .flags(&IMPORT_FLAGS),
+            Command::leaf(
+                "migrate",
+                "Migrates schema of etcd data dir files to make them compatible with different etcd version",
+                Action::Run { required: &["data-dir", "target-version"], words: None, run: in_place::migrate },
+            )
+            .flags(&[
+                Flag::new("data-dir", Kind::Text, "Path to the etcd data dir"),
+                Flag::new(
+                    "target-version",
+                    Kind::Text,
+                    "Target etcd version to migrate contents of data dir. Minimal value 3.5. \
+                     Format \"X.Y\" for example 3.6.",
+                ),
+                Flag::new(
+                    "force",
+                    Kind::Bool,
+                    "Ignore migration failure and forcefully override storage version. Not recommended.",
+                ),
+            ]),
+            Command::leaf(
+                "recover <surviving data dir> --data-dir {output dir} [options]",
+                "Makes a new cluster of one member out of the directory of a member that survived",
+                run(recover::recover),
+            )
+            .own()
+            .flags(&RECOVER_FLAGS),
+            Command::parent("snapshot <subcommand>", "Manages etcd node snapshots", &SNAPSHOT),
+            Command::leaf("version", "Prints the version of etcdutl", Action::Version),
+        ],
+    )
+};
