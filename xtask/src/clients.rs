@@ -11,6 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::go::test_bin;
 use crate::run::{Suite, required, root, target_dir};
+use crate::rust_clients::kept_client_builds;
 
 /// One file of cases per client, each a process of its own: the clients' generated messages share their names.
 const PYTHON_SUITES: [&str; 9] =
@@ -61,7 +62,7 @@ fn python() -> Result<Vec<Suite>> {
     let suite = |name: &&str| {
         let mut command = Command::new(&interpreter);
         command.args(["-m", "pytest", &format!("test_{name}.py")]).current_dir(&sources);
-        with_servers(&mut command).env("PYTHONDONTWRITEBYTECODE", "1");
+        with_servers(&mut command).env("PYTHONDONTWRITEBYTECODE", "1").envs(kept_client_builds());
         (format!("python {name}"), command)
     };
     Ok(PYTHON_SUITES.iter().map(suite).collect())

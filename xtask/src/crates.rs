@@ -2,13 +2,14 @@
 //!
 //! `cargo test` would run them one after the other. As suites they run side by side, and each reports its own time.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::run::{Suite, cargo, root};
+use crate::run::{Suite, at_low_priority, cargo, required, root, target_dir, timed};
+use crate::tools::is_release_check;
 
 /// The crates whose code runs in the simulator.
 const SIMULATED: [&str; 3] = ["store", "node", "backup"];
@@ -18,10 +19,41 @@ pub(crate) fn exists(name: &str) -> bool {
     name != "client" && root().join("crates").join(name).join("Cargo.toml").exists()
 }
 
+/// Returns the program that the tests with real processes drive.
+pub(crate) fn program() -> PathBuf {
+    target_dir().join(if is_release_check() { "release/quorate" } else { "debug/quorate" })
+}
+
+/// Builds that program and the runner of the golden cases, but no test of a crate.
+pub(crate) fn build_program() -> Result<()> {
+    timed("build the program", || {
+        // With an example among the targets, the dependencies get the same features as for the tests, and are compiled once.
+        required(cargo().args(["build", "--locked", "--workspace", "--bin=quorate", "--example=golden"]))?;
+        if is_release_check() { build_release().map(drop) } else { Ok(()) }
+    })
+}
+
+/// Builds the program as `packaging/build` does, and returns it.
+pub(crate) fn build_release() -> Result<PathBuf> {
+    required(cargo().args(["build", "--release", "--locked"]))?;
+    Ok(target_dir().join("release/quorate"))
+}
+
 /// Builds every program of the workspace, and returns the tests.
 pub(crate) fn all() -> Result<Vec<Suite>> {
+    build(&mut build_all())
+}
+
+/// Does the same with the processor time that others leave.
+pub(crate) fn all_at_low_priority() -> Result<Vec<Suite>> {
+    build(&mut at_low_priority(&build_all()))
+}
+
+fn build_all() -> Command {
     // Other choices of packages or targets would switch on other features of the dependencies, and compile them again.
-    build(cargo().args(["build", "--workspace", "--bins", "--tests", "--examples"]))
+    let mut command = cargo();
+    command.args(["build", "--workspace", "--bins", "--tests", "--examples"]);
+    command
 }
 
 /// Builds and returns the tests of one crate. If the simulator runs the crate's code, its quick seeds are among them.
@@ -44,7 +76,7 @@ pub(crate) fn one(name: &str) -> Result<Vec<Suite>> {
 
 fn build(command: &mut Command) -> Result<Vec<Suite>> {
     command.args(["--locked", "--message-format=json-render-diagnostics"]).stderr(Stdio::inherit());
-    let output = command.output().context("cannot run cargo")?;
+    let output = timed("build the tests of crates", || command.output().context("cannot run cargo"))?;
     ensure!(output.status.success(), "{command:?} failed");
 
     let mut suites: Vec<Suite> = String::from_utf8_lossy(&output.stdout).lines().filter_map(suite_of).collect();

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::run::{Show, Total, tests};
 use crate::tools::LeftOut;
-use crate::{crates, go, last_release};
+use crate::{crates, go, releases};
 
 /// Runs the drill. `DRILL_SEED` repeats an earlier run.
 pub(crate) fn drill(duration: &str) -> Result<Total> {
@@ -17,8 +17,8 @@ pub(crate) fn drill(duration: &str) -> Result<Total> {
         bail!("the drill cannot run here");
     }
 
-    last_release::build()?;
-    crates::all()?;
+    releases::build()?;
+    crates::build_program()?;
     go::build(&["faults"])?;
 
     let mut suite = go::suite("faults");

@@ -1,6 +1,6 @@
 //! Builds the Go half of the tests: real etcd and etcdctl as the peers to compare with, and the test programs.
 //!
-//! Everything goes into `target/test-bin`; nothing is installed on the machine. The modules are pinned by tests/go/go.sum.
+//! The tests find everything in `target/test-bin`. The modules are pinned by tests/go/go.sum.
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
@@ -8,34 +8,37 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{last_release, run};
+use crate::{cache, crates, releases, run};
 
 /// The oldest Go that etcd's modules build with.
 const GO_MINOR_MIN: u32 = 26;
 
 /// The suites, in the order they start: the longest first, so that the lanes end together.
 pub(crate) const SUITES: [&str; 20] = [
+    "faults",
+    "backup",
+    "budgets",
     "cluster",
-    "v2",
+    "apiserver",
     "floods",
     "conformance",
-    "etcdctl",
-    "random",
-    "budgets",
-    "scripts",
-    "backup",
-    "faults",
-    "apiserver",
+    "stories",
     "moments",
     "runbooks",
-    "stories",
+    "etcdctl",
+    "v2",
     "dashboard",
     KUBERNETES,
     "tls",
     "services",
+    "scripts",
+    "random",
     "operator",
     "packages",
 ];
+
+/// The suites that run earlier releases.
+pub(crate) const UPGRADING: [&str; 3] = ["backup", "cluster", "faults"];
 
 /// The suite that is a module of its own, so that what Kubernetes needs decides nothing about how real etcd is built.
 const KUBERNETES: &str = "kubernetes";
@@ -55,57 +58,111 @@ fn folder(suite: &str) -> PathBuf {
     if suite == KUBERNETES { tests.join(suite) } else { tests.join("go").join(suite) }
 }
 
+/// Returns how many tests of a suite run side by side. Most tests wait much of the time.
+fn tests_at_a_time(suite: &str) -> usize {
+    match suite {
+        // Each of its tests fills gigabytes of memory.
+        "budgets" => 2,
+        "backup" | "cluster" | "faults" | "runbooks" => 5,
+        _ => 4,
+    }
+}
+
 /// The command that runs one suite.
 pub(crate) fn suite(name: &str) -> Command {
     let bin = test_bin();
     let mut command = Command::new(bin.join(format!("{name}.test")));
-    command.args(["-test.v", "-test.timeout=15m"]).current_dir(folder(name)).envs([
-        ("QUORATE_BIN", bin.join("etcd")),
-        ("QUORATE_CTL", bin.join("etcdctl")),
-        ("PEER_BIN", bin.join("etcd-peer")),
-        ("PEER_CTL", bin.join("etcdctl-peer")),
-        ("NEXT_ETCD", bin.join("etcd-next")),
-        ("PEER_BBOLT", bin.join("bbolt-peer")),
-        ("OLD_CTL", bin.join("etcdctl-old")),
-        ("OLD_ETCD", bin.join("etcd-old")),
-        ("QUORATE_UTL", bin.join("etcdutl")),
-        ("PEER_UTL", bin.join("etcdutl-peer")),
-    ]);
-    for (commit, variable) in last_release::RELEASES {
-        if last_release::program(commit).exists() && std::env::var_os(variable).is_none() {
-            command.env(variable, last_release::program(commit));
+    command
+        .args(["-test.v", "-test.timeout=30m", &format!("-test.parallel={}", tests_at_a_time(name))])
+        .current_dir(folder(name))
+        .envs([
+            ("QUORATE_BIN", bin.join("etcd")),
+            ("QUORATE_CTL", bin.join("etcdctl")),
+            ("PEER_BIN", bin.join("etcd-peer")),
+            ("PEER_CTL", bin.join("etcdctl-peer")),
+            ("NEXT_ETCD", bin.join("etcd-next")),
+            ("PEER_BBOLT", bin.join("bbolt-peer")),
+            ("OLD_CTL", bin.join("etcdctl-old")),
+            ("OLD_ETCD", bin.join("etcd-old")),
+            ("QUORATE_UTL", bin.join("etcdutl")),
+            ("PEER_UTL", bin.join("etcdutl-peer")),
+        ]);
+    for release in releases::tested() {
+        if release.program().exists() && std::env::var_os(release.variable).is_none() {
+            command.env(release.variable, release.program());
         }
     }
     command
 }
 
-/// Builds the peers and these suites, and links the workspace's program beside them.
+/// Provides the peers, builds these suites, and links the workspace's program beside them.
 pub(crate) fn build(suites: &[&str]) -> Result<()> {
-    let bin = test_bin();
-    std::fs::create_dir_all(&bin).with_context(|| format!("creating {}", bin.display()))?;
+    provide_peers()?;
     for name in ["etcd", "etcdctl", "etcdutl", "quorate"] {
-        link(&run::target_dir().join("debug/quorate"), &bin.join(name))?;
+        link(&crates::program(), &test_bin().join(name))?;
     }
-    println!("building etcd, etcdctl and the test programs with go");
-    let go = |arguments: &[&str]| {
-        run::required(Command::new("go").args(arguments).current_dir(run::root().join("tests/go")))
-    };
-    let output = |name: &str| bin.join(name).display().to_string();
-    go(&["build", "-o", &output("etcd-peer"), "./peer/etcd"])?;
-    go(&["build", "-o", &output("etcdctl-peer"), "./peer/etcdctl"])?;
-    go(&["build", "-o", &output("etcdutl-peer"), "go.etcd.io/etcd/etcdutl/v3"])?;
-    go(&["build", "-C", "peer/next", "-o", &output("etcd-next"), "go.etcd.io/etcd/server/v3"])?;
-    go(&["build", "-C", "peer/next", "-o", &output("bbolt-peer"), "go.etcd.io/bbolt/cmd/bbolt"])?;
-    for suite in suites {
-        let program = output(&format!("{suite}.test"));
-        run::required(
-            Command::new("go")
-                .args(["test", "-vet=off", QUICK_COMPILATION, "-c", "-o", &program, "."])
-                .current_dir(folder(suite)),
-        )?;
-    }
+
     // `tools` names the suites that cannot run without them.
     let _ = (old_etcdctl(), old_etcd());
+
+    // One command for each module lets go compile and link side by side.
+    let (apart, together): (Vec<&str>, _) = suites.iter().partition(|suite| **suite == KUBERNETES);
+    for suites in [together, apart] {
+        let Some(first) = suites.first() else { continue };
+        let mut build = Command::new("go");
+        build.args(["test", "-vet=off", QUICK_COMPILATION, "-c", "-o"]).arg(test_bin().join(""));
+        build.args(suites.iter().map(|suite| folder(suite))).current_dir(folder(first));
+
+        let name = if suites.len() == 1 { format!("build go/{first}") } else { "build the Go suites".to_owned() };
+        run::timed(&name, || run::required(&mut build))?;
+    }
+    Ok(())
+}
+
+/// Programs of etcd that one Go module builds.
+struct Peers {
+    name: &'static str,
+    module: &'static str,
+    /// The files of the module that decide what is built.
+    pins: &'static [&'static str],
+    /// The name and the package of each program.
+    programs: &'static [(&'static str, &'static str)],
+}
+
+const PEERS: [Peers; 2] = [
+    Peers {
+        name: "etcd",
+        module: "tests/go",
+        pins: &["go.mod", "go.sum", "peer/etcd/main.go", "peer/etcdctl/main.go"],
+        programs: &[
+            ("etcd-peer", "./peer/etcd"),
+            ("etcdctl-peer", "./peer/etcdctl"),
+            ("etcdutl-peer", "go.etcd.io/etcd/etcdutl/v3"),
+        ],
+    },
+    Peers {
+        name: "etcd-next",
+        module: "tests/go/peer/next",
+        pins: &["go.mod", "go.sum"],
+        programs: &[("etcd-next", "go.etcd.io/etcd/server/v3"), ("bbolt-peer", "go.etcd.io/bbolt/cmd/bbolt")],
+    },
+];
+
+/// Puts real etcd and its tools into [`test_bin`].
+pub(crate) fn provide_peers() -> Result<()> {
+    for Peers { name, module, pins, programs } in PEERS {
+        let module = run::root().join(module);
+        let built = cache::for_files(name, pins.iter().map(|pin| module.join(pin)), |entry| {
+            programs.iter().try_for_each(|(program, package)| {
+                let mut build = Command::new("go");
+                run::required(build.args(["build", "-o"]).arg(entry.join(program)).arg(package).current_dir(&module))
+            })
+        })?;
+
+        for (program, _) in programs {
+            copy(&built.join(program), &test_bin().join(program))?;
+        }
+    }
     Ok(())
 }
 
@@ -131,11 +188,25 @@ pub(crate) fn is_there() -> bool {
     minor.is_some_and(|minor| minor >= GO_MINOR_MIN)
 }
 
+/// Copies a program out of the cache. A link would not do, because tests also run as users who cannot read the cache.
+pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
+    make_room(to)?;
+    std::fs::copy(from, to).map(drop).with_context(|| format!("copying {}", from.display()))
+}
+
 fn link(from: &Path, to: &Path) -> Result<()> {
-    if std::fs::symlink_metadata(to).is_ok() {
-        std::fs::remove_file(to).with_context(|| format!("removing {}", to.display()))?;
-    }
+    make_room(to)?;
     symlink(from, to).with_context(|| format!("linking {}", to.display()))
+}
+
+/// Creates the directory of a file, and removes an older file there, which may still run.
+fn make_room(path: &Path) -> Result<()> {
+    let directory = path.parent().expect("a program lies in a directory");
+    std::fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
+    if std::fs::symlink_metadata(path).is_ok() {
+        std::fs::remove_file(path).with_context(|| format!("removing {}", path.display()))?;
+    }
+    Ok(())
 }
 
 /// A program of an older release that Debian ships: from PATH, else unpacked from the Debian package.

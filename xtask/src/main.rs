@@ -3,14 +3,15 @@
 //! It runs cargo, go and the test programs and adds up what they report; it holds no test of the product itself.
 //! Every command ends with exit code 0 only if everything it ran passed.
 
+mod cache;
 mod clients;
 mod crates;
 mod drill;
 mod failures;
 mod go;
-mod last_release;
 mod lints;
 mod performance;
+mod releases;
 mod run;
 mod rust_clients;
 mod slowest;
@@ -42,7 +43,9 @@ const USAGE: &str = "usage: cargo xtask COMMAND
   tidy           the rules of the repository that no compiler knows
   test-clients   the published clients and the recipes, against the programs in target/test-bin
   missing        Debian's packages that the tests need and this machine lacks
-  test-programs  builds the binary and the test programs into target/test-bin and runs nothing";
+  test-programs  builds the binary and the test programs into target/test-bin and runs nothing
+
+With RELEASE_CHECK=1, test also runs the repeats, all seeds and the upgrades from every release, on the release build.";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -75,6 +78,7 @@ fn main() -> ExitCode {
     };
     match outcome {
         Ok(total) => {
+            print!("{}", slowest::table("Slowest builds", &run::build_times()));
             print!("{}", slowest::table("Slowest suites and checks", &total.suite_times));
             print!("{}", slowest::table("Slowest tests", &total.test_times));
             for failure in &total.failures {

@@ -7,12 +7,15 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::run::{cargo, required, root, target_dir};
-use crate::{go, last_release};
+use crate::run::{required, root};
+use crate::{crates, go, releases};
 
 /// Passes the arguments on: flags first, then the names of parts.
 pub(crate) fn measure(arguments: &[&str]) -> Result<()> {
-    let program = build_go("performance", "./performance")?;
+    let program = go::test_bin().join("performance");
+    let mut build = Command::new("go");
+    required(build.args(["build", "-o"]).arg(&program).arg("./performance").current_dir(root().join("tests/go")))?;
+
     let mut command = Command::new(program);
     command.args(arguments).current_dir(root());
 
@@ -24,24 +27,17 @@ pub(crate) fn measure(arguments: &[&str]) -> Result<()> {
         command.env(variable, path);
         Ok(())
     };
-    provide("QUORATE_BIN", &build_release)?;
-    provide("PEER_BIN", &|| build_go("etcd-peer", "./peer/etcd"))?;
-    provide("PEER_UTL", &|| build_go("etcdutl-peer", "go.etcd.io/etcd/etcdutl/v3"))?;
+    provide("QUORATE_BIN", &crates::build_release)?;
+    provide("PEER_BIN", &|| peer("etcd-peer"))?;
+    provide("PEER_UTL", &|| peer("etcdutl-peer"))?;
     provide("OLD_ETCD", &go::old_etcd)?;
     if arguments.contains(&"costs") {
-        provide("LAST_RELEASE", &last_release::build_optimised)?;
+        provide("LAST_RELEASE", &releases::build_optimised)?;
     }
     required(&mut command)
 }
 
-/// Builds the binary as `packaging/build` does.
-fn build_release() -> Result<PathBuf> {
-    required(cargo().args(["build", "--release", "--locked"]))?;
-    Ok(target_dir().join("release/quorate"))
-}
-
-fn build_go(name: &str, package: &str) -> Result<PathBuf> {
-    let program = go::test_bin().join(name);
-    required(Command::new("go").args(["build", "-o"]).arg(&program).arg(package).current_dir(root().join("tests/go")))?;
-    Ok(program)
+fn peer(name: &str) -> Result<PathBuf> {
+    go::provide_peers()?;
+    Ok(go::test_bin().join(name))
 }

@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
@@ -63,11 +63,42 @@ pub(crate) fn target_dir() -> PathBuf {
     }
 }
 
-/// cargo, as it started us.
+/// cargo for the product's workspace.
 pub(crate) fn cargo() -> Command {
+    let mut command = plain_cargo();
+    command.envs(kept_builds("workspace"));
+    command
+}
+
+/// cargo, as it started us.
+pub(crate) fn plain_cargo() -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root());
     command
+}
+
+/// Returns the variable that makes cargo keep compiled crates outside the checkout, if `.ci/run` has named a directory for them.
+pub(crate) fn kept_builds(workspace: &str) -> Option<(&'static str, PathBuf)> {
+    let directory = PathBuf::from(std::env::var_os("QUORATE_KEPT_BUILDS")?);
+    Some(("CARGO_BUILD_BUILD_DIR", directory.join(workspace)))
+}
+
+/// The builds of this run. They happen at many depths and on several threads, and return no [`Total`].
+static BUILD_TIMES: Mutex<Vec<Timed>> = Mutex::new(Vec::new());
+
+/// Runs a build, and reports its time.
+pub(crate) fn timed<Built>(name: &str, build: impl FnOnce() -> Result<Built>) -> Result<Built> {
+    let started = Instant::now();
+    let built = build()?;
+
+    let took = started.elapsed();
+    eprintln!("ok   {name}: {:.1} s", took.as_secs_f64());
+    BUILD_TIMES.lock().expect("nothing panics with the lock").push(Timed { name: name.to_owned(), took });
+    Ok(built)
+}
+
+pub(crate) fn build_times() -> Vec<Timed> {
+    BUILD_TIMES.lock().expect("nothing panics with the lock").clone()
 }
 
 /// Returns the same command with the lowest priority, so that it takes no processor from tests that depend on time.
@@ -137,7 +168,7 @@ pub(crate) fn check(name: &str, command: &mut Command) -> Result<Total> {
     if !status.success() {
         total.failures.push(format!("{name}: its output is above"));
     }
-    Ok(conclude(name, total, started))
+    Ok(conclude(name, total, started, None))
 }
 
 /// How much of a test program's output is shown.
@@ -170,6 +201,7 @@ pub(crate) fn tests(name: &str, command: &mut Command, show: Show) -> Result<Tot
         kept.push_str(&line);
         kept.push('\n');
     }
+    let cpu = cpu_time(child.id());
     let success = child.wait().context("waiting for the test program")?.success();
     if !success && total.failed == 0 {
         total.failed = 1;
@@ -180,7 +212,16 @@ pub(crate) fn tests(name: &str, command: &mut Command, show: Show) -> Result<Tot
         }
         total.failures.extend(failures::of(&kept).into_iter().map(|text| format!("{name}: {text}")));
     }
-    Ok(conclude(name, total, started))
+    Ok(conclude(name, total, started, cpu))
+}
+
+/// Returns the CPU time of a process that has not been waited for yet, with that of the children for which it has waited.
+fn cpu_time(process: u32) -> Option<Duration> {
+    let status = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
+    // The four times are the 14th to 17th field, in hundredths of a second. The name is the second, and may hold blanks.
+    let times = status.rsplit_once(')')?.1.split_whitespace().skip(11).take(4);
+    let ticks: u64 = times.map(|field| field.parse::<u64>().ok()).sum::<Option<_>>()?;
+    Some(Duration::from_millis(10 * ticks))
 }
 
 /// A test program that is ready to run, under the name of its report.
@@ -205,9 +246,10 @@ pub(crate) fn side_by_side(suites: Vec<Suite>, lanes: usize) -> Result<Total> {
     })
 }
 
-fn conclude(name: &str, mut total: Total, started: Instant) -> Total {
+fn conclude(name: &str, mut total: Total, started: Instant, cpu: Option<Duration>) -> Total {
     let (word, took) = (if total.failed == 0 { "ok  " } else { "FAIL" }, started.elapsed());
-    println!("{word} {name}: {} passed, {} failed, {:.1} s", total.passed, total.failed, took.as_secs_f64());
+    let cpu = cpu.map(|cpu| format!(", {} s of CPU", cpu.as_secs())).unwrap_or_default();
+    println!("{word} {name}: {} passed, {} failed, {:.1} s{cpu}", total.passed, total.failed, took.as_secs_f64());
     total.suite_times.push(Timed { name: name.to_owned(), took });
     total
 }

@@ -1,11 +1,12 @@
 //! Runs cargo in the two workspaces that stand on the published Rust client.
 
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::Result;
 
 use crate::go;
-use crate::run::{cargo, required, target_dir};
+use crate::run::{kept_builds, plain_cargo, required, target_dir};
 
 /// The workspace that drives the published Rust client, apart from the product's, as a user's program is.
 const RUST_CLIENT: &str = "tests/rust/Cargo.toml";
@@ -26,10 +27,15 @@ pub(crate) fn recipes_of_rust(subcommand: &str) -> Command {
     with_published_client(RECIPES, subcommand)
 }
 
+/// Returns [`kept_builds`] for both workspaces. They have their own, so that their tests need not wait for a build of the product.
+pub(crate) fn kept_client_builds() -> Option<(&'static str, PathBuf)> {
+    kept_builds("rust-client")
+}
+
 /// cargo in a workspace that stands on the published client.
 fn with_published_client(manifest: &str, subcommand: &str) -> Command {
-    let mut command = cargo();
-    command.args([subcommand, "--manifest-path", manifest]);
+    let mut command = plain_cargo();
+    command.args([subcommand, "--manifest-path", manifest]).envs(kept_client_builds());
     let target = target_dir().join("rust-client");
     // The published client compiles .proto files when it is built. Our protoc does that, so the machine needs none.
     command.env("PROTOC", target.join("debug/examples/protoc")).env("CARGO_TARGET_DIR", target);

@@ -21,6 +21,7 @@ const RANDOM_REQUESTS: u64 = 2_000;
 pub(crate) fn soak(minutes: u64) -> Result<Total> {
     let seed = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     println!("soak with the seed {seed}");
+    crates::build_program()?;
     crates::all()?;
 
     // The simulator counts its seeds upwards, so the next run begins far enough above.

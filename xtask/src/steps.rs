@@ -4,10 +4,13 @@ use std::process::Command;
 
 use anyhow::{Result, bail, ensure};
 
-use crate::run::{Show, Suite, Total, at_low_priority, cargo, check, required, root, side_by_side, target_dir, tests};
+use crate::run::{
+    Show, Suite, Total, at_low_priority, cargo, check, kept_builds, required, root, side_by_side, target_dir, tests,
+    timed,
+};
 use crate::rust_clients::{build_protoc, recipes_of_rust, rust_client};
 use crate::tools::LeftOut;
-use crate::{clients, crates, go, last_release};
+use crate::{clients, crates, go, releases};
 
 /// The names of the tests that run a recipe under a fault on real etcd. They show that the tests are right, and only a soak runs them.
 const RECIPES_ON_ETCD: &str = "::etcd";
@@ -51,9 +54,27 @@ pub(crate) fn test(beside: Vec<Suite>) -> Result<Total> {
 
 /// `cargo xtask test --lints`
 pub(crate) fn test_with_lints() -> Result<Total> {
+    forget_other_checkouts()?;
+
     let mut lints = cargo();
     lints.args(["xtask", "ci-lints"]);
     test(vec![("lints".to_owned(), lints)])
+}
+
+/// Removes our own crates from the kept builds. Cargo judges them by the times of their files, so it could take another
+/// checkout's for current.
+fn forget_other_checkouts() -> Result<()> {
+    if kept_builds("workspace").is_none() {
+        return Ok(());
+    }
+
+    let cleaning = ["clean", "clean --release"].map(|words| {
+        let mut command = cargo();
+        command.args(words.split(' '));
+        command
+    });
+    let mut commands = cleaning.into_iter().chain([rust_client("clean"), recipes_of_rust("clean")]);
+    commands.try_for_each(|mut command| required(command.args(["--quiet", "--workspace"])))
 }
 
 /// `cargo xtask test PART [PATTERN]`
@@ -66,8 +87,8 @@ pub(crate) fn test_part(part: &str, pattern: Option<&str>) -> Result<Total> {
         }
         side_by_side(suites, CRATE_LANES)?
     } else if go::SUITES.contains(&suite) {
-        crates::all()?;
-        go::build(&[suite])?;
+        let needs_releases = go::UPGRADING.contains(&suite) && releases::is_there();
+        build_programs(&[suite], needs_releases)?;
         tests(suite, go::suite(suite).args(pattern.map(|pattern| format!("-test.run={pattern}"))), Show::All)?
     } else {
         bail!("{part} is no crate of the workspace, and none of the suites {}", go::SUITES.join(", "));
@@ -77,51 +98,61 @@ pub(crate) fn test_part(part: &str, pattern: Option<&str>) -> Result<Total> {
     Ok(total)
 }
 
+/// Builds our program, these Go suites and their peers.
+fn build_programs(suites: &[&str], needs_releases: bool) -> Result<()> {
+    // They run side by side, because each of them leaves a processor idle at times.
+    std::thread::scope(|scope| {
+        let others =
+            scope.spawn(|| go::build(suites).and_then(|()| if needs_releases { releases::build() } else { Ok(()) }));
+        crates::build_program().and(others.join().expect("building does not panic"))
+    })
+}
+
 /// Runs the tests of the crates, and those with real processes and clients as far as their programs are there.
 fn test_all(left_out: &mut LeftOut, beside: Vec<Suite>) -> Result<Total> {
-    // Go builds beside cargo, because each of them leaves a processor idle at times.
-    let needs_last_release = left_out.allows(UPGRADE);
-    let (crates, built) = std::thread::scope(|scope| {
-        let built = scope.spawn(|| go::build(&go::SUITES));
-        let crates = if needs_last_release { last_release::build() } else { Ok(()) }.and_then(|()| crates::all());
-        (crates, built.join().expect("building does not panic"))
-    });
-    built?;
-    let (simulations, units): (Vec<Suite>, _) = crates?.into_iter().partition(|(name, _)| name.starts_with("sim/"));
-    let total = side_by_side(units, CRATE_LANES)?;
+    build_programs(&go::SUITES, left_out.allows(UPGRADE))?;
 
-    // The simulator needs only a processor, and real processes wait much of the time. So it runs in the time that they leave.
-    let background =
-        beside.into_iter().chain(simulations).map(|(name, command)| (name, at_low_priority(&command))).collect();
+    // Real processes wait much of the time. What needs only a processor runs in the time that they leave.
     std::thread::scope(|scope| {
-        let simulated = scope.spawn(|| side_by_side(background, CRATE_LANES));
-        let total = total.and(test_processes(left_out)?);
-        Ok(total.and(simulated.join().expect("running a suite does not panic")?))
+        let background = scope.spawn(|| test_crates(beside));
+        let total = test_processes(left_out)?;
+        Ok(total.and(background.join().expect("running a suite does not panic")?))
+    })
+}
+
+/// Builds and runs the tests of the crates, and then the suites `beside`.
+fn test_crates(beside: Vec<Suite>) -> Result<Total> {
+    let (simulations, units): (Vec<Suite>, _) =
+        crates::all_at_low_priority()?.into_iter().partition(|(name, _)| name.starts_with("sim/"));
+
+    // Unit tests keep their priority, because some of them wait for a socket or a thread, with a deadline.
+    let patient = beside.into_iter().chain(simulations).map(|(name, command)| (name, at_low_priority(&command)));
+    std::thread::scope(|scope| {
+        let units = scope.spawn(|| side_by_side(units, 1));
+        let total = side_by_side(patient.collect(), CRATE_LANES)?;
+        Ok(total.and(units.join().expect("running a suite does not panic")?))
     })
 }
 
 fn test_processes(left_out: &mut LeftOut) -> Result<Total> {
-    let total = check("golden cases", &mut golden("etcd"))?;
-
     let suites: Vec<&str> = go::SUITES.into_iter().filter(|name| left_out.allows(name)).collect();
     let languages = clients::LANGUAGES.into_iter().filter(|name| left_out.allows(name)).collect();
     let packages = left_out.allows(PACKAGES).then(|| (PACKAGES.to_owned(), packages()));
 
     // Clients are fetched and compiled while the suites wait for their servers.
     let (suites, clients) = std::thread::scope(|scope| {
-        let clients = scope.spawn(|| clients(languages));
+        let clients = scope.spawn(|| timed("build the clients", || clients(languages)));
         let suites = suites.iter().map(|name| (format!("go/{name}"), go::suite(name))).collect();
         (side_by_side(suites, LANES), clients.join().expect("preparing clients does not panic"))
     });
-    let clients = clients?.into_iter().chain(packages).collect();
-    Ok(total.and(suites?).and(side_by_side(clients, CLIENT_LANES)?))
+    let clients = packages.into_iter().chain(clients?).collect();
+    Ok(suites?.and(side_by_side(clients, CLIENT_LANES)?).and(check("golden cases", &mut golden("etcd"))?))
 }
 
 /// Packs the program that was tested, installs it in a clean Debian, and uses it there.
 fn packages() -> Command {
     let mut command = Command::new("sh");
-    let program = target_dir().join("debug/quorate");
-    command.args(["-c", "packaging/build \"$0\" && packaging/check"]).arg(program).current_dir(root());
+    command.args(["-c", "packaging/build \"$0\" && packaging/check"]).arg(crates::program()).current_dir(root());
     command
 }
 
@@ -166,11 +197,7 @@ pub(crate) fn test_on_etcd() -> Result<Total> {
 
 /// `cargo xtask test-programs`
 pub(crate) fn test_programs() -> Result<Total> {
-    if last_release::is_there() {
-        last_release::build()?;
-    }
-    crates::all()?;
-    go::build(&go::SUITES)?;
+    build_programs(&go::SUITES, releases::is_there())?;
     Ok(Total::of_check(true))
 }
 

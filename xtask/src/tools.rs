@@ -72,10 +72,7 @@ const PARTS: [(&str, &[Tool]); 20] = [
             command!("pgrep", "procps"),
         ],
     ),
-    (
-        "rolling upgrade",
-        &[Tool { name: "the repository's history", package: "", is_there: crate::last_release::is_there }],
-    ),
+    ("rolling upgrade", &[Tool { name: "the repository's history", package: "", is_there: crate::releases::is_there }]),
     ("moments", &[command!("weed", "")]),
     ("node", &[OLD_SERVER, command!("node", "nodejs"), command!("npm", "npm")]),
     ("java", &[command!("javac", "openjdk-17-jdk-headless"), command!("mvn", "maven")]),
@@ -189,6 +186,11 @@ pub(crate) fn missing_packages() -> Vec<&'static str> {
 /// Whether this is CI, where nothing may be left out.
 pub(crate) fn is_ci() -> bool {
     std::env::var_os("CI").is_some()
+}
+
+/// Whether this is the release check, which adds what is too slow for every change. The tests read the same variable.
+pub(crate) fn is_release_check() -> bool {
+    std::env::var_os("RELEASE_CHECK").is_some_and(|value| value == "1")
 }
 
 #[cfg(test)]
