@@ -1,4 +1,5 @@
-# Every change gets the tests and linters of .ci/run. A tag also gets the files of packaging/release, as a draft.
+# Every change gets the tests and linters of .ci/run. Each night and each tag get the release check instead.
+# A tag also gets the files of packaging/release, as a draft.
 name: ci
 
 on:
@@ -6,6 +7,8 @@ on:
     branches: [main]
     tags: ["v*"]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"
 
 permissions:
   contents: read
@@ -13,7 +16,9 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 240
+    env:
+      RELEASE_CHECK: ${{ (github.event_name == 'schedule' || github.ref_type == 'tag') && '1' || '0' }}
     # The tests make network namespaces, mount file systems and boot systemd. They compare with Debian's etcd 3.4.
     container:
       image: rust:1-bookworm
@@ -27,6 +32,13 @@ jobs:
         with:
           go-version-file: tests/go/go.mod
       - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ~/.cache/quorate
+            /usr/local/cargo/registry
+          key: builds-${{ env.RELEASE_CHECK }}-${{ hashFiles('**/Cargo.lock', 'Cargo.toml', '**/go.sum', 'xtask/src/releases.rs') }}
+          restore-keys: builds-${{ env.RELEASE_CHECK }}-
       - run: git config --global --add safe.directory "$PWD" && rustup component add clippy rustfmt
       - run: .ci/run
 
