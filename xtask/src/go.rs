@@ -60,12 +60,8 @@ fn folder(suite: &str) -> PathBuf {
 
 /// Returns how many tests of a suite run side by side. Most tests wait much of the time.
 fn tests_at_a_time(suite: &str) -> usize {
-    match suite {
-        // Each of its tests fills gigabytes of memory.
-        "budgets" => 2,
-        "backup" | "cluster" | "faults" | "runbooks" => 5,
-        _ => 4,
-    }
+    // Each test of the budgets keeps a processor busy, and fills gigabytes of memory.
+    if suite == "budgets" { 2 } else { 4 }
 }
 
 /// The command that runs one suite.

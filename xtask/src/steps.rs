@@ -24,8 +24,9 @@ const UPGRADE: &str = "rolling upgrade";
 /// How many test programs of crates run at a time. Each also runs its tests on several threads.
 const CRATE_LANES: usize = 2;
 
-/// How many suites run at a time: two cores serve so many without their servers missing elections.
-const LANES: usize = 3;
+/// How many suites run at a time. Each runs several tests, and the background takes what they leave of two cores. More would only
+/// make their servers miss elections.
+const LANES: usize = 2;
 
 /// The same for suites of clients, which mostly wait: more would only hold each other up.
 const CLIENT_LANES: usize = 6;

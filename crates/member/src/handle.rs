@@ -525,6 +525,9 @@ impl MemberHandle {
     /// Rewrites the files of this member's store to free the disk space of compacted records, and returns when that is
     /// done.
     pub async fn defragment(&self) -> Result<Defragmented, CallError> {
+        if self.is_displaced() {
+            return Err(CallError::Displaced);
+        }
         self.ask_store(StoreWork::Defragment).await
     }
 

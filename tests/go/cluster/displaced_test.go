@@ -31,6 +31,9 @@ func TestTheLastCopyOfRemovedDataCanBeSaved(t *testing.T) {
 	if _, err := root.Put(within(t), "late", ""); err == nil || !strings.Contains(err.Error(), "data directory was removed") {
 		t.Errorf("a put: %v", err)
 	}
+	if _, err := root.Defragment(within(t), s.ClientURL); err == nil || !strings.Contains(err.Error(), "data directory was removed") {
+		t.Errorf("a defragmentation: %v", err)
+	}
 	if code, text := Page(t, s.ClientURL+"/health"); code == 200 {
 		t.Errorf("it is healthy: %s", text)
 	}

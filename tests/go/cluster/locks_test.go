@@ -64,8 +64,10 @@ func TestALockCallThatEndsInAnOutageRemovesNoKey(t *testing.T) {
 	Must(t, err)
 	reply, err := client.Get(within(t), "l/", clientv3.WithPrefix())
 	Must(t, err)
-	if reply.Count != 3 {
-		t.Errorf("the keys of the lock: %v", reply.Kvs)
+
+	// A new leader may drop the newcomer's write. Each key and the last put have made one revision, so none is left for a deletion.
+	if reply.Count < 2 || reply.Header.Revision != 1+reply.Count+1 {
+		t.Errorf("the keys of the lock at revision %d: %v", reply.Header.Revision, reply.Kvs)
 	}
 }
 

@@ -69,7 +69,7 @@ func startApplications(s *site) *applications {
 
 	ttl := fmt.Sprint("--ttl=", sessionSeconds)
 	a.lasting = append(a.lasting, s.launch(s.apps, s.asApp("render", "app/config", "--to-folder=rendered")...),
-		s.launch(s.apps, s.asApp("observe", "app/config/")...))
+		s.launch(s.apps, s.asApp("observe", "app/config/", patientLogin, "--command-timeout=30s")...))
 	for number := range instances {
 		a.lasting = append(a.lasting, s.launch(s.apps, s.asApp("register", "services/web", fmt.Sprint("i", number), fmt.Sprintf("10.1.0.%d:80", number+1), ttl)...))
 	}
@@ -221,7 +221,7 @@ func (a *applications) locker(client *clientv3.Client) func() {
 func (a *applications) stand(name, ttl string) {
 	const overlap = 99
 	wasRecovering := a.isRecovering.Load()
-	p := a.launch(a.apps, a.asApp("elect", "app/leader", name, ttl, "--", "flock", "-n", "-E", fmt.Sprint(overlap), "leading", "sleep", "10")...)
+	p := a.launch(a.apps, a.asApp("elect", "app/leader", name, ttl, patientLogin, "--", "flock", "-n", "-E", fmt.Sprint(overlap), "leading", "sleep", "10")...)
 	select {
 	case <-a.ctx.Done():
 		p.kill()

@@ -135,6 +135,9 @@ func (s *site) asRoot(words ...string) []string {
 	return s.ctl(s.endpoints, "root", append([]string{"--command-timeout=20s"}, words...)...)
 }
 
+// patientLogin is for commands that give up if their first login takes two seconds, which it can on a busy machine.
+const patientLogin = "--dial-timeout=30s"
+
 func (s *site) asApp(words ...string) []string {
 	return s.ctl(s.endpoints, "app", append([]string{"--user=app:secret"}, words...)...)
 }

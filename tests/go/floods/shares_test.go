@@ -271,7 +271,7 @@ func overtakes(t *testing.T, what string, wrong func(ctx context.Context, number
 
 // A right log-in waits for a few wrong ones at the most, whoever makes them and however many there are.
 func TestWrongLogInsPushNobodyBack(t *testing.T) {
-	s := NewSide(Single(t, Programs(t).Server))
+	s := NewSide(Single(t, Programs(t).Server, "--bcrypt-cost=10"))
 	ctx := timeout(t, 8*ReadyLimit)
 	for _, name := range []string{"root", "bob", "alice0", "alice1", "alice2"} {
 		Must(t, only(s.Auth.UserAdd(ctx, &pb.AuthUserAddRequest{Name: name, Password: "right"})))
@@ -298,7 +298,7 @@ func TestWrongLogInsPushNobodyBack(t *testing.T) {
 
 // The same for the v2 API, which is told the password with each request.
 func TestWrongPasswordsOfV2PushNobodyBack(t *testing.T) {
-	s := OursAlone(t)
+	s := OursAlone(t, "--bcrypt-cost=10")
 	for _, name := range []string{"root", "bob"} {
 		code, text := ask(t, s, "PUT", "/v2/auth/users/"+name, "application/json", fmt.Sprintf(`{"user":%q,"password":"right"}`, name))
 		if code != http.StatusCreated {

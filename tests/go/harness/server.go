@@ -148,6 +148,10 @@ func (s *Server) Start(cluster, state string) {
 	if !s.NoCluster {
 		args = append(args, "--initial-cluster", cluster, "--initial-cluster-token", "tests")
 	}
+	if testing.Testing() {
+		// On a busy machine, a login at the default cost takes longer than the two seconds for which etcdctl waits.
+		args = append(args, "--bcrypt-cost=4")
+	}
 	args = append(args, ownFlags(s.t, s.binary)...)
 	line := append(append(append([]string{}, s.Wrapper...), binary), append(args, s.flags...)...)
 	command := exec.Command(line[0], line[1:]...)

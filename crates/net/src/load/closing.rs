@@ -33,11 +33,11 @@ impl<'a> Holder<'a> {
     fn new(load: &'a Arc<Load>, now_ms: u64) -> Self {
         let (bytes, unread, wait_ms) = (load.own.total(), load.own.unread(), load.wait_ms(now_ms));
         let all = &load.loads.taken;
-        let (blamed, discount) = if wait_ms > 0 {
-            (bytes, 0)
-        } else if all.unread() < all.total() / 2 {
-            // Answers are not what fills the budget.
+        let (blamed, discount) = if wait_ms < STALLED_MS && all.unread() < all.total() / 2 {
+            // Answers are not what fills the budget, so a short pause in reading them is no reason to close.
             (bytes.saturating_sub(unread), 0)
+        } else if wait_ms > 0 {
+            (bytes, 0)
         } else {
             // A client that has only just stalled looks prompt, but has usually read less than it holds.
             (bytes, unread.min(load.moved(Direction::Answers)) / 16 * 15)

@@ -268,6 +268,18 @@ async fn stalled_connections_are_closed_before_a_heavier_one_that_reads() {
     }
 }
 
+/// A distant or busy client pauses for moments. That must not cost its connection while half-sent requests fill the budget.
+#[tokio::test(start_paused = true)]
+async fn a_reader_that_pauses_briefly_is_not_closed_for_half_requests() {
+    let loads = Loads::with_budget(16 << 20);
+    let (reader, _held) = waiting(&loads, Direction::Answers, 5 << 20);
+    let _halves: Vec<_> = (0..9).map(|_| waiting(&loads, Direction::Requests, 1 << 20)).collect();
+    tokio::time::advance(Duration::from_millis(200)).await;
+
+    let _further = loads.open(None).connection().hold_request(1 << 20);
+    assert!(!is_cut(&reader));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_body_waits_for_the_client_only_while_it_is_not_polled() {
     let loads = Loads::new();
