@@ -152,8 +152,10 @@ impl Trust {
                 let has_key = members.iter().any(|member| member.id == sender.id)
                     && sender.key.is_some_and(|key| is_signed(&key, sender.id, credential, sender.signature));
                 let has_token = self.token.is_secret() && self.token.is_id_proven(sender.id, sender.proof);
-                let is_server = sender.urls.split(',').any(|url| serves(credential, url));
-                require(is_known || is_server && (has_key || has_token), NOT_A_MEMBER)
+                require(
+                    is_known || has_key || has_token && sender.urls.split(',').any(|url| serves(credential, url)),
+                    NOT_A_MEMBER,
+                )
             }
             (Caller::Doubtful(credential), Claim::Place { sender, proof }) => {
                 let is_own_place = |url: &String| listed().any(|known| known == url) && serves(credential, url);

@@ -137,18 +137,16 @@ fn a_member_at_a_new_host_proves_itself_with_its_key() {
 
     let [own, stranger, judge] = [(); 3].map(|()| Keyring::open(Arc::new(MemoryDisk::default()), |_| false));
     judge.learn(1, &own.public_key());
-    let permits = |caller, urls, signer: &Keyring, members: &[Member]| {
+    let permits = |caller, signer: &Keyring, members: &[Member]| {
         let signature = signer.sign(1, certificate);
-        let sender = Sender { id: 1, urls, proof: "", signature: &signature, key: judge.key_of(1) };
+        let sender = Sender { id: 1, urls: UNLISTED, proof: "", signature: &signature, key: judge.key_of(1) };
         trust.permit(caller, Claim::Member(sender), members).is_ok()
     };
 
-    let (new_url, table) = ("https://moved.test:2380", [member(LISTED)]);
-    assert!(permits(&moved, new_url, &own, &table));
-    assert!(!permits(&moved, new_url, &stranger, &table), "it needs the member's key");
-    assert!(!permits(&moved, UNLISTED, &own, &table), "it needs the certificate of its new host");
-    assert!(!permits(&client, UNLISTED, &own, &table), "a signature fits one certificate");
-    assert!(!permits(&moved, new_url, &own, &[]), "a removed member's key opens nothing");
+    assert!(permits(&moved, &own, &[member(LISTED)]));
+    assert!(!permits(&moved, &stranger, &[member(LISTED)]), "it needs the member's key");
+    assert!(!permits(&client, &own, &[member(LISTED)]), "a signature fits one certificate");
+    assert!(!permits(&moved, &own, &[]), "a removed member's key opens nothing");
 }
 
 #[test]
