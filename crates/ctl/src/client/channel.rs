@@ -87,7 +87,7 @@ impl Channel {
         bytes_max: usize,
     ) -> Result<Replies, Fault> {
         let response = self.send(call_request(self.uri(method.path()), metadata, body)).await?;
-        Replies::of(response, bytes_max).await
+        Replies::of(response, bytes_max)
     }
 
     /// Requests a page over the connection of the calls.

@@ -13,8 +13,7 @@ use quorate_cli::failure::CallError;
 /// The text for a call that got no response at all.
 const NO_RESPONSE: &str = "transport error";
 /// The text for a response that ended without a status.
-const NO_STATUS: &str = "protocol error: missing grpc-status trailer, stream was terminated without a final status \
-                         (possible truncation by a proxy or load balancer)";
+const NO_STATUS: &str = "the stream ended without a status";
 
 /// Why a call failed.
 #[derive(Debug)]
@@ -27,6 +26,8 @@ pub enum Fault {
     Request(hyper::Error),
     /// The connection or the stream broke during the response.
     Response(hyper::Error),
+    /// The response ended without a status. That happens when etcd stops, or a load balancer loses its member.
+    NoStatus,
 }
 
 impl Fault {
@@ -40,7 +41,7 @@ impl From<ResponseError> for Fault {
     fn from(error: ResponseError) -> Self {
         match error {
             ResponseError::Status(status) => Self::Status(status),
-            ResponseError::NoStatus => Self::Status(Status::new(Code::Unknown, NO_STATUS)),
+            ResponseError::NoStatus => Self::NoStatus,
             ResponseError::Broken(error) => Self::Response(error),
         }
     }
@@ -53,6 +54,7 @@ impl From<Fault> for CallError {
             Fault::Status(status) => return status.into(),
             Fault::Dial(_) | Fault::Request(_) => NO_RESPONSE.to_owned(),
             Fault::Response(error) => error.to_string(),
+            Fault::NoStatus => NO_STATUS.to_owned(),
         };
         Self { code: Code::Unavailable, message: format!("error reading from server: {reason}") }
     }
@@ -64,6 +66,7 @@ impl From<Fault> for Status {
         let (code, text, error) = match fault {
             Fault::Status(status) => return status,
             Fault::Dial(DialError(reason)) => return Self::new(Code::Unavailable, reason),
+            Fault::NoStatus => return Self::new(Code::Unavailable, NO_STATUS),
             Fault::Request(error) if error.is_canceled() => (Code::Canceled, error.to_string(), error),
             Fault::Request(error) => (Code::Unknown, NO_RESPONSE.to_owned(), error),
             Fault::Response(error) => (Code::Unknown, error.to_string(), error),

@@ -81,15 +81,14 @@ async fn a_call_has_the_headers_of_grpc() {
 
 #[tokio::test]
 async fn a_bad_response_leaves_the_connection_in_use() {
-    let cases: [(Script, Code, &str); 8] = [
+    let cases: [(Script, Code, &str); 7] = [
         (|_| answer(200, MESSAGE, Some(Status::new(Code::Aborted, "late").trailers())), Code::Aborted, "late"),
         (|_| answer(200, b"", Some(ok_trailers())), Code::Internal, "Missing response message."),
-        (|_| answer(200, MESSAGE, None), Code::Unknown, "missing grpc-status trailer, stream was"),
         (|_| answer(200, b"\0\0\0\0\x09", None), Code::ResourceExhausted, "larger than max (9 vs. 8)"),
-        (|_| answer(503, b"", None), Code::Unavailable, "mapped from HTTP status code 503"),
-        (|_| answer(500, b"", None), Code::Unknown, "mapped from HTTP status code 500"),
-        (|_| answer(404, b"", None), Code::Unimplemented, "mapped from HTTP status code 404"),
-        (|_| answer(502, b"<html>", None), Code::Internal, "with status: 502 Bad Gateway"),
+        (|_| answer(503, b"", None), Code::Unavailable, "HTTP status 503"),
+        (|_| answer(500, b"", None), Code::Unknown, "HTTP status 500"),
+        (|_| answer(404, b"", None), Code::Unimplemented, "HTTP status 404"),
+        (|_| answer(502, b"<html>", None), Code::Unavailable, "HTTP status 502 Bad Gateway"),
     ];
     for (script, code, text) in cases {
         let fault = fault_of(script).await;
@@ -97,6 +96,14 @@ async fn a_bad_response_leaves_the_connection_in_use() {
         let error = CallError::from(fault);
         assert!(error.code == code && error.message.contains(text), "{error:?} for {text}");
     }
+}
+
+/// etcd ends its streams so when it stops. A watch must then go on at another member.
+#[tokio::test]
+async fn an_end_without_a_status_is_a_fault_of_the_transport() {
+    let fault = fault_of(|_| answer(200, MESSAGE, None)).await;
+    assert!(fault.is_of_transport());
+    assert_eq!(CallError::from(fault).code, Code::Unavailable);
 }
 
 #[tokio::test]
