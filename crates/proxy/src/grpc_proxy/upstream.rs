@@ -18,9 +18,11 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// The largest answer that is held whole. Rewriting it takes two more copies.
 const WHOLE_BYTES_MAX: usize = 256 << 20;
-/// The most that is charged for an answer in pieces: its window, and as much for what the member holds. So a client runs
-/// out of room here before the proxy does there.
-const PASSING_BYTES_MAX: usize = 2 * STREAM_WINDOW_BYTES as usize;
+/// The most that is charged for an answer in pieces: its window, and what the member holds meanwhile, which is another window and
+/// the value that it has begun to send. So a client runs out of room here before the proxy does there.
+const PASSING_BYTES_MAX: usize = 2 * STREAM_WINDOW_BYTES as usize + VALUE_BYTES_MAX;
+/// The largest value with a member's default limit for requests.
+const VALUE_BYTES_MAX: usize = 1536 << 10;
 
 /// A request as the cluster gets it: with `--namespace`, in it.
 pub(super) fn placed(proxy: &Proxy, method: Method, message: Bytes) -> Result<Bytes, Status> {
