@@ -101,18 +101,15 @@ pub(crate) fn build(suites: &[&str]) -> Result<()> {
     // `tools` names the suites that cannot run without them.
     let _ = (old_etcdctl(), old_etcd());
 
-    // One command for each module lets go compile and link side by side.
-    let (apart, together): (Vec<&str>, _) = suites.iter().partition(|suite| **suite == KUBERNETES);
-    for suites in [together, apart] {
-        let Some(first) = suites.first() else { continue };
-        let mut build = Command::new("go");
-        build.args(["test", "-vet=off", QUICK_COMPILATION, "-c", "-o"]).arg(test_bin().join(""));
-        build.args(suites.iter().map(|suite| folder(suite))).current_dir(folder(first));
-
-        let name = if suites.len() == 1 { format!("build go/{first}") } else { "build the Go suites".to_owned() };
-        run::timed(&name, || run::required(&mut build))?;
-    }
-    Ok(())
+    run::timed("build the Go suites", || {
+        suites.iter().try_for_each(|suite| {
+            let mut build = Command::new("go");
+            build
+                .args(["test", "-vet=off", QUICK_COMPILATION, "-c", "-o"])
+                .arg(test_bin().join(format!("{suite}.test")));
+            run::required(build.current_dir(folder(suite)))
+        })
+    })
 }
 
 /// Programs of etcd that one Go module builds.

@@ -322,3 +322,14 @@ pub async fn transfer(namespace: &Namespace, from: &str, to: &str) -> Result<(),
         })
         .await
 }
+
+/// Returns where cargo has put an example. The test program itself may lie in a separate build directory.
+pub fn example_path(name: &str) -> std::path::PathBuf {
+    let profile = match std::env::var_os("CARGO_TARGET_DIR") {
+        Some(target) => std::path::Path::new(&target).join("debug"),
+        None => {
+            std::env::current_exe().expect("this program").ancestors().nth(2).expect("a build directory").to_owned()
+        }
+    };
+    profile.join("examples").join(name)
+}

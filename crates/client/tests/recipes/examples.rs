@@ -23,10 +23,7 @@ struct Running {
 
 impl Running {
     fn start(cluster: &Cluster, name: &str, arguments: &[&str]) -> Self {
-        let mut path = std::env::current_exe().expect("this program");
-        path.pop();
-        path.set_file_name("examples");
-        let mut process = Command::new(path.join(name))
+        let mut process = Command::new(crate::common::example_path(name))
             .args(["--endpoints", &cluster.members[0].address, "--namespace", "app", "--ttl", "30"])
             .args(arguments)
             .stdout(Stdio::piped())

@@ -195,10 +195,7 @@ async fn a_waiter_that_gives_up_leaves_no_key(kind: Kind) {
 
 /// The example `lock`, running.
 fn example(name: &str, arguments: &[&str]) -> tokio::process::Child {
-    let mut path = std::env::current_exe().expect("this program");
-    path.pop();
-    path.set_file_name("examples");
-    tokio::process::Command::new(path.join(name))
+    tokio::process::Command::new(crate::common::example_path(name))
         .args(arguments)
         .stdout(Stdio::piped())
         .stdin(Stdio::null())
