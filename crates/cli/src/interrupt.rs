@@ -19,7 +19,7 @@ const OTHERS: [(SignalKind, Stop); 4] = [
     (SignalKind::user_defined2(), Stop::Foreign(Number::USR2)),
 ];
 
-/// Listens for SIGINT and SIGTERM, and on request for the [`OTHERS`].
+/// Listens for SIGINT and SIGTERM, and on request for the `OTHERS`.
 pub struct Interrupt {
     interrupt: Signal,
     terminate: Signal,
@@ -39,7 +39,7 @@ impl Interrupt {
         })
     }
 
-    /// Also listens for the [`OTHERS`], except for a SIGHUP that `nohup` has made harmless. A
+    /// Also listens for the `OTHERS`, except for a SIGHUP that `nohup` has made harmless. A
     /// command that leaves a key or a child behind needs this.
     ///
     /// # Errors

@@ -66,7 +66,7 @@ impl Authorized {
     /// Proposes an operation on the client's behalf, and waits for its result. The apply loop authorizes the operation
     /// again, in log order.
     ///
-    /// This method and [`Self::send`] are not `async fn`, in order to keep the future of every put small. An `async fn`
+    /// This method and `send` are not `async fn`, in order to keep the future of every put small. An `async fn`
     /// stores its arguments in its future, so each of the two methods would add the size of an `Operation`.
     pub fn propose(&self, operation: Operation) -> impl Future<Output = Result<Reply, CallError>> + Send {
         let needed = NeededValues::of(&operation);

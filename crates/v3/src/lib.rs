@@ -1,7 +1,7 @@
 //! The services of the v3 API.
 //!
-//! [`call()`] passes each call through the request layer. [`action`] validates the request and names the permission that
-//! it needs, and [`dispatch`] chooses the handler. So a handler always receives a valid request and an
+//! [`call()`] passes each call through the request layer. `action` validates the request and names the permission that
+//! it needs, and `dispatch` chooses the handler. So a handler always receives a valid request and an
 //! [`Authorized`](quorate_request::Authorized).
 
 mod action;

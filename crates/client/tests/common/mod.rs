@@ -44,11 +44,11 @@ impl Kind {
 #[macro_export]
 macro_rules! on_both {
     ($($name:ident),* $(,)?) => {
-        mod quorate {
+        mod on_quorate {
             $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn $name() { super::$name($crate::common::Kind::Quorate).await })*
         }
-        mod etcd {
+        mod on_etcd {
             $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
             async fn $name() { super::$name($crate::common::Kind::Etcd).await })*
         }

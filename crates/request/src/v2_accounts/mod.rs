@@ -1,6 +1,6 @@
 //! Users and roles of the v2 API. As in etcd they are documents in the replicated tree beside the keys.
 //!
-//! Owns their paths, and reading them. The request layer authorizes by them, and [`quorate_v2`] changes them.
+//! Owns their paths, and reading them. The request layer authorizes by them, and the crate `v2` changes them.
 
 pub mod documents;
 pub mod json;

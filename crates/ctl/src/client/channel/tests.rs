@@ -7,7 +7,7 @@ use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use quorate_net::grpc::status::{Code, Status, ok_trailers};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, yield_now};
 
 use super::*;
@@ -36,7 +36,9 @@ fn success(_: Request<Incoming>) -> Answer {
 
 type Script = fn(Request<Incoming>) -> Answer;
 
-fn serve(stream: TcpStream, script: Script) -> JoinHandle<hyper::Result<()>> {
+/// Takes one connection, and returns the task that serves it.
+async fn serve(listener: &TcpListener, script: Script) -> JoinHandle<hyper::Result<()>> {
+    let (stream, _) = listener.accept().await.unwrap();
     let service = service_fn(move |request| std::future::ready(script(request)));
     tokio::spawn(Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service))
 }
@@ -45,8 +47,7 @@ fn serve(stream: TcpStream, script: Script) -> JoinHandle<hyper::Result<()>> {
 async fn connected(script: Script) -> (Channel, TcpListener, JoinHandle<hyper::Result<()>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target = Target::read(&listener.local_addr().unwrap().to_string()).unwrap();
-    let accept = async { serve(listener.accept().await.unwrap().0, script) };
-    let (channel, server) = tokio::join!(Channel::connect(&target, None, None), accept);
+    let (channel, server) = tokio::join!(Channel::connect(&target, None, None), serve(&listener, script));
     (channel.unwrap(), listener, server)
 }
 
@@ -142,9 +143,9 @@ async fn calls_share_the_connection_that_replaces_a_closed_one() {
     let (channel, listener, server) = connected(success).await;
     hang_up(server, &channel).await;
 
-    // The listener takes one more connection, and is closed then.
-    let accept = async move { serve(listener.accept().await.unwrap().0, success) };
-    let (first, second, server) = tokio::join!(call(&channel), call(&channel), accept);
+    // Only one more connection is served.
+    let (first, second, server) = tokio::join!(call(&channel), call(&channel), serve(&listener, success));
+    drop(listener);
     assert_eq!(first.unwrap(), second.unwrap());
 
     hang_up(server, &channel).await;
