@@ -9,9 +9,9 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::go::test_bin;
 use crate::run::{Suite, required, root, target_dir};
 use crate::rust_clients::kept_client_builds;
+use crate::test_bin::test_bin;
 
 /// One file of cases per client, each a process of its own: the clients' generated messages share their names.
 const PYTHON_SUITES: [&str; 9] =

@@ -8,8 +8,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::run::{Suite, at_low_priority, cargo, required, root, target_dir, timed};
-use crate::tools::is_release_check;
+use crate::run::{Suite, at_low_priority, cargo, is_release_check, required, root, target_dir, timed};
 
 /// The crates whose code runs in the simulator.
 const SIMULATED: [&str; 3] = ["store", "node", "backup"];

@@ -2,12 +2,12 @@
 //!
 //! The tests find everything in `target/test-bin`. The modules are pinned by tests/go/go.sum.
 
-use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
+use crate::test_bin::{copy, link, test_bin};
 use crate::{cache, crates, releases, run};
 
 /// The oldest Go that etcd's modules build with.
@@ -46,11 +46,6 @@ const KUBERNETES: &str = "kubernetes";
 /// Kubernetes' packages take a third of all of Go's compilation, and their tests need no speed. Every command that compiles them must
 /// have this flag, or it compiles them again.
 pub(crate) const QUICK_COMPILATION: &str = "-gcflags=k8s.io/...=-N -l";
-
-/// Where the programs are.
-pub(crate) fn test_bin() -> PathBuf {
-    run::target_dir().join("test-bin")
-}
 
 /// Where a suite is.
 fn folder(suite: &str) -> PathBuf {
@@ -179,27 +174,6 @@ pub(crate) fn is_there() -> bool {
     let version = asked.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned()).unwrap_or_default();
     let minor = version.strip_prefix("go1.").and_then(|rest| rest.split('.').next()?.parse::<u32>().ok());
     minor.is_some_and(|minor| minor >= GO_MINOR_MIN)
-}
-
-/// Copies a program out of the cache. A link would not do, because tests also run as users who cannot read the cache.
-pub(crate) fn copy(from: &Path, to: &Path) -> Result<()> {
-    make_room(to)?;
-    std::fs::copy(from, to).map(drop).with_context(|| format!("copying {}", from.display()))
-}
-
-fn link(from: &Path, to: &Path) -> Result<()> {
-    make_room(to)?;
-    symlink(from, to).with_context(|| format!("linking {}", to.display()))
-}
-
-/// Creates the directory of a file, and removes an older file there, which may still run.
-fn make_room(path: &Path) -> Result<()> {
-    let directory = path.parent().expect("a program lies in a directory");
-    std::fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
-    if std::fs::symlink_metadata(path).is_ok() {
-        std::fs::remove_file(path).with_context(|| format!("removing {}", path.display()))?;
-    }
-    Ok(())
 }
 
 /// A program of an older release that Debian ships: from PATH, else unpacked from the Debian package.

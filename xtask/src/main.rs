@@ -17,6 +17,7 @@ mod rust_clients;
 mod slowest;
 mod soak;
 mod steps;
+mod test_bin;
 mod tidy;
 mod tools;
 

@@ -8,11 +8,12 @@ use std::process::Command;
 use anyhow::Result;
 
 use crate::run::{required, root};
+use crate::test_bin::test_bin;
 use crate::{crates, go, releases};
 
 /// Passes the arguments on: flags first, then the names of parts.
 pub(crate) fn measure(arguments: &[&str]) -> Result<()> {
-    let program = go::test_bin().join("performance");
+    let program = test_bin().join("performance");
     let mut build = Command::new("go");
     required(build.args(["build", "-o"]).arg(&program).arg("./performance").current_dir(root().join("tests/go")))?;
 
@@ -39,5 +40,5 @@ pub(crate) fn measure(arguments: &[&str]) -> Result<()> {
 
 fn peer(name: &str) -> Result<PathBuf> {
     go::provide_peers()?;
-    Ok(go::test_bin().join(name))
+    Ok(test_bin().join(name))
 }

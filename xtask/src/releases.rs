@@ -5,8 +5,9 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 
-use crate::run::{plain_cargo, required, root};
-use crate::{cache, go, tools};
+use crate::cache;
+use crate::run::{is_release_check, plain_cargo, required, root};
+use crate::test_bin::{copy, test_bin};
 
 /// A release that was published.
 pub(crate) struct Release {
@@ -42,7 +43,7 @@ ring.opt-level = 1
 
 /// Returns the releases from which this run upgrades.
 pub(crate) fn tested() -> &'static [Release] {
-    if tools::is_release_check() { &RELEASES } else { &RELEASES[..1] }
+    if is_release_check() { &RELEASES } else { &RELEASES[..1] }
 }
 
 /// Returns whether this checkout has the history.
@@ -57,7 +58,7 @@ pub(crate) fn is_there() -> bool {
 /// Provides the programs of the tested releases.
 pub(crate) fn build() -> Result<()> {
     for release in tested() {
-        go::copy(&release.cached("unoptimised")?, &release.program())?;
+        copy(&release.cached("unoptimised")?, &release.program())?;
     }
     Ok(())
 }
@@ -70,7 +71,7 @@ pub(crate) fn build_optimised() -> Result<PathBuf> {
 impl Release {
     /// Returns where the tests find the server. It has etcd's name, so that it behaves like etcd.
     pub(crate) fn program(&self) -> PathBuf {
-        go::test_bin().join(self.version).join("etcd")
+        test_bin().join(self.version).join("etcd")
     }
 
     fn cached(&self, profile: &str) -> Result<PathBuf> {

@@ -55,6 +55,11 @@ pub(crate) fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is a folder of the root").to_owned()
 }
 
+/// Whether this is the release check, which adds what is too slow for every change. The tests read the same variable.
+pub(crate) fn is_release_check() -> bool {
+    std::env::var_os("RELEASE_CHECK").is_some_and(|value| value == "1")
+}
+
 /// Where cargo builds.
 pub(crate) fn target_dir() -> PathBuf {
     match std::env::var_os("CARGO_TARGET_DIR") {

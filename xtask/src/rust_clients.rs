@@ -5,8 +5,8 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use crate::go;
 use crate::run::{kept_builds, plain_cargo, required, target_dir};
+use crate::test_bin::test_bin;
 
 /// The workspace that drives the published Rust client, apart from the product's, as a user's program is.
 const RUST_CLIENT: &str = "tests/rust/Cargo.toml";
@@ -40,10 +40,10 @@ fn with_published_client(manifest: &str, subcommand: &str) -> Command {
     // The published client compiles .proto files when it is built. Our protoc does that, so the machine needs none.
     command.env("PROTOC", target.join("debug/examples/protoc")).env("CARGO_TARGET_DIR", target);
     command.envs([
-        ("QUORATE_BIN", go::test_bin().join("etcd")),
-        ("QUORATE", go::test_bin().join("quorate")),
-        ("PEER_BIN", go::test_bin().join("etcd-peer")),
-        ("PEER_CTL", go::test_bin().join("etcdctl-peer")),
+        ("QUORATE_BIN", test_bin().join("etcd")),
+        ("QUORATE", test_bin().join("quorate")),
+        ("PEER_BIN", test_bin().join("etcd-peer")),
+        ("PEER_CTL", test_bin().join("etcdctl-peer")),
     ]);
     command
 }

@@ -9,6 +9,7 @@ use crate::run::{
     timed,
 };
 use crate::rust_clients::{build_protoc, recipes_of_rust, rust_client};
+use crate::test_bin::test_bin;
 use crate::tools::LeftOut;
 use crate::{clients, crates, go, releases};
 
@@ -207,6 +208,6 @@ fn golden(server: &str) -> Command {
     // What runs in the background of a script ignores interrupts, and so would the watches that cases interrupt.
     let mut command = Command::new("env");
     command.arg("--default-signal=INT").arg(target_dir().join("debug/examples/golden"));
-    command.current_dir(root()).env("QUORATE_TEST_SERVER", go::test_bin().join(server));
+    command.current_dir(root()).env("QUORATE_TEST_SERVER", test_bin().join(server));
     command
 }

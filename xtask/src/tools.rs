@@ -188,11 +188,6 @@ pub(crate) fn is_ci() -> bool {
     std::env::var_os("CI").is_some()
 }
 
-/// Whether this is the release check, which adds what is too slow for every change. The tests read the same variable.
-pub(crate) fn is_release_check() -> bool {
-    std::env::var_os("RELEASE_CHECK").is_some_and(|value| value == "1")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -30,6 +30,7 @@ mod fan_out;
 mod figures;
 mod histogram;
 mod kubernetes;
+mod kubernetes_objects;
 mod payload;
 mod prepared;
 mod progress;

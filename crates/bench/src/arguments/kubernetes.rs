@@ -5,7 +5,7 @@
 use super::{
     AccessArguments, Kubernetes, Load, Preparation, Work, checked_prefix, parse_duration, ranged, threads_or_default,
 };
-use crate::kubernetes::{API_SERVERS, WRITERS, stored_objects, writes_per_second};
+use crate::kubernetes_objects::{API_SERVERS, WRITERS, stored_objects, writes_per_second};
 use crate::payload::Shape;
 use crate::schedule::{Limit, Pace};
 use clap::Args;

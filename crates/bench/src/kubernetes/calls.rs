@@ -4,11 +4,11 @@
 //! (coordinated omission).
 
 use super::fill::Stored;
-use super::objects::{API_SERVERS, Kind, PAGE_PODS};
 use crate::answers::within;
 use crate::caller::{guarded_put, mod_revision_after};
 use crate::connect::Connection;
 use crate::fan_out::Stamps;
+use crate::kubernetes_objects::{API_SERVERS, Kind, PAGE_PODS, WRITERS};
 use crate::payload::write_stamp;
 use crate::schedule::{Limit, Pace, Schedule, Slot};
 use crate::tally::Tally;
@@ -20,8 +20,6 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::JoinSet;
 
-/// The most writes that are under way at a time.
-pub(crate) const WRITERS: usize = 1024;
 const READERS: usize = 256;
 const PAGERS: usize = 16;
 

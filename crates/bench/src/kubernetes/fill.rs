@@ -2,10 +2,10 @@
 //!
 //! The run learns all mod revisions from the replies to these puts, so the measured part needs no preparing reads.
 
-use super::objects::{API_SERVERS, Kind, Object, Objects};
 use crate::answers::within;
 use crate::arguments::Load;
 use crate::connect::connect;
+use crate::kubernetes_objects::{API_SERVERS, Kind, Object, Objects};
 use crate::progress::Progress;
 use crate::run::attend;
 use anyhow::Context;

@@ -1,6 +1,6 @@
 //! `quorate bench kubernetes`: the calls that the API servers of a Kubernetes cluster make to their store.
 //!
-//! - [`objects`]: the kinds of objects, their keys and values, and the order of the writes
+//! - [`crate::kubernetes_objects`]: the kinds of objects, their keys and values, and the order of the writes
 //! - [`mod@fill`]: stores the objects before the clock starts
 //! - [`calls`]: writes, reads, pages and compactions, each at a fixed rate
 //! - [`mod@play`]: one measured run, and its verdict
@@ -10,10 +10,8 @@
 
 mod calls;
 mod fill;
-mod objects;
 mod play;
 
-pub(super) use calls::{Part, WRITERS};
+pub(super) use calls::Part;
 pub(super) use fill::{Stored, fill};
-pub(super) use objects::{API_SERVERS, stored_objects, writes_per_second};
 pub(super) use play::play;

@@ -5,11 +5,11 @@
 
 use super::calls::{Calls, Part};
 use super::fill::Stored;
-use super::objects::{API_SERVERS, Kind};
 use crate::answers::within;
 use crate::arguments::{Kubernetes, Load, Work};
 use crate::connect::{Connection, connect};
 use crate::fan_out::{Delivered, FanOut, Stamps};
+use crate::kubernetes_objects::{API_SERVERS, Kind};
 use crate::progress::Progress;
 use crate::run::{Measurement, attend, run_tag};
 use crate::schedule::{Limit, Pace};

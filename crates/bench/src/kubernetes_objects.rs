@@ -8,6 +8,8 @@ use quorate_store::kv::range::prefix_end;
 
 /// Each API server has one connection to the store.
 pub(crate) const API_SERVERS: usize = 3;
+/// The most writes that are under way at a time.
+pub(crate) const WRITERS: usize = 1024;
 
 /// The order of the kinds repeats after a time in which each node writes each kind a whole number of times.
 const CYCLE_S: u64 = 300;
@@ -19,7 +21,7 @@ const STRIDE: u64 = 1_000_000_007;
 const OBJECTS_PER_NAMESPACE: u64 = 100;
 
 /// The pods that one page of a list holds.
-pub(super) const PAGE_PODS: u64 = 500;
+pub(crate) const PAGE_PODS: u64 = 500;
 
 /// A value alternates between these words and random digits. That mixture compresses to about a third.
 const WORDS: [&str; 16] = [
@@ -43,7 +45,7 @@ const WORDS: [&str; 16] = [
 
 /// A kind of object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     /// The object by which a node reports that it is alive. It is not a lease of the store.
     Lease,
     Node,
@@ -64,7 +66,7 @@ impl Kind {
     const ALL: [Self; 4] = [Self::Lease, Self::Node, Self::Pod, Self::Event];
 
     /// The kinds that exist before the run, and that the API servers watch.
-    pub(super) const STORED: [Self; 3] = [Self::Lease, Self::Node, Self::Pod];
+    pub(crate) const STORED: [Self; 3] = [Self::Lease, Self::Node, Self::Pod];
 
     fn share(self) -> Share {
         match self {
@@ -92,14 +94,14 @@ pub(crate) fn writes_per_second(nodes: u64) -> f64 {
 
 /// One object, by its number among those of its kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Object {
-    pub(super) kind: Kind,
-    pub(super) number: u64,
+pub(crate) struct Object {
+    pub(crate) kind: Kind,
+    pub(crate) number: u64,
 }
 
 /// Makes the keys and values of one cluster.
 #[derive(Debug)]
-pub(super) struct Objects {
+pub(crate) struct Objects {
     nodes: u64,
     key_prefix: String,
     seed: u64,
@@ -108,7 +110,7 @@ pub(super) struct Objects {
 }
 
 impl Objects {
-    pub(super) fn new(nodes: u64, key_prefix: &str, seed: u64) -> Self {
+    pub(crate) fn new(nodes: u64, key_prefix: &str, seed: u64) -> Self {
         let writes_of = |kind: Kind| (0..kind.writes_per_cycle()).map(move |turn| (kind, turn));
         let mut cycle: Vec<_> = Kind::ALL.into_iter().flat_map(writes_of).collect();
         cycle.sort_by_key(|(kind, turn)| turn * kind.share().write_period_s);
@@ -116,17 +118,17 @@ impl Objects {
     }
 
     /// How many objects of the kind exist before the run.
-    pub(super) fn count(&self, kind: Kind) -> u64 {
+    pub(crate) fn count(&self, kind: Kind) -> u64 {
         kind.share().stored * self.nodes
     }
 
     /// All objects that exist before the run, kind by kind.
-    pub(super) fn stored(&self) -> impl Iterator<Item = Object> {
+    pub(crate) fn stored(&self) -> impl Iterator<Item = Object> {
         Kind::STORED.into_iter().flat_map(|kind| (0..self.count(kind)).map(move |number| Object { kind, number }))
     }
 
     /// The object that write number `write` of the run changes or creates.
-    pub(super) fn written_by(&self, write: u64) -> Object {
+    pub(crate) fn written_by(&self, write: u64) -> Object {
         let length = self.cycle.len() as u64;
         let (kind, turn) = self.cycle[(write % length) as usize];
         let earlier = write / length * kind.writes_per_cycle() + turn;
@@ -138,26 +140,26 @@ impl Objects {
     }
 
     /// The first pod of page number `page`. The page is full unless the cluster has too few pods.
-    pub(super) fn first_of_page(&self, page: u64) -> Object {
+    pub(crate) fn first_of_page(&self, page: u64) -> Object {
         let choices = self.count(Kind::Pod).saturating_sub(PAGE_PODS) + 1;
         Object { kind: Kind::Pod, number: below(mix(mix(self.seed) ^ page), choices) }
     }
 
     /// The first key of the kind, and the key after its last.
-    pub(super) fn range(&self, kind: Kind) -> (Bytes, Bytes) {
+    pub(crate) fn range(&self, kind: Kind) -> (Bytes, Bytes) {
         let folder = self.folder(kind);
         let end = prefix_end(folder.as_bytes());
         (folder.into(), end.into())
     }
 
     /// The keys of a kind sort by their numbers.
-    pub(super) fn key(&self, Object { kind, number }: Object) -> String {
+    pub(crate) fn key(&self, Object { kind, number }: Object) -> String {
         let namespace = number / OBJECTS_PER_NAMESPACE;
         format!("{}team-{namespace:05}/{}-{number:07}", self.folder(kind), kind.share().name)
     }
 
     /// A value for the object. Each `version` gives other bytes.
-    pub(super) fn value(&self, Object { kind, number }: Object, version: u64) -> Vec<u8> {
+    pub(crate) fn value(&self, Object { kind, number }: Object, version: u64) -> Vec<u8> {
         let length = kind.share().value_bytes;
         let mut state =
             [kind as u64, number, version].into_iter().fold(mix(self.seed), |state, part| mix(state ^ part));
