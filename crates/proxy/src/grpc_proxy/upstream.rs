@@ -18,11 +18,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// The largest answer that is held whole. Rewriting it takes two more copies.
 const WHOLE_BYTES_MAX: usize = 256 << 20;
-/// The most that is charged for an answer in pieces: its window, and what the member holds meanwhile, which is another window and
-/// the value that it has begun to send. So a client runs out of room here before the proxy does there.
-const PASSING_BYTES_MAX: usize = 2 * STREAM_WINDOW_BYTES as usize + VALUE_BYTES_MAX;
-/// The largest value with a member's default limit for requests.
-const VALUE_BYTES_MAX: usize = 1536 << 10;
+
+/// Returns the most that is charged for an answer in pieces: its window, and what the member holds meanwhile, which is another
+/// window and the value that it has begun to send. So a client runs out of room here before the proxy does there.
+fn passing_bytes_max(proxy: &Proxy) -> usize {
+    proxy.settings.request_bytes_max.saturating_add(2 * STREAM_WINDOW_BYTES as usize)
+}
 
 /// A request as the cluster gets it: with `--namespace`, in it.
 pub(super) fn placed(proxy: &Proxy, method: Method, message: Bytes) -> Result<Bytes, Status> {
@@ -124,7 +125,7 @@ pub(super) async fn in_pieces(
 ) -> Result<ChunkStream, Status> {
     let ask =
         || send(proxy, method, &metadata, &message).map_ok(|answer| answer.chunks(proxy.settings.answer_bytes_max));
-    Ok(with_room(connection, method, PASSING_BYTES_MAX, ask).await?.chunks)
+    Ok(with_room(connection, method, passing_bytes_max(proxy), ask).await?.chunks)
 }
 
 /// Reads the only message of an answer.
