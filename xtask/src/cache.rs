@@ -1,6 +1,6 @@
 //! Keeps what depends only on a commit or a lock file outside the checkout, so that a fresh clone need not build it again.
 //!
-//! Whatever is missing is built again, so the cache may be deleted between runs.
+//! A missing entry is built again, so the cache may be deleted between runs.
 
 use std::fs::File;
 use std::hash::{DefaultHasher, Hash, Hasher};

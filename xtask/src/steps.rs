@@ -114,7 +114,7 @@ fn build_programs(suites: &[&str], needs_releases: bool) -> Result<()> {
 fn test_all(left_out: &mut LeftOut, beside: Vec<Suite>) -> Result<Total> {
     build_programs(&go::SUITES, left_out.allows(UPGRADE))?;
 
-    // Real processes wait much of the time. What needs only a processor runs in the time that they leave.
+    // Real processes wait much of the time. Compilers, unit tests and lints use the time that they leave.
     std::thread::scope(|scope| {
         let background = scope.spawn(|| test_crates(beside));
         let total = test_processes(left_out)?;

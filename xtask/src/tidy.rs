@@ -183,7 +183,7 @@ const EDGES: [(&str, &[&str]); 34] = [
             "quorate-recover",
         ],
     ),
-    // What the tools share. No tool knows the code of the server.
+    // The shared code of the tools. No tool knows the code of the server.
     (
         "quorate-cli",
         &[

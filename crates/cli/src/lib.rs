@@ -1,4 +1,4 @@
-//! What the tools of the command line share: their commands and flags, output, failures, signals and child processes.
+//! The shared code of the command-line tools: commands and flags, output, failures, signals and child processes.
 //! It also holds `quorate demo`, which needs little else.
 //!
 //! Invariant: a tool that is called by etcd's name prints what etcd's tool prints, byte for byte, and has the same exit codes.

@@ -29,7 +29,7 @@ use crate::transport::{DialError, Greeted, Target, Tls, dial};
 const WINDOWS: Windows = Windows { stream_bytes: 16 << 20, connection_bytes: 16 << 20 };
 /// How many waiting requests of a stream are sent together.
 const BATCH_REQUESTS_MAX: usize = 256;
-/// What requests call a server whose own name is no host's, such as a socket's path.
+/// The authority in requests to a server without a host name, such as one behind a Unix socket.
 const NAMELESS: &str = "localhost";
 
 /// A connection to one server. Clones share it.
@@ -139,7 +139,7 @@ async fn start(stream: Box<dyn Duplex>, target: &Target, pings: Option<Pings>) -
     http2::start_with(stream, target.name.clone(), WINDOWS, pings).await
 }
 
-/// What requests say they are addressed to.
+/// Returns the scheme and authority of the requests to a target.
 fn origin(target: &Target, scheme: &'static str) -> Uri {
     let uri = |name: &str| Uri::builder().scheme(scheme).authority(name).path_and_query("/").build();
     uri(&target.name).or_else(|_| uri(NAMELESS)).expect("a scheme, a host and a path make a URI")
