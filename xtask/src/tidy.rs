@@ -15,7 +15,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 
 /// The crates and the crates of ours that each may name. An edge is added here, in a commit that says why.
-const EDGES: [(&str, &[&str]); 34] = [
+const EDGES: [(&str, &[&str]); 35] = [
     // The forms of text that users know from etcd's tools.
     ("quorate-go-compat", &[]),
     // Asking name servers: both who starts a member and who talks to one may have to.
@@ -43,6 +43,8 @@ const EDGES: [(&str, &[&str]); 34] = [
     ),
     // A backup is the store and its log in pieces; where these lie is another crate's.
     ("quorate-backup", &["quorate-go-compat", "quorate-proto", "quorate-store", "quorate-node"]),
+    // Who may serve, bootstrap and recover. It is free of I/O, so that the simulator runs it.
+    ("quorate-timeline", &["quorate-go-compat", "quorate-proto", "quorate-store", "quorate-backup"]),
     ("quorate-object-storage", &["quorate-backup", "quorate-go-compat", "quorate-net"]),
     // Connections: of the store it knows how deep messages may nest, and what failures there are.
     ("quorate-net", &["quorate-dns", "quorate-go-compat", "quorate-proto"]),
@@ -69,12 +71,21 @@ const EDGES: [(&str, &[&str]); 34] = [
     // A running member without its client port.
     (
         "quorate-member",
-        &["quorate-go-compat", "quorate-net", "quorate-proto", "quorate-store", "quorate-node", "quorate-telemetry"],
+        &[
+            "quorate-timeline",
+            "quorate-go-compat",
+            "quorate-net",
+            "quorate-proto",
+            "quorate-store",
+            "quorate-node",
+            "quorate-telemetry",
+        ],
     ),
     // A member's part in the continuous backup.
     (
         "quorate-uploader",
         &[
+            "quorate-timeline",
             "quorate-go-compat",
             "quorate-net",
             "quorate-member",
@@ -149,6 +160,8 @@ const EDGES: [(&str, &[&str]); 34] = [
     (
         "quorate-recover",
         &[
+            "quorate-timeline",
+            "quorate-node",
             "quorate-go-compat",
             "quorate-net",
             "quorate-member",
@@ -164,6 +177,7 @@ const EDGES: [(&str, &[&str]); 34] = [
     (
         "quorate-server",
         &[
+            "quorate-timeline",
             "quorate-go-compat",
             "quorate-net",
             "quorate-daemon",
@@ -234,7 +248,7 @@ const EDGES: [(&str, &[&str]); 34] = [
             "quorate-cli",
         ],
     ),
-    ("quorate-sim", &["quorate-proto", "quorate-store", "quorate-node", "quorate-backup", TESTING]),
+    ("quorate-sim", &["quorate-timeline", "quorate-proto", "quorate-store", "quorate-node", "quorate-backup", TESTING]),
     (
         "quorate",
         &[
@@ -261,7 +275,7 @@ const EDGES: [(&str, &[&str]); 34] = [
 const TESTING: &str = "quorate-testing";
 
 /// The crates whose code is a function of its inputs: time, randomness, disks and sockets come in as arguments.
-const PURE: [&str; 3] = ["crates/store/src/", "crates/node/src/", "crates/backup/src/"];
+const PURE: [&str; 4] = ["crates/store/src/", "crates/node/src/", "crates/backup/src/", "crates/timeline/src/"];
 
 /// A file longer than this needs a line in `tidy/long_files.txt`.
 const LINES_MAX: usize = 1200;

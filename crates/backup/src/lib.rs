@@ -29,6 +29,5 @@ pub mod restore;
 pub mod retention;
 pub mod ship;
 pub mod storage;
-pub mod succession;
 pub mod target;
 pub mod trial;

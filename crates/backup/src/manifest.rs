@@ -27,7 +27,8 @@ pub fn read(storage: &dyn ObjectStorage, folder: &str) -> Result<Option<BackupMa
     Ok(BackupManifest::decode(body).ok().filter(|_| is_its_own))
 }
 
-pub(crate) fn write(storage: &dyn ObjectStorage, folder: &str, manifest: &BackupManifest) -> Result<(), StorageError> {
+/// Writes the manifest of an order.
+pub fn write(storage: &dyn ObjectStorage, folder: &str, manifest: &BackupManifest) -> Result<(), StorageError> {
     let (kind, run) = (Kind::Manifest as i32, run_of(folder).unwrap_or(0));
     let head = BackupPiece { kind, run, cluster_id: manifest.cluster_id, ..BackupPiece::default() };
     // Without a key, nothing is drawn.

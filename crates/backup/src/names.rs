@@ -6,6 +6,7 @@
 //!     base/INDEX-REVISION-TIME                           a copy of the store behind an entry
 //!     log/FIRST-LAST-REVISION-TIME                       entries; revision 0: not known
 //! replaced/HISTORY                                       the notice that a recovery has replaced a history
+//! replaced/HISTORY.*                                     the claim before it, the answer, and receipts
 //! ```
 //!
 //! Numbers have twenty digits, so that names sort as numbers do. Times are seconds since 1970, rounded down, and taken

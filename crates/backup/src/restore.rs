@@ -13,7 +13,7 @@ use crate::piece::PieceError;
 use crate::replay::{Replay, Stop};
 use crate::storage::{Listed, ObjectStorage, StorageError};
 use bytes::Bytes;
-use quorate_proto::quoratepb::{BackupPiece, BackupRecord, Checkpoint};
+use quorate_proto::quoratepb::{BackupPiece, BackupRecord, Checkpoint, LogEntry};
 use quorate_store::error::DiskError;
 use quorate_store::kv::revision::Revision;
 use quorate_store::storage::disk::Disk;
@@ -122,6 +122,14 @@ impl<'a> Source<'a> {
             }
         }
         Ok(end)
+    }
+
+    /// Returns the log entry with this index, if the order has it.
+    pub fn entry(&self, index: u64) -> Result<Option<LogEntry>, StorageError> {
+        let run = &self.plan.run;
+        let Some(&log) = run.logs.iter().find(|log| (log.first..=log.last).contains(&index)) else { return Ok(None) };
+        let pieces = log_pieces(self.storage, run.object(Name::Log(log)), self.key.clone())?;
+        Ok(pieces.into_iter().flat_map(|(_, entries)| entries).find(|entry| entry.index == index))
     }
 
     /// Restores the store into the empty folder `home`.

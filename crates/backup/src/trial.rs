@@ -14,6 +14,10 @@ fn contents(name: &str) -> Bytes {
     Bytes::copy_from_slice(name.as_bytes())
 }
 
+fn failed(text: &str) -> Result<(), StorageError> {
+    Err(StorageError::Refused(text.to_owned()))
+}
+
 /// Leaves the object that all members must find.
 pub fn begin(storage: &dyn ObjectStorage, trial: &BackupTrial) -> Result<(), StorageError> {
     storage.put(&beacon(trial), contents(&beacon(trial)))
@@ -21,14 +25,18 @@ pub fn begin(storage: &dyn ObjectStorage, trial: &BackupTrial) -> Result<(), Sto
 
 /// Runs the test for one member.
 pub fn take_part(storage: &dyn ObjectStorage, trial: &BackupTrial, member: u64) -> Result<(), StorageError> {
-    let failed = |text: &str| Err(StorageError::Refused(text.to_owned()));
     if storage.get(&beacon(trial))? != Some(contents(&beacon(trial))) {
         return failed("it does not find what another member wrote there: all members need the same folder or bucket");
     }
 
-    let name = format!("{}-{member:x}", beacon(trial));
+    test_writes(storage, &trial.folder, &format!("{:016x}-{member:x}", trial.id))
+}
+
+/// Writes, lists, reads and removes an object with this name among the trials of an order.
+pub(crate) fn test_writes(storage: &dyn ObjectStorage, folder: &str, name: &str) -> Result<(), StorageError> {
+    let name = format!("{folder}/trial/{name}");
     storage.put(&name, contents(&name))?;
-    let listed = storage.list(&format!("{}/trial", trial.folder));
+    let listed = storage.list(&format!("{folder}/trial"));
     let read = storage.get(&name);
     storage.remove(std::slice::from_ref(&name))?;
 

@@ -123,6 +123,10 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
             },
             initial_advertise_peer_urls,
             initial_cluster,
+            initial_replicas: match given.text("quorate-initial-replicas") {
+                "" => BTreeMap::new(),
+                text => parse_cluster(text)?,
+            },
             finding: discovery::finding(&given)?,
             initial_cluster_state: match given.text("initial-cluster-state") {
                 "existing" => InitialClusterState::Existing,

@@ -18,6 +18,8 @@ pub struct ClusterSettings {
     pub given_peer_urls: Vec<String>,
     /// Names and peer URLs (sorted) of the first members.
     pub initial_cluster: BTreeMap<String, Vec<String>>,
+    /// `--quorate-initial-replicas`: names and peer URLs of the replicas, which may have data when no first member has any.
+    pub initial_replicas: BTreeMap<String, Vec<String>>,
     /// How a member without data learns of the first members.
     pub finding: Finding,
     /// Whether the cluster is new.

@@ -12,8 +12,8 @@ pub use quorate_node::salvage::LogEnd;
 use quorate_node::salvage::SalvagedLog;
 use quorate_node::wal::Wal;
 use quorate_proto::etcdserverpb::Member;
-use quorate_proto::quoratepb::Checkpoint;
-use quorate_store::meta::history::Beginning;
+use quorate_proto::quoratepb::{Checkpoint, Holding};
+use quorate_store::meta::history::{Beginning, named_by};
 use quorate_store::store::Store;
 use quorate_store::store::salvage::{Losses, Salvage};
 use std::sync::Arc;
@@ -108,6 +108,27 @@ impl Survivor {
     /// Returns the id of the old cluster, or 0 if it is lost.
     pub fn cluster_id(&self) -> u64 {
         self.log.identity.cluster_id
+    }
+
+    /// Describes the data without applying the log.
+    pub fn holding(&self) -> Holding {
+        let (checkpoint, last) = (self.store.checkpoint(), self.log.entries.last());
+        let mut history = checkpoint.history.unwrap_or_default();
+        let naming = self.log.entries.iter().find_map(|entry| Some((named_by(entry.data.clone())?, entry.index)));
+        if let Some(naming) = naming.filter(|_| history.id == 0) {
+            (history.id, history.named_index) = naming;
+        }
+
+        Holding {
+            history: Some(history),
+            revision: checkpoint.revision,
+            index: last.map_or(checkpoint.applied_index, |entry| entry.index),
+            term: last.map_or(checkpoint.applied_term, |entry| entry.term),
+            current_term: self.log.term,
+            unapplied: self.log.entries.len() as u64,
+            cluster_id: self.cluster_id(),
+            ..Holding::default()
+        }
     }
 
     /// Returns the old member's name and peer URLs, which are empty if they are unknown.

@@ -5,7 +5,7 @@
 //! data is removed.
 
 use crate::disk::{Durability, create_folder_durably, create_mark};
-use crate::layout::{Folders, KEPT_BY_RECOVERY};
+use crate::layout::{Folders, KEPT_BY_RECOVERY, STORE};
 use crate::lock::{LOCK, ensure_unused, lock_folder};
 use anyhow::Context;
 use std::fs::{self, File};
@@ -80,33 +80,65 @@ pub fn carry_out(folders: &Folders) -> anyhow::Result<bool> {
     Ok(true)
 }
 
+/// Returns the data that the last switch has put aside, if there is any.
+pub fn kept(folders: &Folders) -> Option<Folders> {
+    let names = fs::read_dir(&folders.data).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+    let name = names.filter(|name| name.starts_with(KEPT_BY_RECOVERY)).max()?;
+    let wal = folders.wal.as_ref().map(|wal| wal.join(&name)).filter(|wal| wal.is_dir());
+    Some(Folders { data: folders.data.join(name), wal }).filter(Folders::has_store)
+}
+
 fn put_aside(folders: &Folders, name: &str) -> io::Result<()> {
-    if let Some(wal) = folders.wal.as_ref().filter(|_| folders.has_store()) {
-        move_files(&folders.wal_folder(), &wal.join(name), LOCK)?;
+    if !folders.has_store() {
+        // A member without data has only marks and its reserve.
+        let remove = |path: &PathBuf| if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+        return movable(folders)?.iter().try_for_each(remove);
     }
 
-    // The folder of a member without data holds only its lock, which may stay where no new folder comes.
-    if folders.has_store() {
-        let kept = Folders::new(folders.data.join(name));
-        create_folder_durably(&kept.data, Durability::Synced)?;
-        fs::rename(folders.member(), kept.member())?;
-        sync(&kept.data)?;
-    } else {
-        unless_absent(fs::remove_dir_all(folders.member()))?;
+    if let Some(wal) = &folders.wal {
+        move_files(&folders.wal_folder(), &wal.join(name), LOCK)?;
     }
-    sync(&folders.data)
+    move_member(folders, &Folders::new(folders.data.join(name)))
 }
 
 fn move_in(folders: &Folders) -> io::Result<()> {
     let prepared = prepared(folders);
-    if !prepared.member().exists() {
+    if !prepared.has_store() {
         return Ok(());
     }
     if let (Some(from), Some(to)) = (&prepared.wal, &folders.wal) {
         move_files(from, to, LOCK)?;
     }
-    fs::rename(prepared.member(), folders.member())?;
-    sync(&folders.data)
+    move_member(&prepared, folders)
+}
+
+/// Moves the contents of a member's directory. The store goes last, so that it shows after a crash whether all has moved.
+fn move_member(from: &Folders, to: &Folders) -> io::Result<()> {
+    create_folder_durably(&to.member(), Durability::Synced)?;
+    let (store, others): (Vec<_>, Vec<_>) = movable(from)?.into_iter().partition(|path| path.ends_with(STORE));
+    for paths in [others, store] {
+        for path in paths {
+            fs::rename(&path, to.member().join(path.file_name().expect("a listing has names")))?;
+        }
+        sync(&to.member()).and_then(|()| sync(&from.member()))?;
+    }
+    Ok(())
+}
+
+/// Lists what belongs to the data in a member's directory. `--wal-dir` may lie there, as a mount or a link, and stays in its place.
+fn movable(folders: &Folders) -> io::Result<Vec<PathBuf>> {
+    let wal = folders.wal.as_ref().and_then(|wal| wal.canonicalize().ok());
+    let leads_to_wal =
+        |path: &Path| wal.as_ref().is_some_and(|wal| path.canonicalize().is_ok_and(|path| wal.starts_with(path)));
+    let is_of_switch = |name: &str| name == LOCK || name == SWITCH || name.starts_with(KEPT_BY_RECOVERY);
+
+    let entries = match fs::read_dir(folders.member()) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+        entries => entries?.collect::<io::Result<_>>()?,
+    };
+    let stays =
+        |entry: &fs::DirEntry| entry.file_name().to_str().is_some_and(is_of_switch) || leads_to_wal(&entry.path());
+    Ok(entries.into_iter().filter(|entry| !stays(entry)).map(|entry| entry.path()).collect())
 }
 
 /// Moves the files of a folder, except for one.
@@ -163,9 +195,8 @@ mod tests {
     #[test]
     fn a_switch_keeps_the_old_data_wherever_a_crash_interrupts_it() {
         let root = std::env::temp_dir().join(format!("quorate-switch-{}", std::process::id()));
-        for (wal, steps_done) in
-            [None, Some(root.join("wal"))].into_iter().flat_map(|wal| (0..4).map(move |steps| (wal.clone(), steps)))
-        {
+        let wals = [None, Some(root.join("wal")), Some(root.join("data/member/wal"))];
+        for (wal, steps_done) in wals.into_iter().flat_map(|wal| (0..4).map(move |steps| (wal.clone(), steps))) {
             let folders = Folders { data: root.join("data"), wal };
             fill(&folders, "old");
             fill(&prepared(&folders), "new");
@@ -180,7 +211,8 @@ mod tests {
             steps[..steps_done].iter().for_each(|step| step());
             assert!(carry_out(&folders).unwrap() && !carry_out(&folders).unwrap());
 
-            let kept = Folders { data, wal: folders.wal.as_ref().map(|wal| wal.join("before-recovery-1")) };
+            let kept = kept(&folders).unwrap();
+            assert_eq!(kept.data, data);
             assert_eq!([contents(&folders), contents(&kept)], [["new"; 2], ["old"; 2]]);
             fs::remove_dir_all(&root).unwrap();
         }

@@ -35,7 +35,6 @@ pub use config::{FOUNDING_TERM, MemberConfig, REQUEST_BYTES_MAX, Storage};
 pub use feature_level::{await_imminent as await_imminent_feature_level, require as require_feature_level};
 pub use handle::{Identity, Limits, MemberHandle, Urgency};
 pub use lag::Lag;
-pub use membership::Certainty;
 pub use permit::{PendingBytes, WritePermit};
 pub use running::{LogHold, RunningMember};
 pub use tasks::Defragmented;

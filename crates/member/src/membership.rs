@@ -3,6 +3,7 @@
 //! Owns the notice of the own removal. The table of members is the store's, the connections are `peer`'s.
 
 use quorate_proto::etcdserverpb::Member;
+use quorate_timeline::standing::Verdict;
 use std::collections::BTreeSet;
 use tokio::sync::watch;
 
@@ -19,20 +20,13 @@ pub(crate) const SUPERSEDED: &str = "history mismatch: `quorate recover` has rep
 pub(crate) const RECOVERED_BESIDE: &str =
     "history mismatch: this address serves a cluster that was recovered from this member's backup";
 
-/// How sure a member is that a recovery has replaced its cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Certainty {
-    /// The recovery may have been a drill. The member stops, but neither tells its peers nor remembers it.
-    Likely,
-    Certain,
-}
-
 /// The notice that this member was removed, or that its whole cluster was replaced.
 #[derive(Default)]
 pub struct Removal {
     /// The members that have said so. Each has durably applied the removal.
     confirmed_by: watch::Sender<BTreeSet<u64>>,
-    superseded: watch::Sender<Option<Certainty>>,
+    /// The strongest verdict on this member's timeline so far.
+    verdict: watch::Sender<Verdict>,
 }
 
 impl Removal {
@@ -47,19 +41,19 @@ impl Removal {
         let _ = self.confirmed_by.subscribe().wait_for(|peers| !peers.is_empty()).await;
     }
 
-    /// A peer or the backup's place says that a recovery has replaced this member's cluster.
-    pub fn supersede(&self, certainty: Certainty) {
-        self.superseded.send_modify(|known| *known = Some(certainty).max(*known));
+    /// Records a verdict on this member's timeline, unless there is a stronger one.
+    pub fn post_verdict(&self, verdict: Verdict) {
+        self.verdict.send_if_modified(|known| std::mem::replace(known, verdict.max(*known)) < verdict);
     }
 
-    /// Returns whether that is certain.
-    pub fn is_certainly_superseded(&self) -> bool {
-        *self.superseded.borrow() == Some(Certainty::Certain)
+    /// Returns the strongest verdict so far.
+    pub fn verdict(&self) -> Verdict {
+        *self.verdict.borrow()
     }
 
-    /// Returns when anybody has said so.
+    /// Returns when the member may serve no longer.
     pub async fn superseded(&self) {
-        let _ = self.superseded.subscribe().wait_for(Option::is_some).await;
+        let _ = self.verdict.subscribe().wait_for(|verdict| *verdict >= Verdict::Wait).await;
     }
 
     /// Returns when a quorum of these voters has said so. They can then elect a leader without this member's vote.

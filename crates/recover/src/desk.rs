@@ -1,8 +1,9 @@
 //! A member's side of `quorate recover`, whether it runs or waits for its place. The peer port has checked the caller.
 //!
-//! Invariant: a member that knows a leader takes no step that changes its data folder.
+//! Invariant: a member that knows a leader takes no step that changes its data directory, unless the operator has named its
+//! cluster in `--fence`.
 
-use super::{source, votes};
+use super::source;
 use parking_lot::Mutex;
 use quorate_config::{Config, InitialClusterState};
 use quorate_datadir::switch;
@@ -15,11 +16,11 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::member_change::Action;
 use quorate_proto::quoratepb::recovery_request::Step;
-use quorate_proto::quoratepb::{
-    Holding, MemberChange, RecoveryJob, RecoveryPlan, RecoveryReply, RecoveryRequest, RecoverySource,
-};
+use quorate_proto::quoratepb::{Holding, MemberChange, RecoveryJob, RecoveryPlan, RecoveryReply, RecoveryRequest};
 use quorate_store::error::Error;
 use quorate_telemetry::logging::FATAL;
+use quorate_timeline::DRILL_ADVICE;
+use quorate_timeline::survey::committed;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::Arc;
@@ -52,8 +53,8 @@ struct State {
 struct Job {
     report: RecoveryJob,
     asked: Instant,
-    /// The end of this member's log when the job began.
-    last_index: u64,
+    /// The end of this member's log when the job began, if it must stay.
+    last_index: Option<u64>,
 }
 
 impl Job {
@@ -89,7 +90,7 @@ impl Desk {
                 advice_due += ADVICE_PAUSES.1;
                 tracing::warn!(
                     seconds = leaderless.as_secs(),
-                    "this member has no leader: start the other members. {ADVICE}"
+                    "this member has no leader: start the other members. {ADVICE}. {DRILL_ADVICE}"
                 );
             }
             quorate_net::beat::next(Duration::from_secs(1)).await;
@@ -119,12 +120,26 @@ impl Desk {
     ) -> RecoveryReply {
         let mut reply = self.describe(handle, members);
         let last_index = reply.holding.as_ref().map_or(0, |holding| holding.index);
+        let (applied_index, cluster_id) =
+            reply.holding.as_ref().map_or((0, 0), |holding| (committed(holding), holding.cluster_id));
+        let is_fenced = cluster_id != 0 && request.fenced_cluster == cluster_id;
+        // The log of a cluster that serves keeps growing, and the operator has accepted to lose that.
+        let last_index = (!is_fenced).then_some(last_index);
+
         let done = match request.step {
             None => Ok(()),
             Some(Step::Begin(false)) => self.cancel(request.run),
             Some(Step::Invite(member)) => invite(handle.filter(|_| reply.is_auto), member).await,
-            Some(_) if reply.has_leader => Err("it has a leader, so a quorum serves".to_owned()),
-            Some(Step::Inspect(source)) => self.inspect(source).await.map(|holding| reply.inspected = Some(holding)),
+            Some(_) if reply.has_leader && !is_fenced => Err("it has a leader, so a quorum serves".to_owned()),
+            Some(Step::Inspect(source)) => {
+                let work =
+                    move |config: &Config| source::inspect(config, &source, &request.sample_indexes, applied_index);
+                self.in_turn(work).await.map(|holding| reply.inspected = holding)
+            }
+            Some(Step::Inquire(inquiry)) => {
+                let work = move |config: &Config| Ok(source::visit(config, &inquiry));
+                self.in_turn(work).await.map(|destinations| reply.destinations = destinations)
+            }
             Some(Step::Prepare(plan)) => self.prepare(request.run, plan, last_index),
             Some(Step::Begin(true)) => self.begin(request.run, last_index).map(|kept_in| reply.kept_in = kept_in),
             Some(Step::GiveWay(_)) => self.give_way().map(|kept_in| reply.kept_in = kept_in),
@@ -156,22 +171,31 @@ impl Desk {
             leader_priority: config.consensus.leader_priority,
             leaderless_s: self.state.lock().leaderless_since.map_or(0, |since| since.elapsed().as_secs().cast_signed()),
             is_auto: config.cluster.initial_cluster_state == InitialClusterState::Auto,
+            can_inquire: true,
+            succession: handle.map(|handle| handle.reader().cluster().succession()),
+            has_had_leader: status.leader_changes > 0,
+            is_backup_running: order.as_ref().is_some_and(|order| order.run != 0),
+            configured_backup_url: config.backup.to.clone(),
             backup_url: order.map_or_else(|| config.backup.to.clone(), |order| order.url),
             ..RecoveryReply::default()
         }
     }
 
-    async fn inspect(self: &Arc<Self>, source: RecoverySource) -> Result<Holding, String> {
+    /// Does work that waits for a disk or an object store on a thread of its own.
+    async fn in_turn<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Config) -> anyhow::Result<T> + Send + 'static,
+    ) -> Result<T, String> {
         let turn = self.inspecting.clone().acquire_owned().await.map_err(|error| error.to_string())?;
         let desk = self.clone();
-        let work = move || (source::inspect(&desk.config, &source).map_err(|error| format!("{error:#}")), turn).0;
+        let work = move || (work(&desk.config).map_err(|error| format!("{error:#}")), turn).0;
         spawn_low_priority("recovery", work)
             .map_err(|error| error.to_string())?
             .await
             .map_err(|error| error.to_string())?
     }
 
-    fn prepare(self: &Arc<Self>, run: u64, plan: RecoveryPlan, last_index: u64) -> Result<(), String> {
+    fn prepare(self: &Arc<Self>, run: u64, plan: RecoveryPlan, last_index: Option<u64>) -> Result<(), String> {
         let mut state = self.state.lock();
         if state.is_switching
             || state.job.as_ref().is_some_and(|job| job.is_running() || job.asked.elapsed() < ABANDONED)
@@ -204,7 +228,7 @@ impl Desk {
         switch::discard(&self.config.folders).map_err(|error| format!("{error:#}"))
     }
 
-    fn begin(&self, run: u64, last_index: u64) -> Result<String, String> {
+    fn begin(&self, run: u64, last_index: Option<u64>) -> Result<String, String> {
         let mut state = self.state.lock();
         match state.job.as_ref().filter(|job| job.report.run == run && job.report.is_ready) {
             None => Err("it does not have the prepared data. Repeat this command".to_owned()),
@@ -253,7 +277,7 @@ async fn invite(handle: Option<&MemberHandle>, invited: Member) -> Result<(), St
     invited.peer_ur_ls.iter().try_for_each(|url| parse_url(url).map(drop))?;
 
     let change = MemberChange {
-        member: Some(votes::placeholder(&invited)),
+        member: Some(source::placeholder(&invited)),
         action: Action::Add as i32,
         learners_max: u32::MAX,
         auto_promote: !invited.is_replica,
@@ -273,6 +297,11 @@ fn holding(handle: &MemberHandle) -> Holding {
         .is_quarantined()
         .then(|| "Its store is damaged. `quorate utl recover` saves what can be read.".to_owned());
     let superseded = status.is_superseded.then(|| "A recovery has replaced its cluster.".to_owned());
+    let has_twin = reader.backup().running().is_some_and(|(_, mark)| mark.is_superseded);
+    let twin = has_twin.then(|| {
+        "Its backup has changes of another cluster: one of the two ran on a copy of the other's disks.".to_owned()
+    });
+    let notes: Vec<String> = [damage, superseded, twin].into_iter().flatten().collect();
     Holding {
         history: Some(reader.cluster().history()),
         revision: stats.revision,
@@ -281,14 +310,15 @@ fn holding(handle: &MemberHandle) -> Holding {
         current_term: status.term,
         keys: stats.keys,
         unapplied: status.last_index.saturating_sub(stats.applied_index),
-        is_doubtful: damage.is_some() || superseded.is_some(),
-        notes: damage.into_iter().chain(superseded).collect(),
+        cluster_id: handle.identity().cluster_id,
+        is_doubtful: !notes.is_empty(),
+        notes,
         ..Holding::default()
     }
 }
 
 /// Replaces this process with a new start under the same id, so that no service manager is needed. To the files, that is a crash.
-fn restart() -> std::io::Error {
+pub fn restart() -> std::io::Error {
     let mut arguments = std::env::args_os();
     // The file of this program may have been replaced or removed by an upgrade.
     let program = std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());

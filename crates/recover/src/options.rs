@@ -3,13 +3,16 @@
 use quorate_backup::target::Target;
 use quorate_config::{Config, Parsed};
 use quorate_go_compat::parse_duration;
+use quorate_timeline::request::Request;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The text of `quorate recover --help`.
-pub const HELP: &str = "Brings back a cluster that has lost its quorum for good. Start all members that you have, also those without
-data, and run this on the machine of one. It shows what each member and the backup hold, asks, and makes a new cluster of the
-newest data. The members keep their old data in their data folders.
+pub const HELP: &str = "Brings back a cluster that has lost its quorum for good, or takes a cluster back to an earlier time. Start all members
+that you have, also those without data, and run this on the machine of one. It shows what each member and the backup hold, asks, and
+makes a new cluster of the newest data. The members keep their old data in their data directories.
+
+It refuses while the old cluster answers, at its peer ports or through its backup. For a copy, such as staging, use --drill.
 
 Usage:
   quorate recover [flags] [the member's flags or --config-file=FILE]
@@ -18,30 +21,31 @@ Flags:
   --from=SOURCE         a member's name, \"backup\", the URL of a continuous backup, or the whole path of a snapshot file on this
                         member (default: the newest data)
   --to=MOMENT           a revision or a time in the backup, such as \"2026-12-24T10:15:00Z\" or \"2h ago\"
-  --order=NAME          the beginning of an order's name, if several clusters share the place of the backup
+  --order=NAME          the beginning of a backup series' name, if several clusters share the backup destination
   --lost=NAME,...       members that do not answer, and that you have made sure do not run
+  --drill               make a harmless copy: it has another cluster ID, never writes to the source, and stops nobody else
+  --undo                go back to the data from before the last recovery, or serve again after a fence that was a mistake
+  --fence=CLUSTER_ID    stop this cluster although it serves; the refusal names the ID
   --lock-pause=DURATION how long after the loss no new lock is granted, so that holders of lost locks notice (default 60s)
   --dry-run             only show what there is
   --yes                 do not ask
 
-The member's settings name the other members and prove that you may do this. Without any, they are taken from the variable
+The member's configuration names the other members and proves that you may do this. Without any, it is taken from the variable
 QUORATE_RECOVER_FLAGS, or else from /etc/quorate/quorate.yaml.
 ";
 
 const PACKAGE_SETTINGS: &str = "/etc/quorate/quorate.yaml";
 const SETTINGS_VARIABLE: &str = "QUORATE_RECOVER_FLAGS";
 /// The TTL of a session in etcd's recipes.
-const LOCK_PAUSE: Duration = Duration::from_secs(60);
+const LOCK_PAUSE_S: i64 = 60;
 const LOCK_PAUSE_MAX: Duration = Duration::from_secs(24 * 3_600);
 
 /// The operator's wishes.
 #[derive(Debug, Default)]
 pub(super) struct Options {
-    pub(super) from: Option<String>,
+    pub(super) request: Request,
     pub(super) to: Option<Target>,
     pub(super) order: String,
-    pub(super) lost: Vec<String>,
-    pub(super) lock_pause: Duration,
     pub(super) is_dry_run: bool,
     pub(super) is_agreed: bool,
 }
@@ -66,7 +70,8 @@ pub(super) fn read(arguments: &[String]) -> Result<Option<(Options, Config)>, St
 
 /// Returns the command's own flags, and all other words.
 fn split(arguments: &[String]) -> Result<(Options, Vec<String>), String> {
-    let (mut options, mut others) = (Options { lock_pause: LOCK_PAUSE, ..Options::default() }, Vec::new());
+    let (mut options, mut others) = (Options::default(), Vec::new());
+    let mut request = Request { lock_pause_s: LOCK_PAUSE_S, ..Request::default() };
     let mut words = arguments.iter();
     while let Some(word) = words.next() {
         let (name, attached) = word.split_once('=').map_or((word.as_str(), None), |(name, value)| (name, Some(value)));
@@ -75,19 +80,34 @@ fn split(arguments: &[String]) -> Result<(Options, Vec<String>), String> {
             value.filter(|value| !value.is_empty()).ok_or_else(|| format!("{name} needs a value"))
         };
         match name {
-            "--from" => options.from = Some(value()?.to_owned()),
+            "--from" => request.from = Some(value()?.to_owned()),
             "--to" => {
                 options.to =
                     Some(Target::read(value()?, SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())?)
             }
             "--order" => options.order = value()?.to_owned(),
-            "--lost" => options.lost.extend(value()?.split(',').map(str::to_owned)),
-            "--lock-pause" => options.lock_pause = parse_duration(value()?)?.min(LOCK_PAUSE_MAX),
-            "--dry-run" | "--yes" if attached.is_some() => return Err(format!("{name} takes no value")),
+            "--lost" => request.lost.extend(value()?.split(',').map(str::to_owned)),
+            "--lock-pause" => {
+                request.lock_pause_s = parse_duration(value()?)?.min(LOCK_PAUSE_MAX).as_secs().cast_signed()
+            }
+            "--fence" => {
+                request.fenced_cluster = u64::from_str_radix(value()?, 16)
+                    .map_err(|_| "--fence needs a cluster ID in hexadecimal digits, as the refusal prints it")?;
+            }
+            "--dry-run" | "--yes" | "--drill" | "--undo" if attached.is_some() => {
+                return Err(format!("{name} takes no value"));
+            }
+            "--drill" => request.is_drill = true,
+            "--undo" => request.is_undo = true,
             "--dry-run" => options.is_dry_run = true,
             "--yes" => options.is_agreed = true,
             _ => others.push(word.clone()),
         }
     }
-    Ok((options, others))
+
+    (request.has_target, request.goes_back) = (options.to.is_some(), options.to.is_some_and(|to| to != Target::End));
+    if request.is_undo && (request.has_target || request.is_drill) {
+        return Err("--undo takes the data from before the last recovery, so --to and --drill do not apply".to_owned());
+    }
+    Ok((Options { request, ..options }, others))
 }

@@ -1,25 +1,28 @@
 //! A member's work on the data of a recovery: to look at a backup, and to build the new history. Both may take long.
 
-use super::votes;
 use anyhow::{Context, ensure};
 use quorate_backup::catalog::{Run, survey};
 use quorate_backup::choice::{Selector, owner};
 use quorate_backup::key::{describe, fits, id_of};
-use quorate_backup::succession::family;
 use quorate_backup::target::Target;
 use quorate_config::Config;
 use quorate_datadir::build::Built;
 use quorate_datadir::from_backup::RestorePoint;
 use quorate_datadir::initial_cluster::NewCluster;
-use quorate_datadir::recover::survey_in_use;
+use quorate_datadir::reading_disk::ReadingDisk;
+use quorate_datadir::recover::{self, survey_in_use};
 use quorate_datadir::restore::{HashCheck, restore};
 use quorate_datadir::switch;
-use quorate_go_compat::{Moment, counted};
-use quorate_object_storage::{Purpose, open};
+use quorate_go_compat::counted;
+use quorate_node::wal::LogReader;
+use quorate_object_storage::{Objects, Purpose, open};
 use quorate_proto::etcdserverpb::Member;
-use quorate_proto::quoratepb::{Holding, RecoveryPlan, RecoverySource, Replaced, Succession};
-use quorate_store::meta::history::{Beginning, Loss, NextOrder, PAUSE_LEASE};
+use quorate_proto::quoratepb::{Destination, EntrySample, Holding, Inquiry, RecoveryPlan, RecoverySource};
+use quorate_store::meta::history::{Beginning, NextOrder, PAUSE_LEASE};
+use quorate_timeline::compare::{SAMPLES_MAX, sample};
+use quorate_timeline::{inquiry, plan, votes};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::SystemTime;
 
 pub(super) fn now_s() -> i64 {
@@ -50,8 +53,45 @@ fn is_file(source: &RecoverySource) -> anyhow::Result<bool> {
     Ok(is_file)
 }
 
+/// Describes a source, with samples of the entries at `indexes`. Of the member's present data, which has applied `applied_index`,
+/// it gives only those. `None`: the member keeps no earlier data.
+pub(super) fn inspect(
+    config: &Config,
+    source: &RecoverySource,
+    indexes: &[u64],
+    applied_index: u64,
+) -> anyhow::Result<Option<Holding>> {
+    let indexes = &indexes[..indexes.len().min(SAMPLES_MAX)];
+    if source.is_kept {
+        switch::kept(&config.folders).map(|kept| Ok(recover::survey(&kept)?.holding())).transpose()
+    } else if source.place.is_empty() {
+        Ok(Some(Holding { samples: own_samples(config, indexes, applied_index), ..Holding::default() }))
+    } else {
+        inspect_backup(config, source, indexes).map(Some)
+    }
+}
+
+/// Returns samples of those entries that are still in this member's log.
+fn own_samples(config: &Config, indexes: &[u64], applied_index: u64) -> Vec<EntrySample> {
+    let (root, name) = config.folders.wal_parts();
+    let mut log = LogReader::new(Arc::new(ReadingDisk::new(root)), &name);
+    let read =
+        |&index: &u64| log.read(index, applied_index, 1).ok()?.iter().find(|entry| entry.index == index).map(sample);
+    indexes.iter().filter(|index| **index <= applied_index).filter_map(read).collect()
+}
+
+/// Looks for signs of life in the backup destinations, and leaves the claims.
+pub(super) fn visit(config: &Config, inquiry: &Inquiry) -> Vec<Destination> {
+    let cluster_id = config.cluster.first_members().1;
+    inquiry
+        .urls
+        .iter()
+        .map(|url| inquiry::visit(&Objects::new(url, Purpose::Upload), url, inquiry, cluster_id))
+        .collect()
+}
+
 /// Describes the newest end of the backup that holds the wanted moment. Of a file it only checks that it can be opened.
-pub(super) fn inspect(config: &Config, source: &RecoverySource) -> anyhow::Result<Holding> {
+fn inspect_backup(config: &Config, source: &RecoverySource, indexes: &[u64]) -> anyhow::Result<Holding> {
     if is_file(source)? {
         std::fs::File::open(&source.place).context("the member's user cannot read it")?;
         return Ok(Holding::default());
@@ -69,6 +109,11 @@ pub(super) fn inspect(config: &Config, source: &RecoverySource) -> anyhow::Resul
     }
 
     let (index, term, revision) = found.source().end()?;
+    let mut samples = Vec::new();
+    for &wanted in indexes.iter().filter(|wanted| **wanted < index).chain([&index]) {
+        samples.extend(found.source().entry(wanted)?.as_ref().map(sample));
+    }
+
     let stretches = found.runs.iter().flat_map(|run| run.stretches());
     let origin = format!("It is order {}, of {}.", found.plan.run.folder, owner(&found.plan.run));
     let ended = manifest.filter(|manifest| manifest.has_ended);
@@ -82,6 +127,8 @@ pub(super) fn inspect(config: &Config, source: &RecoverySource) -> anyhow::Resul
         term,
         unix_s: found.plan.stretch.until_s,
         is_doubtful: ended.is_some(),
+        cluster_id: manifest.map_or(0, |manifest| manifest.cluster_id),
+        samples,
         highest_revision: stretches.map(|stretch| stretch.revision).max().unwrap_or(0),
         notes: [Some(origin), others, ended.map(str::to_owned)].into_iter().flatten().collect(),
         ..Holding::default()
@@ -97,27 +144,17 @@ pub(super) fn prepare(
     let (folders, mut notes) = (config.folders.clone(), Vec::new());
     switch::discard(&folders)?;
     let prepared = switch::prepared(&folders);
-    // Only the data comes from the source. The backup may know of later revisions, orders and retentions.
     let known = known_orders(config, plan);
-    let revisions = known.iter().flat_map(Run::stretches).map(|stretch| stretch.revision);
-    let loss = Loss {
-        known_revision: revisions.fold(plan.known_revision, i64::max),
-        unix_s: now_s(),
-        lock_pause_s: plan.lock_pause_s,
-    };
-    let begun = known.iter().filter_map(|run| Moment::unix_s_of_file_name(&run.folder));
-    let unix_s = begun.map(|begun_s| begun_s + 1).fold(loss.unix_s, i64::max);
-    let beginning = |url| Beginning {
-        parent_term: plan.known_term,
-        loss: Some(loss),
-        succession: succession(plan, &known),
-        backup: Some(NextOrder { unix_s, ..next_order(config, url) }),
-        ..Beginning::default()
-    };
+    let beginning = |url| plan::beginning(plan, &known, next_order(config, url));
 
     let built = match &plan.source {
         None => {
             let survivor = survey_in_use(&folders)?;
+            survivor.copy(&prepared, &new_cluster(config, plan, survivor.cluster_id()), beginning(None), progress)?
+        }
+        Some(source) if source.is_kept => {
+            let survivor =
+                recover::survey(&switch::kept(&folders).context("it keeps no data from before a recovery")?)?;
             survivor.copy(&prepared, &new_cluster(config, plan, survivor.cluster_id()), beginning(None), progress)?
         }
         Some(source) if is_file(source)? => restore(
@@ -144,19 +181,8 @@ pub(super) fn prepare(
             built
         }
     };
-    notes.extend(result_lines(config, &built, loss));
+    notes.extend(result_lines(config, &built, plan.lock_pause_s));
     Ok(notes)
-}
-
-/// Lists the histories that the recovery replaces, including those that earlier recoveries made of the same data.
-fn succession(plan: &RecoveryPlan, known: &[Run]) -> Succession {
-    let ids = family(known, plan.witnessed.iter().copied().chain([plan.taken_history]));
-    let mut histories: Vec<Replaced> =
-        ids.into_iter().map(|id| Replaced { id, is_witnessed: plan.witnessed.contains(&id) }).collect();
-
-    // A long list loses its beginning.
-    histories.sort_by_key(|replaced| (replaced.is_witnessed, replaced.id == plan.taken_history));
-    Succession { histories, displaced: plan.displaced.clone() }
 }
 
 /// The orders in the place of the flags and in that of the source, as far as they can be read now. Each place has its oldest first.
@@ -173,16 +199,22 @@ fn known_orders(config: &Config, plan: &RecoveryPlan) -> Vec<Run> {
 fn new_cluster(config: &Config, plan: &RecoveryPlan, cluster_id: u64) -> NewCluster {
     let (member_id, peer_ur_ls) = (rand::random::<u64>().max(1), config.cluster.initial_advertise_peer_urls.clone());
     let member = Member { id: member_id, name: config.cluster.name.clone(), peer_ur_ls, ..Member::default() };
-    let mut members: Vec<Member> = plan.invited.iter().map(votes::placeholder).chain([member]).collect();
+    let mut members: Vec<Member> = plan.invited.iter().map(placeholder).chain([member]).collect();
     members.sort_by_key(|member| member.id);
-    NewCluster {
-        members,
-        member_id,
-        cluster_id: if cluster_id == 0 { config.cluster.first_members().1 } else { cluster_id },
-    }
+    let cluster_id = match cluster_id {
+        _ if plan.is_drill => rand::random::<u64>().max(1),
+        0 => config.cluster.first_members().1,
+        known => known,
+    };
+    NewCluster { members, member_id, cluster_id }
 }
 
-fn result_lines(config: &Config, built: &Built, loss: Loss) -> Vec<String> {
+/// Returns the learner that keeps the place of an invited member, under a new id.
+pub(super) fn placeholder(invited: &Member) -> Member {
+    votes::placeholder(invited, rand::random::<u64>().max(1))
+}
+
+fn result_lines(config: &Config, built: &Built, lock_pause_s: i64) -> Vec<String> {
     let checkpoint = &built.checkpoint;
     let leases = checkpoint.leases.iter().filter(|lease| lease.id != PAUSE_LEASE).count() as u64;
     let mut lines = vec![format!(
@@ -193,16 +225,17 @@ fn result_lines(config: &Config, built: &Built, loss: Loss) -> Vec<String> {
         checkpoint.revision
     )];
 
-    if loss.lock_pause_s > 0 {
+    if lock_pause_s > 0 {
         lines.push(format!(
-            "Locks: for the first {} s no new lock is granted, so that holders of lost locks notice first",
-            loss.lock_pause_s
+            "Locks: for the first {lock_pause_s} s no new lock is granted, so that holders of lost locks notice first"
         ));
     }
     let order = checkpoint.backup.as_ref().and_then(|backup| backup.order.as_ref());
     lines.push(match order {
         Some(order) if order.run != 0 => format!("Backup: goes on in {}, with its retention", order.url),
-        _ if !config.backup.to.is_empty() && order.is_none_or(|order| order.url.is_empty()) => {
+        _ if !config.backup.to.is_empty()
+            && order.is_none_or(|order| order.url.is_empty() && order.flag_url.is_empty()) =>
+        {
             format!("Backup: begins in {}", config.backup.to)
         }
         _ => "Backup: none runs; `quorate ctl backup start` begins one".to_owned(),

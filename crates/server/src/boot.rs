@@ -41,6 +41,7 @@ use quorate_request::{Gate, Observers};
 use quorate_telemetry::logging::FATAL;
 use quorate_telemetry::metrics::{Metrics, history};
 use quorate_telemetry::spans::{self, Tracer};
+use quorate_timeline::standing::Verdict;
 use quorate_uploader::Backup;
 use ready::become_ready;
 use std::sync::Arc;
@@ -258,15 +259,11 @@ impl Server {
                 }
             }
             () = self.member.superseded() => {
-                // The process stays, since `quorate recover` must reach it and a restart would change nothing.
-                self.publishing.abort();
-                self.backup.abandon();
-                self.part_from_clients().await;
-                let is_certain = self.member.peers().config().removal.is_certainly_superseded();
-                if is_certain && let Err(error) = self.held.mark_superseded() {
-                    tracing::error!(%error, "after a restart, this member must learn of the recovery again");
+                // The process stays, since `quorate recover` must reach it.
+                tokio::select! {
+                    () = self.withdraw_as_replaced() => {}
+                    signal = signals.next() => tracing::info!(signal, "received signal; shutting down"),
                 }
-                tracing::info!(signal = signals.next().await, "received signal; shutting down");
             }
         }
 
@@ -278,6 +275,23 @@ impl Server {
         tracing::info!("closing etcd server");
         self.stop().await;
         tracing::info!("closed etcd server");
+    }
+
+    /// Stops serving after a recovery has replaced this member's cluster. A member that only waits starts again once the
+    /// notice changes.
+    async fn withdraw_as_replaced(&self) {
+        // The file comes first, since a signal may cut the rest short.
+        let is_fenced = self.member.peers().config().removal.verdict() == Verdict::Fence;
+        if is_fenced && let Err(error) = self.held.mark_superseded() {
+            tracing::error!(%error, "after a restart, this member must learn of the recovery again");
+        }
+        self.publishing.abort();
+        self.backup.abandon();
+        self.part_from_clients().await;
+
+        self.backup.await_new_notice().await;
+        tracing::warn!("the notice of the recovery has changed; starting again");
+        die("cannot start again", &quorate_recover::restart().to_string());
     }
 
     /// Leaves the backup and the leadership to other members once this one is displaced. Never returns: after an exit, a

@@ -14,6 +14,7 @@ use quorate_store::meta::downgrade::MinorVersion;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::members::is_plain_learner;
 use quorate_store::store::EMPTY_SEED;
+use quorate_timeline::census::Beginning;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -38,15 +39,6 @@ pub(crate) struct Cluster {
     heard: BTreeSet<u64>,
     /// Whether any of those asked has the data of a restore or an import.
     is_seeded: bool,
-}
-
-/// How a first member without data begins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Beginning {
-    /// With an empty store, like the others.
-    Empty,
-    /// With a snapshot from a member that was restored or imported. It must not lead before: that would discard the data.
-    FromSnapshot,
 }
 
 /// The cluster that `--initial-cluster` names, and this member's id in it; the error is etcd's word with an explanation.

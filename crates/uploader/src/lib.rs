@@ -4,6 +4,7 @@
 //! is decided in `quorate-backup`. Invariant: no caller waits for any of this, whatever becomes of the storage.
 
 mod copy;
+mod lookout;
 mod order;
 mod trial;
 mod upload;
@@ -24,6 +25,8 @@ use quorate_store::meta::backup::BackupView;
 use ring::digest::{Context, SHA256};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Notify};
@@ -59,15 +62,12 @@ impl BackupSettings {
     }
 }
 
-/// Whether a place has a copy of a cluster's store. An order without a manifest may be any cluster's.
-pub fn holds_cluster(url: &str, cluster_id: u64, token_hash: u64) -> Result<bool, String> {
+/// Whether a place has a copy of a store whose manifest `is_own` accepts. An order without a manifest may be any cluster's.
+pub fn holds_cluster(url: &str, is_own: impl Fn(&BackupManifest) -> bool) -> Result<bool, String> {
     let storage = quorate_object_storage::open(url, quorate_object_storage::Purpose::Upload)
         .map_err(|error| error.to_string())?;
     let runs = quorate_backup::catalog::survey(&storage).map_err(|error| error.to_string())?;
-
-    let is_own =
-        |manifest: &BackupManifest| manifest.cluster_id == cluster_id || manifest.cluster_token_hash == token_hash;
-    Ok(runs.iter().any(|run| !run.bases.is_empty() && run.manifest.as_ref().is_none_or(is_own)))
+    Ok(runs.iter().any(|run| !run.bases.is_empty() && run.manifest.as_ref().is_none_or(&is_own)))
 }
 
 /// A hash of where a member runs.
@@ -92,6 +92,12 @@ pub struct Backup {
     bell: Bell,
     /// When this member last had every change, by both clocks.
     confirmed: parking_lot::Mutex<Option<(Instant, i64)>>,
+    /// Whether this process has neither looked at a destination yet, nor served without a backup.
+    is_starting: AtomicBool,
+    /// Whether an unconfirmed notice keeps this member from serving.
+    waits_for_notice: AtomicBool,
+    /// Why a notice that the cluster owes cannot be written.
+    owed: parking_lot::Mutex<Option<String>>,
 }
 
 impl Backup {
@@ -104,7 +110,20 @@ impl Backup {
     ) -> Arc<Self> {
         let look_now = Notify::new();
         let (uploading, bell, confirmed) = (Arc::default(), Bell::default(), parking_lot::Mutex::default());
-        Arc::new(Self { handle, peers, folders, settings, member, look_now, uploading, bell, confirmed })
+        Arc::new(Self {
+            is_starting: AtomicBool::new(true),
+            waits_for_notice: AtomicBool::new(false),
+            owed: parking_lot::Mutex::default(),
+            handle,
+            peers,
+            folders,
+            settings,
+            member,
+            look_now,
+            uploading,
+            bell,
+            confirmed,
+        })
     }
 
     /// Sees to the backup for as long as the member runs.
@@ -136,6 +155,8 @@ impl Backup {
     /// Starts the thread if a backup runs. It ends by itself when there is none any more.
     fn keep_uploading(self: &Arc<Self>) {
         if self.handle.reader().backup().running().is_none() {
+            // Until there is a leader, the order may still lie in the log that is being replayed.
+            self.is_starting.fetch_and(self.handle.status().leader == 0, Relaxed);
             return;
         }
         let Ok(uploading) = self.uploading.clone().try_lock_owned() else { return };

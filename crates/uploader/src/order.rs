@@ -96,6 +96,10 @@ pub async fn start(backup: &Backup, request: BackupRequest) -> Result<Wanted, Re
         ));
     }
 
+    if last.run == 0 || last.url != url {
+        backup.withdraw_notice(&url).await.map_err(|error| Refusal::Impossible(unusable("this member", &error)))?;
+    }
+
     // An order of release 0.2.0 names no key, but its uploader has one that fits unless it reports a problem.
     let is_unnamed = last.encrypted && last.key_id == 0;
     let is_same_key = if is_unnamed {
@@ -250,6 +254,9 @@ async fn follow_once(backup: &Backup) -> Result<(), String> {
             tokio::time::sleep(MOVE_RETRY_PAUSE).await;
             return Ok(());
         }
+
+        // The uploader reports a destination that does not work.
+        let _ = backup.withdraw_notice(url).await;
 
         tracing::info!(url = url.as_str(), "starting a continuous backup");
         let outcome = outcome.unwrap_or_default();

@@ -3,11 +3,8 @@
 use super::copy::Chores;
 use super::{Backup, unix_s};
 use parking_lot::{Condvar, Mutex};
-use quorate_backup::names;
 use quorate_backup::ship::{End, Now, Shipper, Turn};
-use quorate_backup::succession::{Lookout, Sighting};
 use quorate_datadir::reading_disk::ReadingDisk;
-use quorate_member::Certainty;
 use quorate_node::wal::LogReader;
 use quorate_object_storage::{Objects, Purpose};
 use quorate_proto::quoratepb::{BackupMark, BackupOrder};
@@ -43,7 +40,9 @@ impl Bell {
 /// Carries orders out until there is none any more, or the member stops.
 pub(super) fn run(backup: &Arc<Backup>, runtime: &Handle) {
     while let Some(order) = backup.handle.reader().backup().running().map(|(order, _)| order.clone()) {
-        if carry_out(backup, runtime, order) != End::Order {
+        let end = carry_out(backup, runtime, order);
+        backup.note_owed(None);
+        if end != End::Order {
             return;
         }
     }
@@ -56,8 +55,7 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
     let mut shipper = Shipper::new(backup.member.clone(), order, log, rand::make_rng::<StdRng>());
     let storage = Objects::new(&url, Purpose::Upload);
     let (mut chores, mut told, mut pause) = (Chores::default(), None, Duration::ZERO);
-    let is_new_order = reader.backup().state.mark.is_none_or(|mark| mark.checked_unix_s == 0);
-    let mut lookout = Lookout::new(if is_new_order { reader.cluster().succession().histories } else { Vec::new() });
+    let (mut lookout, mut has_had_leader) = (backup.lookout_at(&url), false);
 
     loop {
         let stopping = backup.bell.wait(std::mem::replace(&mut pause, TURN_INTERVAL));
@@ -70,11 +68,7 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
         let end = stopping.or((!shipper.is_wanted(&view)).then_some(End::Order));
 
         // This comes before any upload, which would make a replaced history look alive.
-        if end.is_none()
-            && let Some(certainty) = look_out(backup, &mut lookout, now, view.history.id, &storage)
-        {
-            backup.abandon();
-            backup.peers.config().removal.supersede(certainty);
+        if end.is_none() && !backup.look_out(&mut lookout, now.ms, &storage) {
             return End::Superseded;
         }
 
@@ -92,6 +86,12 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
             (None, false) => {}
         }
 
+        // Nothing can be uploaded before there is a leader, and a cloned disk must leave its original's destination alone.
+        has_had_leader |= backup.handle.status().leader != 0;
+        if !has_had_leader {
+            continue;
+        }
+
         log_change(backup.member.id, told.as_ref(), &mark);
         told = Some(mark);
         let Turn { proposal, is_behind } = shipper.turn(now, &view, &storage);
@@ -105,28 +105,6 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
             pause = Duration::ZERO;
         }
     }
-}
-
-/// Looks for the notice that a recovery has replaced this member's history, and logs what it finds.
-fn look_out(backup: &Backup, lookout: &mut Lookout, now: Now, history: u64, storage: &Objects) -> Option<Certainty> {
-    let (message, certainty) = match lookout.look(now.ms, history, backup.handle.status().leader != 0, storage) {
-        Sighting::Nothing => return None,
-        Sighting::Drill => (
-            "another cluster was recovered from this one's backup, and uses the same place. This one goes on: if that was no drill, \
-             stop it now",
-            None,
-        ),
-        Sighting::ProbablyReplaced => (
-            "a cluster was recovered from this one's backup while this member was away. If that was a drill, delete the object and \
-             restart this member",
-            Some(Certainty::Likely),
-        ),
-        Sighting::Replaced => {
-            ("the backup's place says that a recovery has replaced this cluster", Some(Certainty::Certain))
-        }
-    };
-    tracing::warn!(object = names::notice(history), "{message}");
-    certainty
 }
 
 fn surroundings(backup: &Backup, mark: &BackupMark, begun: Instant) -> Now {

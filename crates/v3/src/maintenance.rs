@@ -104,7 +104,7 @@ pub(super) async fn status(call: &Authorized, question: MomentQuestion, _: Statu
     if release {
         let release = version::QUORATE.to_owned();
         let peers = call.peers().config();
-        let warnings = peers.trust.warnings(&peers.dialer);
+        let warnings = [peers.trust.warnings(&peers.dialer), call.backup().recovery_warnings()].concat();
         return Ok(framed(&MomentAnswer { release, warnings, ..MomentAnswer::default() }));
     }
     let stats = reader.stats();

@@ -12,7 +12,7 @@ use crate::key::id_of;
 use crate::manifest::{self, SILENCE_S_MAX};
 use crate::names::{self, Name};
 use crate::object::log_pieces;
-use crate::storage::StorageError;
+use crate::storage::{ObjectStorage, StorageError};
 use quorate_proto::quoratepb::{BackupManifest, BackupMark, LogEntry};
 use rand::Rng;
 
@@ -78,10 +78,9 @@ pub(super) fn compare_history(work: &mut Work<'_>, run: &Run, index: u64) -> Res
 }
 
 /// Asks the uploader of an order for a sign of life. It draws a token when it next lists its folder.
-pub(super) fn knock(work: &mut Work<'_>, folder: &str) -> Result<(), StorageError> {
+pub fn knock(storage: &dyn ObjectStorage, folder: &str, random: u8) -> Result<(), StorageError> {
     // The length shows a second knock in a storage whose listings have no version.
-    let length = 1 + work.press.random.next_u32() as usize % 256;
-    work.storage.put(&names::knock(folder), vec![0; length].into())
+    storage.put(&names::knock(folder), vec![0; 1 + usize::from(random)].into())
 }
 
 /// Knocks at the orders that this cluster was restored from, and at other restores of those. A restore follows this
@@ -97,5 +96,5 @@ pub(super) fn knock_at_kin(work: &mut Work<'_>) -> Result<(), StorageError> {
     runs.retain(|run| {
         run.lineage() != own && run.is_kin_to(&work.order.ancestors) && run.manifest.as_ref().is_some_and(may_go_on)
     });
-    runs.iter().try_for_each(|run| knock(work, &run.folder))
+    runs.iter().try_for_each(|run| knock(work.storage, &run.folder, work.press.random.next_u32() as u8))
 }

@@ -18,16 +18,18 @@ use crate::names;
 use crate::piece::Press;
 use crate::retention::{Pruned, Pruning};
 use crate::storage::{ObjectStorage, StorageError};
-pub use hold::is_contested;
+pub use hold::{is_contested, knock};
 use pace::Pace;
 use quorate_node::wal::LogReader;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupMark, BackupOrder};
 use quorate_store::error::DiskError;
 use quorate_store::meta::backup::BackupView;
+use rand::Rng;
 use rand::rngs::StdRng;
 use standby::Standby;
 use uploader::Uploader;
+pub use uploader::listing_interval_ms;
 
 /// Between two checks of the storage, ms.
 const CHECK_INTERVAL_MS: u64 = 20_000;
@@ -228,7 +230,7 @@ impl Shipper {
         pace.begin_turn(now.ms);
         let mut work = Work { member, order, folder, view, now, storage, log, press, pace };
         if !*has_knocked && (standby::has_moved(&work) || uploader::has_moved(member, mark)) {
-            *has_knocked = hold::knock(&mut work, folder).is_ok();
+            *has_knocked = hold::knock(storage, folder, work.press.random.next_u32() as u8).is_ok();
         }
         match role {
             Role::Standby(standby) => Turn { proposal: standby.turn(&mut work, mark), is_behind: false },

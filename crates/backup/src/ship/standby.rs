@@ -2,6 +2,7 @@
 
 use super::{CHECK_INTERVAL_MS, Failure, PROPOSAL_MS, Work, hold, shortened};
 use crate::key::id_of;
+use crate::trial;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupMark, BackupReport};
 
@@ -16,6 +17,8 @@ const STAGGER_MS: u64 = 250;
 const LACKING_FACTOR: u64 = 5;
 /// Between two checks while the last one found a problem, ms.
 const RECHECK_MS: u64 = 3_000;
+/// Between two tests of a replica's writes while they work, ms. A bucket with versioning keeps each of them.
+const WRITE_TEST_MS: u64 = 3_600_000;
 /// A manifest that lacks so many tokens is not the one that the uploader writes.
 const TOKENS_BEHIND_MAX: u64 = 2;
 
@@ -36,6 +39,8 @@ pub(super) struct Standby {
     proposed_ms: Option<u64>,
     /// When it first saw the order.
     begun_ms: Option<u64>,
+    /// When a replica tests its writes next.
+    write_test_ms: u64,
 }
 
 impl Standby {
@@ -89,6 +94,16 @@ impl Standby {
             // The uploader deals with another cluster.
             Ok(_) | Err(Failure::Superseded | Failure::Lacking) => None,
         };
+
+        // A replica never uploads, so without this test it would first write during a recovery.
+        if work.now.is_replica && self.trouble.is_none() && work.now.ms >= self.write_test_ms {
+            match trial::test_writes(work.storage, work.folder, &format!("replica-{:x}", work.member.id)) {
+                Ok(()) => self.write_test_ms = work.now.ms + WRITE_TEST_MS,
+                Err(error) => {
+                    self.trouble = Some((shortened(&format!("it cannot write to the backup: {error}")), false))
+                }
+            }
+        }
         self.check_ms = work.now.ms + if self.trouble.is_some() { RECHECK_MS } else { CHECK_INTERVAL_MS };
     }
 

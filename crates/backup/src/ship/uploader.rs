@@ -352,8 +352,7 @@ impl Uploader {
         }
 
         self.inventory.replace(run, self.done.index, &known_damaged, work.now.ms);
-        self.survey_ms =
-            work.now.ms + (CHECK_INTERVAL_MS + self.inventory.objects().len() as u64).min(CHECK_INTERVAL_MS_MAX);
+        self.survey_ms = work.now.ms + listing_interval_ms(self.inventory.objects().len());
         self.done.checked_unix_s = work.now.unix_s;
         if work.view.is_covered_by(&self.done) {
             self.done.covered_unix_s = work.now.unix_s;
@@ -465,6 +464,7 @@ impl Uploader {
             history: Some(work.view.history),
             repeated_spans: self.done.repeated_spans.clone(),
             began_empty: work.view.seed == EMPTY_SEED && work.order.ancestors.is_empty(),
+            answers_claims: true,
         };
         manifest::write(work.storage, work.folder, &manifest)?;
         (self.written, self.written_ms) = (manifest, work.now.ms);
@@ -548,6 +548,11 @@ impl Uploader {
         });
         self.prune_problem = failure.map(|error| shortened(&format!("old objects cannot be removed: {error}")));
     }
+}
+
+/// Returns the pause between two listings of an order with so many objects, and so the time until a knock is heard, ms.
+pub fn listing_interval_ms(objects: usize) -> u64 {
+    (CHECK_INTERVAL_MS + objects as u64).min(CHECK_INTERVAL_MS_MAX)
 }
 
 /// Another cluster has written to the order's folder.

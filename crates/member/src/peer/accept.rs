@@ -31,6 +31,7 @@ use quorate_node::wire;
 use quorate_proto::quoratepb::peer_message;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::history::HistoryId;
+use quorate_timeline::standing::{Certainty, report_to_peer};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -303,7 +304,8 @@ const OTHER_SEED: &str = "seed mismatch: the two members were restored or import
 
 /// To a member of another founding, restore or recovery. Its ids may be the same, and Raft or a repair would overwrite its data.
 const OTHER_HISTORY: &str = "history mismatch: the data of the two members comes from different foundings, restores or recoveries, \
-                             and both keep theirs. `quorate recover` shows what each member has (docs/disasters.md)";
+                             and both keep theirs. `quorate recover --dry-run` shows what each member has. To make a copy for \
+                             staging, use `quorate recover --drill` (docs/disasters.md)";
 
 /// The sender's history. Older releases name none.
 fn history_of(headers: &http::HeaderMap) -> HistoryId {
@@ -332,15 +334,12 @@ fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Re
     }
     let (own, history) = (transport.history(), history_of(headers));
     let fits_seed = transport.accepts_seed(id(SEED_HEADER).unwrap_or(0));
-    let replaced =
-        transport.config().reader.cluster().succession().histories.into_iter().find(|known| known.id == history.id);
-    // A superseded member tells the others of its cluster, which may reach neither the new one nor the backup.
-    let shares_fate = transport.config().removal.is_certainly_superseded() && own.id != 0 && own.id == history.id;
-    if replaced.is_some_and(|replaced| replaced.is_witnessed) || shares_fate {
-        return Err(SUPERSEDED);
-    }
-    if replaced.is_some() {
-        return Err(RECOVERED_BESIDE);
+    let (verdict, succession) =
+        (transport.config().removal.verdict(), transport.config().reader.cluster().succession());
+    match report_to_peer(own.id, verdict, &succession, history.id) {
+        Some(Certainty::Certain) => return Err(SUPERSEDED),
+        Some(Certainty::Unconfirmed) => return Err(RECOVERED_BESIDE),
+        None => {}
     }
     // The advice on seeds is for members that have not run together yet.
     if !own.fits(history) && (fits_seed || own.id != 0 && history.id != 0) {

@@ -12,6 +12,7 @@ use quorate_net::client::connect::{ConnectError, classify, host_name, open};
 use quorate_net::tls::{Stream, TlsDialer};
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::history::HistoryId;
+use quorate_timeline::standing::Certainty;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -46,12 +47,9 @@ pub(super) enum DialError {
     /// The other side knows that this member was removed.
     #[error("{REMOVED}")]
     Removed,
-    /// The other side belongs to the cluster that was recovered from this member's.
-    #[error("{SUPERSEDED}")]
-    Superseded,
-    /// The same, but the recovery may have been a drill.
-    #[error("{RECOVERED_BESIDE}")]
-    RecoveredBeside,
+    /// The other side says that a recovery has replaced this member's cluster.
+    #[error("{}", if *.0 == Certainty::Certain { SUPERSEDED } else { RECOVERED_BESIDE })]
+    Replaced(Certainty),
     /// The other side hears from another process that is this member.
     #[error("{DOUBLED}")]
     Doubled,
@@ -66,7 +64,7 @@ impl From<io::Error> for DialError {
 impl DialError {
     /// Whether the member itself said it, so that no other way to it is any better.
     pub(super) fn is_final(&self) -> bool {
-        matches!(self, Self::Removed | Self::Superseded | Self::RecoveredBeside | Self::Doubled)
+        matches!(self, Self::Removed | Self::Replaced(_) | Self::Doubled)
     }
 }
 
@@ -217,8 +215,8 @@ pub(super) async fn upgrade(
         match status.strip_prefix("HTTP/1.1 ").and_then(|code| code.get(..3)) {
             Some("101") => Ok((text.into_owned(), rest.to_vec())),
             Some("410") => Err(DialError::Removed),
-            Some("423") => Err(DialError::Superseded),
-            Some("424") => Err(DialError::RecoveredBeside),
+            Some("423") => Err(DialError::Replaced(Certainty::Certain)),
+            Some("424") => Err(DialError::Replaced(Certainty::Unconfirmed)),
             Some("409") => Err(DialError::Doubled),
             _ => Err(DialError::Rejected {
                 status: status.to_owned(),

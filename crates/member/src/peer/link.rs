@@ -19,7 +19,7 @@ use super::reminder::Reminder;
 use super::{CONTROL_PATH, PROCESS_HEADER, STREAM_PATH};
 use crate::cluster_clock::{ClusterClock, SteadyReading};
 use crate::mailbox::Mailbox;
-use crate::membership::{Certainty, DOUBLED};
+use crate::membership::DOUBLED;
 use crate::shutdown::die;
 use parking_lot::Mutex;
 use quorate_go_compat::{duration_text, urls::Address};
@@ -30,6 +30,7 @@ use quorate_node::api::Input;
 use quorate_node::wire;
 use quorate_proto::quoratepb::{PeerMessage, PeerProbe, peer_message};
 use quorate_telemetry::metrics::PeerCounters;
+use quorate_timeline::standing::{Evidence, Situation, decide};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -412,12 +413,14 @@ impl Link {
                 tracing::warn!("remote-peer-id" = peer, error, "prober detected unhealthy status");
             }
 
+            if let DialError::Replaced(certainty) = error {
+                let situation = Situation { is_starting: !has_connected, ..Situation::default() };
+                config.removal.post_verdict(decide(Evidence::Peer(certainty), situation));
+            }
+
             match error {
                 DialError::Connect(ConnectError::Refused) => self.report_gone(),
                 DialError::Removed => config.removal.post(self.peer),
-                DialError::Superseded => config.removal.supersede(Certainty::Certain),
-                // A process that has known the real peer at this address did not miss a disaster, so this is a drill.
-                DialError::RecoveredBeside if !has_connected => config.removal.supersede(Certainty::Likely),
                 DialError::Doubled => {
                     if doubled_since.get_or_insert_with(Instant::now).elapsed() > DOUBLED_MAX {
                         die(
@@ -427,7 +430,7 @@ impl Link {
                         );
                     }
                 }
-                DialError::RecoveredBeside
+                DialError::Replaced(_)
                 | DialError::Rejected { .. }
                 | DialError::Connect(ConnectError::Handshake(_)) => {
                     let text = error.to_string();

@@ -88,7 +88,8 @@ impl RunningMember {
         self.peers.stop();
         self.mailbox.post(Input::Superseded);
         tracing::error!(
-            advice = "run `quorate recover` on this machine to have it join (docs/disasters.md)",
+            advice = "to have it join the recovered cluster, run `quorate recover` on this machine. If that recovery was a mistake, \
+                      such as a copy that was made without --drill, run `quorate recover --undo` (docs/disasters.md)",
             "a recovery has replaced this member's cluster; it keeps its data, and serves nobody"
         );
     }

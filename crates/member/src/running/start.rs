@@ -7,7 +7,6 @@ use crate::config::{FOUNDING_TERM, FRAME_BYTES_MAX, MemberConfig, Storage};
 use crate::handle::{HandleParts, Identity, MemberHandle};
 use crate::lag::Lag;
 use crate::mailbox::Mailbox;
-use crate::membership::Certainty;
 use crate::peer::{Keyring, PeerConfig, Transport, Trust};
 use crate::tasks::queue::{self, Sender};
 use crate::tasks::snapshots::SnapshotRoom;
@@ -34,6 +33,7 @@ use quorate_store::reader::StoreReader;
 use quorate_store::storage::disk::Disk;
 use quorate_store::store::Store;
 use quorate_telemetry::metrics::Metrics;
+use quorate_timeline::standing::{Evidence, Situation, decide};
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -111,9 +111,10 @@ impl RunningMember {
         let node_config = config.node(identity.member_id, incarnation, peers.config().process);
         let mut node = Node::new(node_config, recovered, position, wiring.clock.now_ms());
         if is_superseded {
+            peers.config().removal.post_verdict(decide(Evidence::Marker, Situation::default()));
+
             // A sole voter would lead, and expire leases, in its first turn.
             node.handle(wiring.clock.now_ms(), Input::Superseded);
-            peers.config().removal.supersede(Certainty::Certain);
             peers.stop();
         }
 

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use quorate_daemon::StopSignals;
 use quorate_daemon::notify_ready;
 use quorate_go_compat::flags::Values;
-use quorate_go_compat::urls::parse_endpoint;
+use quorate_go_compat::urls::{Address, parse_endpoint};
 use quorate_net::client::remote::{Remote, RemoteSettings};
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::connection::{self, ConnectionInfo, Traffic};
@@ -37,7 +37,7 @@ use quorate_net::load::{Loads, Opened};
 use quorate_net::reply::method_not_allowed;
 use quorate_net::tls::{Accepted, Endpoint, Protocol, TlsAcceptor, TlsDialer};
 use quorate_proto::Message;
-use quorate_proto::etcdserverpb::{MemberListRequest, MemberListResponse, RangeRequest};
+use quorate_proto::etcdserverpb::{Member, MemberListRequest, MemberListResponse, RangeRequest};
 use quorate_proto::method::Method;
 use quorate_telemetry::logging;
 use quorate_telemetry::metrics::Counter;
@@ -239,22 +239,30 @@ async fn recover_order(proxy: &Proxy) {
     }
 }
 
-/// Keeps the endpoints those of the members that serve clients.
+/// Keeps the endpoints those of the voters. While no voter answers, the replicas are added, since a
+/// recovery may move the cluster there.
 async fn follow_members(proxy: Arc<Proxy>, interval: Duration) {
+    let mut known = Vec::new();
     loop {
         tokio::time::sleep(interval).await;
         let request = MemberListRequest { linearizable: true };
         let answer = proxy.remote.call(Method::MemberList, &HeaderMap::new(), &request, SYNC_TIMEOUT).await;
-        let list: MemberListResponse = match answer {
-            Ok(list) => list,
+        let endpoints = match answer {
+            Ok(MemberListResponse { members, .. }) => {
+                let addresses = |is_wanted: fn(&Member) -> bool| -> Vec<Address> {
+                    let wanted = members.iter().filter(|member| !member.name.is_empty() && is_wanted(member));
+                    let urls = wanted.flat_map(|member| &member.client_ur_ls);
+                    urls.filter_map(|url| parse_endpoint(url, proxy.settings.is_encrypted).ok()).collect()
+                };
+                known = addresses(|member| !member.is_learner || member.is_replica);
+                addresses(|member| !member.is_learner)
+            }
             Err(status) => {
                 tracing::info!(error = &*status.message, "Auto sync endpoints failed.");
-                continue;
+                known.clone()
             }
         };
-        let serving = list.members.iter().filter(|member| !member.name.is_empty() && !member.is_learner);
-        let urls = serving.flat_map(|member| &member.client_ur_ls);
-        let endpoints: Vec<_> = urls.filter_map(|url| parse_endpoint(url, proxy.settings.is_encrypted).ok()).collect();
+
         // Better old endpoints than none.
         if !endpoints.is_empty() && proxy.remote.set_endpoints(endpoints) {
             tracing::info!(endpoints = proxy.remote.endpoints().join(","), "set etcd endpoints by autoSync");

@@ -134,7 +134,7 @@ impl Admitter {
         if displaced.contains(&arrival.name) && !arrival.is_replica && !is_known {
             return Err(
                 "a recovery has given this member's vote to a replica. Run `quorate recover` to go back (docs/sites.md), or start it \
-                 with --quorate-replica",
+                 with --quorate-replica. A copy for staging needs `quorate recover --drill`",
             );
         }
         Ok(())
@@ -144,7 +144,8 @@ impl Admitter {
         let status = self.handle.status();
         if status.leader == 0 {
             Err(
-                "it has data, but no leader: start the other members. If most of them or their data are gone for good, run `quorate recover`",
+                "it has data, but no leader: start the other members. If most of them or their data are gone for good, run `quorate recover`, \
+                 with --drill if this is a copy",
             )
         } else if status.leader != status.id {
             Err("it is a follower")

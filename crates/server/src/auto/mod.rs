@@ -1,29 +1,28 @@
 //! `--initial-cluster-state=auto`: a member without data asks the others whether to found a cluster or to join one.
 //!
-//! It asks every member that it knows of, round after round, and answers their questions meanwhile (`waiting`). `census` decides on
+//! It asks every member that it knows of, round after round, and answers their questions meanwhile (`waiting`). [`Census`] decides on
 //! founding. A running cluster's leader gives it a place under a new id (`admit`).
 
 mod admit;
-mod census;
 mod waiting;
 
 pub(crate) use admit::admission;
 
-use crate::join::Beginning;
-use census::{Census, Verdict};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use prost::Message;
 use quorate_config::{Config, Finding};
-use quorate_member::peer::{JOIN_PATH, Trust, post};
+use quorate_member::peer::{JOIN_PATH, Token, Trust, post};
 use quorate_net::listen::Listener;
 use quorate_net::thread::spawn_low_priority;
 use quorate_net::tls::TlsDialer;
 use quorate_proto::etcdserverpb::Member;
-use quorate_proto::quoratepb::{JoinReply, JoinRequest};
+use quorate_proto::quoratepb::{BackupManifest, JoinReply, JoinRequest};
 use quorate_recover::Desk;
 use quorate_store::meta::feature_level::FeatureLevel;
+use quorate_timeline::DRILL_ADVICE;
+use quorate_timeline::census::{Census, Place, Verdict};
 use quorate_uploader::holds_cluster;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,15 +41,6 @@ const BACKUP_PAUSE: Duration = Duration::from_secs(5);
 /// The least and the most time between two lines about the wait.
 const LOG_PAUSE_MIN: Duration = Duration::from_secs(1);
 const LOG_PAUSE_MAX: Duration = Duration::from_secs(30);
-
-/// How a member without data begins.
-#[derive(Debug, PartialEq)]
-pub(crate) enum Place {
-    /// As one of the first members of a new cluster.
-    Founder(Beginning),
-    /// As a member that a running cluster has added.
-    Added { cluster_id: u64, member_id: u64, members: Vec<Member> },
-}
 
 /// The ports on which a member answers while it waits.
 pub(crate) struct Ports {
@@ -91,8 +81,14 @@ pub(crate) async fn find_place(
         .cloned()
         .map(|member| if is_invented(&member) { Member { name: String::new(), ..member } } else { member });
     let known = known.collect();
-    let census =
-        Arc::new(Mutex::new(Census::new(Member { is_replica: config.cluster.is_replica, ..own }, known, cluster_id)));
+    let mut census = Census::new(Member { is_replica: config.cluster.is_replica, ..own }, known, cluster_id);
+    let replica = |(name, urls): (&String, &Vec<String>)| Member {
+        name: name.clone(),
+        peer_ur_ls: urls.clone(),
+        ..Member::default()
+    };
+    census.learn(config.cluster.initial_replicas.iter().map(replica));
+    let census = Arc::new(Mutex::new(census));
 
     let server = waiting::Server::start(ports, census.clone(), first);
     let place = tokio::select! {
@@ -162,25 +158,50 @@ async fn clear_founding(census: &Mutex<Census>, backup: &str, cluster_id: u64, t
 }
 
 async fn backup_objection(place: &str, cluster_id: u64, token_hash: u64) -> Option<String> {
-    if place.is_empty() {
-        return None;
-    }
-
-    let url = place.to_owned();
-    let listing = match spawn_low_priority("backup", move || holds_cluster(&url, cluster_id, token_hash)) {
-        Ok(listing) => listing.await.unwrap_or_else(|error| Err(error.to_string())),
-        Err(error) => Err(error.to_string()),
-    };
-    match listing {
+    let is_own =
+        move |manifest: &BackupManifest| manifest.cluster_id == cluster_id || manifest.cluster_token_hash == token_hash;
+    match backup_holds(place, is_own).await {
         Ok(false) => None,
         Ok(true) => Some(format!(
             "the backup in {place} holds this cluster's data. Run `quorate recover` to bring it back (docs/disasters.md). \
-             To begin empty, name another place in --quorate-backup-to"
+             {DRILL_ADVICE}. To begin empty, name another place in --quorate-backup-to"
         )),
         Err(error) => {
             Some(format!("the backup in {place} may hold this cluster's data, and cannot be listed: {error}"))
         }
     }
+}
+
+async fn backup_holds(place: &str, is_own: impl Fn(&BackupManifest) -> bool + Send + 'static) -> Result<bool, String> {
+    if place.is_empty() {
+        return Ok(false);
+    }
+
+    let url = place.to_owned();
+    let listing =
+        spawn_low_priority("backup", move || holds_cluster(&url, is_own)).map_err(|error| error.to_string())?;
+    listing.await.map_err(|error| error.to_string())?
+}
+
+/// Returns whether the backup shows that a single node with `--initial-cluster-state=new` is not new. A node that came from etcd
+/// has that flag, and may have another cluster id than its flags give. One of several first members may just be late.
+pub(crate) async fn has_lost_its_data(config: &Config) -> bool {
+    if config.cluster.initial_cluster.len() != 1 {
+        return false;
+    }
+
+    let (name, cluster_id) = (config.cluster.name.clone(), config.cluster.first_members().1);
+    let token_hash = Token::new(&config.cluster.initial_cluster_token).hash();
+    let is_own = move |manifest: &BackupManifest| {
+        manifest.cluster_id == cluster_id || manifest.cluster_token_hash == token_hash && manifest.member_name == name
+    };
+    backup_holds(&config.backup.to, is_own).await.unwrap_or_else(|error| {
+        tracing::warn!(
+            error,
+            "cannot see whether the backup holds this cluster's data; starting a new cluster, as the flags say"
+        );
+        false
+    })
 }
 
 /// Logs what the member waits for: soon after it changes, and now and then.

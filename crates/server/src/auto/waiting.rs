@@ -1,7 +1,6 @@
 //! The ports of a member that waits for its place: questions of other members on the peer port, and probes on the metrics port.
 
 use super::Ports;
-use super::census::Census;
 use http::header::HeaderValue;
 use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -18,6 +17,7 @@ use quorate_net::reply::{content, refusal};
 use quorate_net::tls::Accepted;
 use quorate_proto::etcdserverpb::Member;
 use quorate_recover::Desk;
+use quorate_timeline::census::Census;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;

@@ -1,9 +1,9 @@
 //! From folders to an open store and log: those of before, or new ones for a new cluster or a member that joins one.
 
 use super::room::{self, make_room};
-use crate::auto::{self, Place, Ports};
+use crate::auto::{self, Ports};
 use crate::discovery;
-use crate::join::{self, Beginning};
+use crate::join;
 use anyhow::{Context, Error, bail, ensure};
 use quorate_config::{Config, Finding, InitialClusterState};
 use quorate_datadir::adopt;
@@ -27,6 +27,7 @@ use quorate_store::storage::persist::StoreFolder;
 use quorate_store::store::seed::amend;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_telemetry::metrics::Metrics;
+use quorate_timeline::census::{Beginning, Place};
 use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
@@ -146,7 +147,7 @@ pub(super) fn find_start_first(
     let is_new = !config.folders.member().exists() && !config.folders.has_log();
     match config.cluster.initial_cluster_state {
         _ if !is_new || !matches!(config.cluster.finding, Finding::Listed) => Ok(None),
-        InitialClusterState::New => begin_cluster(config, runtime, dialer).map(Some),
+        InitialClusterState::New => begin_cluster(config, runtime, dialer),
         InitialClusterState::Existing => join_cluster(config, runtime, dialer).map(Some),
         // Its flags are the same at every start.
         InitialClusterState::Auto => Ok(None),
@@ -186,7 +187,10 @@ pub(super) fn open_data(
         let found = discovery::find_members(config, runtime)?;
         (identity, bootstrap) = match (start, config.cluster.initial_cluster_state) {
             (Some(start), _) => start,
-            (None, InitialClusterState::New) => begin_cluster(&found, runtime, dialer)?,
+            (None, InitialClusterState::New) => match begin_cluster(&found, runtime, dialer)? {
+                Some(start) => start,
+                None => runtime.block_on(find_place(&found, dialer, ports))?,
+            },
             (None, InitialClusterState::Existing) => join_cluster(&found, runtime, dialer)?,
             (None, InitialClusterState::Auto) => runtime.block_on(find_place(&found, dialer, ports))?,
         };
@@ -351,13 +355,17 @@ fn as_added(cluster_id: u64, member_id: u64, members: Vec<Member>) -> (wal::Iden
     (wal::Identity { cluster_id, member_id }, Bootstrap { members, conf_state: ConfState::default() })
 }
 
-/// `--initial-cluster-state=new`
-fn begin_cluster(config: &Config, runtime: &Runtime, dialer: &TlsDialer) -> anyhow::Result<(wal::Identity, Bootstrap)> {
+/// `--initial-cluster-state=new`. `None`: the backup holds this cluster, so the member waits for `quorate recover`.
+fn begin_cluster(config: &Config, runtime: &Runtime, dialer: &TlsDialer) -> anyhow::Result<Option<Start>> {
     config.cluster.verify_bootstrap().map_err(Error::msg)?;
     let (identity, _) = as_founder(config, Beginning::Empty);
     let beginning =
         runtime.block_on(join::check_new(&config.cluster, dialer, identity.member_id, identity.cluster_id))?;
-    beginning.map_or_else(|| join_cluster(config, runtime, dialer), |beginning| Ok(as_founder(config, beginning)))
+    match beginning {
+        None => join_cluster(config, runtime, dialer).map(Some),
+        Some(Beginning::Empty) if runtime.block_on(auto::has_lost_its_data(config)) => Ok(None),
+        Some(beginning) => Ok(Some(as_founder(config, beginning))),
+    }
 }
 
 /// `--initial-cluster-state=existing`
@@ -406,7 +414,7 @@ fn force_new_cluster(
                 "commit-index" = recovered.hard_state.commit,
                 "forced a new cluster of this member alone; the others' folders must not be started again. If they had later \
                  writes, clients that kept running can miss changes, and a lock can get two holders: restart those clients. \
-                 `quorate recover` protects them (docs/disasters.md)"
+                 `quorate recover` protects them, and `quorate recover --drill` makes a harmless copy (docs/disasters.md)"
             );
         }
     }

@@ -23,7 +23,8 @@ const EPOCH_S: i64 = 1_767_225_600;
 const REVISIONS_PER_S: i64 = 1_000_000;
 /// The distance from the known revisions where the clock is behind them.
 const FALLBACK_BUMP: i64 = 1_000_000_000;
-/// The lost members may have held so many elections that nobody has seen.
+/// The lost members may have held so many elections that nobody has seen. The term also reaches the number of milliseconds since the
+/// epoch, which is beyond that of an earlier recovery of which no trace is left.
 const TERM_BUMP: u64 = 1_000;
 /// A recovered cluster remembers so many histories that it has replaced.
 const REPLACED_MAX: usize = 32;
@@ -43,6 +44,8 @@ pub struct Beginning {
     pub backup: Option<NextOrder>,
     /// Replaces the retention in the data, which may be that of an old moment.
     pub retention: Option<BackupRetention>,
+    /// Set for a copy that must never touch its original. It has no parent, replaces nobody, and has no backup.
+    pub is_drill: bool,
 }
 
 /// Everything that is known of a parent whose last writes may be lost.
@@ -94,13 +97,45 @@ pub fn begin(checkpoint: &mut Checkpoint, beginning: &Beginning) -> Result<(), R
     if let Some(loss) = beginning.loss {
         checkpoint.succession = Some(succession(inherited, history.parent, &beginning.succession));
         protect_clients(checkpoint, loss)?;
-        history.first_term = history.first_term.saturating_add(TERM_BUMP);
+        let by_clock = u64::try_from(loss.unix_s.saturating_sub(EPOCH_S)).unwrap_or(0).saturating_mul(TERM_BUMP);
+        history.first_term = history.first_term.saturating_add(TERM_BUMP).max(by_clock);
         (history.is_recovery, history.frozen_leases) = (true, checkpoint.lease_count);
     }
 
     checkpoint.backup = next_backup(checkpoint.backup.take().unwrap_or_default(), beginning, checkpoint.applied_index);
     checkpoint.history = Some(history);
+
+    let flag_url = beginning.backup.as_ref().map_or("", |next| &next.flag_url);
+    if beginning.is_drill {
+        detach(checkpoint, flag_url);
+    }
+    keep_deliverable_notices(checkpoint, flag_url);
     Ok(())
+}
+
+/// Removes everything through which a copy could reach its original.
+fn detach(checkpoint: &mut Checkpoint, flag_url: &str) {
+    checkpoint.history.iter_mut().for_each(|history| history.parent = 0);
+    checkpoint
+        .succession
+        .iter_mut()
+        .for_each(|succession| (succession.histories, succession.notices) = (Vec::new(), Vec::new()));
+
+    // A clone has the original's flag. It counts as followed, so that no leader starts a backup there.
+    let order = BackupOrder { flag_url: flag_url.to_owned(), ..BackupOrder::default() };
+    checkpoint.backup =
+        Some(BackupState { order: Some(order), mark: Some(BackupMark::default()), ..BackupState::default() });
+}
+
+/// Keeps the notices for the destination in which the backup goes on. A backup that starts elsewhere later must stop nobody.
+fn keep_deliverable_notices(checkpoint: &mut Checkpoint, flag_url: &str) {
+    let order = checkpoint.backup.as_ref().and_then(|state| state.order.clone()).unwrap_or_default();
+    let url = match order.run {
+        0 if order.url.is_empty() => flag_url,
+        0 => "",
+        _ => &order.url,
+    };
+    checkpoint.succession.iter_mut().for_each(|succession| succession.notices.retain(|notice| notice.url == url));
 }
 
 /// Joins the lists of replaced histories, each id once.
@@ -113,7 +148,7 @@ fn succession(mut histories: Vec<Replaced>, parent: u64, given: &Succession) -> 
         }
     }
     histories.drain(..histories.len().saturating_sub(REPLACED_MAX));
-    Succession { histories, displaced: given.displaced.clone() }
+    Succession { histories, ..given.clone() }
 }
 
 /// Ends every watch with "compacted", repeats no revision or v2 index, and keeps new locks back.
@@ -207,6 +242,7 @@ impl HistoryId {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_proto::quoratepb::Notice;
 
     const NOW_S: i64 = EPOCH_S + 30_000_000;
 
@@ -249,6 +285,37 @@ mod tests {
         assert!(after_loss(parent(), 35, NOW_S + 1).revision > first.revision + 100_000);
         assert!(after_loss(parent(), first.revision, NOW_S - 3_600).revision >= first.revision + FALLBACK_BUMP);
         assert!(after_loss(parent(), 35, 0).revision > FALLBACK_BUMP);
+    }
+
+    #[test]
+    fn no_recovery_repeats_the_terms_of_an_earlier_one() {
+        let term = |unix_s| after_loss(parent(), 35, unix_s).history.unwrap().first_term;
+        assert!(term(NOW_S + 1) >= term(NOW_S) + TERM_BUMP);
+        assert_eq!(term(0), TERM_BUMP);
+    }
+
+    #[test]
+    fn notices_are_owed_only_where_the_backup_goes_on_and_a_drill_owes_nothing() {
+        let recovered = |flag_url: &str, is_drill| {
+            let notices = vec![Notice { timeline: 7, url: "/b".to_owned(), is_certain: true }];
+            let beginning = Beginning {
+                loss: Some(Loss::default()),
+                succession: Succession { notices, ..Succession::default() },
+                backup: Some(NextOrder { run: 8, unix_s: NOW_S, url: None, flag_url: flag_url.to_owned() }),
+                is_drill,
+                ..Beginning::default()
+            };
+            begun(parent(), beginning)
+        };
+        let owed = |flag_url| recovered(flag_url, false).succession.unwrap().notices.len();
+        assert_eq!([owed(""), owed("/b"), owed("/own")], [1, 1, 0]);
+
+        let drill = recovered("/b", true);
+        assert_eq!((drill.succession, drill.history.unwrap().parent), (Some(Succession::default()), 0));
+        assert_eq!(
+            drill.backup.unwrap().order,
+            Some(BackupOrder { flag_url: "/b".to_owned(), ..BackupOrder::default() })
+        );
     }
 
     #[test]

@@ -7,8 +7,11 @@ use quorate_member::peer::{RECOVERY_PATH, Token, post};
 use quorate_net::tls::{Protocol, TlsDialer};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::recovery_request::Step;
-use quorate_proto::quoratepb::{Holding, RecoveryReply, RecoveryRequest};
+use quorate_proto::quoratepb::{RecoveryReply, RecoveryRequest, RecoverySource};
 use quorate_store::meta::members::share_url;
+use quorate_timeline::request::Request;
+use quorate_timeline::survey::Seen;
+use std::cell::RefCell;
 use std::time::Duration;
 
 /// How long a member may take to describe itself, and for a step. It may list a backup.
@@ -19,47 +22,6 @@ const LOST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most members that are asked.
 const MEMBERS_MAX: usize = 64;
 
-/// A member, and its answer or the reason why there is none.
-#[derive(Clone, Debug)]
-pub(super) struct Seen {
-    /// Its name, and the URLs at which it was asked.
-    pub(super) member: Member,
-    pub(super) answer: Result<RecoveryReply, String>,
-}
-
-impl Seen {
-    pub(super) fn name(&self) -> &str {
-        &self.member.name
-    }
-
-    pub(super) fn reply(&self) -> Option<&RecoveryReply> {
-        self.answer.as_ref().ok()
-    }
-
-    pub(super) fn holding(&self) -> Option<&Holding> {
-        self.reply()?.holding.as_ref()
-    }
-
-    /// The id under which it runs; 0: it does not answer, or has no data.
-    pub(super) fn id(&self) -> u64 {
-        self.reply().and_then(|reply| reply.member.as_ref()).map_or(0, |member| member.id)
-    }
-
-    /// The members in its table.
-    pub(super) fn table(&self) -> &[Member] {
-        self.reply().map_or(&[], |reply| &reply.members)
-    }
-
-    /// Whether it says that it is a replica, by its data or its flag.
-    pub(super) fn is_replica(&self) -> bool {
-        self.reply().and_then(|reply| reply.member.as_ref()).is_some_and(|member| member.is_replica)
-    }
-
-    pub(super) fn has_leader(&self) -> bool {
-        self.reply().is_some_and(|reply| reply.has_leader)
-    }
-}
-
 /// Speaks to members with the proof of one of them.
 pub(super) struct Asker {
     dialer: TlsDialer,
@@ -67,10 +29,12 @@ pub(super) struct Asker {
     first: Vec<Member>,
     /// The names of `--lost`.
     lost: Vec<String>,
+    /// The entries of which the backup and the members are to give samples.
+    sample_indexes: RefCell<Vec<u64>>,
 }
 
 impl Asker {
-    pub(super) fn new(config: &Config, lost: Vec<String>) -> anyhow::Result<Self> {
+    pub(super) fn new(config: &Config, wanted: &Request) -> anyhow::Result<Self> {
         let member = |name: &String, urls: &Vec<String>| Member {
             name: name.clone(),
             peer_ur_ls: urls.clone(),
@@ -80,16 +44,41 @@ impl Asker {
         let proof = Token::new(&config.cluster.initial_cluster_token).prove(&own);
 
         // This machine's member comes first, so that it does the work where any could.
-        let mut first: Vec<Member> =
-            config.cluster.initial_cluster.iter().map(|(name, urls)| member(name, urls)).collect();
+        let mut first: Vec<Member> = config
+            .cluster
+            .initial_cluster
+            .iter()
+            .chain(&config.cluster.initial_replicas)
+            .map(|(name, urls)| member(name, urls))
+            .collect();
         if !config.cluster.given_peer_urls.is_empty() {
             first.retain(|listed| listed.name != own.name);
             first.push(own.clone());
         }
         first.sort_by_key(|listed| listed.name != own.name);
 
-        let request = RecoveryRequest { member: Some(own), proof, run: rand::random::<u64>().max(1), step: None };
-        Ok(Self { dialer: TlsDialer::new(&config.peers.tls, Protocol::Http1)?, request, first, lost })
+        let (run, fenced_cluster) = (rand::random::<u64>().max(1), wanted.fenced_cluster);
+        let request = RecoveryRequest { member: Some(own), proof, run, fenced_cluster, ..RecoveryRequest::default() };
+        let dialer = TlsDialer::new(&config.peers.tls, Protocol::Http1)?;
+        Ok(Self { dialer, request, first, lost: wanted.lost.clone(), sample_indexes: RefCell::default() })
+    }
+
+    pub(super) fn set_sample_indexes(&self, indexes: Vec<u64>) {
+        self.sample_indexes.replace(indexes);
+    }
+
+    /// Returns the survey with samples of each member's log. A member that cannot give any is compared by its last entry alone.
+    pub(super) async fn with_samples(&self, seen: &[Seen]) -> Vec<Seen> {
+        let sample = async |member: &Seen| {
+            let mut sampled = member.clone();
+            if let Ok(RecoveryReply { holding: Some(holding), .. }) = &mut sampled.answer
+                && let Ok(reply) = self.ask(&member.member, Some(Step::Inspect(RecoverySource::default()))).await
+            {
+                holding.samples = reply.inspected.unwrap_or_default().samples;
+            }
+            sampled
+        };
+        join_all(seen.iter().map(sample)).await
     }
 
     /// The number of this run of the command.
@@ -104,7 +93,8 @@ impl Asker {
             None if self.lost.contains(&member.name) => LOST_TIMEOUT,
             None => ANSWER_TIMEOUT,
         };
-        let request = RecoveryRequest { step, ..self.request.clone() }.encode_to_vec();
+        let sample_indexes = self.sample_indexes.borrow().clone();
+        let request = RecoveryRequest { step, sample_indexes, ..self.request.clone() }.encode_to_vec();
         let reply: RecoveryReply = post(&member.peer_ur_ls, RECOVERY_PATH, request, &self.dialer, timeout).await?;
         if reply.refusal.is_empty() { Ok(reply) } else { Err(reply.refusal) }
     }

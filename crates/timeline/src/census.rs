@@ -8,8 +8,6 @@
 //!
 //! Members count only words that they exchange. Then a member that founds leaves no other one without its word.
 
-use super::Place;
-use crate::join::Beginning;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::join_reply::State;
 use quorate_proto::quoratepb::{Emptiness, JoinReply, RunningCluster};
@@ -20,9 +18,27 @@ const OTHERS_MAX: usize = 64;
 
 const NO_FOUNDER: &str = "it has --quorate-replica: take it out of --initial-cluster until the cluster is founded";
 
+/// How a first member without data begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Beginning {
+    /// With an empty store, like the others.
+    Empty,
+    /// With a snapshot from a member that was restored or imported. It must not lead before: that would discard the data.
+    FromSnapshot,
+}
+
+/// How a member without data begins.
+#[derive(Debug, PartialEq)]
+pub enum Place {
+    /// As one of the first members of a new cluster.
+    Founder(Beginning),
+    /// As a member that a running cluster has added.
+    Added { cluster_id: u64, member_id: u64, members: Vec<Member> },
+}
+
 /// The next step of a member without data.
 #[derive(Debug, PartialEq)]
-pub(super) enum Verdict {
+pub enum Verdict {
     Begin(Place),
     Wait,
 }
@@ -45,7 +61,7 @@ struct Other {
     word: Word,
 }
 
-pub(super) struct Census {
+pub struct Census {
     own: Member,
     is_first: bool,
     cluster_id: u64,
@@ -57,7 +73,7 @@ pub(super) struct Census {
 }
 
 impl Census {
-    pub(super) fn new(own: Member, first: Vec<Member>, cluster_id: u64) -> Self {
+    pub fn new(own: Member, first: Vec<Member>, cluster_id: u64) -> Self {
         let is_first = !own.is_replica && first.iter().any(|member| member.name == own.name);
         let others = first.into_iter().filter(|member| member.name != own.name).map(Other::new).collect();
         let objection = Some("it listens for members that have data".to_owned());
@@ -65,41 +81,41 @@ impl Census {
     }
 
     /// How many members are to be asked. The number only grows.
-    pub(super) fn others(&self) -> usize {
+    pub fn others(&self) -> usize {
         self.others.len()
     }
 
-    pub(super) fn urls(&self, index: usize) -> Vec<String> {
+    pub fn urls(&self, index: usize) -> Vec<String> {
         self.others[index].member.peer_ur_ls.clone()
     }
 
-    pub(super) fn object(&mut self, objection: Option<String>) {
+    pub fn object(&mut self, objection: Option<String>) {
         self.objection = objection;
     }
 
     /// The other members that it knows of.
-    pub(super) fn members(&self) -> Vec<Member> {
+    pub fn members(&self) -> Vec<Member> {
         self.others.iter().map(|other| other.member.clone()).collect()
     }
 
     /// This member's word, if it can give it.
-    pub(super) fn emptiness(&self) -> Option<Emptiness> {
+    pub fn emptiness(&self) -> Option<Emptiness> {
         self.objection.is_none().then(|| Emptiness { cluster_id: self.cluster_id, members: self.members() })
     }
 
     /// The word that this member's questions carry. A replica gives none, since it does not know whom the others take it for.
-    pub(super) fn offered_emptiness(&self) -> Option<Emptiness> {
+    pub fn offered_emptiness(&self) -> Option<Emptiness> {
         self.emptiness().filter(|_| !self.own.is_replica)
     }
 
     /// Whether this member asks the leader to add it. A member that may still found must not ask: its question could arrive after it
     /// has founded, and the leader would remove the founder as the predecessor of the sender. A replica asks in other words.
-    pub(super) fn wants_place(&self) -> bool {
+    pub fn wants_place(&self) -> bool {
         !self.own.is_replica && (!self.is_first || self.running().next().is_some())
     }
 
     /// Answers another member without data.
-    pub(super) fn hear_question(&mut self, sender: &Member, emptiness: Option<Emptiness>) -> JoinReply {
+    pub fn hear_question(&mut self, sender: &Member, emptiness: Option<Emptiness>) -> JoinReply {
         let is_own = |member: &Member| member.id != 0 && share_url(member, &self.own);
         let is_taken_for_voter = emptiness.as_ref().is_some_and(|emptiness| emptiness.members.iter().any(is_own));
         let state = match self.emptiness() {
@@ -115,12 +131,12 @@ impl Census {
     }
 
     /// A member with data has tried to connect to this one. Its cluster's id says nothing: a restore or a new token changes it.
-    pub(super) fn hear_connection(&mut self, urls: Vec<String>) {
+    pub fn hear_connection(&mut self, urls: Vec<String>) {
         self.learn([Member { peer_ur_ls: urls, ..Member::default() }]);
     }
 
     /// `is_mutual`: the question carried this member's own word.
-    pub(super) fn hear_reply(&mut self, index: usize, is_mutual: bool, reply: Result<JoinReply, String>) {
+    pub fn hear_reply(&mut self, index: usize, is_mutual: bool, reply: Result<JoinReply, String>) {
         let Other { member, word } = &mut self.others[index];
         let (name, state) = match reply {
             Ok(JoinReply { name, state: Some(state) }) => (name, state),
@@ -159,8 +175,8 @@ impl Census {
         self.learn(emptiness.members);
     }
 
-    /// Members that the flags do not name may have data, too.
-    fn learn(&mut self, members: impl IntoIterator<Item = Member>) {
+    /// Adds members that are no first members. They may have data, too, so each must say that it has none.
+    pub fn learn(&mut self, members: impl IntoIterator<Item = Member>) {
         for member in members {
             let is_known =
                 share_url(&self.own, &member) || self.others.iter().any(|other| share_url(&other.member, &member));
@@ -176,7 +192,7 @@ impl Census {
             .filter_map(|other| if let Word::Running(cluster) = &other.word { Some(cluster) } else { None })
     }
 
-    pub(super) fn verdict(&self) -> Verdict {
+    pub fn verdict(&self) -> Verdict {
         let added = |cluster: &RunningCluster, member_id| {
             Verdict::Begin(Place::Added { cluster_id: cluster.cluster_id, member_id, members: cluster.members.clone() })
         };
@@ -220,7 +236,7 @@ impl Census {
     }
 
     /// The reason for this member's wait, for the log and `/readyz`.
-    pub(super) fn reason(&self) -> String {
+    pub fn reason(&self) -> String {
         let states = self.others.iter().filter_map(|Other { member, word }| {
             let state = match word {
                 Word::None(reason) => reason,

@@ -1,13 +1,13 @@
 //! Decides which members have a vote after a recovery. Replicas take the votes of the voters that are lost.
 
-use super::survey::Seen;
+use crate::survey::Seen;
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::meta::members::share_url;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 /// Returns the names of the voters. `present` are those that have a vote in the new cluster in any case.
-pub(super) fn voters<'a>(seen: &'a [Seen], present: impl IntoIterator<Item = &'a str>) -> BTreeSet<&'a str> {
+pub fn voters<'a>(seen: &'a [Seen], present: impl IntoIterator<Item = &'a str>) -> BTreeSet<&'a str> {
     let answering = seen.iter().filter(|member| member.answer.is_ok());
     let (mut replicas, others): (Vec<&Seen>, Vec<&Seen>) = answering.partition(|member| member.is_replica());
     let mut voters: BTreeSet<&str> = present.into_iter().chain(others.into_iter().map(Seen::name)).collect();
@@ -31,7 +31,7 @@ pub(super) fn voters<'a>(seen: &'a [Seen], present: impl IntoIterator<Item = &'a
 }
 
 /// Returns the names of the voters once all members that answer have joined a serving cluster.
-pub(super) fn after_joining<'a>(seen: &'a [Seen], serving: &'a Seen) -> BTreeSet<&'a str> {
+pub fn after_joining<'a>(seen: &'a [Seen], serving: &'a Seen) -> BTreeSet<&'a str> {
     // A place that is kept for a voter counts, even if its member does not answer at the moment.
     let name_of = |listed: &'a Member| match listed.name.as_str() {
         "" => seen.iter().find(|member| share_url(&member.member, listed)).map(Seen::name),
@@ -41,7 +41,7 @@ pub(super) fn after_joining<'a>(seen: &'a [Seen], serving: &'a Seen) -> BTreeSet
 }
 
 /// Returns the members as a recovered cluster with these voters is to add them.
-pub(super) fn invited<'a>(members: impl IntoIterator<Item = &'a Seen>, voters: &BTreeSet<&str>) -> Vec<Member> {
+pub fn invited<'a>(members: impl IntoIterator<Item = &'a Seen>, voters: &BTreeSet<&str>) -> Vec<Member> {
     let invite = |member: &Seen| {
         let own = member.reply()?.member.clone()?;
         Some(Member { is_replica: !voters.contains(member.name()), ..own })
@@ -50,13 +50,13 @@ pub(super) fn invited<'a>(members: impl IntoIterator<Item = &'a Seen>, voters: &
 }
 
 /// Returns the learner that keeps the place of an invited member. It has no name until that member has run.
-pub(super) fn placeholder(invited: &Member) -> Member {
-    let (id, peer_ur_ls) = (rand::random::<u64>().max(1), invited.peer_ur_ls.clone());
+pub fn placeholder(invited: &Member, id: u64) -> Member {
+    let peer_ur_ls = invited.peer_ur_ls.clone();
     Member { id, peer_ur_ls, is_learner: true, is_replica: invited.is_replica, ..Member::default() }
 }
 
 /// Returns whether a replica is among these voters.
-pub(super) fn include_replica(seen: &[Seen], voters: &BTreeSet<&str>) -> bool {
+pub fn include_replica(seen: &[Seen], voters: &BTreeSet<&str>) -> bool {
     seen.iter().any(|member| member.is_replica() && voters.contains(member.name()))
 }
 
@@ -99,7 +99,7 @@ mod tests {
             Seen { member: own, answer: Ok(reply) }
         };
         let all = [
-            seen(at("a"), vec![at("a"), placeholder(&at("b"))]),
+            seen(at("a"), vec![at("a"), placeholder(&at("b"), 5)]),
             Seen { member: at("b"), answer: Err(String::new()) },
             seen(Member { id: 9, is_replica: true, ..at("r") }, vec![at("a"), at("b")]),
         ];

@@ -1,0 +1,73 @@
+//! The backup destination that all zones share, and each zone's access to it.
+
+use super::machine::{Disk, Zone};
+use quorate_backup::memory_storage::{Fault, MemoryStorage};
+use quorate_backup::{manifest, names};
+use quorate_proto::quoratepb::BackupManifest;
+use std::collections::BTreeMap;
+
+pub(super) const URL: &str = "/backup";
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Access {
+    #[default]
+    Full,
+    ReadOnly,
+    None,
+}
+
+/// What a backup series can restore.
+pub(super) struct Series {
+    pub(super) data: Disk,
+    pub(super) unix_s: i64,
+    pub(super) has_ended: bool,
+}
+
+/// Manifests, claims and notices are real objects. The data of each series lies beside them.
+#[derive(Default)]
+pub(super) struct Destination {
+    storage: MemoryStorage,
+    pub(super) access: [Access; 3],
+    pub(super) series: BTreeMap<String, Series>,
+}
+
+impl Destination {
+    pub(super) fn can_write(&self, zone: Zone) -> bool {
+        self.access[zone as usize] == Access::Full
+    }
+
+    /// Returns the objects as a zone sees them, if it reaches them.
+    pub(super) fn open(&self, zone: Zone) -> Option<&MemoryStorage> {
+        self.storage.fail(if self.can_write(zone) { Fault::None } else { Fault::Refused });
+        (self.access[zone as usize] != Access::None).then_some(&self.storage)
+    }
+
+    /// Returns whether the newest series of a timeline is still open.
+    pub(super) fn is_running(&self, timeline: u64) -> bool {
+        self.series
+            .values()
+            .rfind(|series| series.data.history().id == timeline)
+            .is_some_and(|series| !series.has_ended)
+    }
+
+    /// Uploads a cluster's data, unless the series has entries that the cluster lacks.
+    pub(super) fn upload(&mut self, zone: Zone, data: &Disk, unix_s: i64, has_ended: bool) {
+        let folder = names::folder(&data.order());
+        let known = self.series.get(&folder);
+        let is_news = known.is_none_or(|series| has_ended || series.data.log.len() < data.log.len());
+        if !self.can_write(zone) || !is_news || known.is_some_and(|series| !data.log.starts_with(&series.data.log)) {
+            return;
+        }
+
+        let written = BackupManifest {
+            cluster_id: data.cluster_id,
+            history: Some(data.history()),
+            index: data.log.len() as u64,
+            has_ended,
+            answers_claims: true,
+            ..BackupManifest::default()
+        };
+        manifest::write(self.open(zone).expect("it can write"), &folder, &written).expect("it can write");
+        self.series.insert(folder, Series { data: data.clone(), unix_s, has_ended });
+    }
+}

@@ -1,0 +1,105 @@
+//! Draws what happens next: a disaster, a clone, a change of the network or of the backup, or a recovery.
+
+use super::World;
+use super::destination::Access;
+use super::machine::{Machine, Zone};
+use super::serving::set_order;
+use quorate_proto::quoratepb::BackupOrder;
+use quorate_timeline::notice;
+
+const ZONES: [Zone; 3] = [Zone::First, Zone::Second, Zone::Staging];
+
+impl World {
+    pub(super) fn act(&mut self) {
+        let victims = self.draw_victims();
+        let labels = Vec::from_iter(victims.iter().map(|&index| self.machines[index].label())).join(" ");
+        let what = match self.random.weighted(&[3, 4, 2, 2, 2, 2, 3, 2, 3, 8]) {
+            0 => self.change(&victims, "killed", |machine| machine.process = None),
+            1 => {
+                self.start_all(|machine| machine.zone != Zone::Staging);
+                victims.iter().for_each(|&index| self.restart(index));
+                "all run; restarted"
+            }
+            2 => {
+                self.change(&victims, "", |machine| (machine.disk, machine.kept) = (None, None));
+                victims.iter().for_each(|&index| self.restart(index));
+                "lost their disks"
+            }
+            3 => self.change(&victims, "disk snapshots", |machine| machine.snapshot = machine.disk.clone()),
+            4 => {
+                self.checker.forget_debts();
+                self.change(&victims, "", |machine| machine.disk = machine.snapshot.clone().or(machine.disk.take()));
+                victims.iter().for_each(|&index| self.restart(index));
+                "rolled back"
+            }
+            5 => return self.toggle_link(),
+            6 => return self.change_access(),
+            7 => return self.toggle_backup(),
+            8 => return self.clone_for_staging(),
+            _ => return self.run_recover(),
+        };
+        self.note(format!("{what}: {labels}"));
+    }
+
+    /// Draws a site, most of the first one, or any machine of the two.
+    fn draw_victims(&mut self) -> Vec<usize> {
+        match self.random.below(6) {
+            0 | 1 => vec![0, 1, 2],
+            2 => vec![3, 4],
+            3 | 4 => vec![1, 2],
+            _ => vec![self.random.below(5) as usize],
+        }
+    }
+
+    fn change(&mut self, victims: &[usize], what: &'static str, change: impl Fn(&mut Machine)) -> &'static str {
+        victims.iter().for_each(|&index| change(&mut self.machines[index]));
+        what
+    }
+
+    fn toggle_link(&mut self) {
+        self.is_linked = !self.is_linked;
+        self.note(format!("linked: {}", self.is_linked));
+    }
+
+    fn change_access(&mut self) {
+        let zone = *self.random.pick(&ZONES);
+        let access = *self.random.pick(&[Access::Full, Access::Full, Access::ReadOnly, Access::None]);
+        self.destination.access[zone as usize] = access;
+        self.note(format!("access of {zone:?}: {access:?}"));
+    }
+
+    /// `ctl backup stop` or `start`, at a serving member outside staging.
+    fn toggle_backup(&mut self) {
+        let serving = (0..5).find_map(|index| Some((index, self.machines[index].serving()?.clone())));
+        let Some((index, mut data)) = serving else { return };
+        let (zone, order) = (self.machines[index].zone, data.order());
+        self.checker.forget_debts();
+
+        if order.run != 0 {
+            self.destination.upload(zone, &data, self.now_s, true);
+            set_order(&mut data, BackupOrder { run: 0, ..order });
+        } else if self.destination.can_write(zone) {
+            notice::withdraw(self.destination.open(zone).expect("it can write"), data.history().id)
+                .expect("it can write");
+            self.start_backup(&mut data, order.flag_url);
+        }
+        self.note(format!("backup runs: {}", data.order().run != 0));
+        self.machines[index].disk = Some(data);
+    }
+
+    /// Sets staging up again, with the disk of a member that is no quorum by itself, or with none. Its log then advises a recovery.
+    fn clone_for_staging(&mut self) {
+        let source = self.random.below(3) as usize;
+        let disk =
+            self.machines[source].disk.clone().filter(|disk| disk.voters().count() > 1 && self.random.permille(800));
+        for machine in &mut self.machines[5..] {
+            (machine.disk, machine.kept, machine.process) = (None, None, None);
+        }
+
+        self.note(format!("staging is made of m{}, with data: {}", source + 1, disk.is_some()));
+        self.machines[5 + source].disk = disk;
+        self.restart(5 + source);
+        self.pass(2);
+        self.run_recover_on(5 + source);
+    }
+}

@@ -1,0 +1,194 @@
+//! One second of the members that have data: they hear of recoveries, elect leaders, take writes, and upload.
+
+use super::machine::Disk;
+use super::{Plant, START_S, World};
+use quorate_proto::etcdserverpb::Member;
+use quorate_proto::quoratepb::{BackupOrder, BackupState, LogEntry};
+use quorate_store::meta::backup::successor;
+use quorate_store::meta::members::share_url;
+use quorate_timeline::notice::{self, Lookout};
+use quorate_timeline::standing::{Certainty, Evidence, Situation, Verdict, decide, report_to_peer};
+
+impl World {
+    /// Each member connects to the addresses in its table.
+    pub(super) fn greet_peers(&mut self) {
+        for index in 0..self.machines.len() {
+            let Some(own) = self.machines[index].active() else { continue };
+            let (timeline, cluster_id) = (own.history().id, own.cluster_id);
+            let peers: Vec<usize> =
+                own.state.members.iter().filter_map(|member| self.find(index, &member.name)).collect();
+
+            for peer in peers.into_iter().filter(|&peer| peer != index) {
+                let machine = &self.machines[peer];
+                let Some(disk) = machine.disk.as_ref().filter(|disk| disk.cluster_id == cluster_id) else { continue };
+                let (name, its) = (machine.member.name.clone(), disk.history().id);
+                let report = report_to_peer(
+                    its,
+                    machine.process.as_ref().expect("it runs").verdict,
+                    &disk.succession(),
+                    timeline,
+                );
+
+                let met = &mut self.machines[index].process.as_mut().expect("it runs").met;
+                let situation = Situation { is_starting: !met.contains(&name), ..Situation::default() };
+                match report {
+                    Some(certainty) => self.follow(index, decide(Evidence::Peer(certainty), situation)),
+                    None if its == timeline => drop(met.insert(name)),
+                    None => {}
+                }
+            }
+        }
+    }
+
+    /// Each member whose backup runs looks at the destination.
+    pub(super) fn look_out(&mut self) {
+        for index in 0..self.machines.len() {
+            let machine = &mut self.machines[index];
+            let (Some(disk), Some(process)) = (&machine.disk, &mut machine.process) else { continue };
+            let (run, timeline, storage) = (disk.order().run, disk.history().id, self.destination.open(machine.zone));
+            if run == 0 || timeline == 0 || process.verdict == Verdict::Fence {
+                continue;
+            }
+
+            if process.verdict == Verdict::Wait {
+                let notice =
+                    storage.filter(|_| process.waits_for_notice).map(|storage| notice::read(storage, timeline));
+                if notice.is_some_and(|notice| notice != Ok(Some(Certainty::Unconfirmed))) {
+                    self.restart(index);
+                }
+                continue;
+            }
+
+            if process.lookout.as_ref().is_none_or(|(of, _)| *of != run) {
+                // A process that has not reached the destination at its first attempt is past its start, too.
+                let is_starting = process.lookout.is_none() && process.led_s.is_none() && storage.is_some();
+                let forgets = self.plant == Some(Plant::ForgetNotices) && process.led_s.is_none();
+                let owed = if forgets { Vec::new() } else { disk.succession().notices };
+                process.lookout = Some((run, Lookout::new(owed, is_starting)));
+            }
+            if let (Some(storage), Some((_, lookout))) = (storage, &mut process.lookout) {
+                let now_ms = (self.now_s - START_S).unsigned_abs() * 1_000;
+                let verdict = lookout.look(now_ms, timeline, process.has_leader, storage);
+                process.waits_for_notice = verdict == Verdict::Wait;
+                self.follow(index, verdict);
+            }
+        }
+    }
+
+    fn follow(&mut self, index: usize, verdict: Verdict) {
+        let machine = &mut self.machines[index];
+        let process = machine.process.as_mut().expect("it runs");
+        if verdict < Verdict::Wait || verdict <= process.verdict {
+            return;
+        }
+
+        (process.verdict, process.has_leader) = (verdict, false);
+        machine.disk.as_mut().expect("it has data").is_marked |= verdict == Verdict::Fence;
+        self.counts.fenced += u64::from(verdict == Verdict::Fence);
+        self.note(format!("{}: {verdict:?}", self.machines[index].label()));
+        self.check_stop(index, verdict);
+    }
+
+    /// Lets every quorum make one step.
+    pub(super) fn serve(&mut self) {
+        let mut left: Vec<usize> =
+            (0..self.machines.len()).filter(|&index| self.machines[index].active().is_some()).collect();
+        left.sort_by_key(|&index| self.machines[index].active().map(|disk| (disk.last_term(), disk.log.len())));
+
+        // The member with the best log stands first.
+        while let Some(&leader) = left.last() {
+            let data = self.machines[leader].active().expect("it is active");
+            let is_follower = |index: &usize| {
+                let disk = self.machines[*index].active().expect("it is active");
+                let is_listed = data.state.members.iter().any(|member| member.id == disk.member_id);
+                let fits = disk.history().id == data.history().id || disk.log.is_empty();
+                *index == leader
+                    || self.reaches(leader, *index) && disk.cluster_id == data.cluster_id && is_listed && fits
+            };
+            let (group, others): (Vec<usize>, Vec<usize>) = left.into_iter().partition(is_follower);
+            left = others;
+
+            let ids: Vec<u64> =
+                group.iter().filter_map(|&index| Some(self.machines[index].active()?.member_id)).collect();
+            if 2 * data.voters().filter(|voter| ids.contains(&voter.id)).count() > data.voters().count() {
+                self.lead(leader, group);
+            } else {
+                for index in group {
+                    self.machines[index].process.as_mut().expect("it runs").has_leader = false;
+                }
+            }
+        }
+    }
+
+    fn lead(&mut self, leader: usize, mut group: Vec<usize>) {
+        let mut data = self.machines[leader].disk.clone().expect("it has data");
+        if self.machines[leader].serving().is_none() {
+            data.term =
+                1 + group.iter().filter_map(|&index| Some(self.machines[index].active()?.term)).max().unwrap_or(0);
+            append(&mut data, Vec::new());
+        }
+        let history = data.state.history.get_or_insert_default();
+        if history.id == 0 {
+            (history.id, history.named_index) = (self.random.bits().max(1), data.log.len() as u64);
+        }
+
+        let flag_url = self.machines[leader].flag_url.clone();
+        if !flag_url.is_empty() && data.order().flag_url != flag_url {
+            self.start_backup(&mut data, flag_url);
+        }
+        if self.random.permille(self.write_permille) {
+            append(&mut data, [self.now_s.to_le_bytes(), self.random.bits().to_le_bytes()].concat());
+            data.state.revision += 1;
+        }
+        group.extend(self.admit(leader, &mut data));
+
+        for &index in &group {
+            let machine = &mut self.machines[index];
+            let member_id = machine.disk.as_ref().expect("it has joined").member_id;
+            machine.disk = Some(Disk { member_id, ..data.clone() });
+            let process = machine.process.as_mut().expect("it runs");
+            (process.has_leader, process.led_s) = (true, Some(self.now_s));
+        }
+        self.check_serving(leader);
+        if data.order().run != 0 {
+            self.destination.upload(self.machines[leader].zone, &data, self.now_s, false);
+        }
+    }
+
+    /// Gives a place to the machines without data that the leader reaches, and returns them.
+    fn admit(&mut self, leader: usize, data: &mut Disk) -> Vec<usize> {
+        let mut admitted = Vec::new();
+        for index in 0..self.machines.len() {
+            let own = &self.machines[index].member;
+            let place = data.state.members.iter().find(|member| share_url(member, own));
+            let is_displaced = place.is_none() && data.succession().displaced.contains(&own.name);
+            if self.machines[index].disk.is_some() || !self.reaches(leader, index) || is_displaced {
+                continue;
+            }
+
+            let is_replica = place.unwrap_or(own).is_replica;
+            let member = Member { id: self.random.bits(), is_replica, is_learner: is_replica, ..own.clone() };
+            self.machines[index].disk = Some(Disk { member_id: member.id, ..Disk::default() });
+            data.state.members.retain(|listed| !share_url(listed, &member));
+            data.state.members.push(member);
+            admitted.push(index);
+        }
+        admitted
+    }
+
+    pub(super) fn start_backup(&mut self, data: &mut Disk, flag_url: String) {
+        let next = successor(&data.order(), self.random.bits().max(1), self.now_s);
+        let order = BackupOrder { url: super::destination::URL.to_owned(), flag_url, ..next };
+        set_order(data, order);
+    }
+}
+
+pub(super) fn set_order(data: &mut Disk, order: BackupOrder) {
+    data.state.backup = Some(BackupState { order: Some(order), ..BackupState::default() });
+    append(data, Vec::new());
+}
+
+fn append(data: &mut Disk, write: Vec<u8>) {
+    let index = data.log.len() as u64 + 1;
+    data.log.push(LogEntry { index, term: data.term, data: write.into(), ..LogEntry::default() });
+}

@@ -1,0 +1,106 @@
+//! Says which of two sets of data is newer, or that they have diverged.
+//!
+//! Terms order the logs only within one line of elections. Members whose disks were rolled back elect leaders of their own, and so
+//! reach a higher term with less data. Two checks find that: a newer log has every committed entry of an older one, and both
+//! have the same entries where they overlap.
+
+use crate::survey::{committed, identity};
+use quorate_proto::quoratepb::{EntrySample, Holding, LogEntry};
+use std::cmp::Ordering;
+
+/// The most entries that a member is asked for.
+pub const SAMPLES_MAX: usize = 16;
+
+/// Returns the fingerprint of a committed entry.
+pub fn sample(entry: &LogEntry) -> EntrySample {
+    EntrySample { index: entry.index, term: entry.term, checksum: crc32c::crc32c(&entry.data) }
+}
+
+/// Returns the entries to compare. The last committed entry of each log is where it overlaps with all longer ones.
+pub fn sample_indexes<'a>(holdings: impl IntoIterator<Item = &'a Holding>) -> Vec<u64> {
+    let mut indexes: Vec<u64> = holdings.into_iter().map(committed).filter(|index| *index > 0).collect();
+    indexes.sort_unstable_by(|one, other| other.cmp(one));
+    indexes.dedup();
+    indexes.truncate(SAMPLES_MAX);
+    indexes
+}
+
+/// Which data is newer; `None`: each may have changes that the other lacks.
+pub fn compare(one: &Holding, other: &Holding) -> Option<Ordering> {
+    if is_child(one, other) {
+        return continues(one, other).then_some(Ordering::Greater);
+    }
+    if is_child(other, one) {
+        return continues(other, one).then_some(Ordering::Less);
+    }
+
+    let differs = |own: &EntrySample| other.samples.iter().any(|others| others.index == own.index && others != own);
+    if !identity(one).fits(identity(other)) || one.samples.iter().any(differs) {
+        return None;
+    }
+
+    // As in an election, the term counts first: a longer log of an older term ends in entries that were never committed.
+    let by_term = if one.term == 0 || other.term == 0 { Ordering::Equal } else { one.term.cmp(&other.term) };
+    let order = by_term.then(one.index.cmp(&other.index));
+    let (newer, older) = if order.is_ge() { (one, other) } else { (other, one) };
+    (newer.index >= committed(older)).then_some(order)
+}
+
+fn is_child(child: &Holding, parent: &Holding) -> bool {
+    let parent_id = child.history.map_or(0, |history| history.parent);
+    parent_id != 0 && parent.history.is_some_and(|history| history.id == parent_id)
+}
+
+/// Whether a child has all that its parent has. That is known only of a member whose new timeline is not in the backup yet. A child
+/// in the backup may be a copy's, and a member of the parent may have gone on, or have been rolled back.
+fn continues(child: &Holding, parent: &Holding) -> bool {
+    let is_backup = |holding: &Holding| holding.unix_s != 0;
+    !is_backup(child)
+        && is_backup(parent)
+        && child.history.is_some_and(|history| parent.revision <= history.parted_revision)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proto::quoratepb::History;
+    use std::cmp::Ordering::{Equal, Greater, Less};
+
+    fn holding(id: u64, parent: u64, term: u64, index: u64) -> Holding {
+        let history = Some(History { id, parent, named_index: 3, parted_revision: 30, ..History::default() });
+        Holding { history, term, index, revision: 30, ..Holding::default() }
+    }
+
+    #[test]
+    fn data_is_newer_only_if_it_has_every_committed_entry_of_the_other() {
+        let sampled =
+            |checksum, holding| Holding { samples: vec![EntrySample { index: 40, term: 2, checksum }], ..holding };
+        let own = sampled(1, Holding { unapplied: 10, ..holding(7, 0, 2, 50) });
+        for (other, wanted) in [
+            (holding(7, 0, 2, 50), Some(Equal)),
+            (holding(7, 0, 2, 51), Some(Greater)),
+            (holding(7, 0, 2, 20), Some(Less)),
+            (holding(7, 0, 3, 40), Some(Greater)),
+            (sampled(1, holding(7, 0, 3, 90)), Some(Greater)),
+            // These two were rolled back.
+            (holding(7, 0, 3, 39), None),
+            (sampled(2, holding(7, 0, 3, 90)), None),
+            (holding(8, 0, 9, 99), None),
+        ] {
+            assert_eq!(
+                (compare(&other, &own), compare(&own, &other)),
+                (wanted, wanted.map(Ordering::reverse)),
+                "{other:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_child_replaces_only_its_parents_backup_and_only_up_to_where_they_parted() {
+        let (parent, child) = (holding(7, 0, 2, 50), holding(8, 7, 9, 5));
+        let backup = |holding: &Holding| Holding { unix_s: 100, ..holding.clone() };
+        assert_eq!(compare(&child, &backup(&parent)), Some(Greater));
+        assert_eq!(compare(&child, &Holding { revision: 31, ..backup(&parent) }), None);
+        assert_eq!((compare(&child, &parent), compare(&backup(&child), &parent)), (None, None));
+    }
+}

@@ -1,0 +1,256 @@
+//! Asks through the backup destination whether the cluster that a recovery would replace still serves.
+//!
+//! A member calls [`visit`] once to leave a claim, and then again until the wait is over. The command compares the visits with
+//! [`Inquest::judge`]. A cluster shows life if it answers the claim, uploads an entry that no surviving member has, or commits a
+//! new token. The last is how members of release 0.3 and 0.4 answer the knock that comes with the claim.
+
+use crate::notice::{self, LOOK_INTERVAL_MS};
+use crate::refusal::Refusal;
+use crate::request::Request;
+use crate::standing::Certainty;
+use crate::survey::Seen;
+use quorate_backup::catalog::{Run, survey};
+use quorate_backup::names;
+use quorate_backup::ship::{knock, listing_interval_ms};
+use quorate_backup::storage::{ObjectStorage, StorageError};
+use quorate_proto::quoratepb::{Destination, Inquiry, LifeSign, Notice};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Each member looks three times within this wait, so an election or a restart does not pass for silence, ms.
+const ANSWER_WAIT_MS: u64 = 3 * LOOK_INTERVAL_MS;
+
+/// Returns these timelines, and all others of a destination that recoveries connect with them: parents, children and their kin.
+pub fn family(runs: &[Run], ids: impl IntoIterator<Item = u64>) -> BTreeSet<u64> {
+    let histories = runs.iter().filter_map(|run| run.manifest.as_ref()?.history);
+    let links: Vec<[u64; 2]> = histories
+        .filter(|history| history.is_recovery)
+        .map(|history| [history.id, history.parent])
+        .filter(|link| !link.contains(&0))
+        .collect();
+
+    let mut family: BTreeSet<u64> = ids.into_iter().filter(|&id| id != 0).collect();
+    while let Some(link) = links.iter().find(|[child, parent]| family.contains(child) != family.contains(parent)) {
+        family.extend(link);
+    }
+    family
+}
+
+/// Reads the signs of life in a destination, and then leaves the claims if the inquiry has any. `cluster_id` is that of the
+/// member's configuration. It selects the timelines if the inquiry names none, as for a snapshot file.
+pub fn visit(storage: &dyn ObjectStorage, url: &str, inquiry: &Inquiry, cluster_id: u64) -> Destination {
+    let mut destination = Destination { url: url.to_owned(), ..Destination::default() };
+    match read_signs(storage, inquiry, cluster_id) {
+        Ok(signs) => destination.signs = signs,
+        Err(failure) => destination.read_failure = failure.to_string(),
+    }
+
+    let ask = |sign: &LifeSign| {
+        notice::claim(storage, sign.timeline, inquiry.claim)?;
+        knock(storage, &sign.series, inquiry.claim as u8)
+    };
+    let mut asked = destination.signs.iter().filter(|sign| inquiry.claim != 0 && !sign.is_stopped);
+    destination.write_failure = asked.try_for_each(ask).err().map(|failure| failure.to_string()).unwrap_or_default();
+    destination
+}
+
+fn read_signs(storage: &dyn ObjectStorage, inquiry: &Inquiry, cluster_id: u64) -> Result<Vec<LifeSign>, StorageError> {
+    let runs = survey(storage)?;
+    let family = family(&runs, inquiry.timelines.iter().copied());
+
+    // A timeline's later series takes the place of its earlier ones.
+    let mut signs = BTreeMap::new();
+    for (run, manifest) in runs.iter().filter_map(|run| Some((run, run.manifest.as_ref()?))) {
+        let timeline = manifest.history.map_or(0, |history| history.id);
+        if family.contains(&timeline) || family.is_empty() && manifest.cluster_id == cluster_id {
+            let knock_wait_ms = listing_interval_ms(run.objects.len()) + LOOK_INTERVAL_MS;
+            let sign = LifeSign {
+                timeline,
+                cluster_id: manifest.cluster_id,
+                series: run.folder.clone(),
+                index: run.end(),
+                token_count: manifest.token_count,
+                is_stopped: manifest.has_ended,
+                wait_ms: if manifest.answers_claims { ANSWER_WAIT_MS } else { knock_wait_ms },
+                ..LifeSign::default()
+            };
+            signs.insert(timeline, sign);
+        }
+    }
+
+    let mut unfenced = Vec::new();
+    for sign in signs.into_values() {
+        if notice::read(storage, sign.timeline)? != Some(Certainty::Certain) {
+            unfenced.push(LifeSign { answer: notice::answer(storage, sign.timeline)?, ..sign });
+        }
+    }
+    Ok(unfenced)
+}
+
+/// The first visit of the destinations, with which later ones are compared.
+pub struct Inquest<'a> {
+    seen: &'a [Seen],
+    request: &'a Request,
+    inquiry: &'a Inquiry,
+    first: Vec<Destination>,
+}
+
+impl<'a> Inquest<'a> {
+    /// `seen` are the members that take part.
+    pub fn new(seen: &'a [Seen], request: &'a Request, inquiry: &'a Inquiry, first: Vec<Destination>) -> Self {
+        Self { seen, request, inquiry, first }
+    }
+
+    fn members_of(&self, timeline: u64) -> impl Iterator<Item = &'a Seen> {
+        self.seen.iter().filter(move |member| member.holding().is_some() && member.timeline().id == timeline)
+    }
+
+    /// Whether the recovery stops a timeline at its members' peer ports. A clone of a whole cluster has the original's ids, so
+    /// that must never reach the original through the destination.
+    fn is_at_hand(&self, timeline: u64) -> bool {
+        self.members_of(timeline).any(Seen::has_leader)
+    }
+
+    /// Whether `--fence` means a cluster that only the destination shows, and not one at the peer ports with the same id.
+    fn is_overridden(&self, cluster_id: u64) -> bool {
+        self.request.fences(cluster_id) && !self.seen.iter().any(Seen::has_leader)
+    }
+
+    /// Whether a timeline must stay silent for the recovery to go on.
+    fn is_asked(&self, sign: &LifeSign) -> bool {
+        !sign.is_stopped && !self.is_at_hand(sign.timeline) && !self.is_overridden(sign.cluster_id)
+    }
+
+    /// How long the timelines may take to answer, ms.
+    pub fn wait_ms(&self) -> u64 {
+        let signs = self.first.iter().flat_map(|destination| &destination.signs);
+        signs.filter(|sign| self.is_asked(sign)).map(|sign| sign.wait_ms).max().unwrap_or(0)
+    }
+
+    /// Refuses the recovery if a timeline has shown life since the first visit.
+    pub fn judge(&self, later: &[Destination]) -> Result<(), Refusal> {
+        for (first, later) in self.first.iter().zip(later) {
+            for before in first.signs.iter().filter(|sign| self.is_asked(sign)) {
+                let url = first.url.clone();
+                if !later.read_failure.is_empty() {
+                    return Err(Refusal::NoAnswerRead { url, failure: later.read_failure.clone() });
+                }
+
+                let after = later.signs.iter().find(|sign| sign.timeline == before.timeline);
+                if let Some(sign) = after.and_then(|after| self.life(before, after)) {
+                    let cluster_id = before.cluster_id;
+                    let remedy = match self.seen.iter().any(Seen::has_leader) {
+                        true => "stop that cluster first".to_owned(),
+                        false => format!("add --fence={cluster_id:x} to stop that cluster and lose its newer writes"),
+                    };
+                    return Err(Refusal::ServesElsewhere { cluster_id, url, sign, remedy });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn life(&self, before: &LifeSign, after: &LifeSign) -> Option<&'static str> {
+        // A survivor without a quorum may still upload what it has.
+        let held = self.members_of(before.timeline).filter_map(Seen::holding).map(|holding| holding.index);
+        if after.answer != before.answer {
+            Some("one of its members has answered")
+        } else if after.index > held.fold(before.index, u64::max) {
+            Some("it uploads new changes")
+        } else if after.series != before.series || after.token_count > before.token_count {
+            Some("it keeps its backup up to date")
+        } else {
+            None
+        }
+    }
+
+    /// Returns the notices that the recovered cluster owes. There is none for a timeline whose backup the operator has stopped.
+    pub fn notices(&self) -> Vec<Notice> {
+        let mut notices = Vec::new();
+        for destination in self.first.iter().filter(|_| !self.inquiry.timelines.is_empty()) {
+            let was_asked = destination.read_failure.is_empty() && destination.write_failure.is_empty();
+            for (timeline, cluster_id) in self.listeners(destination) {
+                // Files can be cloned, but only a real member's process has followed the old leader.
+                let is_original = |member: &Seen| member.reply().is_some_and(|reply| reply.has_had_leader);
+                let is_certain =
+                    was_asked || self.is_overridden(cluster_id) || self.members_of(timeline).any(is_original);
+                notices.push(Notice { timeline, url: destination.url.clone(), is_certain });
+            }
+        }
+        notices
+    }
+
+    /// The timelines that may look for a notice in a destination, each with its cluster's id.
+    fn listeners(&self, destination: &Destination) -> BTreeMap<u64, u64> {
+        let backs_up_there = |member: &&Seen| {
+            member.reply().is_some_and(|reply| reply.is_backup_running && reply.backup_url == destination.url)
+        };
+        let unread = self.seen.iter().filter(|_| !destination.read_failure.is_empty()).filter(backs_up_there);
+        let running = destination.signs.iter().filter(|sign| !sign.is_stopped);
+
+        let found = running.map(|sign| (sign.timeline, sign.cluster_id));
+        let known = unread.map(|member| (member.timeline().id, member.cluster_id()));
+        found.chain(known).filter(|(timeline, _)| *timeline != 0 && !self.is_at_hand(*timeline)).collect()
+    }
+
+    /// Returns whether the operator has stopped a timeline's backup in a destination.
+    pub fn is_stopped(&self, url: &str, timeline: u64) -> bool {
+        let signs =
+            self.first.iter().filter(|destination| destination.url == url).flat_map(|destination| &destination.signs);
+        signs.into_iter().any(|sign| sign.timeline == timeline && sign.is_stopped)
+    }
+
+    /// Returns a line for each destination through which the old cluster cannot be asked. `asker` is the member that has tried.
+    pub fn risks(&self, asker: &str) -> Vec<String> {
+        let risk = |destination: &Destination| {
+            let (verb, failure) = match destination {
+                Destination { read_failure, .. } if !read_failure.is_empty() => ("read", read_failure),
+                Destination { write_failure, .. } if !write_failure.is_empty() => ("write to", write_failure),
+                _ => return None,
+            };
+            Some(format!(
+                "Risk: {asker} cannot {verb} {}: {failure}\n  So the old cluster cannot be asked there, and is not fenced through \
+                 the backup until the new one can write its notice ({}/)",
+                destination.url,
+                names::NOTICES
+            ))
+        };
+        self.first.iter().filter_map(risk).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proto::quoratepb::{BackupManifest, History};
+
+    #[test]
+    fn recoveries_make_a_family_and_a_restored_copy_leaves_it() {
+        let run = |(id, parent, is_recovery)| {
+            let history = Some(History { id, parent, is_recovery, ..History::default() });
+            Run { manifest: Some(BackupManifest { history, ..BackupManifest::default() }), ..Run::default() }
+        };
+        let runs = [(1, 0, false), (2, 1, true), (3, 1, false), (4, 2, true), (5, 3, true), (6, 0, true), (7, 1, true)]
+            .map(run);
+        assert_eq!(family(&runs, [4, 0]), BTreeSet::from([1, 2, 4, 7]));
+    }
+
+    #[test]
+    fn each_sign_of_life_refuses_the_recovery() {
+        let at = |sign: LifeSign| {
+            vec![Destination { signs: vec![LifeSign { timeline: 7, ..sign }], ..Destination::default() }]
+        };
+        let (request, inquiry) = (Request::default(), Inquiry::default());
+        let inquest = Inquest::new(&[], &request, &inquiry, at(LifeSign::default()));
+
+        assert_eq!(inquest.judge(&at(LifeSign::default())), Ok(()));
+        for sign in [
+            LifeSign { answer: "1".into(), ..LifeSign::default() },
+            LifeSign { index: 1, ..LifeSign::default() },
+            LifeSign { token_count: 1, ..LifeSign::default() },
+            LifeSign { series: "next".to_owned(), ..LifeSign::default() },
+        ] {
+            assert!(matches!(inquest.judge(&at(sign)), Err(Refusal::ServesElsewhere { .. })));
+        }
+        assert!(inquest.judge(&[Destination { read_failure: "down".to_owned(), ..Destination::default() }]).is_err());
+    }
+}

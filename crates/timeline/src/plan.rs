@@ -1,0 +1,345 @@
+//! Chooses the data of a recovery, and says how the new timeline begins.
+//!
+//! Invariant: without `--from` or `--to`, the chosen data has every committed change of every other candidate.
+
+use crate::compare::compare;
+use crate::inquiry::{Inquest, family};
+use crate::refusal::Refusal;
+use crate::request::Request;
+use crate::survey::Seen;
+use crate::votes;
+use quorate_backup::catalog::Run;
+use quorate_go_compat::Moment;
+use quorate_proto::quoratepb::{Holding, Inquiry, RecoveryPlan, RecoverySource, Replaced, Succession};
+use quorate_store::meta::history::{Beginning, Loss, NextOrder};
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+
+/// The name of the backup among those of the members.
+pub const BACKUP: &str = "backup";
+
+/// A backup's time is rounded up, and its uploader's last confirmation may be a second old, s.
+const BACKUP_DOUBT_S: i64 = 2;
+
+/// Data that a new timeline could begin with.
+#[derive(Clone, Debug)]
+pub struct Candidate<'a> {
+    /// The member that can read it.
+    pub member: &'a Seen,
+    /// `None`: it is the member's present data.
+    pub source: Option<RecoverySource>,
+    pub holding: Holding,
+}
+
+impl Candidate<'_> {
+    /// Whether it is a continuous backup or a snapshot file.
+    pub fn is_backup(&self) -> bool {
+        self.source.as_ref().is_some_and(|source| !source.is_kept)
+    }
+
+    /// The word that chooses it in `--from`.
+    pub fn name(&self) -> &str {
+        if self.is_backup() { BACKUP } else { self.member.name() }
+    }
+
+    pub fn timeline(&self) -> u64 {
+        self.holding.history.map_or(0, |history| history.id)
+    }
+}
+
+/// A recovery that may begin.
+#[derive(Debug)]
+pub struct Plan<'a> {
+    /// All data that was considered.
+    pub candidates: Vec<Candidate<'a>>,
+    /// Its member builds the new timeline.
+    pub chosen: Candidate<'a>,
+    /// The order for that member, before the inquiry.
+    order: RecoveryPlan,
+    /// Whom to ask before. A drill replaces nobody, so it asks nowhere.
+    pub inquiry: Inquiry,
+    /// The names of the new voters.
+    pub voters: BTreeSet<&'a str>,
+}
+
+/// Plans a recovery from the members' data or the backup. `backup` is `None` if nobody knows of one.
+pub fn recovery<'a>(
+    seen: &'a [Seen],
+    request: &Request,
+    backup: Result<Option<Candidate<'a>>, String>,
+) -> Result<Plan<'a>, Refusal> {
+    let mut candidates = present(seen);
+    let has_survivor = !candidates.is_empty();
+    candidates.extend(backup.clone().ok().flatten());
+
+    let chosen = match (request.from.as_deref(), backup) {
+        (Some(name), _) if seen.iter().any(|member| member.name() == name) => {
+            let survivor = named(&candidates, name)?;
+            if request.has_target { Err(Refusal::TargetOfMember) } else { Ok(survivor) }
+        }
+        (Some(name), _) if name != BACKUP && !name.contains('/') => Err(Refusal::UnknownSource(name.to_owned())),
+        (None, Err(reason)) if !request.has_target && has_survivor => {
+            Err(Refusal::UnseenBackup { reason, name: newest(&candidates)?.name().to_owned() })
+        }
+        (_, Err(reason)) => Err(Refusal::UnusableBackup(reason)),
+        (None, _) if !request.has_target => newest(&candidates),
+        (_, Ok(backup)) => backup.ok_or(Refusal::NoBackup),
+    }?;
+    Plan::new(seen, request, candidates, chosen)
+}
+
+/// Plans the way back to the data from before a recovery. That is the present data of the members that were fenced, and what the
+/// others have `kept`. It begins a timeline like any recovery, so that no revision falls and the undone cluster is fenced.
+pub fn undo<'a>(seen: &'a [Seen], request: &Request, kept: Vec<Candidate<'a>>) -> Result<Plan<'a>, Refusal> {
+    let is_fenced = |timeline: u64| seen.iter().any(|member| member.is_fenced() && member.timeline().id == timeline);
+    let mut candidates = present(seen);
+    candidates.retain(|candidate| is_fenced(candidate.timeline()));
+    candidates.iter_mut().for_each(|candidate| candidate.holding.is_doubtful = false);
+
+    // A member may also keep the data of an earlier recovery.
+    let is_of_last_recovery = |kept: &Candidate<'_>| {
+        let (own, old) = (kept.member.timeline(), kept.timeline());
+        !is_fenced(own.id) && own.is_recovery && (own.parent == old || kept.member.succession().given_up.contains(&old))
+    };
+    candidates.extend(kept.into_iter().filter(is_of_last_recovery));
+
+    let chosen = match request.from.as_deref() {
+        _ if candidates.is_empty() => Err(Refusal::NothingToUndo),
+        Some(name) => named(&candidates, name),
+        None => newest(&candidates),
+    }?;
+    Plan::new(seen, request, candidates, chosen)
+}
+
+/// The members' present data. The member whose data is taken gets a vote, so replicas come last.
+fn present(seen: &[Seen]) -> Vec<Candidate<'_>> {
+    let (replicas, others): (Vec<&Seen>, Vec<&Seen>) = seen.iter().partition(|member| member.is_replica());
+    let holders = others.into_iter().chain(replicas);
+    let holders =
+        holders.filter_map(|member| Some(Candidate { member, source: None, holding: member.holding()?.clone() }));
+
+    // A member that still waits for its first copy has an empty store, without users.
+    holders.filter(|holder| holder.holding.index > 0).collect()
+}
+
+fn named<'a>(candidates: &[Candidate<'a>], name: &str) -> Result<Candidate<'a>, Refusal> {
+    let found = candidates.iter().find(|candidate| !candidate.is_backup() && candidate.name() == name);
+    found.cloned().ok_or_else(|| Refusal::EmptySource(name.to_owned()))
+}
+
+/// The first sound candidate that is at least as new as all others.
+fn newest<'a>(candidates: &[Candidate<'a>]) -> Result<Candidate<'a>, Refusal> {
+    let covers_all = |one: &&Candidate<'_>| {
+        candidates.iter().all(|other| compare(&one.holding, &other.holding).is_some_and(Ordering::is_ge))
+    };
+    if let Some(newest) = candidates.iter().filter(|candidate| !candidate.holding.is_doubtful).find(covers_all) {
+        return Ok(newest.clone());
+    }
+
+    let choices =
+        Vec::from_iter(candidates.iter().map(|candidate| format!("--from={}", candidate.name()))).join(" or ");
+    let mut pairs = candidates.iter().flat_map(|one| candidates.iter().map(move |other| (one, other)));
+    Err(match pairs.find(|(one, other)| compare(&one.holding, &other.holding).is_none()) {
+        Some((one, other)) => Refusal::Diverged { one: one.name().to_owned(), other: other.name().to_owned(), choices },
+        None if candidates.is_empty() => Refusal::NoData,
+        None => Refusal::Doubtful(choices),
+    })
+}
+
+impl<'a> Plan<'a> {
+    fn new(
+        seen: &'a [Seen],
+        request: &Request,
+        candidates: Vec<Candidate<'a>>,
+        chosen: Candidate<'a>,
+    ) -> Result<Self, Refusal> {
+        let builder = chosen.member;
+        if !builder.reply().is_some_and(|reply| reply.can_inquire) {
+            return Err(Refusal::EarlierRelease(builder.name().to_owned()));
+        }
+
+        let voters = votes::voters(seen, [builder.name()]);
+        let displaced = seen.iter().filter(|member| member.answer.is_err() && votes::include_replica(seen, &voters));
+        let holdings =
+            || seen.iter().filter_map(Seen::holding).chain(candidates.iter().map(|candidate| &candidate.holding));
+        let of_members = candidates.iter().filter(|candidate| !candidate.is_backup()).map(Candidate::timeline);
+        let witnessed = BTreeSet::from_iter(present(seen).iter().map(Candidate::timeline).chain(of_members));
+
+        // Nobody knows for how long a member that is silent has had no leader.
+        let leaderless_s = seen.iter().map(|member| member.reply().map_or(0, |reply| reply.leaderless_s)).min();
+        let order = RecoveryPlan {
+            source: chosen.source.clone(),
+            known_revision: holdings().map(|holding| holding.revision.max(holding.highest_revision)).max().unwrap_or(0),
+            known_term: holdings().map(|holding| holding.term.max(holding.current_term)).max().unwrap_or(0),
+            lock_pause_s: (request.lock_pause_s - leaderless_s.unwrap_or(0)).max(0),
+            witnessed: witnessed.into_iter().collect(),
+            displaced: displaced.map(|member| member.name().to_owned()).collect(),
+            invited: votes::invited(seen.iter().filter(|member| member.name() != builder.name()), &voters),
+            taken_history: chosen.timeline(),
+            is_drill: request.is_drill,
+            is_undo: request.is_undo,
+            ..RecoveryPlan::default()
+        };
+
+        let inquiry = if request.is_drill { Inquiry::default() } else { inquiry(seen, &candidates) };
+        Ok(Self { candidates, chosen, order, inquiry, voters })
+    }
+
+    /// The member that visits the backup destinations: the one that could read the backup, if any could.
+    pub fn visitor(&self) -> &'a Seen {
+        let can_inquire = |candidate: &&Candidate<'_>| candidate.member.reply().is_some_and(|reply| reply.can_inquire);
+        self.candidates
+            .iter()
+            .filter(can_inquire)
+            .find(|candidate| candidate.is_backup())
+            .unwrap_or(&self.chosen)
+            .member
+    }
+
+    /// Returns the order with what the inquiry has found.
+    pub fn order_after(&self, inquest: &Inquest<'_>) -> RecoveryPlan {
+        let is_backup_stopped =
+            self.chosen.source.as_ref().is_some_and(|source| inquest.is_stopped(&source.place, self.chosen.timeline()));
+        RecoveryPlan { notices: inquest.notices(), is_backup_stopped, ..self.order.clone() }
+    }
+
+    /// The time before which every acknowledged write is in the chosen data. `None`: nobody can tell.
+    pub fn kept_until_unix_s(&self) -> Option<i64> {
+        let mut until_s = 0;
+        for Candidate { holding, .. } in &self.candidates {
+            // Nobody knows when two candidates diverged.
+            if compare(holding, &self.chosen.holding)?.is_le() {
+                until_s = until_s.max(holding.confirmed_unix_s).max(holding.unix_s - BACKUP_DOUBT_S);
+            }
+        }
+        (until_s > 0).then_some(until_s)
+    }
+}
+
+/// Names every timeline that the recovery knows of, and every destination in which one of them may back up.
+fn inquiry(seen: &[Seen], candidates: &[Candidate<'_>]) -> Inquiry {
+    let replies = seen.iter().filter_map(Seen::reply);
+    let known = replies.flat_map(|reply| [&reply.backup_url, &reply.configured_backup_url]);
+    let backups = candidates.iter().filter(|candidate| candidate.holding.unix_s != 0);
+    let sources = backups.filter_map(|candidate| Some(&candidate.source.as_ref()?.place));
+    let urls = BTreeSet::from_iter(known.chain(sources).filter(|url| !url.is_empty()).cloned());
+
+    let timelines = seen.iter().map(|member| member.timeline().id).chain(candidates.iter().map(Candidate::timeline));
+    let timelines = BTreeSet::from_iter(timelines.filter(|timeline| *timeline != 0));
+    Inquiry { urls: urls.into_iter().collect(), timelines: timelines.into_iter().collect(), claim: 0 }
+}
+
+/// Returns how the timeline of an order begins. Only the data comes from the source: the series that are `known` in the backup
+/// destinations may have later revisions and terms. `next` has the time of day.
+pub fn beginning(order: &RecoveryPlan, known: &[Run], next: NextOrder) -> Beginning {
+    let histories = || known.iter().filter_map(|run| run.manifest.as_ref()?.history);
+    let revisions = known.iter().flat_map(Run::stretches).map(|stretch| stretch.revision);
+    let loss = Loss {
+        known_revision: revisions.fold(order.known_revision, i64::max),
+        unix_s: next.unix_s,
+        lock_pause_s: order.lock_pause_s,
+    };
+
+    let begun = known.iter().filter_map(|run| Moment::unix_s_of_file_name(&run.folder));
+    let next = NextOrder { unix_s: begun.map(|begun_s| begun_s + 1).fold(next.unix_s, i64::max), ..next };
+    let stays_stopped = order.is_backup_stopped && next.flag_url.is_empty();
+    Beginning {
+        parent_term: histories().map(|history| history.first_term).fold(order.known_term, u64::max),
+        loss: Some(loss),
+        succession: succession(order, known),
+        backup: (!stays_stopped).then_some(next),
+        is_drill: order.is_drill,
+        ..Beginning::default()
+    }
+}
+
+/// Lists the timelines that the recovery replaces, including those that earlier recoveries made of the same data.
+fn succession(order: &RecoveryPlan, known: &[Run]) -> Succession {
+    let ids = family(known, order.witnessed.iter().copied().chain([order.taken_history]));
+    let mut histories: Vec<Replaced> =
+        ids.into_iter().map(|id| Replaced { id, is_witnessed: order.witnessed.contains(&id) }).collect();
+
+    // A long list loses its beginning.
+    histories.sort_by_key(|replaced| (replaced.is_witnessed, replaced.id == order.taken_history));
+    Succession {
+        histories,
+        displaced: order.displaced.clone(),
+        notices: order.notices.clone(),
+        given_up: order.witnessed.clone(),
+        is_undo: order.is_undo,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proto::etcdserverpb::Member;
+    use quorate_proto::quoratepb::{History, RecoveryReply};
+
+    fn holding(id: u64, term: u64, index: u64) -> Holding {
+        Holding {
+            history: Some(History { id, named_index: 3, ..History::default() }),
+            term,
+            index,
+            ..Holding::default()
+        }
+    }
+
+    fn member(name: &str, is_replica: bool, holding: Holding) -> Seen {
+        let member = Member { name: name.to_owned(), is_replica, ..Member::default() };
+        let reply = RecoveryReply {
+            member: Some(member.clone()),
+            holding: Some(holding),
+            can_inquire: true,
+            ..RecoveryReply::default()
+        };
+        Seen { member, answer: Ok(reply) }
+    }
+
+    /// Returns the name of the chosen data, and until when it has every write.
+    fn choice(seen: &[Seen], backup: Holding, from: Option<&str>) -> Result<(String, Option<i64>), Refusal> {
+        let backup = Holding { unix_s: 110, ..backup };
+        let backup = Candidate { member: &seen[0], source: Some(RecoverySource::default()), holding: backup };
+        let plan = recovery(seen, &Request { from: from.map(str::to_owned), ..Request::default() }, Ok(Some(backup)))?;
+        Ok((plan.chosen.name().to_owned(), plan.kept_until_unix_s()))
+    }
+
+    #[test]
+    fn a_replica_is_the_last_source_and_none_before_its_first_copy() {
+        let seen = [
+            member("a", true, holding(7, 2, 9)),
+            member("b", true, holding(7, 0, 0)),
+            member("c", false, holding(7, 2, 9)),
+        ];
+        assert_eq!(Vec::from_iter(present(&seen).iter().map(Candidate::name)), ["c", "a"]);
+    }
+
+    #[test]
+    fn only_data_that_the_chosen_data_covers_tells_what_is_kept() {
+        let replica = Holding { confirmed_unix_s: 100, ..holding(7, 2, 40) };
+        let seen = [member("replica", true, replica), member("restarted", false, holding(7, 2, 30))];
+        let kept =
+            [None, Some("replica"), Some("restarted")].map(|from| choice(&seen, holding(7, 2, 50), from).unwrap().1);
+        assert_eq!(kept, [Some(108), Some(100), None]);
+    }
+
+    #[test]
+    fn diverged_data_is_taken_only_by_its_name_and_promises_nothing() {
+        let rolled_back = Holding { confirmed_unix_s: 200, ..holding(7, 3, 20) };
+        let fenced = Holding { is_doubtful: true, ..holding(6, 2, 20) };
+        for own in [rolled_back, fenced] {
+            let seen = [member("m1", false, own)];
+            assert!(matches!(choice(&seen, holding(7, 2, 70), None), Err(Refusal::Diverged { .. })));
+            for name in ["m1", BACKUP] {
+                assert_eq!(choice(&seen, holding(7, 2, 70), Some(name)), Ok((name.to_owned(), None)));
+            }
+        }
+    }
+
+    #[test]
+    fn doubtful_data_is_neither_taken_nor_dropped_unasked() {
+        let damaged = |index| [member("m1", false, Holding { is_doubtful: true, ..holding(7, 2, index) })];
+        assert_eq!(choice(&damaged(50), holding(7, 2, 50), None).unwrap().0, BACKUP);
+        assert!(matches!(choice(&damaged(51), holding(7, 2, 50), None), Err(Refusal::Doubtful(_))));
+    }
+}

@@ -1,0 +1,75 @@
+//! The reasons for which `quorate recover` does nothing, in the words that the operator reads.
+
+use crate::DRILL_ADVICE;
+use thiserror::Error;
+
+/// Why no recovery begins. Several names in one field are joined with commas.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum Refusal {
+    #[error("{0} has a leader, so a quorum serves and needs no recovery. Nothing was changed")]
+    Serves(String),
+    #[error(
+        "{name} has a leader, so cluster {cluster_id:x} serves. To stop it and replace its data, add --fence={cluster_id:x}. \
+         Nothing was changed"
+    )]
+    NotFenced { name: String, cluster_id: u64 },
+    #[error(
+        "cluster {cluster_id:x} still serves: {sign} in {url}. {DRILL_ADVICE}. Otherwise repair the network, or {remedy}. \
+         Nothing was changed"
+    )]
+    ServesElsewhere { cluster_id: u64, url: String, sign: &'static str, remedy: String },
+    #[error("cannot read {url} any more, so the old cluster may have answered there: {failure}. Nothing was changed")]
+    NoAnswerRead { url: String, failure: String },
+    #[error(
+        "{0} have their data and are a quorum, so they need no recovery. If they elect no leader, look at their logs and the \
+         network between them. Nothing was changed"
+    )]
+    Quorum(String),
+    #[error(
+        "no member answers. Start the members, also those without data, and give this command the configuration of one"
+    )]
+    NoMember,
+    #[error(
+        "there is no answer from {names}. A member that still has its data may make this recovery needless, and may serve clients \
+         behind a broken network. Start it, or make sure that it does not run and add --lost={flag}"
+    )]
+    Silent { names: String, flag: String },
+    #[error("the members can only form the new cluster with --initial-cluster-state=auto: restart {0} with it")]
+    NotAuto(String),
+    #[error("{0} runs an earlier release, which cannot check that the old cluster is lost. Restart it with this one")]
+    EarlierRelease(String),
+    #[error(
+        "{serving} has a leader, and the data of {others} is of another history. Stop the members with the data that you do not want, \
+         start them with empty data directories, and repeat this command. Nothing was changed"
+    )]
+    TwoClusters { serving: String, others: String },
+    #[error("the recovered cluster serves, so --from and --to do not apply. Leave them out to have {0} join it")]
+    Unfinished(String),
+    #[error("no member has data, and none knows of a backup. Name a backup or a snapshot file with --from")]
+    NoData,
+    #[error("no member knows of a backup: give its URL with --from")]
+    NoBackup,
+    #[error("{0}")]
+    UnusableBackup(String),
+    #[error("{reason}, and may have newer data. To go on without it, add --from={name}")]
+    UnseenBackup { reason: String, name: String },
+    #[error("{0} has no data, or does not answer")]
+    EmptySource(String),
+    #[error("--from={0} names no member. A backup needs its URL, and a file its whole path")]
+    UnknownSource(String),
+    #[error("--to names a restore point of a backup. A member has only its newest state")]
+    TargetOfMember,
+    #[error(
+        "{one} and {other} have diverged: each may have writes that the other lacks. A disk was rolled back or cloned, or a \
+         recovery ran beside a cluster that served. Compare them above, and choose with {choices}. Nothing was changed"
+    )]
+    Diverged { one: String, other: String, choices: String },
+    #[error("no data is both sound and the newest: see above, and choose with {0}")]
+    Doubtful(String),
+    #[error(
+        "no member is fenced, and none keeps data from before the last recovery. To recover from other data, use --from or --to"
+    )]
+    NothingToUndo,
+    #[error("the last recovery was undone already. Nothing was changed")]
+    Undone,
+}

@@ -1,0 +1,48 @@
+//! What the operator has asked `quorate recover` to do.
+
+use crate::survey::Seen;
+
+/// The flags that bear on a decision.
+#[derive(Clone, Debug, Default)]
+pub struct Request {
+    /// `--from`.
+    pub from: Option<String>,
+    /// Whether `--to` is given.
+    pub has_target: bool,
+    /// Whether `--to` names an earlier state than the backup's end.
+    pub goes_back: bool,
+    /// `--lost`.
+    pub lost: Vec<String>,
+    /// `--fence`: the id of a cluster that may be stopped although it serves; 0: none.
+    pub fenced_cluster: u64,
+    /// `--lock-pause`.
+    pub lock_pause_s: i64,
+    /// `--drill`.
+    pub is_drill: bool,
+    /// `--undo`.
+    pub is_undo: bool,
+}
+
+impl Request {
+    /// Whether the operator has allowed to stop this cluster.
+    pub fn fences(&self, cluster_id: u64) -> bool {
+        cluster_id != 0 && cluster_id == self.fenced_cluster
+    }
+
+    /// Whether the operator wants other data than the newest, or another cluster. Only that is a reason to replace one that serves.
+    pub fn wants_change(&self) -> bool {
+        self.from.is_some() || self.has_target || self.is_drill || self.is_undo
+    }
+
+    /// Treats the members that `--lost` names as unreachable, so that none joins because it happens to answer. One that has a
+    /// leader stays, to refuse the recovery, unless that cannot harm its cluster or is allowed to.
+    pub fn without_lost(&self, mut seen: Vec<Seen>) -> Vec<Seen> {
+        for member in seen.iter_mut().filter(|member| member.answer.is_ok() && self.lost.contains(&member.member.name))
+        {
+            if !member.has_leader() || self.is_drill || self.fences(member.cluster_id()) {
+                member.answer = Err("it answers, but is left out, because --lost names it".to_owned());
+            }
+        }
+        seen
+    }
+}

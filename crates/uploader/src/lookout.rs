@@ -1,0 +1,109 @@
+//! Drives the member's watch on its backup destination for the claims and notices of recoveries, and logs what it finds.
+
+use super::Backup;
+use quorate_backup::names;
+use quorate_datadir::disk::free_bytes;
+use quorate_object_storage::{Objects, Purpose};
+use quorate_timeline::notice::{self, LOOK_INTERVAL_MS, Lookout};
+use quorate_timeline::standing::{Certainty, Verdict};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use tokio::task::spawn_blocking;
+
+impl Backup {
+    fn timeline(&self) -> u64 {
+        self.handle.reader().cluster().history().id
+    }
+
+    /// Returns the watch for an order at this URL.
+    pub(super) fn lookout_at(&self, url: &str) -> Lookout {
+        let mut owed = self.handle.reader().cluster().succession().notices;
+        owed.retain(|notice| notice.url == url);
+        Lookout::new(owed, self.is_starting.swap(false, Relaxed))
+    }
+
+    /// Looks, if it is time, and returns whether this member may go on.
+    pub(super) fn look_out(&self, lookout: &mut Lookout, now_ms: u64, storage: &Objects) -> bool {
+        let timeline = self.timeline();
+        let verdict = lookout.look(now_ms, timeline, self.handle.status().leader != 0, storage);
+        self.note_owed(lookout.failure().map(ToString::to_string));
+
+        let message = match verdict {
+            Verdict::Serve => return true,
+            Verdict::Refuse => {
+                "a recovery of this cluster was started elsewhere, and was told that this cluster serves. A copy for staging needs \
+                 `quorate recover --drill`. If this site was given up, stop its members now"
+            }
+            Verdict::Wait => {
+                "a recovery has replaced this cluster without being able to ask it. This member waits, and starts again if a member \
+                 that still serves withdraws the notice"
+            }
+            Verdict::Fence => "the backup destination says that a recovery has replaced this cluster",
+        };
+        tracing::warn!(object = names::notice(timeline), "{message}");
+
+        if verdict >= Verdict::Wait {
+            self.waits_for_notice.store(verdict == Verdict::Wait, Relaxed);
+            self.abandon();
+            self.peers.config().removal.post_verdict(verdict);
+        }
+        verdict < Verdict::Wait
+    }
+
+    pub(super) fn note_owed(&self, failure: Option<String>) {
+        let before = std::mem::replace(&mut *self.owed.lock(), failure.clone());
+        if let Some(error) = failure.filter(|_| before.is_none()) {
+            tracing::warn!(
+                error,
+                "cannot write the notice that fences the cluster which this one has replaced; trying again"
+            );
+        }
+    }
+
+    /// Returns what keeps this member from its part in a recovery, for `ctl health`. Any user may read these lines.
+    pub fn recovery_warnings(&self) -> Vec<String> {
+        let owed = self.owed.lock().is_some().then_some(
+            "the cluster that this one has replaced is not fenced through the backup, because the notice cannot be written there",
+        );
+
+        let needed_bytes = self.handle.reader().stats().disk_bytes;
+        let lacks_room =
+            self.handle.status().is_replica && free_bytes(&self.folders.data).is_ok_and(|free| free < needed_bytes);
+        let room = lacks_room
+            .then_some("this replica has no room for the second copy of its data that `quorate recover` builds");
+        [owed, room].into_iter().flatten().map(str::to_owned).collect()
+    }
+
+    /// Returns when the unconfirmed notice for which this member waits was withdrawn or confirmed. Without one, it never returns.
+    pub async fn await_new_notice(&self) {
+        let url = self.handle.reader().backup().running().map(|(order, _)| order.url.clone());
+        let Some(url) = url.filter(|_| self.waits_for_notice.load(Relaxed)) else {
+            return std::future::pending().await;
+        };
+
+        loop {
+            tokio::time::sleep(Duration::from_millis(LOOK_INTERVAL_MS)).await;
+            let (url, timeline) = (url.clone(), self.timeline());
+            let read = spawn_blocking(move || notice::read(&Objects::new(&url, Purpose::Upload), timeline)).await;
+            if matches!(read, Ok(Ok(certainty)) if certainty != Some(Certainty::Unconfirmed)) {
+                return;
+            }
+        }
+    }
+
+    /// Withdraws a notice that was left in a destination while this cluster did not look there. The cluster is about to start
+    /// its backup there, so it serves.
+    pub(super) async fn withdraw_notice(&self, url: &str) -> Result<(), String> {
+        let (place, timeline) = (url.to_owned(), self.timeline());
+        let withdrawn =
+            spawn_blocking(move || notice::withdraw(&Objects::new(&place, Purpose::Upload), timeline)).await;
+        if withdrawn.map_err(|error| error.to_string())?.map_err(|error| error.to_string())? {
+            tracing::warn!(
+                url,
+                "another cluster was recovered from this one's backup while that was stopped. This one goes on: if that was no \
+                 drill, stop it now"
+            );
+        }
+        Ok(())
+    }
+}
