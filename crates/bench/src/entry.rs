@@ -2,7 +2,8 @@
 //!
 //! Only results go to stdout, so that they can be piped. Everything else goes to stderr.
 
-use super::arguments::{Action, Format, Request, parse};
+use super::arguments::Format;
+use super::command_line::{Action, Request, parse};
 use super::prepared::prepare;
 use super::progress::Progress;
 use super::report;

@@ -5,7 +5,7 @@
 //! latency or as a failure with its status. The key and kind of call number `n` depend only on the seed and `n`, so two
 //! servers get the same work.
 //!
-//! - `arguments`: the options and their checks, which end in types that cannot be wrong
+//! - `command_line`: the subcommands; `arguments`: their shared options, whose checks end in types that cannot be wrong
 //! - `schedule`: when each call begins and when the run ends
 //! - `payload`: keys and values
 //! - `caller`: one client's calls, `v2` over the v2 API through `exchange`; `fan_out`: watchers of one prefix
@@ -22,6 +22,7 @@ mod answers;
 mod arguments;
 mod bulk;
 mod caller;
+mod command_line;
 mod compare;
 mod connect;
 mod entry;

@@ -1,7 +1,11 @@
 //! Checks of the options: what is taken and what is refused.
 
 use super::*;
+use crate::arguments::{Consistency, Extent, Kubernetes, Preparation, RangeContent, V2Call, parse_duration};
 use crate::compare::{Pair, Side};
+use crate::schedule::{Limit, Pace};
+use quorate_ctl::transport::Verification;
+use std::time::Duration;
 
 fn request(line: &str) -> Result<Request, String> {
     request_with(line, &[])
