@@ -247,21 +247,23 @@ func TestGRPCProxyOutlivesMembers(t *testing.T) {
 func TestProxyPassesOverAPausedMember(t *testing.T) {
 	t.Parallel()
 	c := start(t)
-	c.Followers()[0].Pause()
-	// A proxy that waits for the member does so for its dial timeout, after each start. A busy machine is not that slow each time.
+	paused, leader, other := c.Followers()[0], c.Leader(), c.Followers()[1]
+	paused.Pause()
+	// The paused member has the first turn, when the proxy has no connection yet.
+	proxy, _ := grpcProxy(t, Programs(t).Server, []*Server{paused, leader, other})
+	client := Client(t, proxy)
+
+	// A put that is sent to the paused member never succeeds. One that waits for a connection to it succeeds after the dial timeout,
+	// which only an idle machine can tell from a slow write.
 	const dialTimeout = 5 * time.Second
-	Eventually(t, ReadyLimit, "a proxy that serves two calls for each member sooner than it gives one up", func() error {
-		proxy, _ := grpcProxy(t, Programs(t).Server, c.Members)
-		client := Client(t, proxy)
-		for i := range 2 * len(c.Members) {
-			began := time.Now()
-			_, err := client.Put(within(t), fmt.Sprint("paused/", i), "v")
-			if Must(t, err); time.Since(began) >= dialTimeout {
-				return Wanted("put %d took %s", i, time.Since(began))
-			}
+	for i := range 2 * len(c.Members) {
+		began := time.Now()
+		_, err := client.Put(within(t), fmt.Sprint("paused/", i), "v")
+		Must(t, err)
+		if took := time.Since(began); took >= ByTier(CallLimit, dialTimeout) {
+			t.Errorf("put %d took %s", i, took)
 		}
-		return nil
-	})
+	}
 }
 
 // Equal watches of many clients are one watch at the cluster, and each client is told all from its own beginning on.
