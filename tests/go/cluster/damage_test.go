@@ -59,10 +59,11 @@ func TestALoneMemberRefusesOnlyWritesThatNeedABrokenValue(t *testing.T) {
 	if !strings.Contains(s.LogText(), key+" at revision 9") {
 		t.Error("the log does not name the key")
 	}
-	lease, err := client.Grant(within(t), 3)
-	Must(t, err)
-	_, err = client.KeepAliveOnce(within(t), lease.ID)
-	Must(t, err)
+	OnShortLease(t, 3, func(lease *ShortLease) error {
+		granted, err := client.Grant(within(t), lease.Seconds)
+		Must(t, err)
+		return lease.Renew(within(t), client, granted.ID)
+	})
 	Eventually(t, ReadyLimit, "the end of the lease", func() error {
 		if left, err := client.Leases(within(t)); err != nil || len(left.Leases) > 0 {
 			return fmt.Errorf("%v, %v", left, err)

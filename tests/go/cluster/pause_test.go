@@ -2,12 +2,14 @@ package cluster
 
 import (
 	"context"
+	"fmt"
 	"sync"
 	"syscall"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	. "quorate/tests/harness"
@@ -25,13 +27,7 @@ func TestAPausedLeaderTellsNothingOld(t *testing.T) {
 	}
 	old := pb.NewKVClient(leader.Conn())
 	leases := pb.NewLeaseClient(leader.Conn())
-	granted, err := leases.LeaseGrant(within(t), &pb.LeaseGrantRequest{TTL: 5})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := old.Put(within(t), &pb.PutRequest{Key: []byte("held"), Value: []byte("v"), Lease: granted.ID}); err != nil {
-		t.Fatal(err)
-	}
+	held, _ := PutExpiring(t, Client(t, leader), 5, "v", "held")
 	renewals, err := leases.LeaseKeepAlive(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -70,7 +66,7 @@ func TestAPausedLeaderTellsNothingOld(t *testing.T) {
 		}
 		return err
 	})
-	if err := renewals.Send(&pb.LeaseKeepAliveRequest{ID: granted.ID}); err != nil {
+	if err := renewals.Send(&pb.LeaseKeepAliveRequest{ID: int64(held)}); err != nil {
 		t.Fatal(err)
 	}
 	leader.Signal(syscall.SIGCONT)
@@ -162,39 +158,37 @@ func TestLeasesOutliveAnOutage(t *testing.T) {
 	t.Parallel()
 	c := start(t)
 	client := Client(t, c.Members...)
-	lease, err := client.Grant(within(t), 6)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := client.Put(within(t), "service", "up", clientv3.WithLease(lease.ID)); err != nil {
-		t.Fatal(err)
-	}
-	granted := time.Now()
-	followers := c.Followers()
-	for _, s := range followers {
-		s.Pause()
-		t.Cleanup(func() { s.Signal(syscall.SIGCONT) })
-	}
-	Eventually(t, ReadyLimit, "an outage longer than the lease", func() error {
-		if passed := time.Since(granted); passed < 8*time.Second {
-			return Wanted("%s", passed)
+	OnShortLease(t, 6, func(lease *ShortLease) error {
+		followers := c.Followers()
+		lease.Since = time.Now()
+		granted, err := client.Grant(within(t), lease.Seconds)
+		Must(t, err)
+		if _, err := client.Put(within(t), "service", "up", clientv3.WithLease(granted.ID)); err != nil {
+			return err
 		}
-		return nil
+
+		for _, s := range followers {
+			s.Pause()
+			t.Cleanup(func() { s.Signal(syscall.SIGCONT) })
+		}
+		// The outage itself is the fault, and must be longer than the lease.
+		outage := lease.TTL() + 2*time.Second
+		<-time.After(outage)
+		lease.Since = lease.Since.Add(outage)
+		for _, s := range followers {
+			s.Signal(syscall.SIGCONT)
+		}
+
+		var found *clientv3.GetResponse
+		Eventually(t, ReadyLimit, "a quorum", func() error {
+			found, err = client.Get(within(t), "service")
+			return err
+		})
+		if len(found.Kvs) != 1 {
+			return fmt.Errorf("the key is gone with the outage: %w", rpctypes.ErrLeaseNotFound)
+		}
+		return lease.Renew(within(t), client, granted.ID)
 	})
-	for _, s := range followers {
-		s.Signal(syscall.SIGCONT)
-	}
-	var found *clientv3.GetResponse
-	Eventually(t, ReadyLimit, "a quorum", func() error {
-		found, err = client.Get(within(t), "service")
-		return err
-	})
-	if len(found.Kvs) != 1 {
-		t.Error("the key is gone with the outage")
-	}
-	if renewed, err := client.KeepAliveOnce(within(t), lease.ID); err != nil || renewed.TTL != 6 {
-		t.Errorf("a renewal after the outage: %v, %v", renewed, err)
-	}
 	Eventually(t, ReadyLimit, "the end of a lease that nobody renews", func() error {
 		found, err := client.Get(within(t), "service")
 		if err == nil && len(found.Kvs) != 0 {

@@ -198,16 +198,16 @@ func TestMutex(t *testing.T) {
 	}
 }
 
-// When the elected one's session ends, the next is elected, and observers see both.
+// When the elected one's lease ends, the next is elected, and observers see both.
 func TestElection(t *testing.T) {
 	t.Parallel()
 	c := start(t)
 	client := Client(t, c.Members...)
-	first, err := concurrency.NewSession(client, concurrency.WithTTL(6))
+	first, err := concurrency.NewSession(client, concurrency.WithTTL(600))
 	if err != nil {
 		t.Fatal(err)
 	}
-	second, err := concurrency.NewSession(client, concurrency.WithTTL(30))
+	second, err := concurrency.NewSession(client, concurrency.WithTTL(600))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -237,7 +237,9 @@ func TestElection(t *testing.T) {
 	see("one again")
 	elected := make(chan error, 1)
 	go func() { elected <- other.Campaign(ctx, "other") }()
-	first.Orphan() // no more keep-alives: the lease runs out by itself
+	// The leader's key moves to a lease that runs out by itself.
+	PutExpiring(t, client, 4, "one at last", one.Key())
+	see("one at last")
 	if err := <-elected; err != nil {
 		t.Fatal(err)
 	}
@@ -255,38 +257,40 @@ func TestLeaseThroughLossOfLeader(t *testing.T) {
 	t.Parallel()
 	c := start(t)
 	client := Client(t, c.Members...)
-	kept, err := client.Grant(within(t), 5)
-	if err != nil {
-		t.Fatal(err)
-	}
-	granted := time.Now() // its time begins between this and the answer
-	left, err := client.Grant(within(t), 5)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for key, id := range map[string]clientv3.LeaseID{"kept": kept.ID, "left": left.ID} {
-		if _, err := client.Put(within(t), key, "v", clientv3.WithLease(id)); err != nil {
-			t.Fatal(err)
-		}
-	}
+	kept, err := client.Grant(within(t), SessionSeconds)
+	Must(t, err)
+	_, err = client.Put(within(t), "kept", "v", clientv3.WithLease(kept.ID))
+	Must(t, err)
 	alive, err := client.KeepAlive(t.Context(), kept.ID)
 	if err != nil {
 		t.Fatal(err)
 	}
+	_, due := PutExpiring(t, client, 5, "v", "left")
 	<-alive
+
 	leader := c.Leader()
 	leader.Kill()
 	leader.CloseConn()
+	for range len(alive) {
+		<-alive
+	}
 	survivors := Client(t, c.Followers()...)
 	Eventually(t, ReadyLimit, "the end of the lease that nobody keeps", func() error {
 		reply, err := survivors.Get(within(t), "left")
 		if err == nil && len(reply.Kvs) > 0 {
-			err = Wanted("%v is there after %s", reply.Kvs, time.Since(granted))
+			err = Wanted("%v is there %s after its time", reply.Kvs, time.Since(due))
 		}
 		return err
 	})
-	if lived := time.Since(granted); lived < 5*time.Second {
-		t.Errorf("a lease of 5 s lived %s", lived)
+	if early := time.Until(due); early > 0 {
+		t.Errorf("the lease ended %s early", early)
+	}
+
+	// The client closes the channel when a TTL passes without a renewal.
+	for range SessionRenewals {
+		if <-alive == nil {
+			t.Fatal("the next leader does not renew the lease")
+		}
 	}
 	reply, err := survivors.Get(within(t), "kept")
 	if err != nil || len(reply.Kvs) != 1 {

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	. "quorate/tests/harness"
 )
@@ -115,19 +117,27 @@ func TestLeaseExpiry(t *testing.T) {
 	t.Parallel()
 	pair := NewPair(t)
 	pair.Both(t, func(t *testing.T, s *Side) {
-		asked := time.Now()
-		Do(s, s.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: 1, TTL: 5})
 		Do(s, s.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: 2, TTL: 1000})
-		Do(s, s.KV.Put, &pb.PutRequest{Key: bytesOf("b"), Value: bytesOf("v"), Lease: 1})
-		Do(s, s.KV.Put, &pb.PutRequest{Key: bytesOf("a"), Value: bytesOf("v"), Lease: 1})
 		Do(s, s.KV.Put, &pb.PutRequest{Key: bytesOf("c"), Value: bytesOf("v"), Lease: 2})
-		w := openWatch(t, s)
-		w.create(watchSpan("\x00", "\x00", 0))
+		w, deletions := openWatch(t, s), watchSpan("\x00", "\x00", 0)
+		deletions.Filters = []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT}
+		w.create(deletions)
 		w.control("create")
-		w.events("expired", 0, 2)
+
+		var due time.Time
+		OnShortLease(t, 5, func(lease *ShortLease) error {
+			due = lease.Since.Add(lease.TTL())
+			Must(t, only(s.Lease.LeaseGrant(timeout(t, CallLimit), &pb.LeaseGrantRequest{ID: 1, TTL: lease.Seconds})))
+			puts := []*pb.RequestOp{opPut("b", "v"), opPut("a", "v")}
+			for _, op := range puts {
+				op.GetRequestPut().Lease = 1
+			}
+			return only(s.KV.Txn(timeout(t, CallLimit), &pb.TxnRequest{Success: puts}))
+		})
 		// The watch waits no longer than for an answer.
-		if lived := time.Since(asked); lived < 4900*time.Millisecond {
-			t.Errorf("%s: a lease of 5 s lived %s", s.Server.Name, lived)
+		w.events("expired", 0, 2)
+		if early := time.Until(due); early > 100*time.Millisecond {
+			t.Errorf("%s: the lease ended %s early", s.Server.Name, early)
 		}
 		timeToLive(s, 1, true)
 		keepAlive(t, s, 1)
@@ -141,28 +151,44 @@ func TestLeaseKeptAlive(t *testing.T) {
 	t.Parallel()
 	pair := NewPair(t)
 	pair.Both(t, func(t *testing.T, s *Side) {
-		Do(s, s.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: 1, TTL: 4})
-		Do(s, s.KV.Put, &pb.PutRequest{Key: bytesOf("kept"), Value: bytesOf("v"), Lease: 1})
-		ctx, cancel := context.WithTimeout(context.Background(), CallLimit)
-		defer cancel()
-		stream, err := s.Lease.LeaseKeepAlive(ctx)
-		Must(t, err)
+		client := Client(t, s.Server)
 		tick := time.NewTicker(400 * time.Millisecond)
 		defer tick.Stop()
-		for range 12 {
-			<-tick.C
-			Must(t, stream.Send(&pb.LeaseKeepAliveRequest{ID: 1}))
-			reply, err := stream.Recv()
+		var kept *clientv3.GetResponse
+		OnShortLease(t, 4, func(lease *ShortLease) error {
+			ctx := timeout(t, ReadyLimit)
+			granted, err := client.Grant(ctx, lease.Seconds)
 			Must(t, err)
-			if reply.TTL != 4 {
-				t.Errorf("%s: keep-alive gave TTL %d", s.Server.Name, reply.TTL)
+			if _, err := client.Put(ctx, "kept", "v", clientv3.WithLease(granted.ID)); err != nil {
+				return err
 			}
+
+			stream, err := s.Lease.LeaseKeepAlive(ctx)
+			Must(t, err)
+			for end := time.Now().Add(lease.TTL() + 800*time.Millisecond); time.Now().Before(end); <-tick.C {
+				asked := time.Now()
+				Must(t, stream.Send(&pb.LeaseKeepAliveRequest{ID: int64(granted.ID)}))
+				reply, err := stream.Recv()
+				Must(t, err)
+				if reply.TTL != lease.Seconds {
+					return fmt.Errorf("keep-alive gave TTL %d: %w", reply.TTL, rpctypes.ErrLeaseNotFound)
+				}
+				lease.Since = asked
+			}
+
+			if kept, err = client.Get(ctx, "kept"); err == nil && kept.Count != 1 {
+				return fmt.Errorf("the key is gone: %w", rpctypes.ErrLeaseNotFound)
+			}
+			return err
+		})
+
+		ended := <-client.Watch(timeout(t, CallLimit), "kept", clientv3.WithRev(kept.Header.Revision+1))
+		if len(ended.Events) != 1 {
+			t.Errorf("%s: the end of the key: %v, %v", s.Server.Name, ended.Events, ended.Err())
+			return
 		}
-		Do(s, s.KV.Range, get("kept"))
-		w := openWatch(t, s)
-		w.create(watchKey("kept"))
-		w.control("create")
-		w.events("ended", 0, 1)
+		event := ended.Events[0]
+		s.Note("ended", fmt.Sprintf("%s %s after %d", event.Type, event.Kv.Key, event.Kv.ModRevision-kept.Kvs[0].ModRevision))
 	})
 }
 

@@ -14,6 +14,8 @@ import (
 	"syscall"
 	"testing"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
 	. "quorate/tests/harness"
 )
 
@@ -177,9 +179,16 @@ func TestALockedCommandsCodeIsItsOwn(t *testing.T) {
 		s := Single(t, Programs(t).Server)
 		gone := filepath.Join(t.TempDir(), "gone")
 		work := fmt.Sprintf("echo begun; until test -e %s; do sleep 0.02; done; exit %d", gone, code)
-		locking := fmt.Sprintf("%s --endpoints=%s lock --ttl=2 job -- sh -c '%s'; echo code $?", Programs(t).Control, s.ClientURL, work)
-		shown, _, _ := started(t, "sh", "-c", locking)
-		holds(t, shown, "begun\n", 1)
+		var shown, said *Log
+		OnShortLease(t, 2, func(lease *ShortLease) error {
+			locking := fmt.Sprintf("%s --endpoints=%s lock --ttl=%d job -- sh -c '%s'; echo code $?", Programs(t).Control, s.ClientURL, lease.Seconds, work)
+			shown, said, _ = started(t, "sh", "-c", locking)
+			holds(t, shown, "\n", 1)
+			if shown.Text() != "begun\n" {
+				return fmt.Errorf("%w: %s%s", rpctypes.ErrLeaseNotFound, said.Text(), shown.Text())
+			}
+			return nil
+		})
 		s.Kill()
 		Must(t, os.WriteFile(gone, nil, 0o600))
 		holds(t, shown, fmt.Sprintf("code %d\n", code), 1)

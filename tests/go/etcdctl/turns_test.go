@@ -1,6 +1,7 @@
 package etcdctl
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -9,6 +10,7 @@ import (
 	"syscall"
 	"testing"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	. "quorate/tests/harness"
@@ -28,23 +30,44 @@ type queued struct {
 // waits starts a client that is to have a turn in a queue behind another one's key.
 func waits(t *testing.T, server *Server, binary, queue string, words ...string) *queued {
 	t.Helper()
+	q, err := enqueue(t, server, binary, queue, words...)
+	Must(t, err)
+	return q
+}
+
+// enqueue is waits for a client whose lease may end before it has a place.
+func enqueue(t *testing.T, server *Server, binary, queue string, words ...string) (*queued, error) {
+	t.Helper()
 	q := &queued{t: t, client: Client(t, server), older: queue + "/1", shown: &Log{}, said: &Log{}}
-	Must(t, second(q.client.Put(t.Context(), q.older, "older")))
+	older, err := q.client.Put(t.Context(), q.older, "older")
+	Must(t, err)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	places := q.client.Watch(ctx, queue+"/", clientv3.WithPrefix(), clientv3.WithRev(older.Header.Revision+1))
+
 	q.Cmd = exec.Command(binary, words...)
 	q.Env = append(os.Environ(), "ETCDCTL_ENDPOINTS="+server.ClientURL)
 	q.Stdout, q.Stderr = q.shown, q.said
 	q.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	Must(t, q.Start())
 	t.Cleanup(func() { q.Process.Kill(); q.Wait() })
+
 	Eventually(t, ReadyLimit, "its place in the queue", func() error {
-		reply, err := q.client.Get(t.Context(), queue+"/", clientv3.WithPrefix())
-		if err != nil || len(reply.Kvs) != 2 {
-			return Wanted("%v, %v: %s", reply, err, q.said.Text())
+		select {
+		case reply := <-places:
+			Must(t, reply.Err())
+			q.own, q.lease = string(reply.Events[0].Kv.Key), clientv3.LeaseID(reply.Events[0].Kv.Lease)
+		default:
+			if !strings.Contains(q.said.Text(), "Error: ") {
+				return Wanted("%s", q.said.Text())
+			}
 		}
-		q.own, q.lease = string(reply.Kvs[1].Key), clientv3.LeaseID(reply.Kvs[1].Lease)
 		return nil
 	})
-	return q
+	if q.own == "" {
+		return nil, fmt.Errorf("%w: %s", rpctypes.ErrLeaseNotFound, q.said.Text())
+	}
+	return q, nil
 }
 
 // oversleeps lets the client stand still until its lease has ended and its turn is another one's.
@@ -72,12 +95,17 @@ func TestALockThatWasOversleptStartsNothing(t *testing.T) {
 	server := Single(t, programs.Server)
 	own := filepath.Join(filepath.Dir(programs.Control), "quorate")
 	for i, binary := range []string{programs.PeerControl, programs.Control, own} {
-		begun, queue := filepath.Join(t.TempDir(), "begun"), fmt.Sprintf("lock%d", i)
-		words := []string{"lock", "--ttl=2", queue, "--", "touch", begun}
-		if binary == own {
-			words = append([]string{"ctl"}, words...)
-		}
-		q := waits(t, server, binary, queue, words...)
+		begun := filepath.Join(t.TempDir(), "begun")
+		var q *queued
+		OnShortLease(t, 2, func(lease *ShortLease) (err error) {
+			queue := fmt.Sprintf("lock%d-%d", i, lease.Seconds)
+			words := []string{"lock", fmt.Sprint("--ttl=", lease.Seconds), queue, "--", "touch", begun}
+			if binary == own {
+				words = append([]string{"ctl"}, words...)
+			}
+			q, err = enqueue(t, server, binary, queue, words...)
+			return err
+		})
 		q.oversleeps(func() {})
 		q.Wait()
 		if _, err := os.Stat(begun); err == nil {
@@ -107,7 +135,7 @@ func TestTurnsOutlastACompaction(t *testing.T) {
 	t.Parallel()
 	programs := Programs(t)
 	server := Single(t, programs.Server)
-	lock := waits(t, server, programs.Control, "l", "lock", "l", "--", "echo", "mine")
+	lock := waits(t, server, programs.Control, "l", "lock", "--ttl=600", "l", "--", "echo", "mine")
 	candidate := waits(t, server, programs.Control, "e", "elect", "e", "me")
 	listener, _, _ := started(t, programs.Control, "--endpoints", server.ClientURL, "elect", "-l", "e")
 	holds(t, listener, "e/1\nolder\n", 1)

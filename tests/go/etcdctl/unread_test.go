@@ -1,9 +1,9 @@
 package etcdctl
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -38,45 +38,33 @@ func TestLeasesOutliveUnreadOutput(t *testing.T) {
 	programs := Programs(t)
 	server := Single(t, programs.Server)
 	client := Client(t, server)
-	const ttl = 6
-	for _, binary := range []string{programs.PeerControl, programs.Control} {
-		granted, err := client.Grant(t.Context(), ttl)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, words := range [][]string{
-			{"lease", "keep-alive", strconv.FormatInt(int64(granted.ID), 16)}, {"lock", "--ttl", strconv.Itoa(ttl), "unread" + strconv.Itoa(len(binary))},
-		} {
+	ttl := fmt.Sprint(SessionSeconds)
+	var leases []clientv3.LeaseID
+	for number, binary := range []string{programs.PeerControl, programs.Control} {
+		granted, err := client.Grant(t.Context(), SessionSeconds)
+		Must(t, err)
+		lock := fmt.Sprint("unread", number)
+		for _, words := range [][]string{{"lease", "keep-alive", fmt.Sprintf("%x", granted.ID)}, {"lock", "--ttl", ttl, lock}} {
 			command := exec.Command(binary, append([]string{"--endpoints", server.ClientURL}, words...)...)
 			command.Stdout = unread(t)
-			if err := command.Start(); err != nil {
-				t.Fatal(err)
-			}
+			Must(t, command.Start())
 			t.Cleanup(func() { command.Process.Kill(); command.Wait() })
 		}
 		Eventually(t, ReadyLimit, "the lock", func() error {
-			if got, err := client.Get(t.Context(), "unread"+strconv.Itoa(len(binary)), clientv3.WithPrefix()); err != nil || got.Count != 1 {
+			got, err := client.Get(t.Context(), lock, clientv3.WithPrefix())
+			if err != nil || got.Count != 1 {
 				return Wanted("a holder: %v, %v", got, err)
 			}
+			t.Logf("%s keeps the leases %x and %x", binary, granted.ID, got.Kvs[0].Lease)
+			leases = append(leases, granted.ID, clientv3.LeaseID(got.Kvs[0].Lease))
 			return nil
 		})
-		// What nobody renews is gone when this is.
-		idle, err := client.Grant(t.Context(), 2*ttl)
-		if err != nil {
-			t.Fatal(err)
-		}
-		Eventually(t, ReadyLimit, "the end of a lease that nobody renews", func() error {
-			if left, err := client.TimeToLive(t.Context(), idle.ID); err != nil || left.TTL > 0 {
-				return Wanted("its end: %v, %v", left, err)
-			}
-			return nil
-		})
-		if left, err := client.TimeToLive(t.Context(), granted.ID); err != nil || left.TTL <= 0 {
-			t.Errorf("%s: the lease: %v, %v", binary, left, err)
-		}
-		if got, err := client.Get(t.Context(), "unread"+strconv.Itoa(len(binary)), clientv3.WithPrefix()); err != nil || got.Count != 1 {
-			t.Errorf("%s: the lock: %v, %v", binary, got, err)
-		}
+	}
+
+	// The first renewals may precede the output, or find room in a queue before it.
+	AwaitRenewals(t, client, SessionRenewals+2, leases...)
+	if got, err := client.Get(t.Context(), "unread", clientv3.WithPrefix()); err != nil || got.Count != 2 {
+		t.Errorf("the locks: %v, %v", got, err)
 	}
 }
 

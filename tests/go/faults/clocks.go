@@ -3,6 +3,7 @@ package faults
 import (
 	"context"
 	"encoding/binary"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -69,26 +70,25 @@ func (f *field) livesThrough(s *Server) {
 	f.t.Helper()
 	client := connect(f.t, f.observer, s)
 	defer client.Close()
-	ctx, cancel := context.WithTimeout(f.t.Context(), ReadyLimit)
-	defer cancel()
-	granted, err := client.Grant(ctx, lifeSeconds)
-	if err != nil {
-		f.t.Fatalf("no lease through %s: %v", s.Name, err)
-	}
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
-	for began := time.Now(); time.Since(began) < 2*lifeSeconds*time.Second; <-tick.C {
-		call, end := context.WithTimeout(ctx, CallLimit)
-		if _, err := client.Put(call, "much", s.Name); err != nil {
-			f.t.Errorf("no write through %s: %v", s.Name, err)
+
+	OnShortLease(f.t, lifeSeconds, func(lease *ShortLease) error {
+		ctx, cancel := context.WithTimeout(f.t.Context(), 2*lease.TTL()+ReadyLimit)
+		defer cancel()
+		granted, err := client.Grant(ctx, lease.Seconds)
+		if err != nil {
+			return fmt.Errorf("no lease through %s: %w", s.Name, err)
 		}
-		if _, err := client.KeepAliveOnce(call, granted.ID); err != nil {
-			f.t.Errorf("a lease that was renewed through %s all the time: %v", s.Name, err)
+		for began := time.Now(); time.Since(began) < 2*lease.TTL(); <-tick.C {
+			if _, err := client.Put(ctx, "much", s.Name); err != nil {
+				return fmt.Errorf("no write through %s: %w", s.Name, err)
+			}
+			if err := lease.Renew(ctx, client, granted.ID); err != nil {
+				return fmt.Errorf("a lease that was renewed through %s all the time: %w", s.Name, err)
+			}
 		}
-		end()
-		if f.t.Failed() {
-			return
-		}
-	}
-	client.Revoke(ctx, granted.ID)
+		client.Revoke(ctx, granted.ID)
+		return nil
+	})
 }

@@ -26,15 +26,6 @@ func (f *field) writesAgain(after string, members ...*Server) {
 	})
 }
 
-// leased puts a key on a lease that no client renews.
-func leased(t *testing.T, client *clientv3.Client, key string) {
-	t.Helper()
-	granted, err := client.Grant(limited(t), lifeSeconds)
-	Must(t, err)
-	_, err = client.Put(limited(t), key, "", clientv3.WithLease(granted.ID))
-	Must(t, err)
-}
-
 // awaitGone waits until a key does not exist.
 func awaitGone(t *testing.T, client *clientv3.Client, key string) {
 	t.Helper()
@@ -85,7 +76,7 @@ func TestLeasesEndAfterAPauseOnASlowLine(t *testing.T) {
 	}
 
 	f.writesAgain("the pause", f.Members...)
-	leased(t, client, "lock")
+	PutExpiring(t, client, lifeSeconds, "", "lock")
 	awaitGone(t, client, "lock")
 }
 
@@ -111,7 +102,7 @@ func TestAHealthyMemberLeadsWhenTwoStoresHang(t *testing.T) {
 	defer f.halt(byID[0], "apply")()
 	defer f.halt(byID[1], "apply")()
 	client := connect(t, f.observer, byID[2:]...)
-	leased(t, client, "lock")
+	PutExpiring(t, client, lifeSeconds, "", "lock")
 	awaitGone(t, client, "lock")
 
 	if err := byID[0].Healthy(); err == nil {
@@ -146,7 +137,7 @@ func TestCallsThatRequireALeaderLeaveAFollowerWhoseDiskHangs(t *testing.T) {
 	}
 }
 
-// Writes wait for the disks, and the members say so. Renewals through every member go on for several TTLs.
+// Writes wait for the disks, and the members say so. Renewals through every member go on, in the release check for several TTLs.
 func TestSessionsLiveWhileAllDisksHang(t *testing.T) {
 	t.Parallel()
 	if !OursIsQuorate(t) {
@@ -154,7 +145,7 @@ func TestSessionsLiveWhileAllDisksHang(t *testing.T) {
 	}
 	f := newField(t, Programs(t).Server, 1, nemesis{disks: true, flags: []string{"--election-timeout=2000"}})
 	client := connect(t, f.observer, f.Members...)
-	granted, err := client.Grant(limited(t), 4)
+	granted, err := client.Grant(limited(t), ByTier(SessionSeconds, 4))
 	Must(t, err)
 	_, err = client.Put(limited(t), "session", "", clientv3.WithLease(granted.ID))
 	Must(t, err)
@@ -176,8 +167,10 @@ func TestSessionsLiveWhileAllDisksHang(t *testing.T) {
 	time.AfterFunc(2*time.Second, func() { health <- f.Members[0].Healthy() })
 	tick := time.NewTicker(500 * time.Millisecond)
 	defer tick.Stop()
+	var renewed time.Time
 	for round := range 18 {
 		<-tick.C
+		renewed = time.Now()
 		if _, err := renewers[round%3].KeepAliveOnce(limited(t), granted.ID); err != nil {
 			t.Fatalf("renewal %d: %v", round, err)
 		}
@@ -196,5 +189,11 @@ func TestSessionsLiveWhileAllDisksHang(t *testing.T) {
 	Must(t, err)
 	if reply.Count != 1 {
 		t.Error("the session has ended")
+	}
+	left, err := client.TimeToLive(limited(t), granted.ID)
+	Must(t, err)
+	// The answer is rounded down to seconds.
+	if passed := time.Since(renewed); float64(granted.TTL-left.TTL-1) > passed.Seconds() {
+		t.Errorf("%s after its last renewal, the lease has %d of %d s left", passed, left.TTL, granted.TTL)
 	}
 }

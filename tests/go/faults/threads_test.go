@@ -30,15 +30,9 @@ func TestLeasesEndWhenTheLeadersApplyThreadHalts(t *testing.T) {
 	f := newField(t, Programs(t).Server, 1, nemesis{})
 	leader := f.Leader()
 	client := connect(t, f.observer, f.others(leader)...)
-	hang := func(key string) {
-		granted, err := client.Grant(limited(t), lifeSeconds)
-		Must(t, err)
-		_, err = client.Put(limited(t), "leased/"+key, "", clientv3.WithLease(granted.ID))
-		Must(t, err)
-	}
-	hang("before")
+	PutExpiring(t, client, lifeSeconds, "", "leased/before")
 	release := f.halt(leader, "apply")
-	hang("after")
+	PutExpiring(t, client, lifeSeconds, "", "leased/after")
 	Eventually(t, lifeSeconds*time.Second+expiryGrace, "the end of two leases", func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), callLimit)
 		defer cancel()

@@ -37,15 +37,13 @@ func TestAuthorsSurviveRestartsAndAreInTheBackup(t *testing.T) {
 	put(t, anna, "app/k", "2", clientv3.WithLease(revoked.ID))
 	_, err = ben.Revoke(t.Context(), revoked.ID)
 	Must(t, err)
-	expired, err := anna.Grant(t.Context(), 4)
-	Must(t, err)
-	put(t, anna, "app/k", "3", clientv3.WithLease(expired.ID))
+	expired, _ := PutExpiring(t, anna, 4, "3", "app/k")
 
 	lines := []string{
 		`^revision 2: "1" \(` + stamp + `, by anna, from 127.0.0.2:\d+\)$`,
 		`^revision 3: deleted \(` + stamp + `, by ben, from 127.0.0.3:\d+\)$`,
 		fmt.Sprintf(`^revision 5: deleted \(%s, lease %016x was revoked, by ben, from `, stamp, revoked.ID),
-		fmt.Sprintf(`^revision 7: deleted \(%s, lease %016x expired\)$`, stamp, expired.ID),
+		fmt.Sprintf(`^revision 7: deleted \(%s, lease %016x expired\)$`, stamp, expired),
 	}
 	d.await("history app/k", lines...)
 	d.run("backup stop")

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
 	recipe "go.etcd.io/etcd/client/v3/experimental/recipes"
@@ -17,23 +18,22 @@ import (
 func TestSessions(t *testing.T) {
 	t.Parallel()
 	onBoth(t, func(s *scene) {
-		// It asks for its lease every third of this.
+		// It asks for its lease every third of this. If the machine stalls, the lease has ended by itself.
 		session := s.session(concurrency.WithTTL(6))
-		left, err := s.client.TimeToLive(s.ctx, session.Lease())
-		s.must(err)
-		s.note("granted", left.GrantedTTL)
-		_, err = s.client.Revoke(s.ctx, session.Lease())
-		s.must(err)
+		if _, err := s.client.Revoke(s.ctx, session.Lease()); !errors.Is(err, rpctypes.ErrLeaseNotFound) {
+			s.must(err)
+		}
 		select {
 		case <-session.Done():
 			s.note("ends with its lease", session.Ctx().Err())
 		case <-s.ctx.Done():
 			s.must(s.ctx.Err())
 		}
-		orphan := s.session(concurrency.WithTTL(30))
+		orphan := s.session(concurrency.WithTTL(600))
 		orphan.Orphan()
-		left, err = s.client.TimeToLive(s.ctx, orphan.Lease())
+		left, err := s.client.TimeToLive(s.ctx, orphan.Lease())
 		s.must(err)
+		s.note("granted", left.GrantedTTL)
 		s.note("an orphan's lease stays", left.TTL > 0)
 		again := s.session(concurrency.WithLease(orphan.Lease()))
 		s.must(again.Close())

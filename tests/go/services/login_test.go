@@ -31,12 +31,11 @@ func (s *scene) enableAuth() {
 	}
 }
 
-// outliveTokens returns when the cluster has ended a lease that is longer than a token's life.
+// outliveTokens returns when the cluster has ended a lease that is at least as long as a token's life.
 func (s *scene) outliveTokens() {
 	grant := s.start(s.root("lease grant 3")...)
 	grant.endsWith(0, "granted")
-	s.run(0, "", s.root("put clock x --lease="+strings.Fields(grant.said.Text())[1])...)
-	s.awaitOutput("count: 0", `"Count" : 0`, s.root("get clock -w fields"))
+	s.awaitOutput("the end of the lease", "already expired", s.root("lease timetolive "+strings.Fields(grant.said.Text())[1]))
 }
 
 func (s *scene) awaitOutput(what, text string, words []string) {
@@ -203,10 +202,9 @@ func TestAWatchStreamKeepsItsLogin(t *testing.T) {
 				s.run(0, "", s.root(line)...)
 			}
 
-			login, err := pb.NewAuthClient(s.server.Conn()).Authenticate(t.Context(), &pb.AuthenticateRequest{Name: "app", Password: "a"})
-			Must(t, err)
-			ctx, cancel := context.WithTimeout(metadata.AppendToOutgoingContext(t.Context(), "token", login.Token), 2*ReadyLimit)
+			limited, cancel := context.WithTimeout(t.Context(), 2*ReadyLimit)
 			defer cancel()
+			var ctx context.Context
 			open := func() pb.Watch_WatchClient {
 				stream, err := pb.NewWatchClient(s.server.Conn()).Watch(ctx)
 				Must(t, err)
@@ -223,7 +221,18 @@ func TestAWatchStreamKeepsItsLogin(t *testing.T) {
 				}
 			}
 
-			stream := open()
+			// The token is short. If it is still valid after the stream's headers, it was valid when the stream opened.
+			var stream pb.Watch_WatchClient
+			Eventually(t, ReadyLimit, "a stream that opens with a valid token", func() error {
+				login, err := pb.NewAuthClient(s.server.Conn()).Authenticate(limited, &pb.AuthenticateRequest{Name: "app", Password: "a"})
+				Must(t, err)
+				ctx = metadata.AppendToOutgoingContext(limited, "token", login.Token)
+				stream = open()
+				_, err = stream.Header()
+				Must(t, err)
+				_, err = pb.NewKVClient(s.server.Conn()).Range(ctx, &pb.RangeRequest{Key: []byte("k")})
+				return err
+			})
 			s.outliveTokens()
 			refused(open(), "k1", "invalid auth token")
 			if kind == "jwt" {

@@ -97,7 +97,7 @@ func (p *process) hasEnded() bool {
 	}
 }
 
-func (p *process) endsWith(code int, text string) {
+func (p *process) awaitEnd() {
 	p.t.Helper()
 	Eventually(p.t, ReadyLimit, "the end of "+strings.Join(p.Args, " "), func() error {
 		if !p.hasEnded() {
@@ -105,6 +105,11 @@ func (p *process) endsWith(code int, text string) {
 		}
 		return nil
 	})
+}
+
+func (p *process) endsWith(code int, text string) {
+	p.t.Helper()
+	p.awaitEnd()
 	if p.ProcessState.ExitCode() != code || !strings.Contains(p.said.Text(), text) {
 		p.t.Fatalf("%v ends with %v, not with %d and %q:\n%s", p.Args, p.ProcessState, code, text, p.said.Text())
 	}

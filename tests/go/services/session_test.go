@@ -96,7 +96,7 @@ func TestALateReplyDoesNotDelayTheNextRenewal(t *testing.T) {
 
 func TestKeepAliveLeavesAMemberThatFallsSilent(t *testing.T) {
 	s := newScene(t)
-	lease, err := s.client.Grant(t.Context(), 6)
+	lease, err := s.client.Grant(t.Context(), SessionSeconds)
 	Must(t, err)
 
 	var isSilent atomic.Bool
@@ -105,11 +105,12 @@ func TestKeepAliveLeavesAMemberThatFallsSilent(t *testing.T) {
 			<-t.Context().Done()
 		}
 	}
-	p := s.prepare("lease", "keep-alive", fmt.Sprintf("%x", lease.ID), "--dial-timeout=20s")
+	// Neither a ping nor the dial timeout can end the wait for the silent member.
+	p := s.prepare("lease", "keep-alive", fmt.Sprintf("%x", lease.ID), "--dial-timeout=1h", "--keepalive-time=1h")
 	p.Args[3] = s.relay(hold, hold) + "," + s.server.Endpoint()
 	p.launch().says("keepalived", 1)
 	isSilent.Store(true)
-	p.says("keepalived", 4)
+	p.says("keepalived", strings.Count(p.said.Text(), "keepalived")+SessionRenewals)
 }
 
 func TestAQuietWatchOutlivesACompactionAndARestart(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	. "quorate/tests/harness"
@@ -50,13 +51,13 @@ func TestALockIsWaitedForOnlySoLong(t *testing.T) {
 
 func TestALeaderRunsItsCommand(t *testing.T) {
 	s := newScene(t)
-	lead := func(name string) *process {
+	lead := func(name string, seconds int64) *process {
 		script := "trap 'echo stops >> log; exit 9' TERM; echo " + name + " >> log; while :; do sleep 0.05; done"
-		return s.start("elect", "e", name, "--ttl=6", "--", "sh", "-c", script)
+		return s.start("elect", "e", name, fmt.Sprint("--ttl=", seconds), "--", "sh", "-c", script)
 	}
-	one := lead("one")
+	one := lead("one", 600)
 	s.awaitFile("log", "one\n")
-	two := lead("two")
+	two := lead("two", 600)
 	s.awaitCount("e/", 2)
 	s.start("elect", "e", "--listen").says("one", 1)
 
@@ -64,10 +65,28 @@ func TestALeaderRunsItsCommand(t *testing.T) {
 	one.Process.Signal(syscall.SIGTERM)
 	one.endsWith(9, "")
 	s.awaitFile("log", "one\nstops\ntwo\n")
+	two.Process.Signal(syscall.SIGTERM)
+	two.endsWith(9, "")
 
+	var three *process
+	OnShortLease(t, 4, func(lease *ShortLease) error {
+		s.write("log", "")
+		three = lead("three", lease.Seconds)
+		Eventually(t, ReadyLimit, "the third leader", func() error {
+			if s.read("log") == "" && !three.hasEnded() {
+				return Wanted("%s", three.said.Text())
+			}
+			return nil
+		})
+		if s.read("log") == "" {
+			return fmt.Errorf("%w: %s", rpctypes.ErrLeaseNotFound, three.said.Text())
+		}
+		return nil
+	})
 	s.server.Pause()
-	two.endsWith(1, "session expired")
-	s.holds("log", "one\nstops\ntwo\nstops\n")
+	three.endsWith(1, "session expired")
+	s.holds("log", "three\nstops\n")
+
 	s.run(128, "a name and a proposal", "elect", "e", "--", "./scheduler")
 	s.run(128, "a name and a proposal", "elect", "e", "--", "sh", "-c", "true")
 }
@@ -108,11 +127,20 @@ func TestALeaderResignsWhenAllOfItsCommandHasEnded(t *testing.T) {
 
 func TestALockIsTakenAfterAnOutageThatIsLongerThanItsTTL(t *testing.T) {
 	s := newScene(t)
-	s.server.Kill()
-	p := s.start("lock", "l", "--ttl=4", "--wait=1h", "--command-timeout=4s", "--", "echo", "ran")
-	p.says("waiting", 1)
-	s.server.Start(s.server.Name+"="+s.server.PeerURL, "new")
-	p.endsWith(0, "ran")
+	OnShortLease(t, 4, func(lease *ShortLease) error {
+		s.server.Kill()
+		p := s.start("lock", "l", fmt.Sprint("--ttl=", lease.Seconds), "--wait=1h", fmt.Sprint("--command-timeout=", lease.TTL()), "--", "echo", "ran")
+		p.says("waiting", 1)
+
+		lease.Since = time.Now()
+		s.server.Start(s.server.Name+"="+s.server.PeerURL, "new")
+		p.awaitEnd()
+		if said := p.said.Text(); strings.Contains(said, "expired") || strings.Contains(said, "lease not found") {
+			return fmt.Errorf("%w: %s", rpctypes.ErrLeaseNotFound, said)
+		}
+		p.endsWith(0, "ran")
+		return nil
+	})
 }
 
 // The clients' pings are off, so only the session can notice that its member hangs.
@@ -125,21 +153,23 @@ func TestSessionsOutliveAMemberThatHangs(t *testing.T) {
 		return s.start(append([]string{"--keepalive-time=1h"}, words...)...)
 	}
 	s.server = &Server{ClientURL: hangs.ClientURL + "," + leader.ClientURL}
-	lead := start("elect", "e", "a", "--ttl=6", "--", "sleep", "600")
+	ttl := fmt.Sprint("--ttl=", SessionSeconds)
+	lead := start("elect", "e", "a", ttl, "--", "sleep", "600")
 	listed := start("register", "services/web", "a", "a:1", "--ttl=600", "--check-interval=50ms", "--check-command=test ! -e down")
 	s.awaitCount("e/", 1)
-	start("register", "services/kept", "a", "a:1", "--ttl=6")
+	start("register", "services/kept", "a", "a:1", ttl)
 	s.awaitCount("services/", 2)
-	next := start("elect", "e", "b", "--ttl=6", "--", "echo", "leads")
+	next := start("elect", "e", "b", ttl, "--", "echo", "leads")
 	s.awaitCount("e/", 2)
 
+	sessions := append(s.leasesOf("e/"), s.leasesOf("services/kept")...)
 	hangs.Pause()
 	s.write("down", "")
 	s.after(listed, "withdrawn", 1, 1)
 
+	AwaitRenewals(t, s.client, SessionRenewals, sessions...)
 	s.delete("services/kept")
 	s.awaitCount("services/kept", 1)
-	s.outwait(7)
 	if lead.hasEnded() || s.count("e/") != 2 {
 		t.Errorf("a candidate has lost its session: %s%s", lead.said.Text(), next.said.Text())
 	}
@@ -147,24 +177,37 @@ func TestSessionsOutliveAMemberThatHangs(t *testing.T) {
 	next.endsWith(0, "leads")
 }
 
-// outwait returns when the cluster has ended a lease of this TTL. Every older lease with a shorter one has then ended, unless it was renewed.
-func (s *scene) outwait(seconds int64) {
+// leasesOf returns the leases of the keys with a prefix.
+func (s *scene) leasesOf(prefix string) (leases []clientv3.LeaseID) {
 	s.t.Helper()
-	lease, err := s.client.Grant(s.t.Context(), seconds)
+	reply, err := s.client.Get(s.t.Context(), prefix, clientv3.WithPrefix())
 	Must(s.t, err)
-	_, err = s.client.Put(s.t.Context(), "clock", "", clientv3.WithLease(lease.ID))
-	Must(s.t, err)
-	s.awaitCount("clock", 0)
+	if reply.Count == 0 {
+		s.t.Fatalf("there is no key below %s", prefix)
+	}
+	for _, kv := range reply.Kvs {
+		leases = append(leases, clientv3.LeaseID(kv.Lease))
+	}
+	return leases
 }
 
 func TestASessionOutlivesItsToken(t *testing.T) {
 	key := filepath.Join(t.TempDir(), "key")
 	Must(t, os.WriteFile(key, []byte(strings.Repeat("k", 32)), 0o600))
 	s := newScene(t, "--bcrypt-cost=4", "--auth-token=jwt,sign-method=HS256,ttl=3s,priv-key="+key)
-	for _, line := range []string{"user add root:r", "user grant-role root root", "auth enable"} {
-		s.run(0, "", strings.Fields(line)...)
-	}
-	s.run(0, "held", "--user=root:r", "lock", "l", "--ttl=5", "--", "sh", "-c", "sleep 9; echo held")
+	s.enableAuth()
+	root, err := clientv3.New(clientv3.Config{Endpoints: []string{s.server.ClientURL}, Username: "root", Password: "r", DialTimeout: CallLimit})
+	Must(t, err)
+	defer root.Close()
+	s.client = root
+
+	p := s.start("--user=root:r", "lock", "l", fmt.Sprint("--ttl=", SessionSeconds), "--",
+		"sh", "-c", "echo begun; until test -e done; do sleep 0.05; done; echo held")
+	p.says("begun", 1)
+	s.outliveTokens()
+	AwaitRenewals(t, root, SessionRenewals, s.leasesOf("l/")...)
+	s.write("done", "")
+	p.endsWith(0, "held")
 }
 
 // A shell's background jobs ignore Ctrl-C, so the worker outlives a shell that traps it.

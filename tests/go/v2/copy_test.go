@@ -3,6 +3,8 @@ package v2
 import (
 	"bufio"
 	"context"
+	"fmt"
+	"math"
 	"os/exec"
 	"regexp"
 	"strings"
@@ -22,18 +24,20 @@ func TestCopy(t *testing.T) {
 	t.Parallel()
 	servers := pair(t)
 	source, target := servers[0], servers[1]
-	checkOne := func(server *harness.Server, method, path, form string) {
+	checkOne := func(server *harness.Server, method, path, form string) string {
 		t.Helper()
-		if answer := ask(server, request{method: method, path: path, form: form}); !strings.HasPrefix(answer, "20") {
+		answer := ask(server, request{method: method, path: path, form: form})
+		if !strings.HasPrefix(answer, "20") {
 			t.Fatalf("%s %s: %s", method, path, answer)
 		}
+		return answer
 	}
 	checkOne(source, "PUT", "/v2/keys/a", "value=x%26%3D%20y")
 	checkOne(source, "PUT", "/v2/keys/ttl", "value=1&ttl=1000")
 	checkOne(source, "PUT", "/v2/keys/d/e/f", "value=")
 	checkOne(source, "PUT", "/v2/keys/empty", "dir=true&ttl=1000")
 	checkOne(source, "POST", "/v2/keys/queue", "value=1")
-	checkOne(source, "PUT", "/v2/keys/live", "value=1&ttl=5")
+	checkOne(source, "PUT", "/v2/keys/live", fmt.Sprint("value=1&ttl=", harness.SessionSeconds))
 	checkOne(source, "PUT", "/v2/keys/file", "value=1")
 	checkOne(source, "PUT", "/v2/keys/directory/x", "value=1")
 	quorate := copying(t, source, target, "--follow")
@@ -58,12 +62,20 @@ func TestCopy(t *testing.T) {
 		t.Fatalf("no line %q; %s", beginning, failure.String())
 	}
 	await("copied 7 keys and 5 directories")
-	// Of a refresh the source tells no watcher. Its owner keeps the key for two lives, with more refreshes than the source remembers.
-	refreshes, pace := 0, time.NewTicker(10*time.Millisecond)
+	// Of a refresh the source tells no watcher. The key's owner refreshes it more often than the source remembers, and the copy must
+	// get more time before it ends.
+	pace := time.NewTicker(10 * time.Millisecond)
 	defer pace.Stop()
-	for began := time.Now(); time.Since(began) < 11*time.Second || refreshes <= 1000; refreshes++ {
-		checkOne(source, "PUT", "/v2/keys/live?prevExist=true", "refresh=true&ttl=5")
-		checkOne(target, "GET", "/v2/keys/live", "")
+	for refreshes, renewals, last := 0, 0, math.MaxInt; refreshes <= 1000 || renewals < harness.SessionRenewals; refreshes++ {
+		checkOne(source, "PUT", "/v2/keys/live?prevExist=true", fmt.Sprint("refresh=true&ttl=", harness.SessionSeconds))
+		var left int
+		if _, err := fmt.Sscanf(ttl.FindString(checkOne(target, "GET", "/v2/keys/live", "")), `"ttl":%d`, &left); err != nil {
+			t.Fatalf("the copy has no TTL: %v", err)
+		}
+		if left > last {
+			renewals++
+		}
+		last = left
 		<-pace.C
 	}
 	checkOne(source, "DELETE", "/v2/keys/live", "")
