@@ -28,6 +28,7 @@ const OLD_CLIENT: Tool =
 /// Installing its package would start a server, so that is only ever unpacked.
 const OLD_SERVER: Tool =
     Tool { name: "etcd 3.4 (Debian's etcd-server)", package: "", is_there: || crate::go::old_etcd().is_ok() };
+const HISTORY: Tool = Tool { name: "the repository's history", package: "", is_there: crate::releases::is_there };
 const IP: Tool = command!("ip", "iproute2");
 const CURL: Tool = command!("curl", "curl");
 const OPENSSL: Tool = command!("openssl", "openssl");
@@ -52,7 +53,18 @@ const ALL: [Tool; 1] = [GO];
 
 /// What single parts need beyond that.
 const PARTS: [(&str, &[Tool]); 20] = [
-    ("apiserver", &[ROOT, CURL, OLD_SERVER, command!("kube-apiserver", ""), command!("helm", "")]),
+    (
+        "apiserver",
+        &[
+            ROOT,
+            OPENSSL,
+            OLD_SERVER,
+            HISTORY,
+            command!("kube-apiserver", ""),
+            command!("kube-controller-manager", ""),
+            command!("helm", ""),
+        ],
+    ),
     ("backup", &[OLD_SERVER, command!("unshare", "util-linux"), command!("nsenter", "util-linux")]),
     ("cluster", &[ROOT, IP]),
     ("dashboard", &[command!("chromium", "chromium"), command!("certutil", "libnss3-tools"), OPENSSL]),
@@ -72,7 +84,7 @@ const PARTS: [(&str, &[Tool]); 20] = [
             command!("pgrep", "procps"),
         ],
     ),
-    ("rolling upgrade", &[Tool { name: "the repository's history", package: "", is_there: crate::releases::is_there }]),
+    ("rolling upgrade", &[HISTORY]),
     ("moments", &[command!("weed", "")]),
     ("node", &[OLD_SERVER, command!("node", "nodejs"), command!("npm", "npm")]),
     ("java", &[command!("javac", "openjdk-17-jdk-headless"), command!("mvn", "maven")]),

@@ -1,4 +1,4 @@
-# docs/helm.md explains the procedures.
+# docs/helm.md explains the procedures. values.schema.json refuses names that do not stand here.
 
 image:
   # The image that packaging/build makes, in your registry.
@@ -8,9 +8,11 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# The number of members that vote. Change it only with `helm upgrade`, which removes the members that go.
+# The number of members that vote. Change it only with `helm upgrade`.
 replicas: 3
-# Stops all pods, and removes no member. Use it with --no-hooks.
+# The pods whose members an upgrade may remove for good. An upgrade that lowers `replicas` or `readReplicas.count` must name them.
+removeMembers: []
+# Stops all pods, and removes no member.
 stopped: false
 # Lets an upgrade restart a pod although the quorum needs it. Do not keep it in your values.
 restartWithoutSpare: false
@@ -27,11 +29,18 @@ readReplicas:
 clusterDomain: cluster.local
 
 storage:
+  # To change the size or the class of a release, see "Grow the volumes" in docs/helm.md.
   size: 10Gi
   # Empty: the cluster's default.
   className: ""
-  # The data folder in each volume. To go back to an earlier moment, choose a new one (docs/disasters.md).
+  # The data folder in each volume. To go back to an earlier moment, stop the pods and choose a new one (docs/disasters.md).
   folder: data
+
+# Runs only the first pod, which waits until you restore a snapshot file.
+restore:
+  enabled: false
+  # An image with sh, sleep and tar, which receives the file. Empty: busybox:1.37.
+  image: ""
 
 quotaBytes: 2147483648
 # How much history is kept. "0" keeps all of it, for clients that compact by themselves.
@@ -52,6 +61,8 @@ tls:
   secretName: ""
   # Clients must show a certificate of the Secret's authority. It needs secretName.
   requireClientCertificates: false
+  # Replaces the chart's own certificate in two upgrades: `prepare` adds a new CA to ca.crt, and `switch` uses its certificate.
+  renewal: ""
 
 auth:
   enabled: false

@@ -69,7 +69,8 @@ func start(t *testing.T, members []*Server) *kubernetes {
 		"--bind-address", host, "--secure-port", port, "--cert-dir", folder, "--endpoint-reconciler-type=none",
 		"--token-auth-file", file("tokens.csv", []byte(token+",admin,1,system:masters\n")), "--authorization-mode=RBAC",
 		"--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file", accounts,
-		"--service-account-signing-key-file", accounts, "--disable-admission-plugins=ServiceAccount", "--service-cluster-ip-range=10.0.0.0/24")
+		"--service-account-signing-key-file", accounts, "--service-cluster-ip-range=10.0.0.0/24",
+		"--disable-admission-plugins=ServiceAccount,StorageObjectInUseProtection")
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
 	k := &kubernetes{"https://" + address, &http.Client{Transport: transport, Timeout: 30 * time.Second}}
 	Eventually(t, startLimit, "the API server", func() error { return k.ask("GET", "/readyz", nil, nil) })
@@ -90,6 +91,9 @@ func (k *kubernetes) ask(method, path string, object, answer any) error {
 	}
 	request.Header.Set("Authorization", "Bearer "+token)
 	request.Header.Set("Content-Type", "application/json")
+	if method == "PATCH" {
+		request.Header.Set("Content-Type", "application/merge-patch+json")
+	}
 	reply, err := k.client.Do(request)
 	if err != nil {
 		return err

@@ -1,403 +1,330 @@
 package apiserver
 
 import (
-	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"reflect"
-	"regexp"
+	"slices"
 	"strings"
-	"syscall"
+	"sync"
 	"testing"
-	"time"
 
 	. "quorate/tests/harness"
 )
 
 const (
-	chart   = "../../../deploy/helm/quorate"
-	release = "quorate"
+	withUsers = "auth.enabled=true,auth.secretName=passwords,extraArgs={--bcrypt-cost=4}"
+	asRoot    = "quorate ctl --user root:secret "
+	asWeb     = "quorate ctl --user web:page "
 )
 
-// installation is a release of the chart in a real API server. The test plays the controllers of its StatefulSet and its Jobs.
-type installation struct {
-	*kubelet
-	settings []string
-	hooks    bool
-}
-
-func podName(number int) string { return fmt.Sprintf("%s-%d", release, number) }
-
-func replicaName(number int) string { return fmt.Sprintf("%s-replica-%d", release, number) }
-
-func (i *installation) members() (set workload) {
-	Must(i.t, i.k.ask("GET", "/apis/apps/v1/namespaces/default/statefulsets/"+release, nil, &set))
-	return set
-}
-
-// helm installs or upgrades the release, and meanwhile does what the cluster would.
-func (i *installation) helm(settings ...string) {
-	i.t.Helper()
-	i.settings = append(i.settings, settings...)
-	command := exec.Command("helm", "upgrade", "--install", release, chart, "--set", strings.Join(i.settings, ","),
-		"--kube-apiserver", i.k.url, "--kube-token", token, "--kube-insecure-skip-tls-verify", fmt.Sprintf("--no-hooks=%t", !i.hooks))
-	command.Env = append(os.Environ(), "HOME="+i.folder)
-	said := &Log{}
-	command.Stdout, command.Stderr = said, said
-	Must(i.t, command.Start())
-	defer command.Process.Kill()
-	ended := make(chan error, 1)
-	go func() { ended <- command.Wait() }()
-
-	Eventually(i.t, 2*startLimit, "helm", func() error {
-		i.runJob("shrink")
-		i.scale()
-		i.runJob("users")
-		select {
-		case err := <-ended:
-			if err != nil {
-				i.t.Fatalf("%v: %s", err, said.Text())
-			}
-			return nil
-		default:
-			return Wanted("it still runs: %s", said.Text())
-		}
-	})
-	i.scale()
-}
-
-// pods are the pods that the StatefulSets ask for.
-func (i *installation) pods() map[string]podSpec {
-	var sets struct {
-		Items []struct {
-			workload
-			Metadata struct{ Name string }
-		}
-	}
-	Must(i.t, i.k.ask("GET", "/apis/apps/v1/namespaces/default/statefulsets", nil, &sets))
-
-	pods := map[string]podSpec{}
-	for _, set := range sets.Items {
-		for number := range set.Spec.Replicas {
-			pods[fmt.Sprintf("%s-%d", set.Metadata.Name, number)] = set.Spec.Template.Spec
-		}
-	}
-	return pods
-}
-
-// scale starts and stops pods until there are as many as the StatefulSets say.
-func (i *installation) scale() {
-	pods := i.pods()
-	for pod := range i.running {
-		if _, stays := pods[pod]; !stays {
-			i.stop(pod, syscall.SIGTERM)
-		}
-	}
-	for pod, spec := range pods {
-		if i.running[pod] == nil {
-			i.start(pod, spec)
-		}
-	}
-}
-
-// runJob runs a hook that has not succeeded yet.
-func (i *installation) runJob(name string) {
-	path := "/apis/batch/v1/namespaces/default/jobs/" + release + "-" + name
-	var job struct {
-		workload
-		Status struct{ Succeeded int }
-	}
-	if i.k.ask("GET", path, nil, &job) != nil || job.Status.Succeeded > 0 {
-		return
-	}
-	if name == "users" {
-		i.scale()
-	}
-	if said, err := i.command(name, job.Spec.Template.Spec).CombinedOutput(); err != nil {
-		i.t.Fatalf("the job %s: %v: %s", name, err, said)
-	}
-
-	var whole object
-	Must(i.t, i.k.ask("GET", path, nil, &whole))
-	now := time.Now().UTC().Format(time.RFC3339)
-	whole["status"] = object{"succeeded": 1, "startTime": now, "completionTime": now,
-		"conditions": []object{{"type": "SuccessCriteriaMet", "status": "True"}, {"type": "Complete", "status": "True"}}}
-	Must(i.t, i.k.ask("PUT", path+"/status", whole, nil))
-}
-
-// exec is `kubectl exec` in the first pod.
-func (i *installation) exec(line string) (string, error) {
-	said, err := i.command(podName(0), i.members().Spec.Template.Spec, strings.Fields(line)...).CombinedOutput()
-	return string(said), err
-}
-
-// await repeats a command until it succeeds and prints a text so often.
-func (i *installation) await(line, text string, times int) {
-	i.t.Helper()
-	Eventually(i.t, 2*ReadyLimit, line, func() error {
-		if said, err := i.exec(line); err != nil || strings.Count(said, text) != times {
-			return Wanted("%v: %s", err, said)
-		}
-		return nil
-	})
-}
-
-// awaitAll waits until all pods are ready, and the cluster has just these as members. Only those of the first StatefulSet vote.
-func (i *installation) awaitAll() {
-	i.t.Helper()
-	pods := i.pods()
-	for pod, spec := range pods {
-		i.awaitReady(pod, spec)
-	}
-	i.await("quorate ctl --user root:secret member list", "started", len(pods))
-	i.await("quorate ctl --user root:secret member list", "false", i.members().Spec.Replicas)
-}
-
-// route lets the name of a Service lead to a pod, for commands that start afterwards.
-func (i *installation) route(service, pod string) {
-	path := filepath.Join(i.folder, "hosts")
-	hosts, err := os.ReadFile(path)
-	Must(i.t, err)
-	Must(i.t, os.WriteFile(path, fmt.Appendf(hosts, "%s %s.default.svc\n", i.addresses[pod], service), 0o600))
-}
-
-// isPassing tells whether a probe of a pod passes. The pod must answer.
-func (i *installation) isPassing(pod, path string) bool {
-	reply, err := i.k.client.Get("http://" + i.addresses[pod] + ":2381" + path)
-	Must(i.t, err)
-	reply.Body.Close()
-	return reply.StatusCode == 200
-}
-
-func (i *installation) loseVolume(pod string) {
-	i.stop(pod, syscall.SIGKILL)
-	Must(i.t, os.RemoveAll(filepath.Join(i.folder, "data-"+pod)))
-}
-
-// The procedures of docs/helm.md, from the installation to the loss of all volumes.
+// The procedures of docs/helm.md. They share one control plane, which costs more than all of them.
 func TestTheChart(t *testing.T) {
 	t.Parallel()
-	k := start(t, []*Server{Single(t, Programs(t).Server)})
-	secret := func(name string, content object) {
-		Must(t, k.ask("POST", "/api/v1/namespaces/default/secrets", object{"metadata": object{"name": name}, "stringData": content}, nil))
+	c := startControlPlane(t)
+	procedures := map[string]func(*testing.T, *installation){
+		"Members": growAndShrink, "Replicas": readReplicas, "Image": wrongImage,
+		"Disasters": disasters, "File": restoreAFile, "Released": upgradeFromTheRelease,
 	}
-	secret("passwords", object{"root": "secret", "web": "page"})
-	secret("key", object{"key": strings.Repeat("0123456789abcdef", 4)})
-	place := t.TempDir()
-	i := &installation{kubelet: newKubelet(t, k, podName(0), podName(1), podName(2), podName(3), podName(4)), hooks: true}
-	const get = "quorate ctl --user web:page get web/a"
 
-	i.helm("tls.enabled=true", "auth.enabled=true", "auth.secretName=passwords", "auth.users.web.readwrite={web/,old/}",
-		"backup.url="+place, "backup.keySecret=key", "extraArgs={--bcrypt-cost=4}")
-	i.awaitAll()
-	i.await("quorate ctl --user web:page put web/a kept", "OK", 1)
+	// They mostly wait for controllers, so all run at once, whatever the limit for parallel tests is.
+	var all sync.WaitGroup
+	for name, procedure := range procedures {
+		all.Go(func() { t.Run(name, func(t *testing.T) { procedure(t, newInstallation(t, c)) }) })
+	}
+	all.Wait()
+}
+
+func growAndShrink(t *testing.T, i *installation) {
+	i.set(withUsers + ",tls.enabled=true,auth.users.web.readwrite={web/,old/}")
+	i.awaitMembers(3, 0)
+	authority := i.data("secrets", release+"-tls")["ca.crt"]
+	Must(t, i.handshake(authority))
+	i.await(asWeb+"put web/a kept", "OK", 1)
 	if said, err := i.exec("quorate ctl get web/a"); err == nil {
 		t.Errorf("without a user: %s", said)
 	}
-	certificate := i.data("secrets", release+"-peer-tls")["ca.crt"]
 
-	i.loseVolume(podName(0))
-	i.scale()
-	i.awaitAll()
-	i.await(get, "kept", 1)
+	i.loseVolumes(podName(0))
+	i.awaitMembers(3, 0)
+	i.await(asWeb+"get web/a", "kept", 1)
 
-	i.helm("replicas=5", "auth.users.web.readwrite={web/}")
-	i.awaitAll()
-	if said, _ := i.exec("quorate ctl --user web:page put old/a 1"); !strings.Contains(said, "permission denied") {
+	before := i.uids()
+	i.set("replicas=5,auth.users.web.readwrite={web/}")
+	i.awaitMembers(5, 0)
+	if said, _ := i.exec(asWeb + "put old/a 1"); !strings.Contains(said, "permission denied") {
 		t.Errorf("a prefix that was taken away: %s", said)
 	}
 
-	i.helm("replicas=3", "image.tag=next")
-	for number := 2; number >= 0; number-- {
-		i.stop(podName(number), syscall.SIGTERM)
-		i.scale()
-		i.awaitAll()
+	i.refuses("would remove quorate-3, quorate-4", "--set=image.tag=next")
+	i.refuses("would remove quorate-3, quorate-4", "--reuse-values", "--set=replicas=3,removeMembers=quorate-4")
+	if notes := i.set("replicas=3,removeMembers={quorate-3,quorate-4}"); !strings.Contains(notes, "data-quorate-3 data-quorate-4") {
+		t.Errorf("the notes do not name the claims: %s", notes)
 	}
-	if i.data("secrets", release+"-peer-tls")["ca.crt"] != certificate {
-		t.Error("an upgrade has changed the authority")
+	i.awaitMembers(3, 0)
+
+	// The order to remove a member does not apply to its successor.
+	i.refuses("removeMembers names quorate-3", "--reuse-values", "--set=replicas=4")
+	i.delete("persistentvolumeclaims/data-quorate-3")
+	i.set("replicas=4,removeMembers=")
+	i.awaitMembers(4, 0)
+
+	if !slices.Equal(i.uids()[:3], before[:3]) {
+		t.Error("a change of the members has restarted other pods")
+	}
+	Must(t, i.handshake(authority))
+}
+
+func readReplicas(t *testing.T, i *installation) {
+	atReplica := "env ETCDCTL_ENDPOINTS=https://quorate-replicas." + i.namespace + ".svc:2379 " + asRoot
+	i.set(withUsers + ",replicas=2,tls.enabled=true")
+	i.awaitMembers(2, 0)
+	before := i.uids()
+	i.set("readReplicas.count=2")
+	i.awaitMembers(2, 2)
+	if !slices.Equal(i.uids(), before) {
+		t.Error("replicas have restarted the voters' pods")
+	}
+	i.await(atReplica+"put a kept", "OK", 1)
+
+	i.refuses("in separate upgrades", "--reuse-values", "--set=replicas=3,readReplicas.count=1,removeMembers=quorate-replica-1")
+	i.set("replicas=1,readReplicas.count=1,removeMembers={quorate-1,quorate-replica-1}")
+	i.awaitMembers(1, 1)
+
+	i.loseVolumes(replicaName(0))
+	i.awaitMembers(1, 1)
+	i.await(atReplica+"get a", "kept", 1)
+
+	// A replica that is cut off leaves its Service, and the kubelet does not restart it.
+	i.crash(podName(0))
+	i.awaitReadiness(replicaName(0), false)
+	Must(t, i.probe(replicaName(0), "/livez"))
+
+	// The chart knows the members while they have no pods.
+	i.set("stopped=true")
+	i.awaitPods(0)
+	i.refuses("would remove quorate-replica-0", "--reuse-values", "--set=stopped=false,readReplicas.count=0")
+	i.set("stopped=false")
+	i.awaitMembers(1, 1)
+
+	i.set("readReplicas.count=0,removeMembers=quorate-replica-0")
+	i.awaitMembers(1, 0)
+}
+
+func wrongImage(t *testing.T, i *installation) {
+	awaitWrong := func(name string) {
+		i.until(name+" with the wrong image", func() error {
+			if p, exists := i.pods[name]; !exists || !strings.HasSuffix(p.Spec.Containers[0].Image, wrongTag) {
+				return Wanted("%v", p.Spec.Containers)
+			}
+			return nil
+		})
 	}
 
-	i.await("quorate ctl --user root:secret backup status", "Everything is uploaded", 1)
+	// No pod of a new release starts, so a rolling update would wait for a quorum forever.
+	i.set("image.tag=" + wrongTag)
 	for number := range 3 {
-		i.loseVolume(podName(number))
+		awaitWrong(podName(number))
 	}
-	i.scale()
-	Eventually(t, ReadyLimit, "the refusal to begin empty", func() error {
-		said, _ := exec.Command("curl", "--silent", "http://"+i.addresses[podName(0)]+":2381/readyz").Output()
-		if !strings.Contains(string(said), "holds this cluster's data") {
-			return Wanted("%s", said)
+	i.set("image.tag=first")
+	i.awaitMembers(3, 0)
+	i.await("quorate ctl put a kept", "OK", 1)
+
+	// A wrong upgrade costs one pod, and the disruption budget protects the others.
+	before := i.uids()
+	i.set("image.tag=" + wrongTag)
+	awaitWrong(podName(2))
+	i.until("the disruption budget", func() error {
+		var budget struct{ Status struct{ CurrentHealthy int } }
+		Must(t, i.k.ask("GET", "/apis/policy/v1/namespaces/"+i.namespace+"/poddisruptionbudgets/"+release, nil, &budget))
+		if budget.Status.CurrentHealthy != 2 {
+			return Wanted("%v", budget)
 		}
 		return nil
 	})
-	i.await("quorate recover --yes", "The cluster serves again", 1)
-	i.awaitAll()
-	i.await(get, "kept", 1)
+	if err := i.evict(podName(0)); err == nil || !strings.Contains(err.Error(), "disruption budget") {
+		t.Fatalf("the eviction of a pod that the quorum needs: %v", err)
+	}
+	i.await("quorate ctl get a", "kept", 1)
+	if !slices.Equal(i.uids()[:2], before[:2]) {
+		t.Error("the wrong image has cost more than one pod")
+	}
+
+	i.set("image.tag=second")
+	i.until("the corrected image in all pods", func() error {
+		serving := 0
+		for _, process := range i.running {
+			if process.isReady {
+				serving++
+			}
+		}
+		if serving < 2 {
+			t.Fatalf("the rollout leaves %d pods ready", serving)
+		}
+		if first := i.running[podName(0)]; first == nil || !strings.HasSuffix(first.Spec.Containers[0].Image, "second") {
+			return Wanted("the first pod is not replaced")
+		}
+		return nil
+	})
+	i.awaitMembers(3, 0)
+	i.until("an eviction from a whole cluster", func() error { return i.evict(podName(1)) })
+	i.awaitMembers(3, 0)
+
+	// Kubernetes would restart the last pod, although the first one is down.
+	i.crash(podName(0))
+	i.refuses("Not ready: quorate-0", "--reuse-values", "--set=image.tag=third")
+	i.set("disruptionBudget.enabled=false")
+	i.set("image.tag=" + wrongTag + ",restartWithoutSpare=true")
+	awaitWrong(podName(2))
+
+	// The correction of a cluster that is down keeps its data.
+	i.awaitReadiness(podName(1), false)
+	i.set("image.tag=third,restartWithoutSpare=false")
+	i.awaitMembers(3, 0)
+	i.await("quorate ctl get a", "kept", 1)
+}
+
+func disasters(t *testing.T, i *installation) {
+	all := []string{podName(0), podName(1), podName(2)}
+	i.secret("key", object{"key": strings.Repeat("0123456789abcdef", 4)})
+	i.set(withUsers + ",tls.enabled=true,auth.users.web.readwrite={web/},backup.keySecret=key,backup.url=" + t.TempDir())
+	i.awaitMembers(3, 0)
+	i.await(asWeb+"put web/a kept", "OK", 1)
+	i.await(asRoot+"backup status", "Everything is uploaded", 1)
+	recoverWith := func(flags string) {
+		t.Helper()
+		for _, name := range all {
+			i.awaitReason(name, "holds this cluster's data")
+		}
+		i.await("quorate recover --yes "+flags, "The cluster serves again", 1)
+		i.awaitMembers(3, 0)
+		i.await(asWeb+"get web/a", "kept", 1)
+	}
+
+	i.loseVolumes(all...)
+	recoverWith("")
 
 	// The cluster goes back to the revision of that key.
-	i.await("quorate ctl --user web:page put web/a mistake", "OK", 1)
-	i.hooks = false
-	if i.helm("stopped=true"); len(i.running) > 0 {
-		t.Fatal("pods run on")
-	}
-	i.helm("stopped=false", "storage.folder=restored")
-	i.await("quorate recover --yes --to=2", "The cluster serves again", 1)
-	i.awaitAll()
-	i.await(get, "kept", 1)
+	i.await(asWeb+"put web/a mistake", "OK", 1)
+	i.refuses("changes storage.folder", "--reuse-values", "--set=storage.folder=restored")
+	i.set("stopped=true")
+	i.awaitPods(0)
+	i.set("stopped=false,storage.folder=restored", "--no-hooks")
+	recoverWith("--to=2")
 
-	// No Job runs when the members found their cluster again.
-	i.helm("backup.url=", "backup.keySecret=")
-	for number := range 3 {
-		i.loseVolume(podName(number))
-	}
-	i.scale()
-	i.awaitAll()
+	// No Job runs when the members bootstrap their cluster again.
+	i.set("stopped=true")
+	i.awaitPods(0)
+	i.set("stopped=false,storage.folder=empty,backup.url=,backup.keySecret=", "--no-hooks")
+	i.awaitMembers(3, 0)
 	if said, _ := i.exec("quorate ctl get web/a"); !strings.Contains(said, "user name is empty") {
 		t.Errorf("the new cluster is open: %s", said)
 	}
 }
 
-// The procedures of "Read replicas" in docs/helm.md.
-func TestTheChartRunsReadReplicas(t *testing.T) {
-	t.Parallel()
-	k := start(t, []*Server{Single(t, Programs(t).Server)})
-	passwords := object{"metadata": object{"name": "passwords"}, "stringData": object{"root": "secret"}}
-	Must(t, k.ask("POST", "/api/v1/namespaces/default/secrets", passwords, nil))
-	i := &installation{kubelet: newKubelet(t, k, podName(0), podName(1), replicaName(0), replicaName(1)), hooks: true}
-	const ctl = "env ETCDCTL_ENDPOINTS=https://quorate-replicas.default.svc:2379 quorate ctl --user root:secret "
-
-	i.helm("replicas=2", "tls.enabled=true", "auth.enabled=true", "auth.secretName=passwords", "extraArgs={--bcrypt-cost=4}")
-	i.awaitAll()
-	voters := i.members()
-	i.helm("readReplicas.count=2")
-	i.awaitAll()
-	if !reflect.DeepEqual(i.members(), voters) {
-		t.Error("replicas have changed the voters' pods")
+func restoreAFile(t *testing.T, i *installation) {
+	file := filepath.Join(t.TempDir(), "backup.db")
+	source := Single(t, Programs(t).Server)
+	_, err := Client(t, source).Put(t.Context(), "a", "kept")
+	Must(t, err)
+	snapshot, err := Client(t, source).SnapshotWithVersion(t.Context())
+	Must(t, err)
+	saved, err := os.Create(file)
+	Must(t, err)
+	_, err = saved.ReadFrom(snapshot.Snapshot)
+	Must(t, err)
+	Must(t, saved.Close())
+	restore := func(lost string) {
+		t.Helper()
+		i.awaitReason(podName(0), podName(1))
+		first := i.pods[podName(0)]
+		if said, err := i.command(first, first.Spec.Containers[1], "cp", file, "/mnt/tmp/backup.db").CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, said)
+		}
+		i.await("quorate recover --yes --from=/mnt/tmp/backup.db --lost="+lost, "The cluster serves again", 1)
+		i.awaitPods(1)
+		i.set("restore.enabled=false")
 	}
-	i.route("quorate-replicas", replicaName(0))
-	i.await(ctl+"put a kept", "OK", 1)
 
-	i.helm("replicas=1")
-	i.awaitAll()
-	i.helm("readReplicas.count=1")
-	i.awaitAll()
+	// A new release of one member would bootstrap at once, if it did not wait for the file.
+	i.set(withUsers + ",replicas=1,restore.enabled=true")
+	i.refuses("Finish the restore first", "--reuse-values", "--set=restore.enabled=false", "--no-hooks")
+	restore("quorate-1")
+	i.awaitMembers(1, 0)
+	i.await(asRoot+"get a", "kept", 1)
 
-	i.loseVolume(replicaName(0))
-	i.scale()
-	i.awaitAll()
-	i.await(ctl+"get a", "kept", 1)
+	// A larger release with a backup goes back to the file.
+	i.await(asRoot+"put a mistake", "OK", 1)
+	i.set("stopped=true")
+	i.awaitPods(0)
+	i.set("stopped=false,replicas=3,readReplicas.count=1,backup.url=" + t.TempDir())
+	i.awaitMembers(3, 1)
+	i.await(asRoot+"backup status", "Everything is uploaded", 1)
+	i.refuses("stopped=true first", "--reuse-values", "--set=restore.enabled=true")
+	i.set("stopped=true")
+	i.awaitPods(0)
+	i.set("stopped=false,restore.enabled=true,storage.folder=restored")
+	restore("quorate-1,quorate-2")
+	i.awaitMembers(3, 1)
+	i.await(asRoot+"get a", "kept", 1)
+	i.await(asRoot+"backup status", "Everything is uploaded", 1)
+}
 
-	// A replica that is cut off leaves its Service, and the kubelet does not restart it.
-	i.stop(podName(0), syscall.SIGKILL)
-	Eventually(t, ReadyLimit, "a replica that is not ready", func() error {
-		if i.isPassing(replicaName(0), i.pods()[replicaName(0)].Containers[0].ReadinessProbe.HTTPGet.Path) {
-			return Wanted("it is ready")
+// A release of chart 0.4.0 keeps its values, and gets a certificate that OpenSSL accepts and larger volumes. No pod restarts.
+func upgradeFromTheRelease(t *testing.T, i *installation) {
+	i.chart = releasedChart(t)
+	i.set(withUsers + ",replicas=2,tls.enabled=true,storage.size=1.5Gi")
+	i.awaitMembers(2, 0)
+	before, old := i.uids(), i.data("secrets", release+"-tls")
+
+	i.chart = chart
+	i.refuses("would remove quorate-1", "--reuse-values", "--set=replicas=1")
+	if notes := i.set("monitoring.enabled=false"); !strings.Contains(notes, "OpenSSL refuse") || i.handshake(old["ca.crt"]) == nil {
+		t.Errorf("the notes do not name a certificate that OpenSSL refuses: %s", notes)
+	}
+
+	i.refuses("tls.renewal=prepare first", "--reuse-values", "--set=tls.renewal=switch")
+	i.set("tls.renewal=prepare")
+	prepared := i.data("secrets", release+"-tls")
+	if prepared["tls.crt"] != old["tls.crt"] || !strings.Contains(prepared["ca.crt"], old["ca.crt"]) {
+		t.Error("the first step locks out clients")
+	}
+	i.set("tls.renewal=prepare")
+	i.set("tls.renewal=switch")
+	i.await(asRoot+"put a kept", "OK", 1)
+	Must(t, i.handshake(prepared["ca.crt"]))
+
+	i.refuses("Grow the volumes", "--reuse-values", "--set=storage.size=20Gi")
+	larger := object{"spec": object{"resources": object{"requests": object{"storage": "20Gi"}}}}
+	for number := range 2 {
+		Must(t, i.k.ask("PATCH", i.path("persistentvolumeclaims/data-"+podName(number)), larger, nil))
+	}
+	Must(t, i.k.ask("DELETE", i.setPath(release), object{"propagationPolicy": "Orphan"}, nil))
+	i.until("the deletion of the StatefulSet", func() error {
+		if err := i.k.ask("GET", i.setPath(release), nil, nil); err == nil || !strings.Contains(err.Error(), "404") {
+			return Wanted("%v", err)
 		}
 		return nil
 	})
-	if !i.isPassing(replicaName(0), "/livez") {
-		t.Error("a replica that is cut off is not alive")
-	}
+	i.refuses("would remove quorate-1", "--reuse-values", "--set=storage.size=20Gi,replicas=1")
+	i.set("storage.size=20Gi")
+	i.set("replicas=3")
+	i.awaitMembers(3, 0)
 
-	i.hooks = false
-	if i.helm("stopped=true"); len(i.running) > 0 {
-		t.Fatal("pods run on")
-	}
-	i.helm("stopped=false")
-	i.awaitAll()
-
-	i.hooks = true
-	command := exec.Command("helm", "upgrade", release, chart, "--reuse-values", "--set=replicas=2,readReplicas.count=0",
-		"--kube-apiserver", k.url, "--kube-token", token, "--kube-insecure-skip-tls-verify")
-	command.Env = append(os.Environ(), "HOME="+i.folder)
-	if said, _ := command.CombinedOutput(); !strings.Contains(string(said), "in separate upgrades") {
-		t.Errorf("an upgrade that adds and removes members: %s", said)
-	}
-	i.helm("readReplicas.count=0")
-	i.awaitAll()
-}
-
-func TestTheChartTellsReadReplicasFromVoters(t *testing.T) {
-	said, err := exec.Command("helm", "template", release, chart, "--set=monitoring.enabled=true,readReplicas.count=1",
-		"--set=nodeSelector.pool=voters,readReplicas.nodeSelector.zone=far").Output()
-	Must(t, err)
-
-	// The first selector of an object chooses its pods.
-	block := regexp.MustCompile(`(?m)^ +(?:selector|matchLabels):\n((?: +app\.kubernetes\.io/.*\n)+)`)
-	header := regexp.MustCompile(`(?m)^kind: (\w+)\nmetadata:\n  name: (.*)`)
-	component := regexp.MustCompile(`component: (\w+)`)
-	selected := map[string]string{}
-	for _, document := range strings.Split(string(said), "\n---\n") {
-		if selector := block.FindStringSubmatch(document); selector != nil {
-			name := strings.Join(header.FindStringSubmatch(document)[1:], " ")
-			selected[name] = "all"
-			if found := component.FindStringSubmatch(selector[1]); found != nil {
-				selected[name] = found[1]
+	var claims struct {
+		Items []struct {
+			Spec struct {
+				Resources struct{ Requests struct{ Storage string } }
 			}
 		}
 	}
-	wanted := map[string]string{
-		"StatefulSet quorate": "member", "Service quorate": "member", "PodDisruptionBudget quorate": "member",
-		"StatefulSet quorate-replica": "replica", "Service quorate-replicas": "replica", "PodDisruptionBudget quorate-replicas": "replica",
-		"Service quorate-peers": "all", "PodMonitor quorate": "all",
-	}
-	if !reflect.DeepEqual(selected, wanted) {
-		t.Errorf("the objects select %v", selected)
-	}
-	for _, nodes := range []string{`{"pool":"voters"}`, `{"zone":"far"}`} {
-		if strings.Count(string(said), "nodeSelector: "+nodes) != 1 {
-			t.Errorf("not exactly one StatefulSet runs on the nodes %s", nodes)
+	Must(t, i.k.ask("GET", i.path("persistentvolumeclaims"), nil, &claims))
+	for _, claim := range claims.Items {
+		if size := claim.Spec.Resources.Requests.Storage; size != "20Gi" || len(claims.Items) != 3 {
+			t.Errorf("one of %d claims has %s", len(claims.Items), size)
 		}
 	}
-}
-
-func TestTheChartRestartsNoPodThatTheQuorumNeeds(t *testing.T) {
-	k := start(t, []*Server{Single(t, Programs(t).Server)})
-	upgrade := func(settings string) (string, error) {
-		command := exec.Command("helm", "upgrade", "--install", release, chart, "--set", settings,
-			"--kube-apiserver", k.url, "--kube-token", token, "--kube-insecure-skip-tls-verify")
-		command.Env = append(os.Environ(), "HOME="+t.TempDir())
-		said, err := command.CombinedOutput()
-		return string(said), err
+	if !slices.Equal(i.uids()[:2], before[:2]) {
+		t.Error("pods have restarted")
 	}
-	allows := func(settings string) {
-		t.Helper()
-		if said, err := upgrade(settings); err != nil {
-			t.Fatalf("%s: %v: %s", settings, err, said)
-		}
-	}
-	ready := func(number int) {
-		const pods = "/api/v1/namespaces/default/pods"
-		var pod object
-		spec := object{"containers": []object{{"name": "quorate", "image": "quorate"}}}
-		Must(t, k.ask("POST", pods, object{"metadata": object{"name": podName(number)}, "spec": spec}, &pod))
-		pod["status"] = object{"conditions": []object{{"type": "Ready", "status": "True"}}}
-		Must(t, k.ask("PUT", pods+"/"+podName(number)+"/status", pod, nil))
-	}
-
-	allows("image.tag=a")
-	ready(1)
-	ready(2)
-	if said, err := upgrade("image.tag=b"); err == nil || !strings.Contains(said, "Not ready: quorate-0") {
-		t.Errorf("with one pod down: %v: %s", err, said)
-	}
-	allows("image.tag=a,disruptionBudget.enabled=false")
-	allows("image.tag=b,restartWithoutSpare=true")
-	ready(0)
-	allows("image.tag=c")
-}
-
-func TestTheChartsMonitorsWatchTheirOwnRelease(t *testing.T) {
-	said, err := exec.Command("helm", "template", "a", chart, "--set=monitoring.enabled=true", "--show-only=templates/monitoring.yaml").Output()
-	Must(t, err)
-	text, job := string(said), "quorate/default/a-quorate"
-	if !strings.Contains(text, "replacement: "+job) || !strings.Contains(text, `job="`+job+`"`) || strings.Contains(text, `job=~"quorate`) {
-		t.Errorf("%s", text)
-	}
-
-	for _, wrong := range []string{"replicas=0", "readReplicas.count=-1", "readReplicas=2", "quotaBytes=8Gi", "auth.enabled=true", "auth.users.web.read={a}", "tls.requireClientCertificates=true"} {
-		if exec.Command("helm", "template", "a", chart, "--set="+wrong).Run() == nil {
-			t.Errorf("%s is accepted", wrong)
-		}
-	}
+	Must(t, i.handshake(prepared["ca.crt"]))
 }

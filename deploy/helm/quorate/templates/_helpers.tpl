@@ -13,6 +13,11 @@
 {{ int (.Values.readReplicas).count }}
 {{- end }}
 
+{{/* Is not empty while only the first pod runs, and waits for a snapshot file. */}}
+{{- define "quorate.isRestoring" -}}
+{{ if (.Values.restore).enabled }}true{{ end }}
+{{- end }}
+
 {{/* The domain of the members' own names. */}}
 {{- define "quorate.domain" -}}
 {{ include "quorate.name" . }}-peers.{{ .Release.Namespace }}.svc
@@ -78,53 +83,6 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities:
     drop: [ALL]
-{{- end }}
-
-{{/*
-Refuses a change of the pods that would take the quorum. Kubernetes replaces the last pod first, even while another one is down. Takes
-root and the checksum of the new pods.
-*/}}
-{{- define "quorate.guardQuorum" -}}
-{{- $name := include "quorate.name" .root }}
-{{- $namespace := .root.Release.Namespace }}
-{{- $present := lookup "apps/v1" "StatefulSet" $namespace $name }}
-{{- if and $present (not .root.Values.stopped) (not .root.Values.restartWithoutSpare) }}
-{{- $count := int $present.spec.replicas }}
-{{- $down := list }}
-{{- range $number := until $count }}
-  {{- $pod := printf "%s-%d" $name $number }}
-  {{- $isReady := false }}
-  {{- range dig "status" "conditions" list (lookup "v1" "Pod" $namespace $pod) }}
-    {{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) }}
-  {{- end }}
-  {{- if not $isReady }}{{ $down = append $down $pod }}{{ end }}
-{{- end }}
-{{- $changes := ne .checksum (dig "metadata" "annotations" "quorate/pods" "" $present) }}
-{{- $hasNoSpare := eq (sub $count (len $down)) (add1 (div $count 2)) }}
-{{- if and $changes $down $hasNoSpare (not (has (printf "%s-%d" $name (sub $count 1)) $down)) }}
-{{- fail (printf "this upgrade restarts the pods, and the quorum has none to spare. Not ready: %s. Repair that first, or accept an outage with --set restartWithoutSpare=true" (join ", " $down)) }}
-{{- end }}
-{{- end }}
-{{- end }}
-
-{{/* A Secret with a new authority and its certificate, or the one that the release has. Takes root, name and hosts. */}}
-{{- define "quorate.certificate" -}}
-apiVersion: v1
-kind: Secret
-type: kubernetes.io/tls
-metadata:
-  name: {{ .name }}
-  labels: {{- include "quorate.labels" .root | nindent 4 }}
-data:
-{{- with (lookup "v1" "Secret" .root.Release.Namespace .name).data }}
-  {{- toYaml . | nindent 2 }}
-{{- else }}
-  {{- $authority := genCA .name 3650 }}
-  {{- $certificate := genSignedCert .name nil .hosts 3650 $authority }}
-  ca.crt: {{ b64enc $authority.Cert }}
-  tls.crt: {{ b64enc $certificate.Cert }}
-  tls.key: {{ b64enc $certificate.Key }}
-{{- end }}
 {{- end }}
 
 {{/* A hook that runs `quorate ctl` as root. Takes root, name, hook and args. */}}

@@ -17,6 +17,8 @@
 {{- fail "tls.requireClientCertificates needs tls.enabled and tls.secretName: clients need certificates of your own authority" }}
 {{- end }}
 {{- $name := include "quorate.name" . }}
+{{- /* While it waits for a snapshot file, the first pod needs a peer that does not answer, or it would bootstrap an empty cluster. */}}
+{{- $listed := max (int .Values.replicas) (include "quorate.isRestoring" . | empty | ternary 1 2) }}
 {{- $domain := include "quorate.domain" . }}
 apiVersion: v1
 kind: ConfigMap
@@ -24,9 +26,12 @@ metadata:
   name: {{ $name }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
 data:
+  # The next upgrade reads these numbers, because the StatefulSets may be stopped or deleted by then.
+  voters: {{ int .Values.replicas | quote }}
+  read-replicas: {{ include "quorate.replicaCount" . | quote }}
   # Only a member without data reads the list. It stands here, so that a new number of members restarts no pod.
   initial-cluster: "
-    {{- range $number := until (int .Values.replicas) }}
+    {{- range $number := until (int $listed) }}
     {{- if $number }},{{ end }}{{ $name }}-{{ $number }}=https://{{ $name }}-{{ $number }}.{{ $domain }}:2380
     {{- end }}"
   {{- if .Values.auth.enabled }}
@@ -49,5 +54,5 @@ data:
 {{- $hosts = concat $hosts (list . $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service $.Values.clusterDomain)) }}
 {{- end }}
 ---
-{{ include "quorate.certificate" (dict "root" . "name" (printf "%s-tls" $name) "hosts" $hosts) }}
+{{ include "quorate.certificate" (dict "root" . "name" (printf "%s-tls" $name) "hosts" $hosts "renewal" .Values.tls.renewal) }}
 {{- end }}

@@ -1,26 +1,14 @@
 {{- $name := include "quorate.name" . }}
-{{- /* Members leave the cluster before their pods go. A rendering that cannot see the present number assumes that it falls. */}}
-{{- $present := (lookup "apps/v1" "StatefulSet" .Release.Namespace $name).spec }}
-{{- $replicaName := include "quorate.replicaName" . }}
-{{- $replicaCount := int (include "quorate.replicaCount" .) }}
-{{- $newVoters := sub (int .Values.replicas) (int ($present).replicas) }}
-{{- $newReplicas := sub $replicaCount (int ((lookup "apps/v1" "StatefulSet" .Release.Namespace $replicaName).spec).replicas) }}
-{{- if and .Release.IsUpgrade (or (not $present) (lt $newVoters 0) (lt $newReplicas 0)) }}
-{{- /* `member keep` refuses the names of members that have not joined. */}}
-{{- if and $present (or (gt $newVoters 0) (gt $newReplicas 0)) }}
-{{- fail "one upgrade cannot both add and remove members: change replicas and readReplicas.count in separate upgrades" }}
-{{- end }}
-{{- $args := list "member" "keep" (printf "--only-pods-of=%s,%s" $name $replicaName) }}
-{{- range until (int .Values.replicas) }}
-{{- $args = append $args (printf "%s-%d" $name .) }}
-{{- end }}
-{{- range until $replicaCount }}
-{{- $args = append $args (printf "%s-%d" $replicaName .) }}
-{{- end }}
+{{- $isServing := not (or .Values.stopped (include "quorate.isRestoring" .)) }}
+{{- $members := include "quorate.members" . | fromJson }}
+{{- include "quorate.guardMembers" (dict "root" . "members" $members "isServing" $isServing) }}
+{{- /* Members leave the cluster before their pods go. */}}
+{{- if $members.leaving }}
+{{- $only := printf "--only-pods-of=%s,%s" $name (include "quorate.replicaName" .) }}
 ---
-{{- include "quorate.job" (dict "root" . "name" "shrink" "hook" "pre-upgrade" "args" $args) }}
+{{- include "quorate.job" (dict "root" . "name" "shrink" "hook" "pre-upgrade" "args" (concat (list "member" "keep" $only) $members.wanted)) }}
 {{- end }}
-{{- if .Values.auth.enabled }}
+{{- if and .Values.auth.enabled $isServing }}
 ---
 {{- include "quorate.job" (dict "root" . "name" "users" "hook" "post-install,post-upgrade" "args" (list "auth" "apply" "/etc/quorate/users/users.json")) }}
 {{- end }}

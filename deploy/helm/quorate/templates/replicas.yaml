@@ -15,7 +15,7 @@ metadata:
 spec:
   # Replicas have names in the voters' domain, so the same certificates are valid for them.
   serviceName: {{ $name }}-peers
-  replicas: {{ ternary 0 $count .Values.stopped }}
+  replicas: {{ if or .Values.stopped (include "quorate.isRestoring" .) }}0{{ else }}{{ $count }}{{ end }}
   # A replica that is not ready must not keep the others from starting.
   podManagementPolicy: Parallel
   minReadySeconds: 5

@@ -1,6 +1,18 @@
 {{- $name := include "quorate.name" . }}
 {{- $checksum := include "quorate.member" . | sha256sum }}
-{{- include "quorate.guardQuorum" (dict "root" . "checksum" $checksum) }}
+{{- $present := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $count := .Values.stopped | ternary 0 (include "quorate.isRestoring" . | empty | ternary (int .Values.replicas) 1) }}
+{{- if $present }}
+{{- $changes := ne $checksum (dig "metadata" "annotations" "quorate/pods" "" $present) }}
+{{- $upgrade := dict "root" . "present" $present "changes" $changes "down" (include "quorate.podsDown" . | fromJsonArray) }}
+{{- include "quorate.guardVolumes" $upgrade }}
+{{- if and $count $present.spec.replicas }}
+{{- include "quorate.guardData" $upgrade }}
+{{- include "quorate.guardQuorum" $upgrade }}
+{{- include "quorate.restartHook" $upgrade }}
+{{- end }}
+{{- end }}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -8,9 +20,13 @@ metadata:
   labels: {{- include "quorate.labels" . | nindent 4 }}
   annotations:
     quorate/pods: {{ quote $checksum }}
+    quorate/restoring: {{ include "quorate.isRestoring" . | quote }}
 spec:
-  serviceName: {{ $name }}-peers
-  replicas: {{ ternary 0 (int .Values.replicas) .Values.stopped }}
+  replicas: {{ $count }}
+{{- include "quorate.voters" . }}
+
+{{- define "quorate.voters" }}
+  serviceName: {{ include "quorate.name" . }}-peers
   # The first members must start together. Updates still go pod by pod, and wait until each is ready.
   podManagementPolicy: Parallel
   minReadySeconds: 5
@@ -19,6 +35,34 @@ spec:
   template:
 {{- include "quorate.member" . }}
 {{- include "quorate.claims" . }}
+{{- end }}
+
+{{- /*
+Kubernetes replaces the next pod only when the last one is ready, which takes a quorum. So a correction cannot reach a cluster in
+which no pod is ready, as after an installation with a wrong image. Helm has only one way to replace all pods at once: it deletes
+the object that has the name of a hook. It then deletes the hook, too, and the upgrade creates the StatefulSet again. The volume
+claims stay, unless someone has told Kubernetes to delete them with the StatefulSet.
+*/}}
+{{- define "quorate.restartHook" }}
+{{- $podCount := int (.present.status).replicas }}
+{{- $isOutdated := or .changes (lt (int (.present.status).updatedReplicas) $podCount) }}
+{{- $keepsClaims := ne "Delete" (dig "spec" "persistentVolumeClaimRetentionPolicy" "whenDeleted" "" .present) }}
+{{- if and $podCount $isOutdated $keepsClaims (eq (len .down) (int .present.spec.replicas)) }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ include "quorate.name" .root }}
+  labels: {{- include "quorate.labels" .root | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-weight: "1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+spec:
+  replicas: 0
+{{- include "quorate.voters" .root }}
+{{- end }}
+{{- end }}
 
 {{- define "quorate.claims" }}
   # Volumes outlive their pods, also when there are fewer: `kubectl scale --replicas=0` must not delete the data.
@@ -179,6 +223,16 @@ spec:
             - {name: users, mountPath: /etc/quorate/users, readOnly: true}
             - {name: passwords, mountPath: /etc/quorate/passwords, readOnly: true}
             {{- end }}
+        {{- if and (include "quorate.isRestoring" .) (not .isReplica) }}
+        # `kubectl cp` needs tar, which the member's image lacks.
+        - name: files
+          {{- $files := dict "image" (.Values.restore.image | default "busybox:1.37") }}
+          {{- include "quorate.container" . | fromYaml | merge $files | toYaml | nindent 10 }}
+          command: [sh, -c, "trap exit TERM; sleep 2147483647 & wait"]
+          resources: {requests: {cpu: 10m, memory: 16Mi}, limits: {memory: 256Mi}}
+          volumeMounts:
+            - {name: temporary, mountPath: /tmp}
+        {{- end }}
       volumes:
         - {name: temporary, emptyDir: {}}
         {{- if .Values.auth.enabled }}

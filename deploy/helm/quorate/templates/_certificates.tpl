@@ -1,0 +1,34 @@
+{{/*
+The Secret that the release has, or one with a new CA and its certificate. Takes root, name, hosts and renewal. The CA's key is not
+kept, so a renewal makes a new CA, and the new certificate waits in next.crt until the clients trust that CA.
+*/}}
+{{- define "quorate.certificate" -}}
+{{- $data := (lookup "v1" "Secret" .root.Release.Namespace .name).data | default dict }}
+{{- $renewal := .renewal | default "" }}
+{{- $isPrepared := hasKey $data "next.crt" }}
+{{- if or (not $data) (and (eq $renewal "prepare") (not $isPrepared)) }}
+  {{- /* OpenSSL takes a certificate that has the subject of its CA for self-signed. */}}
+  {{- $authority := genCA (printf "%s CA" .name) 3650 }}
+  {{- $certificate := genSignedCert .name nil .hosts 3650 $authority }}
+  {{- $file := empty $data | ternary "tls" "next" }}
+  {{- $_ := set $data "ca.crt" (print $authority.Cert (get $data "ca.crt" | b64dec) | b64enc) }}
+  {{- $_ = set $data (print $file ".crt") (b64enc $certificate.Cert) }}
+  {{- $_ = set $data (print $file ".key") (b64enc $certificate.Key) }}
+{{- else if and (eq $renewal "switch") $isPrepared }}
+  {{- $data = dict "ca.crt" (get $data "ca.crt") "tls.crt" (get $data "next.crt") "tls.key" (get $data "next.key") }}
+{{- else if and (eq $renewal "switch") (not (include "quorate.certificateText" (get $data "tls.crt") | contains (printf "%s CA" .name))) }}
+  {{- fail "tls.renewal=switch finds no new certificate: upgrade with tls.renewal=prepare first" }}
+{{- end -}}
+apiVersion: v1
+kind: Secret
+type: kubernetes.io/tls
+metadata:
+  name: {{ .name }}
+  labels: {{- include "quorate.labels" .root | nindent 4 }}
+data: {{- toYaml $data | nindent 2 }}
+{{- end }}
+
+{{/* The bytes of a certificate in a Secret. They hold its names as plain text. */}}
+{{- define "quorate.certificateText" -}}
+{{ regexReplaceAll "-----.*-----|\\s" (b64dec .) "" | b64dec }}
+{{- end }}

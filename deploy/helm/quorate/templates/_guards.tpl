@@ -1,0 +1,114 @@
+{{/* What an upgrade finds in the cluster, and the upgrades that the chart refuses. Tools that only render the chart find nothing. */}}
+
+{{/* The names of the members that the values ask for (wanted), and of those that this upgrade adds (joining) and removes (leaving). */}}
+{{- define "quorate.members" -}}
+{{- $name := include "quorate.name" . }}
+{{- $replicaName := include "quorate.replicaName" . }}
+{{- $recorded := (lookup "v1" "ConfigMap" .Release.Namespace $name).data | default dict }}
+{{- /* The ConfigMap of chart 0.4.0 has only the list of voters. */}}
+{{- $voters := get $recorded "voters" | default (get $recorded "initial-cluster" | splitList "," | compact | len) }}
+{{- $members := dict "wanted" list "joining" list "leaving" list }}
+{{- range list (list $name .Values.replicas $voters) (list $replicaName (include "quorate.replicaCount" .) (get $recorded "read-replicas")) }}
+  {{- $set := first . }}
+  {{- $wanted := int (index . 1) }}
+  {{- /* `kubectl scale` adds members, too. */}}
+  {{- $present := max (int (last .)) (int ((lookup "apps/v1" "StatefulSet" $.Release.Namespace $set).spec).replicas) }}
+  {{- range $number := until (int (max $wanted $present)) }}
+    {{- range $kind, $applies := dict "wanted" (lt $number $wanted) "joining" (ge $number $present) "leaving" (ge $number $wanted) }}
+      {{- if $applies }}{{ $_ := set $members $kind (append (get $members $kind) (printf "%s-%d" $set $number)) }}{{ end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- toJson $members }}
+{{- end }}
+
+{{/*
+Refuses to remove a member that the operator has not named. A lower number is no such order, because it also comes from a forgotten
+--reuse-values or an old values file. Takes root, members and isServing.
+*/}}
+{{- define "quorate.guardMembers" -}}
+{{- $named := .root.Values.removeMembers | default list }}
+{{- if kindIs "string" $named }}{{ $named = list $named }}{{ end }}
+{{- $leaving := .members.leaving }}
+{{- range $leaving }}
+  {{- if not (has . $named) }}
+  {{- fail (printf "this upgrade lowers replicas or readReplicas.count, and would remove %s from the cluster. To keep them, add --reuse-values or correct your values. To remove them for good, add --set 'removeMembers={%s}'" (join ", " $leaving) (join "," $leaving)) }}
+  {{- end }}
+{{- end }}
+{{- /* A name that stayed in the values would let a later mistake remove the new member of that name. */}}
+{{- range $named }}
+  {{- if has . $.members.wanted }}
+  {{- fail (printf "removeMembers names %s, but replicas or readReplicas.count includes that pod. To remove it, lower the number. To add it again, delete its old volume claim data-%s, and add --set removeMembers=" . .) }}
+  {{- end }}
+{{- end }}
+{{- /* `member keep` refuses the names of members that have not joined. */}}
+{{- if and $leaving .members.joining }}
+{{- fail "one upgrade cannot both add and remove members: change replicas and readReplicas.count in separate upgrades" }}
+{{- end }}
+{{- if and $leaving (not .isServing) }}
+{{- fail "only a cluster that runs can remove members: do that in an upgrade without stopped and restore.enabled" }}
+{{- end }}
+{{- end }}
+
+{{/* The voters' pods that should run, and are not ready. */}}
+{{- define "quorate.podsDown" -}}
+{{- $name := include "quorate.name" . }}
+{{- $down := list }}
+{{- range $number := until (int ((lookup "apps/v1" "StatefulSet" .Release.Namespace $name).spec).replicas) }}
+  {{- $pod := printf "%s-%d" $name $number }}
+  {{- $isReady := false }}
+  {{- range dig "status" "conditions" list (lookup "v1" "Pod" $.Release.Namespace $pod) }}
+    {{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) }}
+  {{- end }}
+  {{- if not $isReady }}{{ $down = append $down $pod }}{{ end }}
+{{- end }}
+{{- toJson $down }}
+{{- end }}
+
+{{/*
+Refuses a change of the pods that would take the quorum. Kubernetes replaces the last pod first, even while another one is down.
+This guard and the following ones take root, the present StatefulSet, whether its pods change, and the pods that are down.
+*/}}
+{{- define "quorate.guardQuorum" -}}
+{{- $count := int .present.spec.replicas }}
+{{- $hasNoSpare := eq (sub $count (len .down)) (add1 (div $count 2)) }}
+{{- $isLastDown := has (printf "%s-%d" .present.metadata.name (sub $count 1)) .down }}
+{{- if and .changes .down $hasNoSpare (not $isLastDown) (not .root.Values.restartWithoutSpare) }}
+{{- fail (printf "this upgrade restarts the pods, and the quorum has none to spare. Not ready: %s. Repair that first, or accept an outage with --set restartWithoutSpare=true" (join ", " .down)) }}
+{{- end }}
+{{- end }}
+
+{{/* Refuses to give other data to pods that run. */}}
+{{- define "quorate.guardData" -}}
+{{- $wasRestoring := dig "metadata" "annotations" "quorate/restoring" "" .present }}
+{{- $isRestoring := include "quorate.isRestoring" .root }}
+{{- if and $isRestoring (not $wasRestoring) }}
+{{- fail "restore.enabled would stop members that run. Upgrade with --set stopped=true first" }}
+{{- end }}
+{{- if and $wasRestoring (not $isRestoring) .down }}
+{{- fail (printf "%s is not ready, so the members could bootstrap an empty cluster. Finish the restore first, or give it up with --set stopped=true" (first .down)) }}
+{{- end }}
+{{- range .present.spec.template.spec.containers }}
+  {{- if and (eq .name "quorate") (not (has (print "--data-dir=/data/" $.root.Values.storage.folder) .args)) }}
+  {{- fail (printf "this upgrade changes storage.folder to %v while the pods run. To keep their data, add --reuse-values or correct your values. To leave it, upgrade with --set stopped=true first" $.root.Values.storage.folder) }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* Kubernetes refuses a new size, too, but only after Helm has changed the other objects, and without the next step. */}}
+{{- define "quorate.guardVolumes" -}}
+{{- $size := (first .present.spec.volumeClaimTemplates).spec.resources.requests.storage }}
+{{- if ne (include "quorate.bytes" $size) (include "quorate.bytes" .root.Values.storage.size) }}
+{{- fail (printf "this upgrade changes storage.size from %v to %v, which a StatefulSet does not allow. To keep the size, add --reuse-values or correct your values. To change it, follow \"Grow the volumes\" in docs/helm.md" $size .root.Values.storage.size) }}
+{{- end }}
+{{- end }}
+
+{{/* A quantity as a number. Kubernetes rewrites quantities, such as 1.5Gi to 1536Mi, so their texts cannot be compared. */}}
+{{- define "quorate.bytes" -}}
+{{- $unit := regexFind "[kKMGTPE]i?$" (toString .) }}
+{{- $bytes := toString . | trimSuffix $unit | float64 }}
+{{- range until (get (dict "K" 1 "M" 2 "G" 3 "T" 4 "P" 5 "E" 6) (trunc 1 $unit | upper) | int) }}
+  {{- $bytes = mulf $bytes (hasSuffix "i" $unit | ternary 1024 1000) }}
+{{- end }}
+{{- ceil $bytes | int64 }}
+{{- end }}

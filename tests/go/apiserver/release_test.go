@@ -1,0 +1,269 @@
+package apiserver
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	. "quorate/tests/harness"
+)
+
+const (
+	chart   = "../../../deploy/helm/quorate"
+	release = "quorate"
+	// releasedCommit has the chart of 0.4.0.
+	releasedCommit = "ff33791"
+	// rolloutLimit is how long the controllers may take to replace all pods on a busy machine.
+	rolloutLimit = 4 * time.Minute
+	// syncPause spares the API server, which each sync asks for all pods.
+	syncPause = 250 * time.Millisecond
+)
+
+func podName(number int) string { return fmt.Sprintf("%s-%d", release, number) }
+
+func replicaName(number int) string { return fmt.Sprintf("%s-replica-%d", release, number) }
+
+// releasedChart unpacks the chart of 0.4.0.
+func releasedChart(t *testing.T) string {
+	folder := t.TempDir()
+	script := `git -C ../../.. archive "$1" deploy/helm deploy/prometheus | tar -x -C "$2"`
+	if said, err := exec.Command("sh", "-c", script, "-", releasedCommit, folder).CombinedOutput(); err != nil {
+		t.Fatalf("the chart of 0.4.0: %v: %s", err, said)
+	}
+	return filepath.Join(folder, "deploy/helm/quorate")
+}
+
+// controlPlane is an API server with Kubernetes' own controllers.
+type controlPlane struct {
+	*kubernetes
+	kubeconfig string
+}
+
+func startControlPlane(t *testing.T) controlPlane {
+	c := controlPlane{start(t, []*Server{Single(t, Programs(t).Server)}), filepath.Join(t.TempDir(), "kubeconfig")}
+	Must(t, os.WriteFile(c.kubeconfig, fmt.Appendf(nil, `{apiVersion: v1, kind: Config, current-context: tests,
+contexts: [{name: tests, context: {cluster: tests, user: admin}}], users: [{name: admin, user: {token: %q}}],
+clusters: [{name: tests, cluster: {server: %q, insecure-skip-tls-verify: true}}]}`, token, c.url), 0o600))
+	Beside(t, "kube-controller-manager", "--kubeconfig="+c.kubeconfig, "--leader-elect=false", "--secure-port=0",
+		"--controllers=statefulset,disruption,job,garbagecollector")
+
+	class := object{"provisioner": "tests", "allowVolumeExpansion": true,
+		"metadata": object{"name": "growing", "annotations": object{"storageclass.kubernetes.io/is-default-class": "true"}}}
+	Must(t, c.ask("POST", "/apis/storage.k8s.io/v1/storageclasses", class, nil))
+	return c
+}
+
+// installation is a release of the chart in a namespace of its own, as an operator sees it.
+type installation struct {
+	*kubelet
+	kubeconfig string
+	chart      string
+}
+
+func newInstallation(t *testing.T, c controlPlane) *installation {
+	namespace := strings.ToLower(filepath.Base(t.Name()))
+	Must(t, c.ask("POST", "/api/v1/namespaces", object{"metadata": object{"name": namespace}}, nil))
+	i := &installation{newKubelet(t, c.kubernetes, namespace), c.kubeconfig, chart}
+	i.secret("passwords", object{"root": "secret", "web": "page"})
+	return i
+}
+
+func (i *installation) secret(name string, content object) {
+	Must(i.t, i.k.ask("POST", i.path("secrets"), object{"metadata": object{"name": name}, "stringData": content}, nil))
+}
+
+func (i *installation) setPath(name string) string {
+	return "/apis/apps/v1/namespaces/" + i.namespace + "/statefulsets/" + name
+}
+
+// until lets the pods make progress until a condition holds.
+func (i *installation) until(what string, condition func() error) {
+	i.t.Helper()
+	pace := time.NewTicker(syncPause)
+	defer pace.Stop()
+	Eventually(i.t, rolloutLimit, what, func() error {
+		<-pace.C
+		i.sync()
+		return condition()
+	})
+}
+
+// helm installs or upgrades the release.
+func (i *installation) helm(flags ...string) (string, error) {
+	i.t.Helper()
+	command := exec.Command("helm", append([]string{"upgrade", "--install", release, i.chart, "--namespace", i.namespace}, flags...)...)
+	command.Env = append(os.Environ(), "HOME="+i.folder, "KUBECONFIG="+i.kubeconfig)
+	said := &Log{}
+	command.Stdout, command.Stderr = said, said
+	Must(i.t, command.Start())
+	defer command.Process.Kill()
+	exited := make(chan error, 1)
+	go func() { exited <- command.Wait() }()
+
+	var result error
+	i.until("helm", func() error {
+		select {
+		case result = <-exited:
+			return nil
+		default:
+			return Wanted("it still runs: %s", said.Text())
+		}
+	})
+	return said.Text(), result
+}
+
+// set changes some values as the manual does, and returns the chart's notes.
+func (i *installation) set(settings string, flags ...string) string {
+	i.t.Helper()
+	said, err := i.helm(append(flags, "--reuse-values", "--set", settings)...)
+	if err != nil {
+		i.t.Fatalf("%s: %v: %s", settings, err, said)
+	}
+	return said
+}
+
+// refuses expects an upgrade to fail for a reason.
+func (i *installation) refuses(reason string, flags ...string) {
+	i.t.Helper()
+	if said, err := i.helm(flags...); err == nil || !strings.Contains(said, reason) {
+		i.t.Fatalf("%v is not refused with %q: %v: %s", flags, reason, err, said)
+	}
+}
+
+// exec is `kubectl exec` in the first pod.
+func (i *installation) exec(line string) (string, error) {
+	p, exists := i.pods[podName(0)]
+	if !exists {
+		return "", Wanted("the first pod does not exist")
+	}
+	said, err := i.command(p, p.Spec.Containers[0], strings.Fields(line)...).CombinedOutput()
+	return string(said), err
+}
+
+// await repeats a command until it succeeds and prints a text so often.
+func (i *installation) await(line, text string, times int) {
+	i.t.Helper()
+	i.until(line, func() error {
+		if said, err := i.exec(line); err != nil || strings.Count(said, text) != times {
+			return Wanted("%v: %s", err, said)
+		}
+		return nil
+	})
+}
+
+// awaitPods waits until the StatefulSets have rolled out this many ready pods, and no others.
+func (i *installation) awaitPods(count int) {
+	i.t.Helper()
+	i.until("the rollout", func() error {
+		var sets struct {
+			Items []struct {
+				Metadata struct{ Generation int }
+				Status   struct{ ObservedGeneration, UpdatedReplicas, ReadyReplicas int }
+			}
+		}
+		Must(i.t, i.k.ask("GET", i.setPath(""), nil, &sets))
+		updated, reported := 0, 0
+		for _, set := range sets.Items {
+			if set.Status.ObservedGeneration != set.Metadata.Generation {
+				return Wanted("the controller has not seen the change")
+			}
+			updated, reported = updated+set.Status.UpdatedReplicas, reported+set.Status.ReadyReplicas
+		}
+
+		// The controller's figures lag behind the pods.
+		pods, ready := 0, 0
+		for name := range i.addresses {
+			if _, exists := i.pods[name]; exists {
+				pods++
+			}
+			if process := i.running[name]; process != nil && process.isReady {
+				ready++
+			}
+		}
+		if pods != count || ready != count || updated != count || reported != count {
+			return Wanted("%d pods, %d ready, %d updated, %d reported as ready", pods, ready, updated, reported)
+		}
+		return nil
+	})
+}
+
+// awaitMembers waits for the rollout, and until the cluster has just these members.
+func (i *installation) awaitMembers(voters, replicas int) {
+	i.t.Helper()
+	i.awaitPods(voters + replicas)
+	i.await(asRoot+"member list", "started", voters+replicas)
+	i.await(asRoot+"member list", "false", voters)
+}
+
+// awaitReadiness waits until a pod runs, and Kubernetes knows whether it is ready.
+func (i *installation) awaitReadiness(name string, isReady bool) {
+	i.t.Helper()
+	i.until(name, func() error {
+		if process := i.running[name]; process == nil || process.isReady != isReady {
+			return Wanted("a process whose readiness is %t", isReady)
+		}
+		return nil
+	})
+}
+
+// awaitReason waits until a member gives a reason for not being ready.
+func (i *installation) awaitReason(name, reason string) {
+	i.t.Helper()
+	i.until(reason, func() error {
+		if err := i.probe(name, "/readyz"); err == nil || !strings.Contains(err.Error(), reason) {
+			return Wanted("%v", err)
+		}
+		return nil
+	})
+}
+
+// uids identifies the present pods of members.
+func (i *installation) uids() (all []string) {
+	for number := range 5 {
+		all = append(all, i.pods[podName(number)].Metadata.UID)
+	}
+	return all
+}
+
+// crash kills a member, and its container stays down.
+func (i *installation) crash(name string) {
+	i.running[name].stop(syscall.SIGKILL)
+	i.awaitReadiness(name, false)
+}
+
+func (i *installation) delete(object string) {
+	i.t.Helper()
+	Must(i.t, i.k.ask("DELETE", i.path(object), nil, nil))
+}
+
+// loseVolumes takes the data of some members at the same moment. Their StatefulSet then makes new pods and claims.
+func (i *installation) loseVolumes(names ...string) {
+	for _, name := range names {
+		i.running[name].stop(syscall.SIGKILL)
+		i.delete("persistentvolumeclaims/data-" + name)
+		i.delete("pods/" + name)
+	}
+}
+
+// evict is what `kubectl drain` does to a pod.
+func (i *installation) evict(name string) error {
+	eviction := object{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": object{"name": name}}
+	return i.k.ask("POST", i.path("pods/"+name+"/eviction"), eviction, nil)
+}
+
+// handshake connects to the first pod with OpenSSL's strictest checks, under the name of the Service.
+func (i *installation) handshake(authority string) error {
+	file := filepath.Join(i.folder, "trusted.crt")
+	Must(i.t, os.WriteFile(file, []byte(authority), 0o600))
+	said, err := exec.Command("openssl", "s_client", "-connect", i.addresses[podName(0)]+":2379", "-CAfile", file, "-brief",
+		"-verify_hostname", release+"."+i.namespace+".svc", "-verify_return_error", "-x509_strict").CombinedOutput()
+	if err != nil {
+		return Wanted("%v: %s", err, said)
+	}
+	return nil
+}

@@ -1,0 +1,121 @@
+package apiserver
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"reflect"
+	"regexp"
+	"strings"
+	"testing"
+
+	. "quorate/tests/harness"
+)
+
+func TestTheChartTellsReadReplicasFromVoters(t *testing.T) {
+	said, err := exec.Command("helm", "template", release, chart, "--set=monitoring.enabled=true,readReplicas.count=1",
+		"--set=nodeSelector.pool=voters,readReplicas.nodeSelector.zone=far").Output()
+	Must(t, err)
+
+	// The first selector of an object chooses its pods.
+	block := regexp.MustCompile(`(?m)^ +(?:selector|matchLabels):\n((?: +app\.kubernetes\.io/.*\n)+)`)
+	header := regexp.MustCompile(`(?m)^kind: (\w+)\nmetadata:\n  name: (.*)`)
+	component := regexp.MustCompile(`component: (\w+)`)
+	selected := map[string]string{}
+	for _, document := range strings.Split(string(said), "\n---\n") {
+		if selector := block.FindStringSubmatch(document); selector != nil {
+			name := strings.Join(header.FindStringSubmatch(document)[1:], " ")
+			selected[name] = "all"
+			if found := component.FindStringSubmatch(selector[1]); found != nil {
+				selected[name] = found[1]
+			}
+		}
+	}
+	wanted := map[string]string{
+		"StatefulSet quorate": "member", "Service quorate": "member", "PodDisruptionBudget quorate": "member",
+		"StatefulSet quorate-replica": "replica", "Service quorate-replicas": "replica", "PodDisruptionBudget quorate-replicas": "replica",
+		"Service quorate-peers": "all", "PodMonitor quorate": "all",
+	}
+	if !reflect.DeepEqual(selected, wanted) {
+		t.Errorf("the objects select %v", selected)
+	}
+	for _, nodes := range []string{`{"pool":"voters"}`, `{"zone":"far"}`} {
+		if strings.Count(string(said), "nodeSelector: "+nodes) != 1 {
+			t.Errorf("not exactly one StatefulSet runs on the nodes %s", nodes)
+		}
+	}
+}
+
+func TestTheChartsMonitorsWatchTheirOwnRelease(t *testing.T) {
+	said, err := exec.Command("helm", "template", "a", chart, "--set=monitoring.enabled=true", "--show-only=templates/monitoring.yaml").Output()
+	Must(t, err)
+	text, job := string(said), "quorate/default/a-quorate"
+	if !strings.Contains(text, "replacement: "+job) || !strings.Contains(text, `job="`+job+`"`) || strings.Contains(text, `job=~"quorate`) {
+		t.Errorf("%s", text)
+	}
+}
+
+func render(chart string, flags ...string) (string, error) {
+	said, err := exec.Command("helm", append([]string{"template", "a", chart}, flags...)...).CombinedOutput()
+	return string(said), err
+}
+
+// ownPeerSecret spares a rendering the keys of a certificate, which take most of its time.
+const ownPeerSecret = "--set=peerTls.secretName=peers"
+
+func TestTheChartRefusesWrongValues(t *testing.T) {
+	for _, wrong := range []string{"replicas=0", "auth.enabled=true", "auth.users.web.read={a}", "tls.requireClientCertificates=true"} {
+		if _, err := render(chart, ownPeerSecret, "--set="+wrong); err == nil {
+			t.Errorf("%s is accepted", wrong)
+		}
+	}
+
+	// The schema reports all mistakes at once.
+	said, _ := render(chart, "--set=tls.enable=true,replicaCount=5,readReplicas.count=-1,quotaBytes=8Gi,storage.size=10GB",
+		"--set=auth.users.web.readWrite={a},resources.limit.memory=1Gi,backup=s3://bucket", "--set-string=monitoring.enabled=false")
+	for _, name := range []string{`enable\b`, "replicaCount", "count", "quotaBytes", "size", "readWrite", `limit\b`, "backup", "monitoring"} {
+		if !regexp.MustCompile(name).MatchString(said) {
+			t.Errorf("the error does not name %s: %s", name, said)
+		}
+	}
+}
+
+// Values that worked with 0.4.0 still render, alone and below a parent chart.
+func TestTheChartTakesTheValuesOfTheLastRelease(t *testing.T) {
+	const loose = `
+x-pool: &pool {pool: stores}
+nodeSelector: *pool
+replicas: "5"
+quotaBytes: "8589934592"
+compactionRetention: 0
+image: {tag: 1.5, pullSecrets: null}
+storage: {size: 1e10, className: null}
+readReplicas: null
+resources: null
+auth: {enabled: true, secretName: passwords, users: {web: null, job: {write: [""]}}}
+`
+	folder, released := t.TempDir(), releasedChart(t)
+	write := func(name, text string) string {
+		Must(t, os.WriteFile(filepath.Join(folder, name), []byte(text), 0o600))
+		return filepath.Join(folder, name)
+	}
+	renders := func(chart string, flags ...string) {
+		t.Helper()
+		if said, err := render(chart, flags...); err != nil || !strings.Contains(said, "replicas: 5") {
+			t.Errorf("%s %v: %v: %s", chart, flags, err, said)
+		}
+	}
+
+	renders(chart, ownPeerSecret, "--set=replicas=5", "--values", filepath.Join(released, "values.yaml"))
+	for _, each := range []string{released, chart} {
+		renders(each, ownPeerSecret, "--values", write("loose.yaml", loose))
+	}
+
+	whole, err := filepath.Abs(chart)
+	Must(t, err)
+	Must(t, os.Mkdir(filepath.Join(folder, "charts"), 0o700))
+	Must(t, os.Symlink(whole, filepath.Join(folder, "charts/quorate")))
+	write("Chart.yaml", "{apiVersion: v2, name: parent, version: 1.0.0, dependencies: [{name: quorate, version: '*', condition: quorate.enabled}]}")
+	write("values.yaml", "global: {region: north}\nquorate:\n  enabled: true"+strings.ReplaceAll(loose, "\n", "\n  "))
+	renders(folder)
+}
