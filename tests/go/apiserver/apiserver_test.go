@@ -40,8 +40,8 @@ type kubernetes struct {
 	client *http.Client
 }
 
-// start runs an API server on the members.
-func start(t *testing.T, members []*Server) *kubernetes {
+// start runs an API server on the members. The flags come last.
+func start(t *testing.T, members []*Server, flags ...string) *kubernetes {
 	t.Helper()
 	program := os.Getenv("KUBE_APISERVER")
 	if program == "" {
@@ -65,12 +65,12 @@ func start(t *testing.T, members []*Server) *kubernetes {
 	address := Address(t)
 	host, port, err := net.SplitHostPort(address)
 	Must(t, err)
-	Beside(t, program, "--etcd-servers", strings.Join(endpoints, ","), "--etcd-compaction-interval=3s",
+	line := []string{program, "--etcd-servers", strings.Join(endpoints, ","), "--etcd-compaction-interval=3s",
 		"--bind-address", host, "--secure-port", port, "--cert-dir", folder, "--endpoint-reconciler-type=none",
 		"--token-auth-file", file("tokens.csv", []byte(token+",admin,1,system:masters\n")), "--authorization-mode=RBAC",
 		"--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file", accounts,
-		"--service-account-signing-key-file", accounts, "--service-cluster-ip-range=10.0.0.0/24",
-		"--disable-admission-plugins=ServiceAccount,StorageObjectInUseProtection")
+		"--service-account-signing-key-file", accounts, "--disable-admission-plugins=ServiceAccount", "--service-cluster-ip-range=10.0.0.0/24"}
+	Beside(t, append(line, flags...)...)
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}
 	k := &kubernetes{"https://" + address, &http.Client{Transport: transport, Timeout: 30 * time.Second}}
 	Eventually(t, startLimit, "the API server", func() error { return k.ask("GET", "/readyz", nil, nil) })

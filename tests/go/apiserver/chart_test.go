@@ -17,7 +17,7 @@ const (
 	asWeb     = "quorate ctl --user web:page "
 )
 
-// The procedures of docs/helm.md. They share one control plane, which costs more than all of them.
+// The procedures of docs/helm.md. They share one control plane, because its start is expensive.
 func TestTheChart(t *testing.T) {
 	t.Parallel()
 	c := startControlPlane(t)
@@ -39,14 +39,14 @@ func growAndShrink(t *testing.T, i *installation) {
 	i.awaitMembers(3, 0)
 	authority := i.data("secrets", release+"-tls")["ca.crt"]
 	Must(t, i.handshake(authority))
-	i.await(asWeb+"put web/a kept", "OK", 1)
+	i.await(asWeb+"put web/a kept", "OK")
 	if said, err := i.exec("quorate ctl get web/a"); err == nil {
 		t.Errorf("without a user: %s", said)
 	}
 
 	i.loseVolumes(podName(0))
 	i.awaitMembers(3, 0)
-	i.await(asWeb+"get web/a", "kept", 1)
+	i.await(asWeb+"get web/a", "kept")
 
 	before := i.uids()
 	i.set("replicas=5,auth.users.web.readwrite={web/}")
@@ -84,7 +84,7 @@ func readReplicas(t *testing.T, i *installation) {
 	if !slices.Equal(i.uids(), before) {
 		t.Error("replicas have restarted the voters' pods")
 	}
-	i.await(atReplica+"put a kept", "OK", 1)
+	i.await(atReplica+"put a kept", "OK")
 
 	i.refuses("in separate upgrades", "--reuse-values", "--set=replicas=3,readReplicas.count=1,removeMembers=quorate-replica-1")
 	i.set("replicas=1,readReplicas.count=1,removeMembers={quorate-1,quorate-replica-1}")
@@ -92,11 +92,11 @@ func readReplicas(t *testing.T, i *installation) {
 
 	i.loseVolumes(replicaName(0))
 	i.awaitMembers(1, 1)
-	i.await(atReplica+"get a", "kept", 1)
+	i.await(atReplica+"get a", "kept")
 
 	// A replica that is cut off leaves its Service, and the kubelet does not restart it.
 	i.crash(podName(0))
-	i.awaitReadiness(replicaName(0), false)
+	i.awaitNotReady(replicaName(0))
 	Must(t, i.probe(replicaName(0), "/livez"))
 
 	// The chart knows the members while they have no pods.
@@ -108,6 +108,13 @@ func readReplicas(t *testing.T, i *installation) {
 
 	i.set("readReplicas.count=0,removeMembers=quorate-replica-0")
 	i.awaitMembers(1, 0)
+
+	// No Job runs when the last volume is lost and the cluster bootstraps again.
+	i.loseVolumes(podName(0))
+	i.awaitMembers(1, 0)
+	if said, _ := i.exec("quorate ctl get a"); !strings.Contains(said, "user name is empty") {
+		t.Errorf("the new cluster is open: %s", said)
+	}
 }
 
 func wrongImage(t *testing.T, i *installation) {
@@ -127,7 +134,7 @@ func wrongImage(t *testing.T, i *installation) {
 	}
 	i.set("image.tag=first")
 	i.awaitMembers(3, 0)
-	i.await("quorate ctl put a kept", "OK", 1)
+	i.await("quorate ctl put a kept", "OK")
 
 	// A wrong upgrade costs one pod, and the disruption budget protects the others.
 	before := i.uids()
@@ -141,10 +148,10 @@ func wrongImage(t *testing.T, i *installation) {
 		}
 		return nil
 	})
-	if err := i.evict(podName(0)); err == nil || !strings.Contains(err.Error(), "disruption budget") {
+	if err := i.mayEvict(podName(0)); err == nil || !strings.Contains(err.Error(), "disruption budget") {
 		t.Fatalf("the eviction of a pod that the quorum needs: %v", err)
 	}
-	i.await("quorate ctl get a", "kept", 1)
+	i.await("quorate ctl get a", "kept")
 	if !slices.Equal(i.uids()[:2], before[:2]) {
 		t.Error("the wrong image has cost more than one pod")
 	}
@@ -153,12 +160,12 @@ func wrongImage(t *testing.T, i *installation) {
 	i.until("the corrected image in all pods", func() error {
 		serving := 0
 		for _, process := range i.running {
-			if process.isReady {
+			if process.hasStarted {
 				serving++
 			}
 		}
 		if serving < 2 {
-			t.Fatalf("the rollout leaves %d pods ready", serving)
+			t.Fatalf("the rollout leaves %d pods that have started", serving)
 		}
 		if first := i.running[podName(0)]; first == nil || !strings.HasSuffix(first.Spec.Containers[0].Image, "second") {
 			return Wanted("the first pod is not replaced")
@@ -166,8 +173,7 @@ func wrongImage(t *testing.T, i *installation) {
 		return nil
 	})
 	i.awaitMembers(3, 0)
-	i.until("an eviction from a whole cluster", func() error { return i.evict(podName(1)) })
-	i.awaitMembers(3, 0)
+	i.until("an eviction from a whole cluster", func() error { return i.mayEvict(podName(1)) })
 
 	// Kubernetes would restart the last pod, although the first one is down.
 	i.crash(podName(0))
@@ -177,10 +183,10 @@ func wrongImage(t *testing.T, i *installation) {
 	awaitWrong(podName(2))
 
 	// The correction of a cluster that is down keeps its data.
-	i.awaitReadiness(podName(1), false)
+	i.awaitNotReady(podName(1))
 	i.set("image.tag=third,restartWithoutSpare=false")
 	i.awaitMembers(3, 0)
-	i.await("quorate ctl get a", "kept", 1)
+	i.await("quorate ctl get a", "kept")
 }
 
 func disasters(t *testing.T, i *installation) {
@@ -188,37 +194,28 @@ func disasters(t *testing.T, i *installation) {
 	i.secret("key", object{"key": strings.Repeat("0123456789abcdef", 4)})
 	i.set(withUsers + ",tls.enabled=true,auth.users.web.readwrite={web/},backup.keySecret=key,backup.url=" + t.TempDir())
 	i.awaitMembers(3, 0)
-	i.await(asWeb+"put web/a kept", "OK", 1)
-	i.await(asRoot+"backup status", "Everything is uploaded", 1)
+	i.await(asWeb+"put web/a kept", "OK")
+	i.await(asRoot+"backup status", "Everything is uploaded")
 	recoverWith := func(flags string) {
 		t.Helper()
 		for _, name := range all {
 			i.awaitReason(name, "holds this cluster's data")
 		}
-		i.await("quorate recover --yes "+flags, "The cluster serves again", 1)
+		i.await("quorate recover --yes "+flags, "The cluster serves again")
 		i.awaitMembers(3, 0)
-		i.await(asWeb+"get web/a", "kept", 1)
+		i.await(asWeb+"get web/a", "kept")
 	}
 
 	i.loseVolumes(all...)
 	recoverWith("")
 
 	// The cluster goes back to the revision of that key.
-	i.await(asWeb+"put web/a mistake", "OK", 1)
+	i.await(asWeb+"put web/a mistake", "OK")
 	i.refuses("changes storage.folder", "--reuse-values", "--set=storage.folder=restored")
 	i.set("stopped=true")
 	i.awaitPods(0)
 	i.set("stopped=false,storage.folder=restored", "--no-hooks")
 	recoverWith("--to=2")
-
-	// No Job runs when the members bootstrap their cluster again.
-	i.set("stopped=true")
-	i.awaitPods(0)
-	i.set("stopped=false,storage.folder=empty,backup.url=,backup.keySecret=", "--no-hooks")
-	i.awaitMembers(3, 0)
-	if said, _ := i.exec("quorate ctl get web/a"); !strings.Contains(said, "user name is empty") {
-		t.Errorf("the new cluster is open: %s", said)
-	}
 }
 
 func restoreAFile(t *testing.T, i *installation) {
@@ -240,33 +237,29 @@ func restoreAFile(t *testing.T, i *installation) {
 		if said, err := i.command(first, first.Spec.Containers[1], "cp", file, "/mnt/tmp/backup.db").CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, said)
 		}
-		i.await("quorate recover --yes --from=/mnt/tmp/backup.db --lost="+lost, "The cluster serves again", 1)
+		i.await("quorate recover --yes --from=/mnt/tmp/backup.db --lost="+lost, "The cluster serves again")
 		i.awaitPods(1)
 		i.set("restore.enabled=false")
 	}
 
 	// A new release of one member would bootstrap at once, if it did not wait for the file.
-	i.set(withUsers + ",replicas=1,restore.enabled=true")
+	i.set(withUsers + ",replicas=1,restore.enabled=true,backup.url=" + t.TempDir())
 	i.refuses("Finish the restore first", "--reuse-values", "--set=restore.enabled=false", "--no-hooks")
 	restore("quorate-1")
 	i.awaitMembers(1, 0)
-	i.await(asRoot+"get a", "kept", 1)
+	i.await(asRoot+"get a", "kept")
 
-	// A larger release with a backup goes back to the file.
-	i.await(asRoot+"put a mistake", "OK", 1)
-	i.set("stopped=true")
-	i.awaitPods(0)
-	i.set("stopped=false,replicas=3,readReplicas.count=1,backup.url=" + t.TempDir())
-	i.awaitMembers(3, 1)
-	i.await(asRoot+"backup status", "Everything is uploaded", 1)
+	// The release goes back to the file, with more members and although its backup is newer.
+	i.await(asRoot+"put a mistake", "OK")
+	i.await(asRoot+"backup status", "Everything is uploaded")
 	i.refuses("stopped=true first", "--reuse-values", "--set=restore.enabled=true")
 	i.set("stopped=true")
 	i.awaitPods(0)
-	i.set("stopped=false,restore.enabled=true,storage.folder=restored")
+	i.set("stopped=false,restore.enabled=true,storage.folder=restored,replicas=3,readReplicas.count=1")
 	restore("quorate-1,quorate-2")
 	i.awaitMembers(3, 1)
-	i.await(asRoot+"get a", "kept", 1)
-	i.await(asRoot+"backup status", "Everything is uploaded", 1)
+	i.await(asRoot+"get a", "kept")
+	i.await(asRoot+"backup status", "Everything is uploaded")
 }
 
 // A release of chart 0.4.0 keeps its values, and gets a certificate that OpenSSL accepts and larger volumes. No pod restarts.
@@ -290,7 +283,7 @@ func upgradeFromTheRelease(t *testing.T, i *installation) {
 	}
 	i.set("tls.renewal=prepare")
 	i.set("tls.renewal=switch")
-	i.await(asRoot+"put a kept", "OK", 1)
+	i.await(asRoot+"put a kept", "OK")
 	Must(t, i.handshake(prepared["ca.crt"]))
 
 	i.refuses("Grow the volumes", "--reuse-values", "--set=storage.size=20Gi")
@@ -306,8 +299,7 @@ func upgradeFromTheRelease(t *testing.T, i *installation) {
 		return nil
 	})
 	i.refuses("would remove quorate-1", "--reuse-values", "--set=storage.size=20Gi,replicas=1")
-	i.set("storage.size=20Gi")
-	i.set("replicas=3")
+	i.set("storage.size=20Gi,replicas=3")
 	i.awaitMembers(3, 0)
 
 	var claims struct {

@@ -18,8 +18,9 @@ import (
 const (
 	// wrongTag is the tag of an image that no registry has.
 	wrongTag = "wrong"
-	// probePeriod is the pause between two probes of a pod.
-	probePeriod = 500 * time.Millisecond
+	// A ready pod is probed this often, and stays ready until so many probes in a row have failed.
+	probePeriod      = 5 * time.Second
+	failureThreshold = 3
 )
 
 // pod is what a kubelet reads of a pod.
@@ -57,6 +58,7 @@ type process struct {
 	exited  chan struct{}
 
 	probed                          time.Time
+	failures                        int
 	hasStarted, isReady, isReported bool
 }
 
@@ -226,31 +228,41 @@ func (l *kubelet) start(p pod) {
 
 // watch reports what has changed about a process. No container restarts: a member exits only when the test kills it.
 func (l *kubelet) watch(p *process) {
-	isJob := p.Spec.RestartPolicy == "Never"
-	select {
-	case <-p.exited:
-		if isJob && !p.command.ProcessState.Success() {
-			l.t.Fatalf("%s has failed: %s", p.Metadata.Name, p.said.Text())
-		} else if isJob && !p.isReported {
-			p.isReported = true
-			l.report(p, "Succeeded", false)
-		}
-	default:
+	if p.Spec.RestartPolicy == "Never" {
+		l.watchJob(p)
+		return
 	}
-	if isJob || time.Since(p.probed) < probePeriod {
+	if p.isReady && p.failures == 0 && time.Since(p.probed) < probePeriod {
+		return
+	}
+
+	p.probed = time.Now()
+	c := p.Spec.Containers[0]
+	if l.probe(p.Metadata.Name, c.ReadinessProbe.HTTPGet.Path) != nil {
+		if p.failures++; p.isReady && p.failures >= failureThreshold {
+			l.report(p, "Running", false)
+		}
 		return
 	}
 
 	// The startup probe would block while the member has no quorum, so it comes second here.
-	p.probed = time.Now()
-	c := p.Spec.Containers[0]
-	isReady := l.probe(p.Metadata.Name, c.ReadinessProbe.HTTPGet.Path) == nil
-	if startup := c.StartupProbe.Exec.Command; isReady && !p.hasStarted && startup != nil {
-		p.hasStarted = l.command(p.pod, c, startup...).Run() == nil
-		isReady = p.hasStarted
+	p.failures = 0
+	startup := c.StartupProbe.Exec.Command
+	p.hasStarted = p.hasStarted || startup == nil || l.command(p.pod, c, startup...).Run() == nil
+	if p.hasStarted && !p.isReady {
+		l.report(p, "Running", true)
 	}
-	if isReady != p.isReady {
-		l.report(p, "Running", isReady)
+}
+
+// watchJob reports the exit of a Job's pod. After a failure, Kubernetes makes another pod.
+func (l *kubelet) watchJob(p *process) {
+	select {
+	case <-p.exited:
+		if !p.isReported {
+			l.report(p, map[bool]string{true: "Succeeded", false: "Failed"}[p.command.ProcessState.Success()], false)
+		}
+		p.isReported = true
+	default:
 	}
 }
 

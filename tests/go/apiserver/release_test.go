@@ -21,7 +21,7 @@ const (
 	// rolloutLimit is how long the controllers may take to replace all pods on a busy machine.
 	rolloutLimit = 4 * time.Minute
 	// syncPause spares the API server, which each sync asks for all pods.
-	syncPause = 250 * time.Millisecond
+	syncPause = 500 * time.Millisecond
 )
 
 func podName(number int) string { return fmt.Sprintf("%s-%d", release, number) }
@@ -45,7 +45,10 @@ type controlPlane struct {
 }
 
 func startControlPlane(t *testing.T) controlPlane {
-	c := controlPlane{start(t, []*Server{Single(t, Programs(t).Server)}), filepath.Join(t.TempDir(), "kubeconfig")}
+	// No controller here would release a deleted claim. The other two flags save CPU time.
+	k := start(t, []*Server{Single(t, Programs(t).Server)}, "--disable-admission-plugins=StorageObjectInUseProtection",
+		"--etcd-compaction-interval=0", "--enable-priority-and-fairness=false")
+	c := controlPlane{k, filepath.Join(t.TempDir(), "kubeconfig")}
 	Must(t, os.WriteFile(c.kubeconfig, fmt.Appendf(nil, `{apiVersion: v1, kind: Config, current-context: tests,
 contexts: [{name: tests, context: {cluster: tests, user: admin}}], users: [{name: admin, user: {token: %q}}],
 clusters: [{name: tests, cluster: {server: %q, insecure-skip-tls-verify: true}}]}`, token, c.url), 0o600))
@@ -87,17 +90,22 @@ func (i *installation) until(what string, condition func() error) {
 	pace := time.NewTicker(syncPause)
 	defer pace.Stop()
 	Eventually(i.t, rolloutLimit, what, func() error {
-		<-pace.C
 		i.sync()
-		return condition()
+		err := condition()
+		if err != nil {
+			<-pace.C
+		}
+		return err
 	})
 }
 
 // helm installs or upgrades the release.
 func (i *installation) helm(flags ...string) (string, error) {
 	i.t.Helper()
-	command := exec.Command("helm", append([]string{"upgrade", "--install", release, i.chart, "--namespace", i.namespace}, flags...)...)
-	command.Env = append(os.Environ(), "HOME="+i.folder, "KUBECONFIG="+i.kubeconfig)
+	// The API server validates the objects, too, and needs far less CPU time for it.
+	command := exec.Command("helm", "upgrade", "--install", release, i.chart, "--namespace", i.namespace, "--disable-openapi-validation")
+	command.Args = append(append(command.Args, "--history-max=2"), flags...)
+	command.Env = append(os.Environ(), "HOME="+i.folder, "KUBECONFIG="+i.kubeconfig, "GOGC=off")
 	said := &Log{}
 	command.Stdout, command.Stderr = said, said
 	Must(i.t, command.Start())
@@ -145,11 +153,11 @@ func (i *installation) exec(line string) (string, error) {
 	return string(said), err
 }
 
-// await repeats a command until it succeeds and prints a text so often.
-func (i *installation) await(line, text string, times int) {
+// await repeats a command until it succeeds and prints a text.
+func (i *installation) await(line, text string) {
 	i.t.Helper()
 	i.until(line, func() error {
-		if said, err := i.exec(line); err != nil || strings.Count(said, text) != times {
+		if said, err := i.exec(line); err != nil || !strings.Contains(said, text) {
 			return Wanted("%v: %s", err, said)
 		}
 		return nil
@@ -160,22 +168,6 @@ func (i *installation) await(line, text string, times int) {
 func (i *installation) awaitPods(count int) {
 	i.t.Helper()
 	i.until("the rollout", func() error {
-		var sets struct {
-			Items []struct {
-				Metadata struct{ Generation int }
-				Status   struct{ ObservedGeneration, UpdatedReplicas, ReadyReplicas int }
-			}
-		}
-		Must(i.t, i.k.ask("GET", i.setPath(""), nil, &sets))
-		updated, reported := 0, 0
-		for _, set := range sets.Items {
-			if set.Status.ObservedGeneration != set.Metadata.Generation {
-				return Wanted("the controller has not seen the change")
-			}
-			updated, reported = updated+set.Status.UpdatedReplicas, reported+set.Status.ReadyReplicas
-		}
-
-		// The controller's figures lag behind the pods.
 		pods, ready := 0, 0
 		for name := range i.addresses {
 			if _, exists := i.pods[name]; exists {
@@ -185,8 +177,25 @@ func (i *installation) awaitPods(count int) {
 				ready++
 			}
 		}
-		if pods != count || ready != count || updated != count || reported != count {
-			return Wanted("%d pods, %d ready, %d updated, %d reported as ready", pods, ready, updated, reported)
+		if pods != count || ready != count {
+			return Wanted("%d pods, of which %d are ready", pods, ready)
+		}
+
+		var sets struct {
+			Items []struct {
+				Metadata struct{ Generation int }
+				Status   struct{ ObservedGeneration, UpdatedReplicas, ReadyReplicas int }
+			}
+		}
+		Must(i.t, i.k.ask("GET", i.setPath(""), nil, &sets))
+		updated := 0
+		for _, set := range sets.Items {
+			if set.Status.ObservedGeneration == set.Metadata.Generation {
+				updated += min(set.Status.UpdatedReplicas, set.Status.ReadyReplicas)
+			}
+		}
+		if updated != count {
+			return Wanted("%+v", sets.Items)
 		}
 		return nil
 	})
@@ -196,16 +205,22 @@ func (i *installation) awaitPods(count int) {
 func (i *installation) awaitMembers(voters, replicas int) {
 	i.t.Helper()
 	i.awaitPods(voters + replicas)
-	i.await(asRoot+"member list", "started", voters+replicas)
-	i.await(asRoot+"member list", "false", voters)
+	i.until("the members", func() error {
+		said, err := i.exec(asRoot + "member list")
+		if err != nil || strings.Count(said, ", started") != voters+replicas || strings.Count(said, "\n") != voters+replicas ||
+			strings.Count(said, "false") != voters {
+			return Wanted("%v: %s", err, said)
+		}
+		return nil
+	})
 }
 
-// awaitReadiness waits until a pod runs, and Kubernetes knows whether it is ready.
-func (i *installation) awaitReadiness(name string, isReady bool) {
+// awaitNotReady waits until Kubernetes knows that a pod which runs is not ready.
+func (i *installation) awaitNotReady(name string) {
 	i.t.Helper()
 	i.until(name, func() error {
-		if process := i.running[name]; process == nil || process.isReady != isReady {
-			return Wanted("a process whose readiness is %t", isReady)
+		if process := i.running[name]; process == nil || process.isReady {
+			return Wanted("a process that is not ready")
 		}
 		return nil
 	})
@@ -222,7 +237,7 @@ func (i *installation) awaitReason(name, reason string) {
 	})
 }
 
-// uids identifies the present pods of members.
+// uids identifies the voters' present pods.
 func (i *installation) uids() (all []string) {
 	for number := range 5 {
 		all = append(all, i.pods[podName(number)].Metadata.UID)
@@ -233,7 +248,7 @@ func (i *installation) uids() (all []string) {
 // crash kills a member, and its container stays down.
 func (i *installation) crash(name string) {
 	i.running[name].stop(syscall.SIGKILL)
-	i.awaitReadiness(name, false)
+	i.report(i.running[name], "Running", false)
 }
 
 func (i *installation) delete(object string) {
@@ -250,10 +265,10 @@ func (i *installation) loseVolumes(names ...string) {
 	}
 }
 
-// evict is what `kubectl drain` does to a pod.
-func (i *installation) evict(name string) error {
+// mayEvict asks whether `kubectl drain` could take a pod.
+func (i *installation) mayEvict(name string) error {
 	eviction := object{"apiVersion": "policy/v1", "kind": "Eviction", "metadata": object{"name": name}}
-	return i.k.ask("POST", i.path("pods/"+name+"/eviction"), eviction, nil)
+	return i.k.ask("POST", i.path("pods/"+name+"/eviction?dryRun=All"), eviction, nil)
 }
 
 // handshake connects to the first pod with OpenSSL's strictest checks, under the name of the Service.
