@@ -204,6 +204,20 @@ groups:
             `quorate ctl backup status` says why. The members keep their log and upload it later; if that takes longer
             than they have room for, the backup gets a gap.
 
+      - alert: QuorateBackupStopped
+        expr: >-
+          max by (job) (quorate_backup_running{job=~"quorate.*"}
+          unless on (job, instance) quorate_is_replica{job=~"quorate.*"} == 1) == 0
+          and max by (job) (max_over_time(quorate_backup_running{job=~"quorate.*"}[1d])) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.job }}: the continuous backup has stopped'
+          description: >-
+            New changes are not backed up. If nobody ran `quorate ctl backup stop`, check that all members still have
+            `--quorate-backup-to`. This alert ends one day after the stop.
+
       - alert: QuorateQuotaNearlyUsed
         expr: >-
           etcd_mvcc_db_total_size_in_use_in_bytes{job=~"quorate.*"} /
@@ -278,6 +292,30 @@ groups:
           description: >-
             Clients or members soon cannot connect. Put a new certificate and key in place of the old files now. The
             member reads them without a restart.
+
+      - alert: QuoratePeerPortExposed
+        expr: 'quorate_peer_authority_shared{job=~"quorate.*"} == 1 or quorate_peer_port_open{job=~"quorate.*"} == 1'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }}: the peer port is less protected than the client port'
+          description: >-
+            A client could act as a member, and so read and change all data. Require certificates at the peer port, and
+            give the members a CA of their own or list their names: see "Who may act as a member" in docs/security.md.
+
+      - alert: QuorateAuditLogFails
+        expr: >-
+          quorate_audit_failing{job=~"quorate.*"} == 1 or
+          increase(quorate_audit_dropped_lines_total{job=~"quorate.*"}[15m]) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} cannot write its audit log'
+          description: >-
+            The member drops lines, or refuses writes if it has `--quorate-audit-on-full=refuse`. Check the disk of the
+            audit log, and look for `cannot write the audit log` in the member's log.
 
       - alert: QuorateClockDrift
         expr: 'abs(quorate_network_peer_clock_ahead_seconds{job=~"quorate.*"}) > 1'

@@ -559,3 +559,70 @@ tests:
               ALERTS{alertname="QuorateQuorumLost", alertstate="firing",
               severity="critical", job="quorate"}
             value: 1
+
+  - interval: 1m
+    input_series:
+      - series: 'quorate_backup_running{job="quorate-stopped",instance="m0"}'
+        values: 1 1 0x8
+      - series: 'quorate_backup_running{job="quorate-stopped",instance="cut-off"}'
+        values: 1x10
+      - series: 'quorate_is_replica{job="quorate-stopped",instance="cut-off"}'
+        values: 1x10
+      - series: 'quorate_backup_running{job="quorate-running",instance="m0"}'
+        values: 1x10
+      - series: 'quorate_backup_running{job="quorate-without",instance="m0"}'
+        values: 0x10
+    promql_expr_test:
+      - expr: ALERTS{alertname="QuorateBackupStopped", alertstate="firing"}
+        eval_time: 10m
+        exp_samples:
+          - labels: >-
+              ALERTS{alertname="QuorateBackupStopped", alertstate="firing",
+              severity="warning", job="quorate-stopped"}
+            value: 1
+
+  - interval: 1m
+    input_series:
+      - series: 'quorate_peer_authority_shared{job="quorate",instance="shared"}'
+        values: 1x10
+      - series: 'quorate_peer_port_open{job="quorate",instance="open"}'
+        values: 1x10
+      - series: 'quorate_peer_authority_shared{job="quorate",instance="good"}'
+        values: 0x10
+      - series: 'quorate_peer_port_open{job="quorate",instance="good"}'
+        values: 0x10
+    promql_expr_test:
+      - expr: ALERTS{alertname="QuoratePeerPortExposed", alertstate="firing"}
+        eval_time: 10m
+        exp_samples:
+          - labels: >-
+              ALERTS{alertname="QuoratePeerPortExposed", alertstate="firing",
+              severity="warning", instance="shared", job="quorate"}
+            value: 1
+          - labels: >-
+              ALERTS{alertname="QuoratePeerPortExposed", alertstate="firing",
+              severity="warning", instance="open", job="quorate"}
+            value: 1
+
+  - interval: 1m
+    input_series:
+      - series: 'quorate_audit_failing{job="quorate",instance="failing"}'
+        values: 1x10
+      - series: 'quorate_audit_dropped_lines_total{job="quorate",instance="dropping"}'
+        values: 0+5x10
+      - series: 'quorate_audit_failing{job="quorate",instance="good"}'
+        values: 0x10
+      - series: 'quorate_audit_dropped_lines_total{job="quorate",instance="good"}'
+        values: 7x10
+    promql_expr_test:
+      - expr: ALERTS{alertname="QuorateAuditLogFails", alertstate="firing"}
+        eval_time: 10m
+        exp_samples:
+          - labels: >-
+              ALERTS{alertname="QuorateAuditLogFails", alertstate="firing",
+              severity="warning", instance="failing", job="quorate"}
+            value: 1
+          - labels: >-
+              ALERTS{alertname="QuorateAuditLogFails", alertstate="firing",
+              severity="warning", instance="dropping", job="quorate"}
+            value: 1

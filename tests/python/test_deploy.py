@@ -14,6 +14,7 @@ import re
 import shlex
 import shutil
 import socket
+import ssl
 import stat
 import subprocess
 import urllib.parse
@@ -37,6 +38,12 @@ MEMBERS = [*VOTERS, "replica"]
 
 RARE_METRICS = {"etcd_debugging_server_alarms", "etcd_network_snapshot_send_failures"}
 """Members show these only after something went wrong."""
+
+PAGES_WITH_OTHER_NAMES = {"formats.md", "rust-library.md", "testing.md"}
+"""These name crates and buckets that look like metrics."""
+
+METRIC = r"(?<![\w/-])(?:etcd|quorate|grpc_server)_\w*[a-z0-9]\b(?![*.]\w)"
+"""The name of a metric in a text, but neither that of a file nor a prefix."""
 
 
 def prometheus_program(name: str) -> str:
@@ -127,7 +134,7 @@ class Cluster:
             "--listen-client-urls", client, "--advertise-client-urls", client,
             "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", initial,
             "--initial-cluster-state", "auto", "--initial-cluster-token", "secret",
-            *([] if name in VOTERS else ["--quorate-replica"]),
+            *([] if name in VOTERS else ["--quorate-replica", "--metrics=extensive"]),
             "--client-cert-auth", "--trusted-ca-file", f"{pki}/ca.crt",
             "--cert-file", f"{pki}/server.crt", "--key-file", f"{pki}/server.key",
             "--peer-client-cert-auth", "--peer-trusted-ca-file", f"{pki}/ca.crt",
@@ -440,3 +447,40 @@ def test_alerts_name_headings_that_exist() -> None:
     assert named
     for heading, page in named:
         assert f"# {heading}\n" in (DEPLOY.parent / page).read_text(), heading
+
+
+def manual() -> str:
+    """The text of all pages for users."""
+    pages = [DEPLOY.parent / "README.md", DEPLOY / "README.md", *(DEPLOY.parent / "docs").glob("*.md")]
+    return "\n".join(page.read_text() for page in pages if page.name not in PAGES_WITH_OTHER_NAMES)
+
+
+def test_the_manual_and_the_rules_have_the_same_alerts() -> None:
+    """monitoring.md has one row for each rule, with its severity and its metrics, and no page names another alert."""
+    groups = yaml.safe_load((DEPLOY / "prometheus/rules.yaml").read_text())["groups"]
+    rules = {rule["alert"]: rule for group in groups for rule in group["rules"]}
+    assert set(re.findall(r"\bQuorate[A-Z]\w+", manual())) <= rules.keys()
+
+    table = (DEPLOY.parent / "docs/monitoring.md").read_text().partition("\n| alert |")[2].partition("\n\n")[0]
+    rows = [line.split(" | ") for line in table.splitlines()[2:]]
+    assert sorted(row[0].strip("|*` ") for row in rows) == sorted(rules)
+    for name, condition, _ in rows:
+        rule = rules[name.strip("|*` ")]
+        assert ("**" in name) == (rule["labels"]["severity"] == "critical"), name
+        assert all(metric in rule["expr"] for metric in re.findall(METRIC, condition)), name
+
+
+def test_the_metrics_of_the_manual_exist(cluster: Cluster) -> None:
+    """A voter or a replica shows each metric that a page or an alert names."""
+    client = cluster.pki / "client"
+    context = ssl.create_default_context(cafile=client / "ca.crt")
+    context.load_cert_chain(client / "client.crt", client / "client.key")
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context))
+    assert cluster.ctl("put", "key", "value").returncode == 0
+
+    shown = set(RARE_METRICS)
+    for address in cluster.clients.values():
+        with opener.open(f"https://{address}/metrics", timeout=CALL_LIMIT) as reply:
+            shown |= set(re.findall(r"^(?:# TYPE )?(\w+)", reply.read().decode(), flags=re.MULTILINE))
+    named = set(re.findall(METRIC, manual() + (DEPLOY / "prometheus/rules.yaml").read_text()))
+    assert named - shown == set()
