@@ -3,11 +3,13 @@
 //!
 //! Owns the choice between them, and nothing else.
 
+mod help;
+mod offer;
 mod process_one;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 mod static_names;
 
-use quorate_cli::{Called, Offer, Page};
+use quorate_cli::{Called, Page};
 use quorate_profile::heap::Sampled;
 use quorate_server::entry;
 use std::path::Path;
@@ -16,35 +18,13 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: Sampled<mimalloc::MiMalloc> = Sampled(mimalloc::MiMalloc);
 
-const HELP: &str = "Quorate keeps a small amount of important data on several machines at once, and speaks etcd's API.
-
-Usage:
-  quorate server [flags]       run a member (all of etcd's flags; see quorate server --help)
-  quorate ctl COMMAND          talk to a cluster, as etcdctl does (see quorate ctl --help)
-  quorate utl COMMAND          work on snapshots and data folders, as etcdutl does (see quorate utl --help)
-  quorate init FOLDER m1=HOST  write the settings and certificates of a new cluster (see quorate init --help)
-  quorate cert COMMAND         issue, renew and list its certificates (see quorate cert --help)
-  quorate backup COMMAND       restore any moment of a continuous backup (see quorate backup --help)
-  quorate recover              bring back a cluster that has lost its quorum (see quorate recover --help)
-  quorate bench COMMAND        measure a cluster (see quorate bench --help)
-  quorate demo                 run three members on this machine, and say what to try
-  quorate gateway start        pass connections on to members (see quorate gateway --help)
-  quorate grpc-proxy start     serve many clients as one (see quorate grpc-proxy --help)
-  quorate man FOLDER           write the manual's pages, for example to /usr/local/share/man/man1
-  quorate --version            show the version
-
-First steps, in two terminals:
-  quorate server               one member on this machine; data in ./default.etcd, clients on port 2379
-  quorate ctl put greeting hello
-  quorate ctl get greeting
-  quorate ctl watch greeting   shows every further change as it happens
-
-Called as etcd, etcdctl or etcdutl (by a symbolic link), this program behaves exactly as those do.
-";
-
 fn main() -> ExitCode {
     process_one::end_on_signals();
-    quorate_net::thread::abort_on_panic(std::panic::take_hook());
+    let report = std::panic::take_hook();
+    quorate_net::thread::abort_on_panic(move |panic| {
+        quorate_cli::output::exit_if_print_failed(panic);
+        report(panic);
+    });
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     static_names::use_built_in_sources();
 
@@ -74,40 +54,18 @@ fn serve(arguments: &[String], called: entry::Called) -> i32 {
     quorate_proxy::main(arguments).unwrap_or_else(|| entry::main(arguments, called))
 }
 
-/// The tools, for a shell that completes their names.
-const TOOLS: [(&str, &str); 12] = [
-    ("backup", "Restores any moment of a continuous backup"),
-    ("bench", "Measures a cluster"),
-    ("cert", "Issues, renews and lists certificates"),
-    ("ctl", "Talks to a running cluster, as etcdctl does"),
-    ("demo", "Runs three members on this machine"),
-    ("gateway", "Passes connections on to members"),
-    ("grpc-proxy", "Serves many clients as one"),
-    ("init", "Writes the settings and certificates of a new cluster"),
-    ("man", "Writes the manual pages"),
-    ("recover", "Brings back a cluster that has lost its quorum"),
-    ("server", "Runs a member"),
-    ("utl", "Works on snapshots and data folders, as etcdutl does"),
-];
-
 /// Answers a shell that completes the words of `quorate`.
 fn complete(question: &str, mut words: Vec<String>) -> i32 {
-    let typed = words.last().cloned().unwrap_or_default();
-    let offer = match words.as_slice() {
-        [] | [_] => Offer { words: TOOLS.map(|(tool, use_)| (tool.to_owned(), use_)).into(), files: false },
-        [tool, before @ .., _] if tool == "server" => {
-            let (words, files) = entry::offered(before, &typed);
-            Offer { words, files }
-        }
-        [tool, ..] if tool == "man" || tool == "recover" => Offer { words: Vec::new(), files: true },
-        // The others speak for themselves.
-        [..] => {
-            let tool = std::mem::replace(&mut words[0], question.to_owned());
-            return run(&tool, words);
-        }
-    };
-    print!("{}", offer.answer(question, &typed));
-    0
+    let (typed, before) = words.split_last().map_or(("", &[][..]), |(typed, before)| (typed.as_str(), before));
+    // Some shells cannot hand over an empty word.
+    let typed = if typed == "\"\"" { "" } else { typed };
+    if let Some(offer) = offer::of(before, typed) {
+        print!("{}", offer.answer(question, typed));
+        return 0;
+    }
+
+    let tool = std::mem::replace(&mut words[0], question.to_owned());
+    run(&tool, words)
 }
 
 /// Whether `--v2` stands among the flags, which it takes out, or the environment asks for it as of etcdctl.
@@ -143,7 +101,7 @@ fn write_manual(arguments: &[String]) -> i32 {
         quorate_utl::setup_manual_pages(),
     ]
     .concat();
-    pages.push(Page::of_text("quorate", "a replicated key-value and coordination store", HELP));
+    pages.push(Page::of_text("quorate", "a replicated key-value and coordination store", &help::text()));
     pages.push(Page::of_flags("quorate server", "Runs a member of a cluster", entry::flags()));
     pages.push(Page::of_text(
         "quorate recover",
@@ -185,17 +143,15 @@ fn run(command: &str, mut arguments: Vec<String>) -> i32 {
             0
         }
         "--help" | "-h" | "help" => {
-            print!("{HELP}");
+            print!("{}", help::text());
             0
         }
         "" => {
-            eprint!("{HELP}");
+            eprint!("{}", help::text());
             2
         }
         unknown => {
-            eprintln!(
-                "quorate: unknown command {unknown:?}: use server, ctl, utl, init, cert, backup, recover, bench, demo or man (quorate --help tells more)"
-            );
+            eprint!("{}", help::unknown_command(unknown));
             2
         }
     }

@@ -1,10 +1,13 @@
 //! `quorate demo`: runs a cluster of three members on this machine, for trying things out.
 //!
-//! The members and their folder are removed when this process ends, unless it is killed.
+//! The members, the sample clients and the directory are removed when this process ends, unless it is killed.
+
+mod samples;
 
 use crate::child::{status_text, terminate};
 use crate::interrupt::Interrupt;
 use crate::loopback::{Seat, seats};
+use crate::output;
 use anyhow::{Context, anyhow};
 use std::fs::File;
 use std::future::poll_fn;
@@ -16,11 +19,18 @@ use std::time::Duration;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-const HELP: &str = "Runs three members on this machine until Ctrl-C, with their data in a temporary folder.
+const HELP: &str = "Runs three members on this machine until Ctrl-C, with their data in a temporary directory.
+The cluster starts with sample configuration, services, a lock and an election.
 
 Usage:
-  quorate demo
+  quorate demo [--empty]
+
+Flags:
+  --empty   start without the samples
 ";
+
+/// The flags, for a shell that completes them.
+pub const FLAGS: &[&str] = &["--empty"];
 
 /// Where clients find the members, if nobody else is there.
 const CLIENT_PORTS: [u16; 3] = [2379, 22379, 32379];
@@ -35,19 +45,23 @@ const END_LIMIT: Duration = Duration::from_secs(5);
 
 /// Runs the demonstration; `program` is how the user called this one. Returns the exit code.
 pub fn main(program: &str, arguments: &[String]) -> i32 {
-    match arguments {
-        [] => {}
-        [word] if matches!(word.as_str(), "--help" | "-h" | "help") => {
-            print!("{HELP}");
-            return 0;
-        }
-        [word, ..] => {
-            eprintln!("quorate demo takes no arguments, not {word:?}");
-            return 2;
+    let mut has_samples = true;
+    for word in arguments {
+        match word.as_str() {
+            "--empty" => has_samples = false,
+            "--help" | "-h" | "help" => {
+                print!("{HELP}");
+                return 0;
+            }
+            _ => {
+                eprintln!("quorate demo takes no arguments but --empty, not {word:?}");
+                return 2;
+            }
         }
     }
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match runtime.map_err(anyhow::Error::from).and_then(|runtime| runtime.block_on(run(program))) {
+    match runtime.map_err(anyhow::Error::from).and_then(|runtime| runtime.block_on(run(program, has_samples))) {
         Ok(()) => 0,
         Err(reason) => {
             eprintln!("quorate demo: {reason:#}");
@@ -75,6 +89,26 @@ impl Drop for Folder {
     }
 }
 
+/// Prepares another process of this program.
+fn own_command() -> anyhow::Result<Command> {
+    let mut command = Command::new(std::env::current_exe()?);
+
+    // The configuration for another server or cluster must not reach it.
+    let is_foreign = |name: &str| name.starts_with("ETCD_") || name.starts_with("ETCDCTL_");
+    for (variable, _) in std::env::vars_os().filter(|(name, _)| is_foreign(&name.to_string_lossy())) {
+        command.env_remove(variable);
+    }
+
+    // Ctrl-C reaches this process alone, which then ends the others in order.
+    command.process_group(0).kill_on_drop(true).stdin(Stdio::null());
+    Ok(command)
+}
+
+/// Prints a text. Unlike `print!`, it returns if the pipe is closed, so that the members are stopped.
+fn say(text: &str) -> anyhow::Result<()> {
+    output::write(text.as_bytes()).map_err(|error| anyhow!(output::fault(&error)))
+}
+
 /// A member, which may be away.
 struct Member {
     seat: Seat,
@@ -86,15 +120,8 @@ struct Member {
 impl Member {
     fn start(&mut self, folder: &Path, cluster: &[Seat]) -> anyhow::Result<()> {
         let log = File::options().create(true).append(true).open(folder.join(format!("{}.log", self.seat.name)))?;
-        let mut command = Command::new(std::env::current_exe()?);
-        command.arg("server").args(self.seat.flags(cluster, folder));
-        // Settings of another server must not reach these.
-        for (variable, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("ETCD_")) {
-            command.env_remove(variable);
-        }
-        // Ctrl-C reaches this process alone, which then ends them in order.
-        command.process_group(0).kill_on_drop(true);
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+        let mut command = own_command()?;
+        command.arg("server").args(self.seat.flags(cluster, folder)).stdout(Stdio::null()).stderr(log);
         self.process = Some(command.spawn().context("cannot start a member")?);
         Ok(())
     }
@@ -158,14 +185,20 @@ fn process_id(member: &Member) -> u32 {
     member.process.as_ref().and_then(Child::id).unwrap_or_default()
 }
 
-async fn run(program: &str) -> anyhow::Result<()> {
-    let mut interrupt = Interrupt::listen().map_err(|failure| anyhow!(failure.message))?;
+async fn run(program: &str, has_samples: bool) -> anyhow::Result<()> {
+    let mut interrupt = Interrupt::listen_for_all().map_err(|failure| anyhow!(failure.message))?;
     let folder = Folder::new()?;
     let mut members = members()?;
+    let mut clients = Vec::new();
     let outcome = tokio::select! {
-        outcome = demonstrate(program, &folder.0, &mut members) => outcome,
+        outcome = demonstrate(program, &folder.0, &mut members, has_samples.then_some(&mut clients)) => outcome,
         () = interrupt.wait() => Ok(()),
     };
+
+    // The clients need not revoke their leases, which they could not do without a quorum.
+    for client in &mut clients {
+        let _ = client.kill().await;
+    }
     let mut processes: Vec<Child> = members.into_iter().filter_map(|member| member.process).collect();
     processes.iter().for_each(terminate);
     for process in &mut processes {
@@ -176,8 +209,13 @@ async fn run(program: &str) -> anyhow::Result<()> {
     outcome
 }
 
-/// Goes on until it is dropped.
-async fn demonstrate(program: &str, folder: &Path, members: &mut [Member]) -> anyhow::Result<()> {
+/// Goes on until it is dropped. With `clients`, it loads the samples and leaves their processes there.
+async fn demonstrate(
+    program: &str,
+    folder: &Path,
+    members: &mut [Member],
+    clients: Option<&mut Vec<Child>>,
+) -> anyhow::Result<()> {
     let cluster: Vec<Seat> = members.iter().map(|member| member.seat.clone()).collect();
     for member in &mut *members {
         member.start(folder, &cluster)?;
@@ -185,7 +223,16 @@ async fn demonstrate(program: &str, folder: &Path, members: &mut [Member]) -> an
     for member in &mut *members {
         member.await_ready().await?;
     }
-    print!("{}", table(program, members));
+
+    let mut tour = String::new();
+    if let Some(clients) = clients {
+        // The first member comes last, because the user is invited to kill it.
+        let endpoints: Vec<String> = cluster.iter().rev().map(Seat::address).collect();
+        samples::load(&endpoints.join(","), clients).await.context("cannot load the samples")?;
+        tour = samples::tour(program, clients);
+    }
+    say(&(table(program, members) + &tour))?;
+
     loop {
         let away = members.iter().filter(|member| member.process.is_none()).map(|member| member.returns).min();
         let returns = async {
@@ -199,16 +246,16 @@ async fn demonstrate(program: &str, folder: &Path, members: &mut [Member]) -> an
                 let member = &mut members[number];
                 (member.process, member.returns) = (None, Instant::now() + AWAY);
                 let how = status.map_or_else(|error| error.to_string(), status_text);
-                println!("{} ended ({how}). It comes back in {} seconds.", member.seat.name, AWAY.as_secs());
+                say(&format!("{} ended ({how}). It comes back in {} seconds.\n", member.seat.name, AWAY.as_secs()))?;
                 match members.iter().filter(|member| member.process.is_some()).count() {
-                    2 => println!("The other two are a majority: the cluster goes on."),
-                    _ => println!("There is no majority: writes wait until another member is back."),
+                    2 => say("The other two are a majority: the cluster goes on.\n")?,
+                    _ => say("There is no majority: writes wait until another member is back.\n")?,
                 }
             }
             () = returns => {
                 for member in members.iter_mut().filter(|member| member.process.is_none() && member.returns <= Instant::now()) {
                     member.start(folder, &cluster)?;
-                    println!("{} is back as process {}.", member.seat.name, process_id(member));
+                    say(&format!("{} is back as process {}.\n", member.seat.name, process_id(member)))?;
                 }
             }
         }

@@ -12,6 +12,7 @@ pub mod demo;
 pub mod failure;
 pub mod interrupt;
 pub mod loopback;
+pub mod member_name;
 pub mod new_member;
 pub mod notice;
 pub mod point;

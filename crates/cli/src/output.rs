@@ -4,10 +4,12 @@
 //!
 //! Arguments that are not UTF-8 are written as their original bytes.
 //!
-//! The macros replace the standard library's of the same names, which panic on a closed pipe.
+//! The macros replace the standard library's of the same names, which panic on a closed pipe. The server and
+//! the proxies do not know this crate, so `main` catches that panic with [`exit_if_print_failed`].
 
 use std::fmt::Arguments;
 use std::io::{Error, ErrorKind, Write};
+use std::panic::PanicHookInfo;
 
 use quorate_go_compat::word;
 
@@ -60,6 +62,21 @@ pub fn eprint(text: Arguments<'_>) {
     if written.is_err_and(|error| error.kind() == ErrorKind::BrokenPipe) {
         std::process::exit(READER_GONE);
     }
+}
+
+/// Ends the program as our own macros do, if a panic is that of the standard library's `print!` or `eprint!`.
+pub fn exit_if_print_failed(panic: &PanicHookInfo<'_>) {
+    // The standard library passes on nothing but the text of the error.
+    let Some(message) = panic.payload().downcast_ref::<String>() else { return };
+    if !message.starts_with("failed printing to std") {
+        return;
+    }
+
+    if message.ends_with(&Error::from(rustix::io::Errno::PIPE).to_string()) {
+        std::process::exit(READER_GONE);
+    }
+    eprint(format_args!("Error: {message}\n"));
+    std::process::exit(1);
 }
 
 /// Returns the message for a failed write to the standard output.

@@ -34,6 +34,31 @@ environment variables will be ignored.
     .to_owned()
 }
 
+/// The beginning of `quorate server --help`.
+pub const OWN_USAGE: &str =
+    "Runs a member of a cluster. It takes all of etcd's flags, and its own, which mostly begin with --quorate-.
+
+Usage:
+  quorate server [flags]             every flag also has a variable, such as ETCD_DATA_DIR for --data-dir
+  quorate server --config-file=FILE  read the flags from a YAML file; other flags and variables are then ignored
+  quorate server --version           show the version
+
+Without flags, it runs a single-node cluster with its data in ./default.etcd and its clients on port 2379.
+`quorate init` writes the configuration of a cluster. `quorate recover` brings back a cluster that has lost its quorum.
+
+";
+
+/// Returns the explanation of a flag for `quorate server`, which may name other commands of this program.
+pub fn own_flag_help(flag: &Flag) -> &'static str {
+    match flag.name {
+        "force-new-cluster" => {
+            "Makes a one-member cluster of this member's data. This is etcd's way, which protects no running client. Use \
+             `quorate recover` after a loss of the quorum, and `quorate recover --drill` for a copy."
+        }
+        _ => flag.help,
+    }
+}
+
 /// What a flag takes, for whoever gave it something else.
 pub fn expectation_text(flag: &Flag) -> String {
     let values = match flag.kind {
@@ -50,13 +75,22 @@ pub fn expectation_text(flag: &Flag) -> String {
 
 /// Every flag with its default, by section; it follows the usage.
 pub fn flags_text() -> String {
+    list_flags(|flag| flag.help)
+}
+
+/// Works like [`flags_text`], for `quorate server`.
+pub fn own_flags_text() -> String {
+    list_flags(own_flag_help)
+}
+
+fn list_flags(help_of: fn(&Flag) -> &'static str) -> String {
     let mut text = String::new();
     for flags in FLAGS.chunk_by(|one, next| one.section == next.section) {
         // Writing into a String cannot fail.
         let _ = writeln!(text, "{}:", flags[0].section.title());
         for flag in flags {
             let _ = writeln!(text, "  --{} '{}'", flag.name, flag.default);
-            let _ = writeln!(text, "    {}", flag.help);
+            let _ = writeln!(text, "    {}", help_of(flag));
             match flag.support {
                 Support::Served => {}
                 Support::WithoutEffect => text.push_str("    Accepted for etcd's sake; Quorate has no use for it.\n"),

@@ -32,7 +32,7 @@ pub use discovery::{Finding, Password, RegistrySettings};
 pub use dns::DnsSettings;
 pub use features::Features;
 pub use given::Note;
-pub use help::{expectation_text, flags_text, usage_text};
+pub use help::{OWN_USAGE, expectation_text, flags_text, own_flag_help, own_flags_text, usage_text};
 pub use integrity::IntegritySettings;
 pub use operability::{AutoCompaction, Operability};
 pub use parse::{ConfigError, Parsed, environment, parse};

@@ -13,6 +13,8 @@ use tokio::time::Instant;
 pub(crate) struct Context {
     pub(super) global: Given,
     pub(super) given: Given,
+    /// Whether the program was called by the name etcdctl.
+    pub(super) is_etcdctl: bool,
 }
 
 impl Context {

@@ -2,9 +2,10 @@
 
 use super::Exit;
 use super::context::Context;
-use super::http::HttpRequest;
+use super::http::{Client, HttpRequest};
 use super::listing::{expect_json, listed, urls};
 use super::show::{print, text};
+use quorate_cli::member_name;
 use quorate_go_compat::urls::parse;
 use serde_json::{Value, json};
 
@@ -65,11 +66,26 @@ pub(super) async fn add(context: Context) -> Result<(), Exit> {
     print(&format!("\nETCD_NAME={name:?}\nETCD_INITIAL_CLUSTER={cluster:?}\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n"))
 }
 
+/// Returns the ID of the member that a word means. etcdctl takes only IDs.
+async fn member_id(context: &Context, client: &Client, word: &str) -> Result<String, Exit> {
+    if context.is_etcdctl || member_name::evident_id(word).is_some() {
+        return Ok(word.to_owned());
+    }
+
+    let members = listed(client, context.deadline()).await.map_err(Exit::usage)?;
+    let members: Vec<(u64, &str)> = members
+        .iter()
+        .filter_map(|member| Some((u64::from_str_radix(text(member, "id"), 16).ok()?, text(member, "name"))))
+        .collect();
+    member_name::resolve(word, &members).map(|id| format!("{id:x}")).map_err(Exit::usage)
+}
+
 pub(super) async fn remove(context: Context) -> Result<(), Exit> {
     let [id] = context.words() else {
         return Err(Exit::usage("Provide a single member ID"));
     };
     let (client, deadline) = (context.client().await?, context.deadline());
+    let id = &member_id(&context, &client, id).await?;
     let members = listed(&client, deadline).await;
     let members =
         members.map_err(|fault| Exit::usage(format!("Error while verifying ID against known members: {fault}")))?;
@@ -106,6 +122,7 @@ pub(super) async fn update(context: Context) -> Result<(), Exit> {
     let mut urls: Vec<&str> = list.split(',').map(str::trim).collect();
     urls.iter().try_for_each(|url| check_url(url))?;
     urls.sort_unstable();
+    let id = member_id(&context, &client, id).await?;
     let asked = HttpRequest::new("PUT", format!("/v2/members/{id}")).json(&json!({"peerURLs": urls}));
     let answer = client.ask(&asked, deadline).await.map_err(Exit::usage)?;
     checked(&answer, 204, &[404, 409])?;

@@ -117,7 +117,8 @@ fn run(command: &Command, path: &str, global: &Given, words: &[String]) -> Resul
         return print(&page);
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Exit::usage)?;
-    let result = runtime.block_on(action.start(Context { global: global.clone(), given }));
+    let context = Context { global: global.clone(), given, is_etcdctl: path.starts_with(ETCDCTL) };
+    let result = runtime.block_on(action.start(context));
     // A thread that still waits for a line of input must not hold up the end.
     runtime.shutdown_background();
     result

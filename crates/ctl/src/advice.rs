@@ -60,6 +60,10 @@ const SILENT: &str = "check the address and the firewall, and read the member's 
 const TOO_LATE: &str = "the cluster has no quorum, or this member hangs or is overloaded. `quorate ctl endpoint status -w table` with all members in \
      --endpoints shows which are up, and whether one leads. A change may have been made all the same";
 
+/// The advice for a response that is a web page with an error, and not gRPC.
+const NOT_A_MEMBER: &str = "a load balancer or proxy answered in place of a member: check that its members are up and that it passes gRPC on, \
+     or name the members themselves in --endpoints";
+
 /// Ends of etcd's texts, the more special ones first, and what helps.
 const ADVICE: &[(&str, &str)] = &[
     (
@@ -85,7 +89,7 @@ const ADVICE: &[(&str, &str)] = &[
         "Peer URLs already exists",
         "`quorate ctl member list` shows who has that URL; `quorate ctl member replace` puts a new member in its place",
     ),
-    ("member not found", "members are named by their IDs: `quorate ctl member list` shows them"),
+    ("member not found", "`quorate ctl member list` shows the names and IDs of the members"),
     (
         "rpc not supported for learner",
         "ask a member that votes: `quorate ctl endpoint status --cluster -w table` shows which do",
@@ -135,6 +139,12 @@ pub(super) fn advice(message: &str, names_revision: bool) -> Option<&'static str
     }
     if message.ends_with("context deadline exceeded") {
         return Some(TOO_LATE);
+    }
+    if message.starts_with("rpc error: ") && message.contains("HTTP status ") {
+        return Some(NOT_A_MEMBER);
+    }
+    if message.starts_with("no leader endpoint given") {
+        return Some("the leader must get this request: name all members in --endpoints");
     }
 
     let (_, text) = message.rsplit_once("etcdserver: ")?;

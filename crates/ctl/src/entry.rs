@@ -4,7 +4,7 @@
 
 use super::advice::advice;
 use super::invocation::{Action, Invocation, OWN_PROGRAM};
-use super::tree;
+use super::{lookup, tree};
 use quorate_cli::command_line::select::{Selection, select};
 use quorate_cli::command_line::{Called, complete, manual};
 use quorate_cli::failure::{self, Failure};
@@ -16,11 +16,21 @@ pub fn main(arguments: Vec<String>, called: Called) -> i32 {
         Called::AsEtcd => "etcdctl",
         Called::AsQuorate => OWN_PROGRAM,
     };
-    let selection = match complete::answer(tree::root(program), &arguments) {
+    let completions = match called {
+        Called::AsEtcd => complete::answer(tree::root(program), &arguments),
+        Called::AsQuorate => complete::answer_with(tree::root(program), &arguments, lookup::words),
+    };
+    let selection = match completions {
         Some(answer) => Selection::Help(answer),
         None => select(tree::root(program), program, &arguments),
     };
     finish(selection, program)
+}
+
+/// Returns whether a word is a command of `quorate ctl`, or a flag that all its commands take.
+pub fn knows(word: &str) -> bool {
+    let root = tree::root(OWN_PROGRAM);
+    root.has_child(word) || root.inherited.iter().any(|flag| word.strip_prefix("--") == Some(flag.name))
 }
 
 pub fn manual_pages() -> Vec<manual::Page> {

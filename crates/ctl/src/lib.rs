@@ -13,9 +13,10 @@ mod advice;
 pub mod client;
 mod entry;
 mod invocation;
+mod lookup;
 pub mod password;
 mod settings;
 pub mod transport;
 mod tree;
 
-pub use entry::{main, manual_pages};
+pub use entry::{knows, main, manual_pages};

@@ -17,7 +17,9 @@ use super::invocation::{Action, OWN_PROGRAM};
 use super::settings;
 use accounts::{AUTH, OWN_AUTH, ROLE, USER};
 use activity::{CLIENTS, DU, LIMIT, SLOW};
-use cluster::{ALARM, BACKUP, DEFRAG, DOWNGRADE, ENDPOINT, HEALTH, IMPORT, MOVE_LEADER, SNAPSHOT, TOP};
+use cluster::{
+    ALARM, BACKUP, DEFRAG, DOWNGRADE, ENDPOINT, HEALTH, IMPORT, MOVE_LEADER, OWN_MOVE_LEADER, SNAPSHOT, TOP,
+};
 use config::CONFIG;
 use keys::{COMPACTION, DEL, GET, HISTORY, OWN_GET, PUT, REVISION, ROLLBACK, TXN, WATCH};
 use leases::LEASE;
@@ -91,7 +93,7 @@ static OWN_ROOT: Command<Action> = Command {
         IMPORT,
         LIMIT,
         OWN_MEMBER,
-        MOVE_LEADER,
+        OWN_MOVE_LEADER,
         SLOW,
         SNAPSHOT,
         TOP,

@@ -22,12 +22,14 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
         Ok(Parsed::Run(config)) => *config,
         Ok(Parsed::Help) => {
             match called {
-                // As etcd does it: what is always the same goes where errors go.
-                Called::AsEtcd => eprint!("{}", quorate_config::usage_text()),
+                Called::AsEtcd => {
+                    // As etcd does it: what is always the same goes where errors go.
+                    eprint!("{}", quorate_config::usage_text());
+                    print!("{}", quorate_config::flags_text());
+                }
                 // Also what a pager is to show.
-                Called::AsQuorate => print!("{}", quorate_config::usage_text()),
+                Called::AsQuorate => print!("{}{}", quorate_config::OWN_USAGE, quorate_config::own_flags_text()),
             }
-            print!("{}", quorate_config::flags_text());
             return 0;
         }
         Ok(Parsed::Version) => {
@@ -40,7 +42,8 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
         Err(ConfigError::Usage { message, flag }) => {
             match (called, flag) {
                 (Called::AsQuorate, Some(flag)) => eprintln!("{message}\n{}", quorate_config::expectation_text(flag)),
-                _ => eprint!("{message}\n{}", quorate_config::usage_text()),
+                (Called::AsQuorate, None) => eprintln!("{message}\nRun 'quorate server --help' for usage."),
+                (Called::AsEtcd, _) => eprint!("{message}\n{}", quorate_config::usage_text()),
             }
             return 2;
         }
@@ -71,6 +74,12 @@ fn refuse(reason: &str) -> i32 {
 /// What may stand behind the words of `quorate server`, for a shell that completes them: words with their explanations,
 /// and whether names of files may stand there, too.
 pub fn offered(before: &[String], typed: &str) -> (Vec<(String, &'static str)>, bool) {
+    // This flag is not in the table, because the file cannot set it.
+    const CONFIG_FILE: &str = "--config-file";
+    if typed.split_once('=').map(|(flag, _)| flag).or(before.last().map(String::as_str)) == Some(CONFIG_FILE) {
+        return (Vec::new(), true);
+    }
+
     let flag_of = |word: &str| quorate_config::FLAGS.iter().find(|flag| word.strip_prefix("--") == Some(flag.name));
     let awaited = match typed.split_once('=') {
         Some((flag, _)) => flag_of(flag),
@@ -81,13 +90,16 @@ pub fn offered(before: &[String], typed: &str) -> (Vec<(String, &'static str)>, 
             (choices.iter().map(|choice| ((*choice).to_owned(), "")).collect(), false)
         }
         Some(kind) => (Vec::new(), kind == quorate_config::Kind::Text),
-        None => (quorate_config::FLAGS.iter().map(|flag| (format!("--{}", flag.name), flag.help)).collect(), false),
+        None => {
+            let flags = flags().map(|(name, _, help)| (format!("--{name}"), help));
+            (flags.chain([(CONFIG_FILE.to_owned(), "Reads the flags from a YAML file.")]).collect(), false)
+        }
     }
 }
 
 /// Every flag of the server: name, default, use.
 pub fn flags() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
-    quorate_config::FLAGS.iter().map(|flag| (flag.name, flag.default, flag.help))
+    quorate_config::FLAGS.iter().map(|flag| (flag.name, flag.default, quorate_config::own_flag_help(flag)))
 }
 
 /// What `quorate --version` prints.

@@ -12,6 +12,11 @@ use quorate_cli::command_line::{Called, complete, manual, shell};
 use quorate_cli::failure::Failure;
 use quorate_go_compat::flags::Values;
 
+/// Returns whether a word is a command of `quorate utl`.
+pub fn knows(word: &str) -> bool {
+    ROOT.has_child(word)
+}
+
 pub fn manual_pages() -> Vec<manual::Page> {
     manual::pages(&ROOT, OWN_PROGRAM)
 }

@@ -24,4 +24,6 @@ mod setup;
 mod snapshot;
 mod tree;
 
-pub use entry::{backup_main, backup_manual_pages, cert_main, init_main, main, manual_pages, setup_manual_pages};
+pub use entry::{
+    backup_main, backup_manual_pages, cert_main, init_main, knows, main, manual_pages, setup_manual_pages,
+};

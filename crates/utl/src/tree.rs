@@ -77,11 +77,15 @@ static SNAPSHOT: [Command<Action>; 2] = [
         "Restores an etcd member snapshot to an etcd directory",
         run(snapshot::restore),
     )
+    .long("Makes a data directory of a snapshot file, in etcd's way. `quorate recover --from=FILE` restores the same file,\n\
+           and also protects the clients that kept running.")
+    .with_recovery_guide()
     .flags(&RESTORE_FLAGS),
     Command::leaf("status <filename>", "Gets backend snapshot status of a given file", run(snapshot::status)).long(
         "When --write-out is set to simple, this command prints out comma-separated status lists for each endpoint.\n\
          The items in the lists are hash, revision, total keys, total size.\n",
-    ),
+    )
+    .with_recovery_guide(),
 ];
 
 pub(super) static ROOT: Command<Action> = Command {
@@ -93,6 +97,8 @@ pub(super) static ROOT: Command<Action> = Command {
         Flag::new("timeout", Kind::Duration, "time to wait to obtain a file lock on db file, 0 to block indefinitely")
             .or("10s"),
     ],
+    long: "Works on snapshot files and on the data directories of stopped members, as etcdutl does.",
+    shows_recovery_guide: true,
     helps_briefly: true,
     ..Command::parent(
         "etcdutl",
@@ -100,6 +106,7 @@ pub(super) static ROOT: Command<Action> = Command {
         &[
             Command::parent("bbolt", "Inspects a snapshot file or the data file of etcd", &bbolt::COMMANDS).own(),
             Command::leaf("check [data dir]", "Verifies every checksum of a stopped member's files", run(check::check))
+                .with_recovery_guide()
                 .own()
                 .flags(&[
                     Flag::new("data-dir", Kind::Text, "Path to the data directory of a stopped member"),
@@ -151,12 +158,17 @@ pub(super) static ROOT: Command<Action> = Command {
             ]),
             Command::leaf(
                 "recover <surviving data dir> --data-dir {output dir} [options]",
-                "Makes a new cluster of one member out of the directory of a member that survived",
+                "Salvages a damaged data directory into a new cluster of one member",
                 run(recover::recover),
             )
+            .long(
+                "Salvages a damaged data directory into a new cluster of one member, and leaves the old directory unchanged.\n\
+                 It names every key that is lost. Restart the clients that kept running.",
+            )
+            .with_recovery_guide()
             .own()
             .flags(&RECOVER_FLAGS),
-            Command::parent("snapshot <subcommand>", "Manages etcd node snapshots", &SNAPSHOT),
+            Command::parent("snapshot <subcommand>", "Manages etcd node snapshots", &SNAPSHOT).with_recovery_guide(),
             Command::leaf("version", "Prints the version of etcdutl", Action::Version),
         ],
     )

@@ -24,6 +24,10 @@ var completed = [][2]string{
 	{"quorate ut", "quorate utl "},
 	{"quorate ctl member rep", "quorate ctl member replace "},
 	{"quorate server --initial-cluster-state ex", "quorate server --initial-cluster-state existing "},
+	{"quorate recover --und", "quorate recover --undo "},
+	// A directory gets no space behind it, and bash splits a word at a colon.
+	{"quorate ctl get con\tl", "quorate ctl get config/log "},
+	{"quorate ctl get config/user:a", "quorate ctl get config/user:alice "},
 }
 
 // The scripts of `completion` in the shells themselves, on a terminal; and those that etcd's own etcdctl prints, which
@@ -33,6 +37,12 @@ func TestShellsComplete(t *testing.T) {
 	// Where our tools have their names.
 	t.Setenv("PATH", filepath.Dir(programs.Control)+string(os.PathListSeparator)+os.Getenv("PATH"))
 	t.Setenv("TERM", "dumb")
+	t.Setenv("ETCDCTL_COMMAND_TIMEOUT", "30s")
+	server := Single(t, programs.Server)
+	for _, key := range []string{"config/user:alice", "config/log"} {
+		_, err := Client(t, server).Put(t.Context(), key, "v")
+		Must(t, err)
+	}
 	folder := t.TempDir()
 	t.Setenv("ZDOTDIR", folder)
 	t.Setenv("HOME", folder)
@@ -69,7 +79,7 @@ func TestShellsComplete(t *testing.T) {
 					typed = append(typed, [2]string{line[1], "\x15"})
 				}
 				typed[len(typed)-1][1] += "exit\r"
-				if shown := terminal(t, program, "", shell.arguments, typed...); strings.Contains(shown, "not found") {
+				if shown := terminal(t, program, server.ClientURL, shell.arguments, typed...); strings.Contains(shown, "not found") {
 					t.Error(shown)
 				}
 			})

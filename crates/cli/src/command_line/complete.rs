@@ -1,11 +1,11 @@
 //! Computes shell completions for the word at the cursor.
 //!
-//! All candidates come from the tree of commands, so the program accepts them. The protocol is that of etcd's tools, so
-//! their installed scripts work with this program too. Our own scripts are in `shell`.
+//! Commands and flags come from the tree of commands, so the program accepts them. The caller looks up keys and members.
+//! The protocol is that of etcd's tools, so their installed scripts work with this program too. Our own scripts are in `shell`.
 
-use super::select::{find, first_word, flags_of};
-use super::tree::Command;
-use quorate_go_compat::flags::{Flag, Hint, Kind};
+use super::select::{find, first_word, flags_of, inherited};
+use super::tree::{Command, Lookup};
+use quorate_go_compat::flags::{Flag, Hint, Kind, Values};
 
 /// The hidden command by which a shell asks; the words behind it are those of the command line up to the cursor.
 pub const QUESTION: &str = "__complete";
@@ -21,13 +21,37 @@ pub struct Offer {
     pub files: bool,
 }
 
+/// A word that only the cluster can complete.
+#[derive(Debug)]
+pub struct Inquiry<'a> {
+    pub lookup: Lookup,
+    /// The flags and words before the cursor.
+    pub values: Values,
+    /// The beginning of the word.
+    pub typed: &'a str,
+}
+
 impl Offer {
+    /// Offers words that the cluster's users have chosen, as far as a shell takes them for plain text.
+    ///
+    /// The filter is here and not in our scripts, because the scripts of earlier releases stay installed, and the one
+    /// for bash expands what it is offered. It would run the key `$(reboot)`.
+    fn of_foreign(words: Vec<String>) -> Self {
+        let is_plain = |word: &String| {
+            !word.is_empty()
+                && !word.starts_with('-')
+                && word.chars().all(|character| character.is_alphanumeric() || "/._-:=@+,%".contains(character))
+        };
+        Self { words: words.into_iter().filter(is_plain).map(|word| (word, "")).collect(), files: false }
+    }
+
     /// The answer to a question: a line for each word that begins as `typed`, and one that says whether files may
     /// follow.
     pub fn answer(&self, question: &str, typed: &str) -> String {
         let (_, typed) = flag_and_value(typed).unwrap_or(("", typed));
-        let mut lines = String::new();
+        let (mut lines, mut has_directory) = (String::new(), false);
         for (word, explanation) in self.words.iter().filter(|(word, _)| word.starts_with(typed)) {
+            has_directory |= word.ends_with('/');
             lines.push_str(word);
             if question == QUESTION && !explanation.is_empty() {
                 lines.push('\t');
@@ -35,8 +59,14 @@ impl Offer {
             }
             lines.push('\n');
         }
-        // The numbers are those of etcd's tools.
-        lines + if self.files { ":0\n" } else { ":4\n" }
+
+        // The numbers are those of etcd's tools: 4 forbids files, and 2 forbids a space behind the word.
+        lines
+            + match (self.files, has_directory) {
+                (true, _) => ":0\n",
+                (false, false) => ":4\n",
+                (false, true) => ":6\n",
+            }
     }
 
     fn of(hint: Hint) -> Self {
@@ -52,6 +82,15 @@ impl Offer {
 
 /// The answer to `arguments`, if they are a question about the tool whose tree starts at `root`.
 pub fn answer<Action>(root: &'static Command<Action>, arguments: &[String]) -> Option<String> {
+    answer_with(root, arguments, |_| Vec::new())
+}
+
+/// Works like [`answer`], and gets keys and members from `look_up`.
+pub fn answer_with<Action>(
+    root: &'static Command<Action>,
+    arguments: &[String],
+    look_up: impl FnOnce(Inquiry<'_>) -> Vec<String>,
+) -> Option<String> {
     let (question, words) = arguments.split_first()?;
     if question != QUESTION && question != BRIEF_QUESTION {
         return None;
@@ -59,10 +98,15 @@ pub fn answer<Action>(root: &'static Command<Action>, arguments: &[String]) -> O
     let (typed, before) = words.split_last().map_or(("", words), |(typed, before)| (typed.as_str(), before));
     // Some shells cannot hand over an empty word.
     let typed = if typed == "\"\"" { "" } else { typed };
-    Some(offer(root, before, typed).answer(question, typed))
+    Some(offer(root, before, typed, look_up).answer(question, typed))
 }
 
-fn offer<Action>(root: &'static Command<Action>, before: &[String], typed: &str) -> Offer {
+fn offer<Action>(
+    root: &'static Command<Action>,
+    before: &[String],
+    typed: &str,
+    look_up: impl FnOnce(Inquiry<'_>) -> Vec<String>,
+) -> Offer {
     let Ok((path, rest)) = find(root, "", before) else { return Offer::default() };
     let command = *path.last().expect("the path starts with the root");
     let flags = flags_of(&path);
@@ -84,6 +128,16 @@ fn offer<Action>(root: &'static Command<Action>, before: &[String], typed: &str)
     if !parent.children.is_empty() {
         let children = parent.children.iter().map(|child| (child.name().to_owned(), child.short));
         return Offer { words: children.collect(), files: false };
+    }
+
+    if let Some(lookup) = command.lookup {
+        let Ok(mut values) = Values::read(&flags, &rest) else { return Offer::default() };
+        values.inherited = inherited(&path).collect();
+        return match (lookup, values.words.len()) {
+            (Lookup::MemberNames, _) | (_, 0) => Offer::of_foreign(look_up(Inquiry { lookup, values, typed })),
+            (_, 1) => Offer::of(command.words),
+            _ => Offer::default(),
+        };
     }
     // What a command offers is its first word.
     if flags_ended || first_word(&flags, &rest).is_some() { Offer::default() } else { Offer::of(command.words) }
@@ -157,6 +211,17 @@ mod tests {
         check("completion bash ", ":4");
         check("help ", "get endpoint save completion help :4");
         check("help endpoint ", "health :4");
+    }
+
+    #[test]
+    fn only_plain_words_of_the_cluster_are_offered() {
+        static TOOL: Command<()> = Command::parent("tool", "", &[Command::leaf("get", "", ()).completing(Lookup::Key)]);
+        let keys =
+            ["app/", "größe", "a:b=c", "", "--prefix", "$(x)", "`x`", "a b", "a\nb", "a\tb", "*", "~", "\x1b[2J"];
+        let words = [QUESTION, "get", ""].map(str::to_owned);
+
+        let answer = answer_with(&TOOL, &words, |_| keys.map(str::to_owned).into());
+        assert_eq!(answer.as_deref(), Some("app/\ngröße\na:b=c\n:6\n"));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //!
 //! A page has exactly the content of `--help`, in the format that `man` reads.
 
+use super::recovery_guide::GUIDE;
 use super::tree::Command;
 use super::usage::{shown_from_above, words};
 use quorate_go_compat::flags::{Flag, Kind};
@@ -80,15 +81,16 @@ fn page<Action>(path: &[&'static Command<Action>], program: &str) -> Page {
     let command = path.last().expect("a path is never empty");
     let words_text = words(path, program);
     let name = words_text.replace(' ', "-");
-    // The root has neither where etcd's tool has none.
-    let short = [command.short, command.long, "Commands for data folders and snapshots"];
-    let short = short.into_iter().find(|text| !text.is_empty()).unwrap_or_default();
+    let short = if command.short.is_empty() { command.long } else { command.short };
     let mut text = head(&name, short);
     let arguments = command.usage.split_once(' ').map(|(_, arguments)| format!(" {arguments}")).unwrap_or_default();
     let arguments = if command.children.is_empty() { arguments } else { " COMMAND".to_owned() };
     text.push_str(&format!(".SH SYNOPSIS\n.B {}\n{}\n", escape(&words_text), escape(arguments.trim_start())));
     if !command.long.is_empty() && !command.short.is_empty() {
         text.push_str(&format!(".SH DESCRIPTION\n{}", verbatim(command.long.trim_end())));
+    }
+    if command.shows_recovery_guide {
+        text.push_str(&format!(".SH RECOVERY\n{}", verbatim(GUIDE)));
     }
     if !command.children.is_empty() {
         text.push_str(".SH COMMANDS\n");

@@ -9,6 +9,7 @@
 
 pub mod complete;
 pub mod manual;
+pub mod recovery_guide;
 pub mod select;
 pub mod shell;
 pub mod tree;

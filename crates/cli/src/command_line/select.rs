@@ -3,6 +3,7 @@
 //! Invariant: the order of flags and words does not affect which command is chosen, as long as each flag is known at
 //! the level where it stands.
 
+use super::recovery_guide::{self, GUIDE};
 use super::tree::Command;
 use super::usage;
 use quorate_go_compat::flags::{Fault, Flag, Kind, Values};
@@ -14,8 +15,14 @@ use strsim::levenshtein;
 const SUGGESTION_DISTANCE_MAX: usize = 2;
 
 /// Commands that people look for in the wrong tool.
-const ELSEWHERE: [((&str, &str), &str); 3] = [
-    (("snapshot", "restore"), "quorate utl snapshot restore"),
+const ELSEWHERE: [((&str, &str), &str); 9] = [
+    (("backup", "export"), "quorate backup export"),
+    (("backup", "list"), "quorate backup list"),
+    (("backup", "prune"), "quorate backup prune"),
+    (("backup", "verify"), "quorate backup verify"),
+    (("backup", "start"), "quorate ctl backup start"),
+    (("backup", "status"), "quorate ctl backup status"),
+    (("backup", "stop"), "quorate ctl backup stop"),
     (("snapshot", "status"), "quorate utl snapshot status"),
     (("snapshot", "save"), "quorate ctl snapshot save"),
 ];
@@ -99,7 +106,7 @@ pub(crate) fn flags_of<Action>(path: &[&'static Command<Action>]) -> Vec<&'stati
     own.chain(inherited(path)).collect()
 }
 
-fn inherited<Action>(path: &[&'static Command<Action>]) -> impl Iterator<Item = &'static Flag> {
+pub(super) fn inherited<Action>(path: &[&'static Command<Action>]) -> impl Iterator<Item = &'static Flag> {
     path.iter().flat_map(|command| command.inherited)
 }
 
@@ -167,20 +174,29 @@ pub(super) fn first_word(flags: &[&'static Flag], arguments: &[String]) -> Optio
 /// The commands that a misspelt word may mean, as a text to follow the error.
 fn suggestions<Action>(parent: &Command<Action>, is_etcds: bool, word: &str) -> String {
     let word = word.to_lowercase();
-    let close = |name: &str| {
-        levenshtein(&word, &name.to_lowercase()) <= SUGGESTION_DISTANCE_MAX || name.to_lowercase().starts_with(&word)
-    };
+    if !is_etcds && recovery_guide::is_sought_by(&word) {
+        return format!("\n\n{GUIDE}");
+    }
     if let Some((_, elsewhere)) =
         ELSEWHERE.iter().find(|(known, _)| !is_etcds && *known == (parent.name(), word.as_str()))
     {
-        return format!("\n\nDid you mean this?\n\t{elsewhere}\n");
+        return did_you_mean(&[elsewhere]);
     }
+
     let shown = parent.children.iter().filter(|child| !child.is_own || !is_etcds);
-    let names: Vec<&str> = shown.map(Command::name).filter(|name| close(name)).collect();
-    if names.is_empty() {
-        return String::new();
-    }
-    names.iter().fold("\n\nDid you mean this?\n".to_owned(), |text, name| format!("{text}\t{name}\n"))
+    did_you_mean(&shown.map(Command::name).filter(|name| is_close(&word, name)).collect::<Vec<_>>())
+}
+
+/// Returns whether a misspelt or shortened word may mean a name.
+pub fn is_close(word: &str, name: &str) -> bool {
+    let (word, name) = (word.to_lowercase(), name.to_lowercase());
+    levenshtein(&word, &name) <= SUGGESTION_DISTANCE_MAX || name.starts_with(&word)
+}
+
+/// Lists commands as a text to follow an error. The text is empty if there are none.
+pub fn did_you_mean(commands: &[impl AsRef<str>]) -> String {
+    let lines: String = commands.iter().map(|command| format!("\t{}\n", command.as_ref())).collect();
+    if lines.is_empty() { lines } else { format!("\n\nDid you mean this?\n{lines}") }
 }
 
 #[cfg(test)]

@@ -61,7 +61,7 @@ fn script(template: &str, program: &str) -> String {
 const BASH: &str = r#"# bash completion for TOOL
 
 _TOOL_complete() {
-    local IFS=$'\n' tool="${1/#\~/$HOME}" word last="" current="${COMP_WORDS[COMP_CWORD]}" offered
+    local IFS=$'\n' tool="${1/#\~/$HOME}" word last="" current="${COMP_WORDS[COMP_CWORD]}" offered typed
     local -a words=()
     # bash takes words apart at = and :, which belong to flags and addresses.
     for word in "${COMP_WORDS[@]:1:COMP_CWORD}"; do
@@ -75,13 +75,20 @@ _TOOL_complete() {
     # Another name for the tool, such as an alias, is no program.
     type -P "$tool" >/dev/null || tool=TOOL
     offered=$("$tool" BRIEF_QUESTION "${words[@]}" 2>/dev/null) || return
-    [[ "$current" != [=:] ]] || current=""
+    [[ "$current" != *[=:] ]] || current=""
     if [[ "${offered##*:}" == 0 ]]; then
         compopt -o filenames 2>/dev/null
         COMPREPLY=($(compgen -f -- "$current"))
-    else
-        COMPREPLY=($(compgen -W "${offered%:*}" -- "$current"))
+        return
     fi
+    [[ "${offered##*:}" != 6 ]] || compopt -o nospace 2>/dev/null
+    # The program offers whole words, but bash replaces only the part behind the last = or :.
+    typed="${words[${#words[@]} - 1]}"
+    [[ "$typed" != -*=* ]] || typed="${typed#*=}"
+    COMPREPLY=()
+    while read -r word; do
+        [[ -z "$word" ]] || COMPREPLY+=("${word:${#typed} - ${#current}}")
+    done <<<"${offered%:*}"
 }
 
 complete -F _TOOL_complete TOOL
@@ -92,19 +99,21 @@ const ZSH: &str = r#"#compdef TOOL
 
 _TOOL() {
     local tool="${(Q)~words[1]}" line
-    local -a offered described
+    local -a offered described suffix
     # Another name for the tool, such as an alias, is no program.
     whence -p -- "$tool" >/dev/null || tool=TOOL
     offered=("${(@f)$("$tool" QUESTION "${(@Q)words[2,CURRENT]}" 2>/dev/null)}")
     for line in "${(@)offered[1,-2]}"; do
-        described+=("${${line%%$'\t'*}//:/\\:}:${line#*$'\t'}")
+        described+=("${${line%%$'\t'*}//:/\\:}")
+        [[ "$line" != *$'\t'* ]] || described[-1]+=":${line#*$'\t'}"
     done
     # What is typed behind --flag= is a word of its own.
     [[ "$PREFIX" != -*=* ]] || compset -P '*='
     if [[ "$offered[-1]" == ":0" ]]; then
         _files
     elif (( $#described )); then
-        _describe -V 'TOOL' described
+        [[ "$offered[-1]" != ":6" ]] || suffix=(-S '')
+        _describe -V 'TOOL' described "${(@)suffix}"
     fi
 }
 

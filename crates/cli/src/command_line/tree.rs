@@ -6,6 +6,21 @@
 use futures::future::LocalBoxFuture;
 use quorate_go_compat::flags::{Flag, Hint};
 
+/// The words of a command that only a running cluster can complete.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lookup {
+    /// The first word is a key or a prefix.
+    Key,
+    /// The first word is the name or ID of a member.
+    Member,
+    /// The first word is the name or ID of a learner that may be promoted.
+    Learner,
+    /// The first word is the name or ID of a voting member.
+    Voter,
+    /// Every word is the name of a member.
+    MemberNames,
+}
+
 /// A command, with what it needs to be found, explained and run. `Action` is what the tool runs for it.
 pub struct Command<Action: 'static> {
     /// The words of the usage line, of which the first is the name.
@@ -23,8 +38,12 @@ pub struct Command<Action: 'static> {
     /// The heading in the parent's list of commands; empty where the parent has one list only.
     pub group: &'static str,
     pub flags: &'static [Flag],
-    /// What a shell may offer for its words.
+    /// The words that a shell may complete from the cluster.
+    pub lookup: Option<Lookup>,
+    /// What a shell may offer for the first word that `lookup` does not cover.
     pub words: Hint,
+    /// Whether help under this program's own name includes the guide to recovery.
+    pub shows_recovery_guide: bool,
     /// Flags that the command's children take too, and whether help shows them.
     pub inherited: &'static [Flag],
     pub shows_inherited: bool,
@@ -52,7 +71,9 @@ impl<Action> Command<Action> {
             usage_names_all: false,
             group: "",
             flags: &[],
+            lookup: None,
             words: Hint::Anything,
+            shows_recovery_guide: false,
             inherited: &[],
             shows_inherited: true,
             children,
@@ -97,6 +118,18 @@ impl<Action> Command<Action> {
         self
     }
 
+    /// The same command with words that a shell completes from the cluster.
+    pub const fn completing(mut self, lookup: Lookup) -> Self {
+        self.lookup = Some(lookup);
+        self
+    }
+
+    /// The same command with the guide to recovery in its help.
+    pub const fn with_recovery_guide(mut self) -> Self {
+        self.shows_recovery_guide = true;
+        self
+    }
+
     /// The same command with these commands below it.
     pub const fn children(mut self, children: &'static [Self]) -> Self {
         self.children = children;
@@ -127,6 +160,11 @@ impl<Action> Command<Action> {
         let has_older = matching().any(|child| !child.is_newer);
         let mut candidates = matching().filter(|child| !(has_older && child.is_newer));
         candidates.next().filter(|_| candidates.next().is_none())
+    }
+
+    /// Returns whether a subcommand has exactly this word as its name or alias.
+    pub fn has_child(&self, word: &str) -> bool {
+        self.children.iter().any(|child| child.name() == word || child.aliases.contains(&word))
     }
 
     /// Returns the subcommand of this name, which must exist.

@@ -2,6 +2,7 @@
 //!
 //! The texts are assembled from the tree of commands. The help includes the usage, and both end in a line feed.
 
+use super::recovery_guide::GUIDE;
 use super::tree::Command;
 use quorate_go_compat::flags::Flag;
 use quorate_go_compat::flags_help;
@@ -17,12 +18,14 @@ pub fn help<Action>(path: &[&'static Command<Action>], program: &str) -> String 
     let description = description.replace("PROGRAM", program);
     let lesson = lesson(path, program);
     let start = if description.is_empty() { String::new() } else { format!("{}\n\n", description.trim_end()) };
+    let shows_guide = command.shows_recovery_guide && !is_etcds(path, program);
+    let guide = if shows_guide { format!("{GUIDE}\n") } else { String::new() };
     let options = if path[0].shows_inherited {
         String::new()
     } else {
         format!("Use \"{program} options\" for a list of global command-line options (applies to all commands).\n")
     };
-    format!("{start}{}{lesson}{options}", usage(path, program))
+    format!("{start}{guide}{}{lesson}{options}", usage(path, program))
 }
 
 /// Whether the tool was called by the name that etcd's has.

@@ -13,6 +13,7 @@ use quorate_proto::quoratepb::{MomentAnswer, MomentQuestion};
 use tokio::time::Instant;
 
 use super::alarm;
+use super::member::MemberWord;
 use crate::client::{Call, Client, OWN_ERROR};
 use crate::invocation::OWN_PROGRAM;
 use crate::invocation::{Invocation, printer};
@@ -20,7 +21,7 @@ use crate::settings::Settings;
 use quorate_cli::failure::{self, Failure};
 use quorate_cli::interrupt::Interrupt;
 use quorate_cli::print::{EndpointHealth, Format, Printable, write_out};
-use quorate_go_compat::{duration_text, parse_uint};
+use quorate_go_compat::duration_text;
 
 /// The shortest pause between two rounds of `health --watch`.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -305,7 +306,7 @@ pub(crate) async fn defragment(mut run: Invocation) -> Result<(), Failure> {
 /// `move-leader`
 pub(crate) async fn move_leader(mut run: Invocation) -> Result<(), Failure> {
     let [target] = run.words() else { return Err(Failure::arguments("move-leader command needs 1 argument")) };
-    let target = parse_uint(target, 16).map_err(Failure::arguments)?;
+    let target = MemberWord::read(&run, target).map_err(Failure::arguments)?;
     let settings = run.settings()?;
     if settings.endpoints.is_empty() {
         Client::new(&settings).await?;
@@ -318,6 +319,7 @@ pub(crate) async fn move_leader(mut run: Invocation) -> Result<(), Failure> {
         if status.header.unwrap_or_default().member_id != leader {
             continue;
         }
+        let target = target.id(&mut client).await?;
         let reply = client.call(pb::MoveLeaderRequest { target_id: target }, deadline).await?;
         return printer(&settings).tell(&reply, &format!("Leadership transferred from {leader:x} to {target:x}"));
     }

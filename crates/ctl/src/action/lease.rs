@@ -45,15 +45,17 @@ pub(crate) async fn time_to_live(mut run: Invocation) -> Result<(), Failure> {
     let (mut client, printer) = run.client().await?;
     let lease = lease_word(&run, needs)?;
     let with_keys = run.values.is_set("keys");
-    let reply =
-        client.call(pb::LeaseTimeToLiveRequest { id: lease, keys: with_keys }, None).await.map_err(unanswered)?;
+    let reply = client
+        .call_without_deadline(pb::LeaseTimeToLiveRequest { id: lease, keys: with_keys })
+        .await
+        .map_err(unanswered)?;
     printer.print(Printable::LeaseTimeToLive { with_keys, reply: &reply })
 }
 
 /// `lease list`
 pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
     let (mut client, printer) = run.client().await?;
-    let reply = client.call(pb::LeaseLeasesRequest {}, None).await.map_err(unanswered)?;
+    let reply = client.call_without_deadline(pb::LeaseLeasesRequest {}).await.map_err(unanswered)?;
     printer.print(Printable::LeaseList(&reply))
 }
 

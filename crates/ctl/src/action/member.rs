@@ -5,9 +5,10 @@
 use quorate_go_compat::urls::parse;
 use quorate_proto::etcdserverpb as pb;
 
-use crate::client::check_names;
-use crate::invocation::Invocation;
+use crate::client::{Client, check_names};
+use crate::invocation::{Invocation, OWN_PROGRAM};
 use quorate_cli::failure::{self, Failure};
+use quorate_cli::member_name::{self, NameError};
 use quorate_cli::print::Printable;
 use quorate_go_compat::parse_uint;
 
@@ -54,6 +55,7 @@ pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
 pub(crate) async fn promote(mut run: Invocation) -> Result<(), Failure> {
     let member = member_word(&run)?;
     let (mut client, printer) = run.client().await?;
+    let member = member.id(&mut client).await?;
     let pb::MemberPromoteResponse { header, members } = client.ask(pb::MemberPromoteRequest { id: member }).await?;
     printer.print(Printable::MemberChanged(member, "promoted in", &pb::MemberListResponse { header, members }))
 }
@@ -62,6 +64,7 @@ pub(crate) async fn promote(mut run: Invocation) -> Result<(), Failure> {
 pub(crate) async fn remove(mut run: Invocation) -> Result<(), Failure> {
     let member = member_word(&run)?;
     let (mut client, printer) = run.client().await?;
+    let member = member.id(&mut client).await?;
     let pb::MemberRemoveResponse { header, members } = client.ask(pb::MemberRemoveRequest { id: member }).await?;
     printer.print(Printable::MemberChanged(member, "removed from", &pb::MemberListResponse { header, members }))
 }
@@ -72,20 +75,54 @@ pub(crate) async fn update(mut run: Invocation) -> Result<(), Failure> {
     let peer_ur_ls = peer_urls(&run)?;
     let (mut client, printer) = run.client().await?;
     check_urls(&peer_ur_ls)?;
+    let member = member.id(&mut client).await?;
     let pb::MemberUpdateResponse { header, members } =
         client.ask(pb::MemberUpdateRequest { id: member, peer_ur_ls }).await?;
     printer.print(Printable::MemberChanged(member, "updated in", &pb::MemberListResponse { header, members }))
 }
 
-fn member_word(run: &Invocation) -> Result<u64, Failure> {
-    let [member] = run.words() else { return Err(Failure::arguments("member ID is not provided")) };
-    member_id(member)
+fn member_word(run: &Invocation) -> Result<MemberWord, Failure> {
+    match run.words() {
+        [word] => MemberWord::read(run, word)
+            .map_err(|reason| Failure::arguments(format!("bad member ID arg ({reason}), expecting ID in Hex"))),
+        _ if run.program == OWN_PROGRAM => Err(Failure::arguments("the name or ID of one member is needed")),
+        _ => Err(Failure::arguments("member ID is not provided")),
+    }
 }
 
-/// Reads a member's ID, which is typed in hexadecimal.
-pub(super) fn member_id(word: &str) -> Result<u64, Failure> {
-    parse_uint(word, 16)
-        .map_err(|reason| Failure::arguments(format!("bad member ID arg ({reason}), expecting ID in Hex")))
+/// A member as the command line names it.
+pub(super) enum MemberWord {
+    Id(u64),
+    /// The member list decides whether the word is a name or an ID.
+    NameOrId(String),
+}
+
+impl MemberWord {
+    /// Reads a word. Under the name etcdctl it must be a hexadecimal ID, and the error is that of Go's parser.
+    pub(super) fn read(run: &Invocation, word: &str) -> Result<Self, String> {
+        if run.program != OWN_PROGRAM {
+            return parse_uint(word, 16).map(Self::Id);
+        }
+        Ok(member_name::evident_id(word).map_or_else(|| Self::NameOrId(word.to_owned()), Self::Id))
+    }
+
+    /// Returns the member's ID, and asks the cluster for it if necessary.
+    pub(super) async fn id(&self, client: &mut Client) -> Result<u64, Failure> {
+        match self {
+            Self::Id(id) => Ok(*id),
+            Self::NameOrId(word) => {
+                // A member that lags could still have the name for a member that was replaced.
+                let list = client.ask(pb::MemberListRequest { linearizable: true }).await?;
+                resolve(word, &list.members).map_err(Failure::from)
+            }
+        }
+    }
+}
+
+/// Returns the ID that a name or an ID means in a member list.
+pub(super) fn resolve(word: &str, members: &[pb::Member]) -> Result<u64, NameError> {
+    let members: Vec<(u64, &str)> = members.iter().map(|member| (member.id, member.name.as_str())).collect();
+    member_name::resolve(word, &members)
 }
 
 /// The value of `--peer-urls`, which must be given.

@@ -12,10 +12,11 @@ use quorate_proto::code::Code;
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::{Instant, sleep};
 
-use super::member::{check_urls, member_id, peer_urls};
+use super::member::{check_urls, peer_urls, resolve};
 use crate::client::{Call, Client};
 use crate::invocation::Invocation;
 use quorate_cli::failure::{CallError, Failure};
+use quorate_cli::member_name::NameError;
 use quorate_cli::print::{Printable, Printer};
 
 /// How long the old member may stay on the list once the new one has its vote.
@@ -31,16 +32,35 @@ const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// `member replace`
 pub(crate) async fn replace(mut run: Invocation) -> Result<(), Failure> {
-    let [id, name] = run.words() else {
-        return Err(Failure::arguments("the ID of the old member and the name of the new one are needed"));
+    let [old, name] = run.words() else {
+        return Err(Failure::arguments("the name or ID of the old member and the name of the new one are needed"));
     };
-    let id = member_id(id)?;
-    let name = name.clone();
+    let (old, name) = (old.clone(), name.clone());
     let peer_urls = peer_urls(&run)?;
     let (resumes, timeout) = (run.values.is_set("resume"), run.values.duration("wait"));
-    let (client, printer) = run.client().await?;
+    if resumes && old == name {
+        return Err(Failure::arguments(format!(
+            "with --resume, {old:?} could be the old member or the new one. Give the ID of the old member, also if it was \
+             removed already"
+        )));
+    }
+
+    let (mut client, printer) = run.client().await?;
     check_urls(&peer_urls)?;
-    Replacement { client, printer, id, name, peer_urls, resumes, timeout, cluster_id: 0 }.run().await
+    let list = client.ask(pb::MemberListRequest { linearizable: true }).await?;
+    let has_successor = list.members.iter().any(|member| has_one_of(member, &peer_urls));
+    let id = match resolve(&old, &list.members) {
+        // The earlier run has removed the old member. No member has the ID 0.
+        Err(NameError::Unknown { .. }) if resumes && has_successor => 0,
+        id => id?,
+    };
+
+    let cluster_id = list.header.unwrap_or_default().cluster_id;
+    Replacement { client, printer, id, name, peer_urls, resumes, timeout, cluster_id }.run(list).await
+}
+
+fn has_one_of(member: &pb::Member, peer_urls: &[String]) -> bool {
+    member.peer_ur_ls.iter().any(|url| peer_urls.iter().any(|own| own.trim() == url))
 }
 
 struct Replacement {
@@ -57,11 +77,9 @@ struct Replacement {
 }
 
 impl Replacement {
-    async fn run(mut self) -> Result<(), Failure> {
-        let list = self.client.ask(pb::MemberListRequest { linearizable: true }).await?;
-        self.cluster_id = list.header.unwrap_or_default().cluster_id;
+    async fn run(mut self, list: pb::MemberListResponse) -> Result<(), Failure> {
         let old = list.members.iter().find(|member| member.id == self.id);
-        let holder = list.members.iter().find(|member| member.id != self.id && self.has_its_urls(member));
+        let holder = list.members.iter().find(|member| member.id != self.id && has_one_of(member, &self.peer_urls));
         if let Some(refusal) = holder.and_then(|holder| self.refusal(holder, old.is_some())) {
             return Err(Failure::failed(format!("{refusal}. Nothing was changed")));
         }
@@ -94,7 +112,7 @@ impl Replacement {
                 self.id
             ))),
             // A learner has no vote to hand on, and an address belongs to one member.
-            (Some(old), None) if old.is_learner || self.has_its_urls(old) => {
+            (Some(old), None) if old.is_learner || has_one_of(old, &self.peer_urls) => {
                 self.client.reach_also(list.members.iter().flat_map(|member| &member.client_ur_ls));
                 self.remove().await?;
                 // It may be the one that was asked so far, and still answer for a moment: the next change is for the others.
@@ -111,10 +129,6 @@ impl Replacement {
                 self.see_off(true).await
             }
         }
-    }
-
-    fn has_its_urls(&self, member: &pb::Member) -> bool {
-        member.peer_ur_ls.iter().any(|url| self.peer_urls.iter().any(|own| own.trim() == url))
     }
 
     /// Why a member that has the new one's URL is not to be waited for. No list says in whose place a learner was

@@ -76,6 +76,11 @@ pub(crate) async fn rollback(mut run: Invocation) -> Result<(), Failure> {
     if failures.is_empty() { Ok(()) } else { Err(Failure::failed(failures.join("; "))) }
 }
 
+/// Reads the next key. A page may take any time, but a cluster that does not serve is an error.
+async fn next_key(pages: &mut Pages, client: &mut Client) -> Result<Option<KeyValue>, CallError> {
+    pages.next_of(async |range| client.call_without_deadline(range).await).await
+}
+
 /// The revision of a point, and the keys that the cluster had then.
 async fn kept(client: &mut Client, prefix: &[u8], point: Point) -> Result<(i64, Former), Failure> {
     let revision = revision_of(point, client).await?;
@@ -131,7 +136,7 @@ enum Former {
 impl Former {
     async fn next(&mut self, client: &mut Client) -> Result<Option<KeyValue>, Failure> {
         let next = match self {
-            Self::Kept(pages) => pages.next(client).await,
+            Self::Kept(pages) => next_key(pages, client).await,
             Self::Restored(pages, restored) => pages.next_of(async |range| answer(restored, &range)).await,
         };
         next.map_err(|error| match error.is_of_compaction() {
@@ -162,7 +167,7 @@ impl Difference {
         let mut difference = Self::default();
         let mut newest = Pages::new(prefix, 0);
         let mut then = former.next(client).await?;
-        let mut now = newest.next(client).await?;
+        let mut now = next_key(&mut newest, client).await?;
         loop {
             let order = match (&then, &now) {
                 (None, None) => return Ok(difference),
@@ -175,7 +180,7 @@ impl Difference {
                 before = mem::replace(&mut then, former.next(client).await?);
             }
             if order.is_ge() {
-                after = mem::replace(&mut now, newest.next(client).await?);
+                after = mem::replace(&mut now, next_key(&mut newest, client).await?);
             }
             difference.add(before, after);
         }

@@ -30,6 +30,7 @@ use tokio::time::Instant;
 
 pub use call::Call;
 pub use channel::{Channel, stream_body};
+pub(crate) use connect::connect_any;
 pub use connect::{Route, connect};
 pub(crate) use metrics::{metric, metrics_page};
 pub use replies::{Replies, decode};
@@ -71,6 +72,15 @@ struct Unary {
     repeat: Repeat,
     leader: Leader,
     framed: Bytes,
+    /// For a call without a deadline: how long it tries to connect, and how long it is repeated after its first error.
+    patience: Option<Duration>,
+}
+
+impl Unary {
+    fn of<Request: Call>(request: &Request) -> Self {
+        let (method, repeat) = (Request::METHOD, Request::REPEAT);
+        Self { method, repeat, leader: request.leader(), framed: framed(request), patience: None }
+    }
 }
 
 /// A connection to the cluster. Clones share nothing but the settings: each makes its own connection when it must.
@@ -200,24 +210,25 @@ impl Client {
         deadline: Deadline,
     ) -> Result<Request::Reply, CallError> {
         self.measure(&request)?;
-        let call = Unary { method: Request::METHOD, repeat, leader: request.leader(), framed: framed(&request) };
+        let call = Unary { repeat, ..Unary::of(&request) };
         Ok(decode(self.exchange(call, deadline).await?)?)
     }
 
     /// Returns the encoded reply to a call. The future is boxed, since it is large and may log in with another call.
     fn exchange(&mut self, call: Unary, deadline: Deadline) -> BoxFuture<'_, Result<Bytes, CallError>> {
         Box::pin(async move {
-            let mut refusal = None;
+            let (mut refusal, is_patient) = (None, call.patience.is_some());
             let result = self.repeat(call, deadline, &mut refusal).await;
-            self.explain_timeout(result, refusal)
+            self.explain_timeout(result, refusal, is_patient)
         })
     }
 
-    /// Tells the last refusal of a call that was repeated until its deadline.
+    /// Tells the last refusal of a call that was repeated until its deadline, or until its patience was over.
     fn explain_timeout(
         &self,
         result: Result<Bytes, CallError>,
         refusal: Option<CallError>,
+        is_patient: bool,
     ) -> Result<Bytes, CallError> {
         let Some(refusal) = refusal.filter(|_| matches!(result, Err(CallError { code: Code::DeadlineExceeded, .. })))
         else {
@@ -225,7 +236,7 @@ impl Client {
         };
 
         // A timeout would make the user look for a fault of the cluster.
-        if refusal.message.starts_with(OWN_ERROR) {
+        if is_patient || refusal.message.starts_with(OWN_ERROR) {
             return Err(refusal);
         }
         if !self.settings.is_quiet {
@@ -242,8 +253,10 @@ impl Client {
         refusal: &mut Option<CallError>,
     ) -> Result<Bytes, CallError> {
         let mut setbacks = Setbacks::default();
+        let mut retry_deadline = deadline;
+        let end_of_patience = || call.patience.and_then(deadline_after);
         loop {
-            let channel = self.connection(deadline).await?;
+            let channel = self.connection(retry_deadline.or_else(end_of_patience)).await?;
             let mut metadata = self.metadata(deadline);
             // A member that is cut off would keep the request until its time is over, although another one could serve it.
             let endpoints = self.route.targets.len();
@@ -265,7 +278,8 @@ impl Client {
                 Err(fault) => self.classify(fault, deadline),
             };
 
-            let may_repeat = match self.remedy(&error, deadline) {
+            retry_deadline = retry_deadline.or_else(end_of_patience);
+            let may_repeat = match self.remedy(&error, retry_deadline) {
                 Some(Remedy::LogIn) => call.method != Method::Authenticate,
                 Some(Remedy::NextMember) => {
                     *refusal = Some(error.clone());
@@ -277,21 +291,22 @@ impl Client {
                 refusal.take_if(|refusal| *refusal == error);
                 return Err(error);
             }
-            self.recover(error, &mut setbacks, deadline).await?;
+            self.recover(error, &mut setbacks, retry_deadline).await?;
         }
     }
 
     /// Works like [`Client::call`], for the requests on which etcdctl sets no deadline. The reply may take any time, as
-    /// hashing a password does, but an unreachable server is an error.
+    /// hashing a password does, but the attempts to connect and the retries end after the command timeout.
     ///
     /// # Errors
-    /// The server returns an error, or cannot be reached.
+    /// The server cannot be reached, returns a final error, or keeps refusing the request.
     pub(crate) async fn call_without_deadline<Request: Call>(
         &mut self,
         request: Request,
     ) -> Result<Request::Reply, CallError> {
-        self.connection(deadline_after(self.settings.command_timeout.max(self.settings.dial_timeout))).await?;
-        self.call(request, None).await
+        self.measure(&request)?;
+        let patience = Some(self.settings.command_timeout.max(self.settings.dial_timeout));
+        Ok(decode(self.exchange(Unary { patience, ..Unary::of(&request) }, None).await?)?)
     }
 
     /// The connection, made if there is none.
@@ -317,7 +332,7 @@ impl Client {
             *unreachable = Some(error);
             !is_over
         };
-        let connecting = connect::connect_any(&self.settings, route, self.preferred, fail);
+        let connecting = connect_any(&self.settings, route, self.preferred, fail);
         let connected = before(deadline, connecting).await;
         let (endpoint, channel) = match (connected, &self.unreachable) {
             (Ok(Some(connected)), _) => connected,

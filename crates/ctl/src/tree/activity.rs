@@ -2,7 +2,7 @@
 
 use super::{Action, CLUSTER, leaf};
 use crate::action::activity::{clients, limit, slow, usage};
-use quorate_cli::command_line::tree::Command;
+use quorate_cli::command_line::tree::{Command, Lookup};
 use quorate_go_compat::flags::{Flag, Hint, Kind};
 
 const ROWS: Flag = Flag::new("rows", Kind::Uint, "The most rows; 0 for all").or("40");
@@ -24,6 +24,7 @@ pub(super) const CLIENTS: Command<Action> = Command {
 
 pub(super) const DU: Command<Action> =
     leaf("du [prefix] [options]", "Shows the keys, bytes and history of each folder", &usage::du)
+        .completing(Lookup::Key)
         .group(CLUSTER)
         .flags(&[ROWS])
         .lesson("PROGRAM du\nPROGRAM du /registry/");

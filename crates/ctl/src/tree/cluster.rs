@@ -2,7 +2,7 @@
 
 use super::{Action, CLUSTER, leaf, topic};
 use crate::action::{alarm, backup, downgrade, endpoint, import, snapshot, top};
-use quorate_cli::command_line::tree::Command;
+use quorate_cli::command_line::tree::{Command, Lookup};
 use quorate_cli::new_member::{DATA_DIR, INITIAL_CLUSTER, NAME, PEER_URLS, TOKEN, WAL_DIR};
 use quorate_cli::retention::{KEEP, KEEP_DAILY, KEEP_HOURLY};
 use quorate_go_compat::flags::{Flag, Hint, Kind};
@@ -21,7 +21,8 @@ const BACKUP_START_FLAGS: [Flag; 4] = [
 
 pub(super) const BACKUP: Command<Action> = Command::parent("backup", "Backs the cluster up continuously", &[])
     .group(CLUSTER)
-    .long("Uploads every change as it happens, so that any moment can be restored with `quorate backup restore`.")
+    .long("Uploads every change as it happens, so that the cluster or some keys can go back to any restore point.")
+    .with_recovery_guide()
     .children(&[
         leaf(
             "start [url]",
@@ -29,10 +30,13 @@ pub(super) const BACKUP: Command<Action> = Command::parent("backup", "Backs the 
             &backup::start,
         )
         .flags(&BACKUP_START_FLAGS)
+        .with_recovery_guide()
         .lesson("PROGRAM backup start s3://backups/prod\nPROGRAM backup start /mnt/backup --keep=24h"),
         leaf("status", "Says what can be restored, and fails if the newest changes cannot", &backup::status)
+            .with_recovery_guide()
             .lesson("PROGRAM backup status"),
         leaf("stop", "Uploads the last changes and ends the backup; what is uploaded stays", &backup::stop)
+            .with_recovery_guide()
             .lesson("PROGRAM backup stop"),
     ]);
 
@@ -101,7 +105,10 @@ pub(super) const MOVE_LEADER: Command<Action> = leaf(
     &endpoint::move_leader,
 )
 .group(CLUSTER)
-.lesson("PROGRAM --endpoints=10.0.0.1:2379,10.0.0.2:2379 move-leader 8e9e05c52164694d");
+.lesson("PROGRAM --endpoints=10.0.0.1:2379,10.0.0.2:2379 move-leader node2");
+
+pub(super) const OWN_MOVE_LEADER: Command<Action> =
+    Command { usage: "move-leader <member name or ID>", ..MOVE_LEADER.completing(Lookup::Voter) };
 
 const SNAPSHOT_EXAMPLES: &str = "  # Save snapshot to a given file
   PROGRAM snapshot save /backup/etcd-snapshot.db
@@ -123,6 +130,7 @@ const SNAPSHOT_EXAMPLES: &str = "  # Save snapshot to a given file
 
 pub(super) const SNAPSHOT: Command<Action> = Command {
     group: CLUSTER,
+    shows_recovery_guide: true,
     examples: SNAPSHOT_EXAMPLES,
     ..Command::parent(
         "snapshot",
@@ -131,6 +139,7 @@ pub(super) const SNAPSHOT: Command<Action> = Command {
             examples: SNAPSHOT_EXAMPLES,
             words: Hint::File,
             ..leaf("save <filename>", "Stores an etcd node backend snapshot to a given file", &snapshot::save)
+                .with_recovery_guide()
         }],
     )
 };

@@ -2,7 +2,7 @@
 
 use super::{Action, KEY_VALUE, QUIET_PERIOD, leaf};
 use crate::action::config;
-use quorate_cli::command_line::tree::Command;
+use quorate_cli::command_line::tree::{Command, Lookup};
 use quorate_go_compat::flags::{Flag, Hint, Kind};
 
 const STRIP: Flag = Flag::new("strip", Kind::Text, "take this prefix off the names in the source");
@@ -24,6 +24,7 @@ const APPLY: Command<Action> = Command {
         "Writes the settings of a file or folder, in one revision",
         &config::apply,
     )
+    .completing(Lookup::Key)
     .long(
         "Writes the settings that differ from the keys below a prefix, in one revision.
 
@@ -46,12 +47,14 @@ const DIFF: Command<Action> = Command {
         "Compares keys with a file or folder; exit code 1 if they differ",
         &config::diff,
     )
+    .completing(Lookup::Key)
     .flags(&[Flag::new("prune", Kind::Bool, "also show the keys that the source lacks").or("true"), STRIP, TRIM])
     .lesson("PROGRAM config diff config/app app.yaml")
 };
 
 const EXPORT: Command<Action> =
     leaf("export <prefix> [options]", "Prints the keys below a prefix as a file of settings", &config::export)
+        .completing(Lookup::Key)
         .flags(&[Flag::new("format", Kind::Text, "yaml, json, or consul for `consul kv import`")
             .or("yaml")
             .offering(Hint::OneOf(&["yaml", "json", "consul"]))])
@@ -62,6 +65,7 @@ const RUN: Command<Action> = leaf(
     "Runs a command with the keys as variables: db/host is DB_HOST",
     &config::run,
 )
+.completing(Lookup::Key)
 .flags(&[
     Flag::new("restart", Kind::Bool, "restart the command when its variables change"),
     QUIET_PERIOD,

@@ -2,7 +2,7 @@
 
 use super::{Action, CONSISTENCY, KEY_VALUE, leaf};
 use crate::action::{history, kv, maintenance, revision, rollback, txn, watch};
-use quorate_cli::command_line::tree::Command;
+use quorate_cli::command_line::tree::{Command, Lookup};
 use quorate_cli::restored::{BACKUP, KEY_FILE, ORDER_OF_BACKUP};
 use quorate_go_compat::flags::{Flag, Hint, Kind};
 
@@ -38,6 +38,7 @@ pub(super) const OWN_GET: Command<Action> = Command { action: Some(&kv::get_at),
 
 pub(super) const GET: Command<Action> =
     leaf("get [options] <key> [range_end]", "Gets the key or a range of keys", &kv::get)
+        .completing(Lookup::Key)
         .group(KEY_VALUE)
         .flags(GET_FLAGS)
         .lesson(
@@ -51,6 +52,7 @@ pub(super) const PUT: Command<Action> = leaf(
     "Puts the given key into the store",
     &kv::put,
 )
+.completing(Lookup::Key)
 .group(KEY_VALUE)
 .long(
     "Puts the given key into the store.
@@ -76,6 +78,7 @@ Without a <value>, and without --ignore-value, the value is read from standard i
 /// `del`; also an operation of a transaction.
 pub(super) const DEL: Command<Action> =
     leaf("del [options] <key> [range_end]", "Removes the specified key or range of keys [key, range_end)", &kv::delete)
+        .completing(Lookup::Key)
         .group(KEY_VALUE)
         .flags(&[
             Flag::new("prefix", Kind::Bool, "delete keys with matching prefix"),
@@ -123,6 +126,7 @@ pub(super) const COMPACTION: Command<Action> = Command {
 };
 
 pub(super) const HISTORY: Command<Action> = leaf("history <key>", "Shows each value that a key had", &history::history)
+    .completing(Lookup::Key)
     .group(KEY_VALUE)
     .long("Shows each value that a key had, with its revision and its author, since the last compaction.")
     .flags(&[
@@ -145,6 +149,8 @@ pub(super) const ROLLBACK: Command<Action> = leaf(
     "Gives keys the values that they had earlier",
     &rollback::rollback,
 )
+.completing(Lookup::Key)
+.with_recovery_guide()
 .group(KEY_VALUE)
 .long(
     "Gives the keys with a prefix the values that they had at an earlier revision or time, and shows what it changes.
@@ -168,6 +174,7 @@ pub(super) const WATCH: Command<Action> = leaf(
     "Watches events stream on keys or prefixes",
     &watch::watch,
 )
+.completing(Lookup::Key)
 .group(KEY_VALUE)
 .flags(&[
     Flag::new("interactive", Kind::Bool, "Interactive mode").short('i'),

@@ -2,7 +2,7 @@
 
 use super::{Action, CLUSTER, CONSISTENCY, leaf, topic};
 use crate::action::{keep, member, replace};
-use quorate_cli::command_line::tree::Command;
+use quorate_cli::command_line::tree::{Command, Lookup};
 use quorate_go_compat::flags::{Flag, Kind};
 
 const PEER_URLS: Flag = Flag::new("peer-urls", Kind::Text, "comma separated peer URLs for the new member.");
@@ -24,15 +24,15 @@ const MEMBER_LIST: Command<Action> = leaf("list", "Lists all members in the clus
 const MEMBER_PROMOTE: Command<Action> =
     leaf("promote <memberID>", "Promotes a non-voting member in the cluster", &member::promote)
         .long("Promotes a non-voting learner member to a voting one in the cluster.")
-        .lesson("PROGRAM member promote 8e9e05c52164694d");
+        .lesson("PROGRAM member promote node4");
 
 const MEMBER_REMOVE: Command<Action> = leaf("remove <memberID>", "Removes a member from the cluster", &member::remove)
-    .lesson("PROGRAM member remove 8e9e05c52164694d");
+    .lesson("PROGRAM member remove node2\nPROGRAM member remove 8e9e05c52164694d");
 
 const MEMBER_UPDATE: Command<Action> =
     leaf("update <memberID> [options]", "Updates a member in the cluster", &member::update)
         .flags(&[Flag::new("peer-urls", Kind::Text, "comma separated peer URLs for the updated member.")])
-        .lesson("PROGRAM member update 8e9e05c52164694d --peer-urls=http://10.0.0.4:2380");
+        .lesson("PROGRAM member update node4 --peer-urls=http://10.0.0.4:2380");
 
 pub(super) const MEMBER: Command<Action> = topic!("member", "Membership related commands").group(CLUSTER).children(&[
     MEMBER_ADD,
@@ -58,11 +58,12 @@ pub(super) const OWN_MEMBER: Command<Action> = MEMBER.children(&[
     leaf("keep <memberName>...", "Removes all members but the named ones", &keep::keep)
         .long("Makes a cluster smaller, one member at a time. It can be repeated, and stops before it would cost the quorum.")
         .flags(&[Flag::new("only-pods-of", Kind::Text, "remove only members that are pods of these StatefulSets (comma-separated)")])
+        .completing(Lookup::MemberNames)
         .lesson("PROGRAM member keep node1 node2 node3"),
     MEMBER_LIST,
-    MEMBER_PROMOTE,
-    MEMBER_REMOVE,
-    leaf("replace <oldMemberID> <newMemberName> [options]", "Replaces a member by a new one", &replace::replace)
+    Command { usage: "promote <member name or ID>", ..MEMBER_PROMOTE.completing(Lookup::Learner) },
+    Command { usage: "remove <member name or ID>", ..MEMBER_REMOVE.completing(Lookup::Member) },
+    leaf("replace <old member name or ID> <new member name> [options]", "Replaces a member by a new one", &replace::replace)
         .long(
             "Adds a member as a learner. As soon as it was started and holds the data it takes the old one's vote, in \
              one step; an old one with the same URL is removed first. With --resume it can be repeated.",
@@ -72,6 +73,7 @@ pub(super) const OWN_MEMBER: Command<Action> = MEMBER.children(&[
             Flag::new("resume", Kind::Bool, "go on with the learner that the same command added before"),
             Flag::new("wait", Kind::Duration, "how long the new member may take to start and to catch up").or("10m"),
         ])
-        .lesson("PROGRAM member replace 8e9e05c52164694d node4 --peer-urls=http://10.0.0.4:2380"),
-    MEMBER_UPDATE,
+        .completing(Lookup::Member)
+        .lesson("PROGRAM member replace node2 node4 --peer-urls=http://10.0.0.4:2380"),
+    Command { usage: "update <member name or ID> [options]", ..MEMBER_UPDATE.completing(Lookup::Member) },
 ]);

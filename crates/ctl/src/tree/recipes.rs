@@ -2,7 +2,7 @@
 
 use super::{Action, CONCURRENCY, QUIET_PERIOD, leaf};
 use crate::action::{elect, lock, register, render, service};
-use quorate_cli::command_line::tree::Command;
+use quorate_cli::command_line::tree::{Command, Lookup};
 use quorate_go_compat::flags::{Flag, Hint, Kind};
 
 const TTL: Flag = Flag::new("ttl", Kind::Int, "timeout for session").or("10");
@@ -11,6 +11,7 @@ const LISTEN: Flag = Flag::new("listen", Kind::Bool, "observation mode").short('
 
 pub(super) const DISCOVER: Command<Action> =
     leaf("discover <service> [options]", "Shows the registered instances of a service", &service::discover)
+        .completing(Lookup::Key)
         .group(CONCURRENCY)
         .flags(&[Flag::new("watch", Kind::Bool, "show each change, until interrupted"),
 Flag::new("tag", Kind::Text, "show only instances with this tag; if repeated, with all of them"),
@@ -19,6 +20,7 @@ Flag::new("failing", Kind::Bool, "show the instances that fail their checks inst
 
 pub(super) const MEMBERS: Command<Action> =
     leaf("members <group> [options]", "Shows the members of an application's group", &service::members)
+        .completing(Lookup::Key)
         .group(CONCURRENCY)
         .flags(&[Flag::new("watch", Kind::Bool, "show who comes and goes, until interrupted")])
         .lesson("PROGRAM members workers\nPROGRAM members workers --watch");
@@ -28,6 +30,7 @@ pub(super) const OBSERVE: Command<Action> = leaf(
     "Shows keys and each change of them, also over compactions",
     &service::observe,
 )
+.completing(Lookup::Key)
 .group(CONCURRENCY)
 .flags(&[Flag::new("changes-only", Kind::Bool, "do not show the keys as they are first")])
 .lesson("PROGRAM observe config/\nPROGRAM observe config/ --changes-only -- systemctl reload app");
@@ -37,6 +40,7 @@ pub(super) const REGISTER: Command<Action> = leaf(
     "Registers an instance of a service, until interrupted or while a command runs",
     &register::register,
 )
+.completing(Lookup::Key)
 .group(CONCURRENCY)
 .flags(&[
     TTL,
@@ -57,6 +61,7 @@ pub(super) const REGISTER: Command<Action> = leaf(
 
 pub(super) const RENDER: Command<Action> =
     leaf("render <prefix> [options]", "Keeps files up to date with the keys below a prefix", &render::render)
+        .completing(Lookup::Key)
         .long("Keeps files up to date with the keys below a prefix. SIGHUP starts a round at once.")
         .group(CONCURRENCY)
         .flags(&[
@@ -87,12 +92,14 @@ pub(super) const RENDER: Command<Action> =
 
 pub(super) const ELECT: Command<Action> =
     leaf("elect <election-name> [proposal]", "Observes and participates in leader election", &elect::elect)
+        .completing(Lookup::Key)
         .group(CONCURRENCY)
         .flags(&[LISTEN])
         .lesson("PROGRAM elect leader node1\nPROGRAM elect leader --listen");
 
 pub(super) const LOCK: Command<Action> =
     leaf("lock <lockname> [exec-command arg1 arg2 ...]", "Acquires a named lock", &lock::lock)
+        .completing(Lookup::Key)
         .group(CONCURRENCY)
         .flags(&[TTL])
         .lesson("PROGRAM lock backup\nPROGRAM lock backup -- tar -czf /backup/data.tgz /data");

@@ -44,7 +44,7 @@ static RESTORE_FLAGS: [Flag; 12] = [
 
 pub(crate) static ROOT: Command<Action> = Command::parent(
     "backup",
-    "",
+    "Lists, verifies, exports and prunes the continuous backup that `quorate ctl backup start` writes",
     &[
         completion(Action::Completion),
         Command::leaf(
@@ -53,10 +53,14 @@ pub(crate) static ROOT: Command<Action> = Command::parent(
             run(export),
         )
         .flags(&[TO, FROM_ORDER, KEY_FILE, ACCEPT_DIFFERENCES])
+        .with_recovery_guide()
         .lesson("PROGRAM export s3://backups/prod etcd.db --to=\"2h ago\""),
         Command::leaf("help [command]", "Help about any command", Action::Help),
-        Command::leaf("list <url>", "Lists what can be restored", run(list)).lesson("PROGRAM list s3://backups/prod"),
+        Command::leaf("list <url>", "Lists what can be restored", run(list))
+            .with_recovery_guide()
+            .lesson("PROGRAM list s3://backups/prod"),
         Command::leaf("prune <url>", "Removes what need not be kept any more", run(prune))
+            .with_recovery_guide()
             .flags(&[
                 KEEP,
                 KEEP_HOURLY,
@@ -70,9 +74,10 @@ pub(crate) static ROOT: Command<Action> = Command::parent(
             .lesson("PROGRAM prune /backup --keep=24h --dry-run"),
         Command::leaf(
             "restore <url> --data-dir {output dir} [options]",
-            "Makes a member's data directory of any moment",
+            "Makes a data directory of a restore point, in etcd's way; prefer `quorate recover`",
             run(restore),
         )
+        .with_recovery_guide()
         .flags(&RESTORE_FLAGS)
         .lesson("PROGRAM restore s3://backups/prod --to=\"2026-12-24T10:15:00Z\" --data-dir=new"),
         Command::leaf(
@@ -81,6 +86,8 @@ pub(crate) static ROOT: Command<Action> = Command::parent(
             run(verify),
         )
         .flags(&[TO, FROM_ORDER, KEY_FILE])
+        .with_recovery_guide()
         .lesson("PROGRAM verify s3://backups/prod"),
     ],
-);
+)
+.with_recovery_guide();

@@ -63,7 +63,7 @@ async fn clients(settings: &Arc<Settings>, number: usize) -> Result<Vec<Client>,
 /// Refuses a prefix under which there is something: it would be deleted. `command` is how help names deletion.
 async fn check_empty(client: &mut Client, prefix: &str, command: &str) -> Result<(), Failure> {
     let request = pb::RangeRequest { limit: 1, ..range(prefix) };
-    if client.call(request, None).await?.kvs.is_empty() {
+    if client.call_without_deadline(request).await?.kvs.is_empty() {
         return Ok(());
     }
     let quoted = quote(&word::bytes(prefix));

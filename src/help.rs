@@ -1,0 +1,83 @@
+//! The help of `quorate` itself, and its answer to a word that names no tool.
+
+use quorate_cli::command_line::recovery_guide::{self, GUIDE};
+use quorate_cli::command_line::select::{did_you_mean, is_close};
+use quorate_server::entry;
+
+const USAGE: &str = "Quorate keeps a small amount of important data on several machines at once, and speaks etcd's API.
+
+Usage:
+  quorate server [flags]       run a member, with all of etcd's flags
+  quorate ctl COMMAND          talk to a cluster, as etcdctl does
+  quorate init DIR m1=HOST     write the configuration and certificates of a new cluster
+  quorate cert COMMAND         issue, renew and list its certificates
+  quorate recover              restore a cluster that has lost its quorum or its data
+  quorate backup COMMAND       list, verify, export and prune a continuous backup
+  quorate utl COMMAND          work on snapshots and data directories, as etcdutl does
+  quorate bench COMMAND        measure a cluster
+  quorate demo                 run three members with sample data on this machine
+  quorate gateway start        pass connections on to members
+  quorate grpc-proxy start     serve many clients as one
+  quorate man DIR              write the manual pages, for example to /usr/local/share/man/man1
+  quorate --version            show the version
+
+Each command has its own help, such as quorate ctl --help.
+
+First steps, in two terminals:
+  quorate server               one member on this machine; data in ./default.etcd, clients on port 2379
+  quorate ctl put greeting hello
+  quorate ctl get greeting
+  quorate ctl watch greeting   shows every further change as it happens
+";
+
+const LINKS: &str =
+    "Called as etcd, etcdctl or etcdutl (by a symbolic link), this program behaves exactly as those do.\n";
+
+/// The tools, each with its purpose.
+pub(crate) const TOOLS: [(&str, &str); 12] = [
+    ("backup", "Lists, verifies, exports and prunes a continuous backup"),
+    ("bench", "Measures a cluster"),
+    ("cert", "Issues, renews and lists certificates"),
+    ("ctl", "Talks to a running cluster, as etcdctl does"),
+    ("demo", "Runs three members with sample data on this machine"),
+    ("gateway", "Passes connections on to members"),
+    ("grpc-proxy", "Serves many clients as one"),
+    ("init", "Writes the configuration and certificates of a new cluster"),
+    ("man", "Writes the manual pages"),
+    ("recover", "Restores a cluster that has lost its quorum or its data"),
+    ("server", "Runs a member"),
+    ("utl", "Works on snapshots and data directories, as etcdutl does"),
+];
+
+/// Returns the text of `quorate --help`.
+pub(crate) fn text() -> String {
+    format!("{USAGE}\n{GUIDE}\n{LINKS}")
+}
+
+/// Returns the error for a word that names no tool, with the commands that the user may have meant.
+pub(crate) fn unknown_command(word: &str) -> String {
+    // The value of a flag may be a password.
+    let word = word.split_once('=').filter(|_| word.starts_with('-')).map_or(word, |(flag, _)| flag);
+
+    let advice = if recovery_guide::is_sought_by(word) {
+        format!("\n\n{GUIDE}")
+    } else if word == "snapshot" {
+        format!("{}\n{GUIDE}", did_you_mean(&meant_by(word)))
+    } else {
+        did_you_mean(&meant_by(word))
+    };
+    format!("quorate: unknown command {word:?}{advice}\nRun 'quorate --help' for usage.\n")
+}
+
+/// Lists the tools that take a word, or else those whose names are close to it.
+fn meant_by(word: &str) -> Vec<String> {
+    let is_server_flag = entry::offered(&[], "").0.iter().any(|(flag, _)| flag == word);
+    let takers = [("ctl", quorate_ctl::knows(word)), ("utl", quorate_utl::knows(word)), ("server", is_server_flag)];
+    let commands: Vec<String> =
+        takers.iter().filter(|(_, takes)| *takes).map(|(tool, _)| format!("quorate {tool} {word}")).collect();
+    if !commands.is_empty() {
+        return commands;
+    }
+
+    TOOLS.iter().filter(|(tool, _)| is_close(word, tool)).map(|(tool, _)| format!("quorate {tool}")).collect()
+}
