@@ -29,7 +29,7 @@ func demo(t *testing.T, flags ...string) (shown *Log, ctl func(line string) stri
 	link := fmt.Sprintf("/proc/%d/ns/net", process.Process.Pid)
 
 	t.Cleanup(func() {
-		Must(t, process.Process.Signal(syscall.SIGHUP))
+		Must(t, process.Process.Signal(syscall.SIGTERM))
 		Must(t, process.Wait())
 		if left, err := os.ReadDir(temporary); err != nil || len(left) > 0 {
 			t.Errorf("files are left: %v, %v", left, err)

@@ -116,7 +116,7 @@ func TestKeysAreCompleted(t *testing.T) {
 func TestFlagsOfRecoverAreCompleted(t *testing.T) {
 	t.Parallel()
 	expectOffers(t, "recover ", map[string]string{
-		"--dr": "--dry-run --drill :4", "--yes --u": "--undo :4", "--f": "--from --fence :4", "--fence=": ":4", "--to ": ":4",
+		"--dri": "--drill :4", "--yes --u": "--undo :4", "--fe": "--fence :4", "--fence=": ":4", "--to ": ":4",
 		"--from=/": ":0", "--config-file ": ":0", "--data-d": "--data-dir :4",
 	})
 
