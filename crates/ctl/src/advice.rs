@@ -61,8 +61,8 @@ const TOO_LATE: &str = "the cluster has no quorum, or this member hangs or is ov
      --endpoints shows which are up, and whether one leads. A change may have been made all the same";
 
 /// The advice for a response that is a web page with an error, and not gRPC.
-const NOT_A_MEMBER: &str = "a load balancer or proxy answered in place of a member: check that its members are up and that it passes gRPC on, \
-     or name the members themselves in --endpoints";
+const NOT_A_MEMBER: &str = "a load balancer or proxy answered in place of a member: check that its members are up and that it \
+     passes gRPC on, or name the members themselves in --endpoints";
 
 /// Ends of etcd's texts, the more special ones first, and what helps.
 const ADVICE: &[(&str, &str)] = &[
