@@ -14,6 +14,7 @@ use quorate_datadir::from_backup::{Outcome, RestorePoint};
 use quorate_datadir::layout::{REVISION_LOG, STORE};
 use quorate_etcd_files::export::Export;
 use quorate_go_compat::flags::{Flag, Hint, Kind, Values};
+use quorate_go_compat::saved;
 use quorate_object_storage::{Purpose, open};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use quorate_store::error::Error;
@@ -60,7 +61,7 @@ pub fn key(values: &Values) -> anyhow::Result<Option<Key>> {
     if file.is_empty() {
         return Ok(None);
     }
-    let contents = std::fs::read(path(file)).with_context(|| format!("open {file}"))?;
+    let contents = saved::read_bytes(path(file)).with_context(|| format!("open {file}"))?;
     Key::of(&contents).map(Some).map_err(|reason| anyhow::anyhow!("{file}: {reason}"))
 }
 

@@ -1,6 +1,14 @@
-//! The text of a file as editors and shells save it: UTF-8 with or without a byte order mark, or UTF-16 with one.
+//! Reads the files that users write, with one bound on their size.
+//!
+//! Text is taken as editors and shells save it: UTF-8 with or without a byte order mark, or UTF-16 with one.
 
 use std::fmt;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+/// The most bytes of a file.
+pub const BYTES_MAX: usize = 64 << 20;
 
 /// The bytes of a file are no text.
 #[derive(Debug, PartialEq, Eq)]
@@ -13,6 +21,35 @@ impl fmt::Display for NotText {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str("it is neither UTF-8, nor UTF-16 with a byte order mark")
     }
+}
+
+/// Reads the text of a file.
+///
+/// # Errors
+/// As [`read_bytes`], or the file has another encoding.
+pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
+    text(&read_bytes(path)?).map_err(|error| io::Error::other(format!("line {}: {error}", error.line)))
+}
+
+/// Reads a file that need not be text.
+///
+/// # Errors
+/// The file cannot be opened, or as [`read_stream`].
+pub fn read_bytes(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
+    read_stream(File::open(path)?)
+}
+
+/// Reads an input to its end. The bound also holds for a pipe or a device, which has no known size.
+///
+/// # Errors
+/// The input cannot be read, or has more than [`BYTES_MAX`].
+pub fn read_stream(input: impl Read) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    input.take(BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > BYTES_MAX {
+        return Err(io::Error::other(format!("it has more than {} MiB", BYTES_MAX >> 20)));
+    }
+    Ok(bytes)
 }
 
 /// Returns the text of a file without its byte order mark.

@@ -6,6 +6,7 @@
 use crate::auth::ecdsa::{EcSigner, EcVerifier};
 use crate::auth::options::{Hash, JwtOptions, SignMethod};
 use anyhow::{Context, anyhow, bail, ensure};
+use quorate_go_compat::saved;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_store::auth::AuthError;
 use ring::hmac;
@@ -74,7 +75,7 @@ impl JwtKey {
     pub(crate) fn load(options: &JwtOptions) -> anyhow::Result<Self> {
         let read = |path: Option<&Path>| match path {
             None => Ok(Vec::new()),
-            Some(path) => std::fs::read(path).with_context(|| format!("auth: cannot read {}", path.display())),
+            Some(path) => saved::read_bytes(path).with_context(|| format!("auth: cannot read {}", path.display())),
         };
         let public = read(options.public_key.as_deref())?;
         let private = read(options.private_key.as_deref())?;
