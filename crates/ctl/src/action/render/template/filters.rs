@@ -6,19 +6,20 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use minijinja::value::{Rest, Serde, Value, ValueKind, ValueOrKwargs};
 use minijinja::{Environment, Error, State};
 
-use super::values::{Binary, Use, ensure_present, ensure_usable, invalid, number, truth};
+use super::values::{Binary, Use, ensure_present, ensure_usable, invalid, number, spelled, truth};
 
 /// The engine's own filters and tests.
 static BUILT_IN: LazyLock<Environment<'static>> = LazyLock::new(Environment::new);
 
 /// The filters that would pass over a missing or binary value, or turn it into text.
 /// Those that only move the items of a list leave a missing item to a later `select` or `default`.
-const LENIENT_FILTERS: [(Use, &str); 2] = [
-    (
-        Use::Text,
-        "capitalize e escape format indent join lines lower pprint replace safe split string sum title tojson trim upper",
-    ),
-    (Use::Part, "chain reverse zip"),
+const LENIENT_FILTERS: [(Use, &str); 2] = [(Use::Text, "sum tojson"), (Use::Part, "chain reverse zip")];
+
+/// The lenient filters that write their first arguments as text, by the number of these. Further arguments are options.
+const WRITING_FILTERS: [(usize, &str); 3] = [
+    (1, "capitalize e escape indent join lines lower pprint safe split string title trim upper"),
+    (3, "replace"),
+    (usize::MAX, "format"),
 ];
 
 const TESTS: [(Use, &str); 5] = [
@@ -33,6 +34,11 @@ pub(super) fn add(environment: &mut Environment<'_>) {
     for (kind, name) in LENIENT_FILTERS.into_iter().flat_map(each_name) {
         environment.add_filter(name, move |state: &mut State<'_, '_>, arguments: Rest<ValueOrKwargs>| {
             BUILT_IN.empty_state().apply_filter(name, &kind.prepare(state, values(arguments))?)
+        });
+    }
+    for (count, name) in WRITING_FILTERS.into_iter().flat_map(each_name) {
+        environment.add_filter(name, move |state: &mut State<'_, '_>, arguments: Rest<ValueOrKwargs>| {
+            write(name, count, &Use::Text.prepare(state, values(arguments))?)
         });
     }
     for name in ["sort", "min", "max"] {
@@ -52,12 +58,22 @@ pub(super) fn add(environment: &mut Environment<'_>) {
     environment.add_filter("b64decode", from_base64);
 }
 
-fn each_name((kind, names): (Use, &str)) -> impl Iterator<Item = (Use, &str)> {
+fn each_name<Kind: Copy>((kind, names): (Kind, &str)) -> impl Iterator<Item = (Kind, &str)> {
     names.split(' ').map(move |name| (kind, name))
 }
 
 fn values(arguments: Rest<ValueOrKwargs>) -> Vec<Value> {
     arguments.0.into_iter().map(ValueOrKwargs::into_value).collect()
+}
+
+/// Runs a filter that writes its first `count` arguments as text.
+fn write(name: &str, count: usize, arguments: &[Value]) -> Result<Value, Error> {
+    let (texts, options) = arguments.split_at(count.min(arguments.len()));
+    let as_text: Vec<Value> = texts.iter().map(spelled).chain(options.iter().cloned()).collect();
+
+    // `'%d' | format(true)` needs the boolean itself.
+    let apply = |arguments: &[Value]| BUILT_IN.empty_state().apply_filter(name, arguments);
+    apply(&as_text).or_else(|_| apply(arguments))
 }
 
 fn test(state: &mut State<'_, '_>, kind: Use, name: &str, mut operands: Vec<Value>) -> Result<bool, Error> {
@@ -151,5 +167,5 @@ fn from_base64(state: &mut State<'_, '_>, value: Value) -> Result<String, Error>
 }
 
 fn text(state: &mut State<'_, '_>, value: &Value) -> Result<String, Error> {
-    ensure_usable(state, value).map(|()| value.to_string())
+    ensure_usable(state, value).map(|()| spelled(value).to_string())
 }

@@ -14,12 +14,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use minijinja::syntax::SyntaxConfig;
 use minijinja::value::{Enumerator, Kwargs, Object, Serde, Value, ValueKind};
 use minijinja::{AutoEscape, Environment, Error, UndefinedBehavior, context, escape_formatter};
-use quorate_dns::instance::{Instance, label};
+use quorate_dns::instance::{Instance, is_tag, label};
 use quorate_go_compat::saved;
 
 use super::Keys;
 use super::staging::failed;
-use values::{ensure_usable, invalid, text_or_binary};
+use values::{ensure_usable, invalid, spelled, text_or_binary};
 
 /// The map `keys`.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ struct KeyMap {
 
 impl Object for KeyMap {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
-        let key = key.to_string();
+        let key = spelled(key).to_string();
         let value = self.values.get(&key).cloned();
         if value.is_none() {
             *self.last_missing.lock().unwrap_or_else(PoisonError::into_inner) = key;
@@ -56,8 +56,7 @@ pub(super) fn render(path: &Path, prefix: &str, keys: &Keys<'_>) -> Result<Strin
 }
 
 fn read(path: &Path) -> Result<String, String> {
-    let bytes = std::fs::read(path).map_err(|error| failed("read", path, &error))?;
-    saved::text(&bytes).map_err(|error| format!("{}:{}: {error}", path.display(), error.line))
+    saved::read(path).map_err(|error| failed("read", path, &error))
 }
 
 fn render_text(name: &str, source: &str, prefix: &str, keys: &Keys<'_>) -> Result<String, String> {
@@ -99,12 +98,7 @@ fn environment() -> Environment<'static> {
 
     environment.set_formatter(|out, state, value| {
         ensure_usable(state, value)?;
-        match value.kind() {
-            // Jinja has Python's `True` and `None`, which few configurations read.
-            ValueKind::Bool => Ok(write!(out, "{}", value.is_true())?),
-            ValueKind::None => Ok(write!(out, "null")?),
-            _ => escape_formatter(out, state, value),
-        }
+        escape_formatter(out, state, &spelled(value))
     });
 
     filters::add(&mut environment);
@@ -112,7 +106,7 @@ fn environment() -> Environment<'static> {
     environment
 }
 
-/// Reads the argument `tag`, which is one tag or a list.
+/// Reads the argument `tag`, which is a text or a list of texts. Commas separate tags, as in `discover --tag`.
 fn wanted_tags(options: &Kwargs) -> Result<Vec<String>, Error> {
     let tags: Vec<Value> = match options.has("tag").then(|| options.get::<Value>("tag")).transpose()? {
         Some(list) if matches!(list.kind(), ValueKind::Seq | ValueKind::Iterable) => list.try_iter()?.collect(),
@@ -120,10 +114,17 @@ fn wanted_tags(options: &Kwargs) -> Result<Vec<String>, Error> {
     };
     options.assert_all_used()?;
 
-    let text = |tag: &Value| {
-        tag.as_str().map(str::to_owned).ok_or_else(|| invalid(format!("a tag must be a text, not {}", tag.kind())))
-    };
-    tags.iter().map(text).collect()
+    let mut wanted = Vec::new();
+    for tag in &tags {
+        let text = tag.as_str().ok_or_else(|| invalid(format!("a tag must be a text, not {}", tag.kind())))?;
+        wanted.extend(text.split(',').map(|tag| tag.trim().to_owned()));
+    }
+
+    // No instance can have such a tag, so the service would silently lose all its instances.
+    if !wanted.iter().all(|tag| is_tag(tag)) {
+        return Err(invalid("a tag needs 1 to 253 letters, digits or any of -_.:/="));
+    }
+    Ok(wanted)
 }
 
 /// Returns the instances of a service in the order of their keys. Their names and addresses hold only letters that are
@@ -194,6 +195,8 @@ mod tests {
                 "v2+canary",
             ),
             ("{{ instances('app/web', tag=['v2', 'other']) | length }}", "0"),
+            ("{{ instances('app/web', tag='v2,canary')[0].name }}", "b-1"),
+            ("{{ instances('app/web', tag='v2, other') | length }}", "0"),
             ("{{ keys.binary | b64encode }} {{ 'w6Q=\n' | b64decode }}", "/w== ä"),
             ("{{ [keys.none, keys.nine] | select | first }}", "9"),
             ("{{ instances('app/none') | length }}", "0"),
@@ -244,6 +247,30 @@ mod tests {
     }
 
     #[test]
+    fn truth_and_null_are_written_as_in_json() {
+        for (expression, expected) in [
+            ("'debug=' ~ (keys.debug | bool) ~ none", "debug=falsenull"),
+            ("'debug=' ~ false", "debug=false"),
+            ("true ~ none", "truenull"),
+            ("[true, none, 1] | join(',')", "true,null,1"),
+            ("[{'on': false}] | join(',', attribute='on')", "false"),
+            ("[false] | map('string') | first | length", "5"),
+            ("'%s %s' | format(false, none)", "false null"),
+            ("'%(on)s' | format(on=true)", "true"),
+            ("'%d' | format(true)", "1"),
+            ("'on=X' | replace('X', true)", "on=true"),
+            ("false | trim ~ none | e ~ true | indent(1, false)", "falsenulltrue"),
+            ("[true, [none]]", "[true, [null]]"),
+            ("{'a': false}", "{'a': false}"),
+            ("false | b64encode | b64decode", "false"),
+            ("[true, none, 'True'] | tojson", r#"[true, null, "True"]"#),
+            ("[true, true] | sum", "2"),
+        ] {
+            assert_eq!(rendered(&format!("{{{{ {expression} }}}}")).as_deref(), Ok(expected), "{expression}");
+        }
+    }
+
+    #[test]
     fn an_error_names_the_missing_key() {
         for expression in [
             "X",
@@ -286,6 +313,8 @@ mod tests {
             ("{{ keys.nine * 2 }}", "| int"),
             ("{{ keys.nine + keys.ten }}", "| int"),
             ("{{ instances('web') }}", "is not below the prefix"),
+            ("{{ instances('app/web', tag='v2 canary') }}", "a tag needs"),
+            ("{{ instances('app/web', tag='') }}", "a tag needs"),
             ("{{ 'x' | fromjson }}", "fromjson"),
             ("{{ fail('no server') }}", "no server"),
         ] {

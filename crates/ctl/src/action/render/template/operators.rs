@@ -56,7 +56,8 @@ fn with_marked_numerals(environment: &Environment<'_>, source: &str) -> Result<S
     Ok(source)
 }
 
-/// Appends `[:]` to the texts beside a comparison. The compiler would else work out `"9" > 10` by its own rules.
+/// Appends `[:]` to the texts beside a comparison, and puts `""[:] ~` behind each `~`. The compiler would else work out
+/// `"9" > 10` and `"a" ~ true` by its own rules.
 fn without_constant_texts(environment: &Environment<'_>, source: &str) -> Result<String, Error> {
     let mut tokens = tokenize(source, false, environment.syntax().clone()).collect::<Result<Vec<_>, _>>()?;
     tokens.retain(|(token, _)| !matches!(token, Token::ParenOpen | Token::ParenClose));
@@ -76,6 +77,8 @@ fn without_constant_texts(environment: &Environment<'_>, source: &str) -> Result
             && (compares(before) || compares(after))
         {
             source.insert_str(span.end_offset as usize, "[:]");
+        } else if let [_, (Token::Tilde, span), _] = window {
+            source.insert_str(span.end_offset as usize, r#"""[:] ~"#);
         }
     }
     Ok(source)
@@ -111,7 +114,7 @@ fn use_of(instruction: &Instruction<'_>) -> Option<(Use, u16)> {
         Instruction::In => Use::Membership,
         Instruction::Add => Use::Sum,
         Instruction::Mul => Use::Product,
-        Instruction::StringConcat => Use::Text,
+        Instruction::StringConcat => Use::Concatenation,
         // This is a link of a chain such as `1 < n < 9`. The engine does not export the type of its operator.
         Instruction::CompareAndPreserve(operator) => match format!("{operator:?}").as_str() {
             "Eq" | "Ne" => Use::Equality,

@@ -3,6 +3,7 @@
 //!
 //! No error quotes a value, since it may be a secret.
 
+use std::fmt;
 use std::sync::Arc;
 
 use minijinja::value::{Object, ObjectRepr, Value, ValueKind};
@@ -21,6 +22,20 @@ impl Object for Binary {
     }
 }
 
+/// A boolean or null inside a list or map that is written as text. Unlike a string, it gets no quotes there.
+#[derive(Debug)]
+struct Word(&'static str);
+
+impl Object for Word {
+    fn repr(self: &Arc<Self>) -> ObjectRepr {
+        ObjectRepr::Plain
+    }
+
+    fn render(self: &Arc<Self>, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(self.0)
+    }
+}
+
 /// The use that an operator or a test makes of its operands.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Use {
@@ -33,13 +48,14 @@ pub(super) enum Use {
     Truth,
     Part,
     Text,
+    Concatenation,
 }
 
 impl Use {
     /// Converts operands so that the engine's own operation gives the right result.
     pub(super) fn prepare(self, state: &mut State<'_, '_>, mut operands: Vec<Value>) -> Result<Vec<Value>, Error> {
         match self {
-            Self::Text => operands.iter().try_for_each(|value| ensure_usable(state, value))?,
+            Self::Text | Self::Concatenation => operands.iter().try_for_each(|value| ensure_usable(state, value))?,
             // Like `if`, these tests may ask about a missing value.
             Self::Truth => {}
             _ => operands.iter().try_for_each(|value| ensure_present(state, value))?,
@@ -74,6 +90,7 @@ impl Use {
                 }
             }
             (Self::Truth, [value]) => *value = alike(value, &true.into()).0,
+            (Self::Concatenation, [left, right]) => (*left, *right) = (spelled(left), spelled(right)),
             _ => {}
         }
         Ok(operands)
@@ -83,6 +100,32 @@ impl Use {
 pub(super) fn text_or_binary(name: &str, bytes: &[u8]) -> Value {
     str::from_utf8(bytes)
         .map_or_else(|_| Value::from_object(Binary { name: name.to_owned(), bytes: bytes.to_vec() }), Value::from)
+}
+
+/// Returns a value that is written with `true`, `false` and `null`. The engine has Python's `True` and `None`, which few
+/// configurations read.
+pub(super) fn spelled(value: &Value) -> Value {
+    word(value).map_or_else(|| with_words(value), Value::from)
+}
+
+fn with_words(value: &Value) -> Value {
+    let items = || value.try_iter().into_iter().flatten();
+    match value.kind() {
+        ValueKind::Seq | ValueKind::Iterable => items().map(|item| with_words(&item)).collect(),
+        ValueKind::Map => Value::from_pairs(items().map(|key| {
+            let item = value.get_item(&key).unwrap_or_default();
+            (spelled(&key), with_words(&item))
+        })),
+        _ => word(value).map_or_else(|| value.clone(), |word| Value::from_object(Word(word))),
+    }
+}
+
+fn word(value: &Value) -> Option<&'static str> {
+    match value.kind() {
+        ValueKind::Bool => Some(if value.is_true() { "true" } else { "false" }),
+        ValueKind::None => Some("null"),
+        _ => None,
+    }
 }
 
 /// Returns the number that a value is or spells.
