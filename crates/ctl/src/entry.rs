@@ -2,10 +2,11 @@
 //!
 //! Only this file prints `Error:` and chooses the exit code.
 
+use super::action::config;
 use super::advice::advice;
 use super::invocation::{Action, Invocation, OWN_PROGRAM};
 use super::{lookup, tree};
-use quorate_cli::command_line::select::{Selection, select};
+use quorate_cli::command_line::select::{Selection, names_for, select};
 use quorate_cli::command_line::{Called, complete, manual};
 use quorate_cli::failure::{self, Failure};
 use quorate_cli::print::write_out;
@@ -24,7 +25,7 @@ pub fn main(arguments: Vec<String>, called: Called) -> i32 {
         Some(answer) => Selection::Help(answer),
         None => select(tree::root(program), program, &arguments),
     };
-    finish(selection, program)
+    finish(selection, program, &arguments)
 }
 
 /// Returns whether a word is a command of `quorate ctl`, or a flag that all its commands take.
@@ -38,7 +39,7 @@ pub fn manual_pages() -> Vec<manual::Page> {
 }
 
 /// Does what was selected; returns the exit code.
-fn finish(selection: Selection<Action>, program: &'static str) -> i32 {
+fn finish(selection: Selection<Action>, program: &'static str, arguments: &[String]) -> i32 {
     let names_revision =
         matches!(&selection, Selection::Run(_, values) if ["rev", "at"].iter().any(|name| values.is_given(name)));
     let result = match selection {
@@ -48,7 +49,9 @@ fn finish(selection: Selection<Action>, program: &'static str) -> i32 {
         Selection::Help(text) => write_out(text.as_bytes()),
         Selection::Refuse(refusal) => {
             eprint!("{refusal}");
-            return failure::SERVER;
+            // For `config diff`, the usual code means that the keys differ.
+            let is_diff = names_for(tree::root(program), program, arguments) == ["config", "diff"];
+            return if is_diff { config::TROUBLE } else { failure::SERVER };
         }
     };
     match result {

@@ -33,7 +33,7 @@ pub enum Selection<Action: 'static> {
     Run(&'static Action, Values),
     /// Print this to the standard output and succeed.
     Help(String),
-    /// Print this to the standard error and fail with exit code 1.
+    /// Print this to the standard error and fail.
     Refuse(Refusal),
 }
 
@@ -98,6 +98,12 @@ pub fn usage_for<Action>(root: &'static Command<Action>, program: &str, argument
         Ok((path, _)) => usage::usage(&path, program),
         Err(refusal) => refusal.advice,
     }
+}
+
+/// The names of the commands below the root that the words lead to; none if they name no command.
+pub fn names_for<Action>(root: &'static Command<Action>, program: &str, arguments: &[String]) -> Vec<&'static str> {
+    let path = find(root, program, arguments).map(|(path, _)| path).unwrap_or_default();
+    path.iter().skip(1).map(|command| command.name()).collect()
 }
 
 /// Every flag that the last command of the path takes.

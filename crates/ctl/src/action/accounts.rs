@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 
-use quorate_go_compat::{io_text, word};
+use quorate_go_compat::{io_text, saved, word};
 use quorate_proto::authpb::{Permission, permission::Type};
 use quorate_proto::etcdserverpb as pb;
 use quorate_store::kv::range::prefix_end;
 use serde_json::Value;
 
+use super::config::check_json;
 use crate::client::Client;
 use crate::invocation::Invocation;
 use crate::settings::{Identity, Settings};
@@ -46,6 +47,14 @@ pub(crate) async fn apply(mut run: Invocation) -> Result<(), Failure> {
         return Err(Failure::input(format!(
             "the password given for {name} ends in a line break, and would not log in again: remove the break"
         )));
+    }
+
+    for Account { name, password, .. } in &accounts {
+        if password.trim() != password || password.contains(['\r', '\n']) {
+            eprintln!(
+                "Warning: the password of {name:?} has several lines, or white space at one end. These count as a part of it."
+            );
+        }
     }
 
     let mut client = Client::new(&settings).await?;
@@ -145,15 +154,14 @@ fn password_path(users: &str, file: &str) -> String {
 }
 
 fn read_text(path: &str) -> Result<String, String> {
-    let path_bytes = std::os::unix::ffi::OsStringExt::from_vec(word::bytes(path));
-    std::fs::read_to_string::<std::ffi::OsString>(path_bytes)
-        .map_err(|error| format!("open {path}: {}", io_text::reason(&error)))
+    saved::read(word::os_string(path)).map_err(|error| format!("open {path}: {}", io_text::reason(&error)))
 }
 
 /// The accounts of a file. Root comes last, since a new password ends this client's own login.
 fn parse(text: &str, read: impl Fn(&str) -> Result<String, String>) -> Result<Vec<Account>, String> {
-    let document: Value =
-        serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| error.to_string())?;
+    // A `Value` keeps only the last of a repeated user or field, which would drop permissions.
+    check_json(text)?;
+    let document: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
     let users = document.as_object().filter(|users| users.contains_key(ROOT));
     let users = users.ok_or("expected a JSON object with one entry for each user, and root among them")?;
 
@@ -170,6 +178,10 @@ fn parse_account(name: &str, user: &Value, read: impl Fn(&str) -> Result<String,
     let password = without_line_end(&read(file)?).to_owned();
     if name.is_empty() || password.is_empty() {
         return Err("the name or the password is empty".to_owned());
+    }
+    // UTF-16 without a byte order mark is valid UTF-8, but no command line or variable can hold its zero bytes.
+    if password.contains('\0') {
+        return Err(format!("{file} has a zero byte; save it as UTF-8"));
     }
 
     let mut permissions: Vec<Permission> = Vec::new();
@@ -226,6 +238,9 @@ mod tests {
             (r#"{"password-file": ""}"#, "password is empty"),
             (r#"{"password-file": "w", "raed": []}"#, "unknown field"),
             (r#"{"password-file": "w", "read": "a"}"#, "list of prefixes"),
+            (r#"{"password-file": "w\u0000"}"#, "zero byte"),
+            (r#"{"password-file": "w", "read": ["a"], "read": ["b"]}"#, r#""read" is also set"#),
+            ("{\"password-file\": \"w\"},\n\"web\": {}", r#"line 2: "web" is also set in line 1"#),
         ] {
             assert!(parsed(&format!(r#", "web": {user}"#)).unwrap_err().contains(reason), "{user}");
         }

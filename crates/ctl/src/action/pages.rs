@@ -44,6 +44,11 @@ impl Pages {
         Self { range, page: VecDeque::new(), is_at_end: false }
     }
 
+    /// Returns the revision of the pages. If it was given as 0, the first page must have been read.
+    pub(crate) fn revision(&self) -> i64 {
+        self.range.revision
+    }
+
     /// Returns the next key, or `None` after the last one.
     ///
     /// # Errors

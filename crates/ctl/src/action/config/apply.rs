@@ -1,28 +1,36 @@
 //! `config diff` and `config apply`: compare a source with the keys below a prefix, and write the difference.
 //!
-//! A key on a lease belongs to a running program, and `rollback` could not bring it back. So it is neither pruned nor
-//! replaced.
+//! Invariant: if `apply` succeeds, there was a revision at which the keys matched the source. A key that is not
+//! configuration is neither pruned nor replaced.
 
 use std::cmp::Reverse;
+use std::io::ErrorKind;
 
 use bytes::Bytes;
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::{counted, quote, shell_word, word};
 use quorate_proto::code::Code;
+use quorate_proto::etcdserverpb::TxnResponse;
+use quorate_proto::mvccpb::KeyValue;
 
+use super::guard::Guard;
 use super::source::Source;
-use super::stored;
+use super::{is_configuration, stored};
 use crate::action::change::{Change, transaction};
 use crate::action::make_mirror::is_too_much;
-use crate::action::pages::folder;
+use crate::action::pages::{folder, range_of};
 use crate::client::Client;
 use crate::invocation::{Invocation, OWN_PROGRAM};
-use quorate_cli::failure::Failure;
+use quorate_cli::failure::{CallError, Failure};
+use quorate_cli::output;
 use quorate_cli::print::write_out;
 
 /// The exit codes of `diff`, which are those of diff(1).
 const DIFFERENT: i32 = 1;
-const TROUBLE: i32 = 2;
+pub(crate) const TROUBLE: i32 = 2;
+
+/// The most attempts at a transaction that fails only because other keys in its range are written.
+const ATTEMPTS_MAX: usize = 100;
 
 /// The flags that lead a printed command to the same cluster.
 const CONNECTION_FLAGS: [&str; 9] = [
@@ -37,10 +45,18 @@ const CONNECTION_FLAGS: [&str; 9] = [
     "key",
 ];
 
-/// The difference between a source and the store.
+/// The state that the keys below a prefix should have.
+struct Goal {
+    prefix: Vec<u8>,
+    source: Source,
+    prunes: bool,
+}
+
+/// The difference between a goal and the store.
 #[derive(Default)]
 struct Plan {
     changes: Vec<Change>,
+    guard: Guard,
     /// The number of keys that only `--prune` would delete.
     unpruned: u64,
     /// One of the changed keys that is on a lease.
@@ -54,12 +70,31 @@ struct Written {
     revisions: Vec<i64>,
 }
 
+/// The reason why changes were not written.
+enum Obstacle {
+    /// Another client has changed a setting.
+    Conflict,
+    /// Other keys in the guarded range were written before each attempt.
+    Busy,
+    Call(CallError),
+    /// One change does not fit into a request.
+    TooLarge(Bytes, CallError),
+    /// This number of changes does not fit into one transaction.
+    TooMany(usize),
+}
+
 /// `config diff`
 pub(crate) async fn diff(mut run: Invocation) -> Result<(), Failure> {
     let [prefix, source] = run.exactly("config diff takes a prefix of keys, and a file or folder")?;
-    match Plan::show(&mut run, &folder(&prefix), &source).await {
-        Ok((plan, _)) if plan.changes.is_empty() => Ok(()),
-        Ok(_) => Err(Failure::new(DIFFERENT, "")),
+    let differs = async {
+        let goal = Goal::read(&folder(&prefix), &source, &run.values)?;
+        let plan = goal.plan(&mut run.client().await?.0).await?;
+        write_out(plan.lines().as_bytes()).map(|()| !plan.changes.is_empty())
+    };
+
+    match differs.await {
+        Ok(false) => Ok(()),
+        Ok(true) => Err(Failure::new(DIFFERENT, "")),
         Err(Failure { code: DIFFERENT, message }) => Err(Failure::new(TROUBLE, message)),
         Err(failure) => Err(failure),
     }
@@ -75,101 +110,197 @@ pub(crate) async fn apply(mut run: Invocation) -> Result<(), Failure> {
 
     // The flags are read before the client adds those of the environment, which a second command gets by itself.
     let connection = connection_flags(&run.values);
-    let (mut plan, mut client) = Plan::show(&mut run, &prefix, &source).await?;
-    if let Some(key) = &plan.leased {
-        return Err(Failure::failed(format!(
-            "{} is on a lease of another program. Delete it, or take it out of the source. Nothing was written",
-            quote(key)
-        )));
-    }
+    let goal = Goal::read(&prefix, &source, &run.values)?;
+    let (mut client, _) = run.client().await?;
+    let plan = goal.plan(&mut client).await?;
+
+    let mut report = plan.lines();
     if plan.unpruned > 0 {
-        write_out(
-            format!("The source lacks {}, which --prune would delete.\n", counted(plan.unpruned, "key")).as_bytes(),
-        )?;
-    }
-    if plan.changes.is_empty() {
-        return write_out(b"Nothing to write.\n");
+        report += &format!("The source lacks {}, which --prune would delete.\n", counted(plan.unpruned, "key"));
     }
 
     let mut written = Written::default();
-    let outcome = written.write(&mut client, &mut plan.changes, run.values.is_set("in-parts")).await;
-    write_out(written.summary(&connection, &prefix).as_bytes())?;
-    outcome.map_err(Failure::failed)
+    let outcome = if let Some(key) = &plan.leased {
+        Err(Failure::failed(format!(
+            "{} is on a lease of another program. Delete it, or take it out of the source. Nothing was written",
+            quote(key)
+        )))
+    } else if plan.changes.is_empty() {
+        report += "Nothing to write.\n";
+        Ok(())
+    } else {
+        written.write(&mut client, &goal, plan, run.values.is_set("in-parts")).await
+    };
+
+    // The report comes last, so that a reader that stops early, such as `head`, changes neither the keys nor the exit code.
+    report += &written.summary(&connection, &prefix);
+    match output::write(report.as_bytes()) {
+        Err(error) if outcome.is_ok() && error.kind() != ErrorKind::BrokenPipe => {
+            Err(Failure::failed(format!("{}. The source was applied", output::fault(&error))))
+        }
+        _ => outcome,
+    }
 }
 
-impl Plan {
-    /// Reads the source and the keys, and prints their difference.
-    async fn show(run: &mut Invocation, prefix: &str, source: &str) -> Result<(Self, Client), Failure> {
+impl Goal {
+    fn read(prefix: &str, source: &str, values: &Values) -> Result<Self, Failure> {
         let prefix = word::bytes(prefix);
-        let mut source = Source::read(source, &prefix, &run.values).map_err(Failure::input)?;
-        let (mut client, _) = run.client().await?;
+        let source = Source::read(source, &prefix, values).map_err(Failure::input)?;
+        Ok(Self { prefix, source, prunes: values.is_set("prune") })
+    }
 
-        let mut plan = Self::default();
-        for now in stored(&mut client, &prefix).await? {
-            let name = &now.key[prefix.len()..];
-            match source.settings.remove(name) {
-                Some(wanted) if wanted == now.value => {}
-                None if now.lease != 0 || source.has_skipped(name) => {}
-                None if !run.values.is_set("prune") => plan.unpruned += 1,
+    /// Reads the keys, and compares them with the source.
+    async fn plan(&self, client: &mut Client) -> Result<Plan, Failure> {
+        let (keys, revision) = stored(client, &self.prefix).await?;
+        let mut plan = Plan { guard: Guard { range: self.range(), revision, ..Guard::default() }, ..Plan::default() };
+
+        for (name, wanted) in &self.source.settings {
+            if keys.binary_search_by(|kv| self.name(kv).cmp(name)).is_err() {
+                plan.changes.push(Change::new(self.key(name), Some(wanted.clone()), None));
+            }
+        }
+
+        for now in keys {
+            match self.source.settings.get(self.name(&now)) {
+                Some(wanted) if *wanted == now.value => plan.guard.unchanged.extend(Some(now).filter(is_configuration)),
+                None if !self.is_prunable(&now) => {}
+                None if !self.prunes => plan.unpruned += 1,
                 wanted => {
-                    plan.leased = plan.leased.or((now.lease != 0).then(|| now.key.clone()));
-                    plan.changes.push(Change::new(now.key.clone(), wanted, Some(&now)));
+                    plan.leased = plan.leased.or((!is_configuration(&now)).then(|| now.key.clone()));
+                    plan.changes.push(Change::new(now.key.clone(), wanted.cloned(), Some(&now)));
                 }
             }
         }
-        for (name, wanted) in source.settings {
-            plan.changes.push(Change::new([&prefix[..], &name].concat().into(), Some(wanted), None));
-        }
 
-        plan.changes.sort_by(|left, right| left.key.cmp(&right.key));
-        write_out(plan.changes.iter().map(|change| change.line("add")).collect::<String>().as_bytes())?;
-        Ok((plan, client))
+        plan.changes.sort_unstable_by(|left, right| left.key.cmp(&right.key));
+        Ok(plan)
+    }
+
+    /// Returns the smallest range with all keys that can matter.
+    fn range(&self) -> (Bytes, Bytes) {
+        let names = || self.source.settings.keys();
+        match names().next().zip(names().next_back()) {
+            Some((first, last)) if !self.prunes => (self.key(first), self.key(&[last, &b"\0"[..]].concat())),
+            _ => range_of(&self.prefix),
+        }
+    }
+
+    /// Returns whether a plan depends on a key below the prefix.
+    fn depends_on(&self, kv: &KeyValue) -> bool {
+        self.source.settings.contains_key(self.name(kv)) || self.prunes && self.is_prunable(kv)
+    }
+
+    fn is_prunable(&self, kv: &KeyValue) -> bool {
+        is_configuration(kv) && !self.source.has_skipped(self.name(kv))
+    }
+
+    fn name<'a>(&self, kv: &'a KeyValue) -> &'a [u8] {
+        &kv.key[self.prefix.len()..]
+    }
+
+    fn key(&self, name: &[u8]) -> Bytes {
+        [&self.prefix, name].concat().into()
+    }
+}
+
+impl Plan {
+    fn lines(&self) -> String {
+        self.changes.iter().map(|change| change.line("add")).collect()
     }
 }
 
 impl Written {
-    /// Makes the changes. Only the members know their limits, so a part that they refuse is halved.
-    async fn write(&mut self, client: &mut Client, changes: &mut [Change], allows_parts: bool) -> Result<(), String> {
-        // A value that fits into no request fails before the first part, and no key is deleted before its successor exists.
-        if allows_parts {
-            changes.sort_by_key(|change| (change.wanted.is_none(), Reverse(change.bytes())));
+    /// Makes the changes in one revision, or in several if they need that and `allows_parts`.
+    async fn write(
+        &mut self,
+        client: &mut Client,
+        goal: &Goal,
+        mut plan: Plan,
+        allows_parts: bool,
+    ) -> Result<(), Failure> {
+        match self.write_whole(client, goal, &mut plan).await {
+            Err(Obstacle::TooMany(_)) if allows_parts => {}
+            outcome => return outcome.map_err(|obstacle| self.failure(obstacle)),
         }
+        self.write_parts(client, plan.changes).await.map_err(|obstacle| self.failure(obstacle))?;
 
-        let mut waiting = vec![&*changes];
-        while let Some(part) = waiting.pop() {
-            let reason = match client.ask(transaction(part)).await {
+        // A part compares only its own keys, since comparing the whole prefix in each part would take quadratic time.
+        if goal.plan(client).await?.changes.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::failed(
+            "all parts were written, but another client has changed keys meanwhile; look at them with `config diff`",
+        ))
+    }
+
+    async fn write_whole(&mut self, client: &mut Client, goal: &Goal, plan: &mut Plan) -> Result<(), Obstacle> {
+        let Plan { changes, guard, .. } = plan;
+        let mut may_be_exact = true;
+        for _ in 0..ATTEMPTS_MAX {
+            let exact = guard.exact(changes).filter(|_| may_be_exact);
+            let is_exact = exact.is_some();
+
+            match client.ask(exact.unwrap_or_else(|| guard.short(changes))).await {
                 Ok(reply) if reply.succeeded => {
-                    self.keys += part.len() as u64;
-                    self.revisions.push(reply.header.unwrap_or_default().revision);
-                    continue;
+                    self.count(changes, &reply);
+                    return Ok(());
                 }
-                Ok(_) => {
-                    "another client has changed one of these keys meanwhile; look at it with `config diff`".to_owned()
-                }
-                Err(error) if is_too_much(&error) => match part {
-                    [one] => format!("{} is too large for --max-request-bytes ({error})", quote(&one.key)),
-                    _ if allows_parts => {
-                        let (first, rest) = part.split_at(part.len() / 2);
-                        waiting.extend([rest, first]);
-                        continue;
-                    }
-                    _ => format!(
-                        "{} changes do not fit into one transaction. Add --in-parts if programs may see a part of them, or raise --max-txn-ops and --max-request-bytes",
-                        part.len()
-                    ),
-                },
-                Err(error)
-                    if matches!(error.code, Code::PermissionDenied | Code::InvalidArgument | Code::Unauthenticated) =>
-                {
-                    error.to_string()
-                }
-                Err(error) => return Err(format!("{error}. `config diff` shows whether the keys were written")),
-            };
+                Ok(reply) if guard.pass_over(&reply, |kv| goal.depends_on(kv)) => {}
+                Ok(_) => return Err(Obstacle::Conflict),
+                // Only the members know their limits, which may be below the defaults.
+                Err(error) if is_exact && is_too_much(&error) => may_be_exact = false,
+                Err(error) => return Err(Obstacle::of(error, changes)),
+            }
+        }
+        Err(Obstacle::Busy)
+    }
 
-            let rest = if self.keys == 0 { "Nothing was written" } else { "The rest was not written" };
-            return Err(format!("{reason}. {rest}"));
+    /// Halves a part until the members accept it.
+    async fn write_parts(&mut self, client: &mut Client, mut changes: Vec<Change>) -> Result<(), Obstacle> {
+        // A value that fits into no request fails before the first part, and no key is deleted before its successor exists.
+        changes.sort_by_key(|change| (change.wanted.is_none(), Reverse(change.bytes())));
+
+        let mut waiting = vec![&changes[..]];
+        while let Some(part) = waiting.pop() {
+            match client.ask(transaction(part)).await.map_err(|error| Obstacle::of(error, part)) {
+                Ok(reply) if reply.succeeded => self.count(part, &reply),
+                Ok(_) => return Err(Obstacle::Conflict),
+                Err(Obstacle::TooMany(_)) => {
+                    let (first, rest) = part.split_at(part.len() / 2);
+                    waiting.extend([rest, first]);
+                }
+                Err(obstacle) => return Err(obstacle),
+            }
         }
         Ok(())
+    }
+
+    fn count(&mut self, changes: &[Change], reply: &TxnResponse) {
+        self.keys += changes.len() as u64;
+        self.revisions.push(reply.header.unwrap_or_default().revision);
+    }
+
+    fn failure(&self, obstacle: Obstacle) -> Failure {
+        let reason = match obstacle {
+            Obstacle::Conflict => {
+                "another client has changed a key below the prefix meanwhile; look at it with `config diff`".to_owned()
+            }
+            Obstacle::Busy => {
+                "other clients write keys below the prefix without a pause. Try again, or give the settings a prefix of their own"
+                    .to_owned()
+            }
+            Obstacle::TooLarge(key, error) => format!("{} is too large for --max-request-bytes ({error})", quote(&key)),
+            Obstacle::TooMany(count) => format!(
+                "{count} changes do not fit into one transaction. Add --in-parts if programs may see a part of them, or raise --max-txn-ops and --max-request-bytes"
+            ),
+            Obstacle::Call(error) => match error.code {
+                Code::PermissionDenied | Code::InvalidArgument | Code::Unauthenticated => error.to_string(),
+                _ => return Failure::failed(format!("{error}. `config diff` shows whether the keys were written")),
+            },
+        };
+
+        let rest = if self.keys == 0 { "Nothing was written" } else { "The rest was not written" };
+        Failure::failed(format!("{reason}. {rest}"))
     }
 
     fn summary(&self, connection: &str, prefix: &str) -> String {
@@ -186,6 +317,17 @@ impl Written {
             format!("{word} {to}{connection}")
         };
         format!("Changed {} in {revisions}. To undo it:\n  {OWN_PROGRAM} rollback {words}\n", counted(self.keys, "key"))
+    }
+}
+
+impl Obstacle {
+    /// Classifies the error of a transaction that was to make these changes.
+    fn of(error: CallError, changes: &[Change]) -> Self {
+        match changes {
+            _ if !is_too_much(&error) => Self::Call(error),
+            [one] => Self::TooLarge(one.key.clone(), error),
+            _ => Self::TooMany(changes.len()),
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_go_compat::{counted, is_printable, quote, word};
 use serde_json::{Value, json};
 
-use super::{Settings, stored};
+use super::{Settings, is_configuration, stored};
 use crate::action::pages::folder;
 use crate::invocation::Invocation;
 use quorate_cli::failure::Failure;
@@ -34,7 +34,7 @@ pub(crate) async fn export(mut run: Invocation) -> Result<(), Failure> {
 
     let (mut client, printer) = run.client().await?;
     let (keys, leased): (Vec<_>, Vec<_>) =
-        stored(&mut client, &prefix).await?.into_iter().partition(|kv| kv.lease == 0);
+        stored(&mut client, &prefix).await?.0.into_iter().partition(is_configuration);
     if !leased.is_empty() {
         eprintln!("Left out, because on leases: {}.", counted(leased.len() as u64, "key"));
     }

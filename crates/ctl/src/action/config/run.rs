@@ -5,10 +5,11 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures::FutureExt;
-use quorate_go_compat::duration_text;
+use quorate_go_compat::{counted, duration_text, word};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use super::is_configuration;
 use super::variables::{Rules, Variables};
 use crate::action::live::Live;
 use crate::action::pages::folder;
@@ -26,6 +27,8 @@ struct Followed {
     rules: Rules,
     quiet: Quiet,
     variables: Variables,
+    /// The reason why the newest keys made no variables, so that it is printed once.
+    last_error: Option<String>,
 }
 
 /// `config run`
@@ -48,7 +51,12 @@ pub(crate) async fn run(mut run: Invocation) -> Result<(), Failure> {
     let (client, _) = if restarts { run.waiting_client(None).await? } else { run.client().await? };
     let deadline = client.command_deadline().filter(|_| !restarts);
     let (live, _) = Live::start_by(client, &prefix, deadline).await?;
-    let mut followed = Followed { live, prefix, rules, quiet, variables: Variables::default() };
+    let leased = live.keys().values().filter(|kv| !is_configuration(kv)).count();
+    if leased > 0 {
+        notice::warn(format!("left out, because on leases: {}", counted(leased as u64, "key")));
+    }
+
+    let mut followed = Followed { live, prefix, rules, quiet, variables: Variables::default(), last_error: None };
     followed.update().map_err(Failure::failed)?;
 
     if !restarts {
@@ -130,16 +138,29 @@ impl Followed {
 
     /// Works like [`Self::update`]. A mistake in the keys must not stop a service that runs.
     fn update_or_warn(&mut self) -> bool {
-        self.update().unwrap_or_else(|reason| {
+        let updated = self.update();
+        if let Err(reason) = &updated
+            && self.last_error.as_ref() != Some(reason)
+        {
             notice::warn(format!("the command keeps its variables: {reason}"));
-            false
-        })
+        }
+
+        self.last_error = updated.clone().err();
+        updated.unwrap_or(false)
     }
 
     /// Makes the variables of the known keys, and returns whether they have changed.
     fn update(&mut self) -> Result<bool, String> {
-        let mut variables = self.rules.variables(&self.live.below(&self.prefix))?;
-        if self.live.keys().is_empty() {
+        let start = word::bytes(&self.prefix).len();
+        let settings = self.live.keys().values().filter(|kv| is_configuration(kv));
+        let settings: Vec<_> = settings.map(|kv| (&kv.key[start..], &kv.value[..])).collect();
+        let mut variables = self.rules.variables(&settings)?;
+
+        // A prefix that has lost all its settings was probably deleted by mistake, or is about to be filled again.
+        if variables.values.is_empty() && !self.variables.values.is_empty() {
+            return Err(format!("no key below {:?} makes a variable", self.prefix));
+        }
+        if settings.is_empty() {
             variables.warnings.insert(format!("there are no keys below {:?}", self.prefix));
         }
         variables.warnings.difference(&self.variables.warnings).cloned().for_each(notice::warn);

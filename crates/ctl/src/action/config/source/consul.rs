@@ -1,31 +1,42 @@
 //! Reads the output of `consul kv export`: a list of whole keys with values in base64.
 
+use bytes::Bytes;
 use quorate_go_compat::quote;
 
 use super::tree::{Content, Fields, Flaw, Node, from_base64};
-use crate::action::config::Settings;
+use crate::action::config::{Settings, warn};
 
 /// Keys that begin with `prefix` keep their place. If none does, all go below it, as with `consul kv import -prefix`.
 pub(super) fn read(entries: &[Node], prefix: &[u8]) -> Result<Settings, Flaw> {
     let mut fields = Fields::default();
     let mut first_is_below = None;
     for entry in entries {
-        let field = |name: &str| match &entry.content {
-            Content::Map(fields) => fields.0.get(name.as_bytes()).and_then(|node| Some((node.scalar()?, node))),
-            _ => None,
+        // Consul's HTTP API writes the names with capitals, and its import takes both.
+        let field = |wanted: &str| {
+            let Content::Map(fields) = &entry.content else { return None };
+            let (_, node) = fields.iter().find(|(name, _)| name.eq_ignore_ascii_case(wanted.as_bytes()))?;
+            Some((node.scalar()?, node))
         };
 
-        // Without `flags`, this may be another tool's list, whose values only look like base64.
-        let (Some((key, &Node { line, .. })), Some((flags, _)), Some((text, value))) =
-            (field("key"), field("flags"), field("value"))
-        else {
+        let (Some((key, &Node { line, .. })), Some((text, value))) = (field("key"), field("value")) else {
             return Err(Flaw::new(
                 entry.line,
-                "a list at the top must be the output of `consul kv export`, with key, flags and value; give other lists a name",
+                "a list at the top must be the output of `consul kv export`, with key and value; give other lists a name",
             ));
         };
-        if flags != "0" {
-            eprintln!("The flags of {} are left out, since keys have none.", quote(key));
+        let bytes = if matches!(value.content, Content::Null) { Bytes::new() } else { from_base64(text, value.line)? };
+
+        match field("flags") {
+            Some((flags, _)) if flags != "0" => {
+                warn(&format!("The flags of {} are left out, since keys have none.", quote(key)));
+            }
+            None if may_be_literal(text, &bytes) => {
+                return Err(Flaw::new(
+                    value.line,
+                    "a list at the top must have values in base64, and this one looks like plain text. If it is base64, add \"flags\": 0 to its entry",
+                ));
+            }
+            _ => {}
         }
 
         // Consul drops the slash with which the keys of confd begin.
@@ -40,9 +51,14 @@ pub(super) fn read(entries: &[Node], prefix: &[u8]) -> Result<Settings, Flaw> {
             ));
         }
 
-        let value =
-            if matches!(value.content, Content::Null) { Default::default() } else { from_base64(text, value.line)? };
-        fields.add(key.slice_ref(below.unwrap_or(key)), Node::new(line, Content::Scalar(value))?)?;
+        fields.add(key.slice_ref(below.unwrap_or(key)), Node::new(line, Content::Scalar(bytes))?)?;
     }
     Ok(fields.into_settings())
+}
+
+/// Returns whether a value may be base64 only by chance, as `true` and `8080` are in another tool's list.
+fn may_be_literal(spelling: &[u8], decoded: &[u8]) -> bool {
+    let is_readable = |letter: char| !letter.is_control() || letter.is_ascii_whitespace();
+    let is_text = str::from_utf8(decoded).is_ok_and(|text| text.chars().all(is_readable));
+    !is_text && !spelling.iter().any(|byte| b"+=".contains(byte))
 }

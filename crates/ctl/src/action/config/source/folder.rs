@@ -1,14 +1,14 @@
 //! Reads a folder in which each file is a setting, as `render --to-folder` writes one.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use quorate_go_compat::{quote, saved};
 
-use super::{Source, read_bounded, shown, unreadable};
-use crate::action::config::Budget;
+use super::{Source, shown, unreadable};
+use crate::action::config::{Budget, warn};
 
 struct Reader {
     /// The folder's path without symbolic links.
@@ -31,7 +31,7 @@ pub(super) fn read(folder: &Path, trims: bool) -> Result<Source, String> {
     let mut source = reader.source;
     source.skipped.sort();
     for path in &source.skipped {
-        eprintln!("Left out, as a hidden file or a backup: {}", quote(path));
+        warn(&format!("Left out, as a hidden file or a backup: {}", quote(path)));
     }
     if source.settings.is_empty() {
         return Err(format!("{} is empty, or has only hidden files", shown(folder)));
@@ -49,8 +49,14 @@ impl Reader {
 
         // A link in a repository must not publish other files of the machine that applies it.
         let real = fs::canonicalize(self.root.join(path))?;
-        if !real.starts_with(&self.root) {
+        let Ok(inside) = real.strip_prefix(&self.root) else {
             return Err(io::Error::other("it is a link that leaves the folder"));
+        };
+
+        // `.git/config` and `.env` may hold credentials. The files of a Kubernetes volume are links into `..data`.
+        if inside.iter().map(OsStrExt::as_bytes).any(|part| is_litter(part) && !part.starts_with(b"..")) {
+            let target = quote(inside.as_os_str().as_bytes());
+            return Err(io::Error::other(format!("it is a link to {target}, which is hidden or a backup")));
         }
 
         if real.is_dir() {
@@ -60,7 +66,7 @@ impl Reader {
                 self.waiting.push(below);
             }
         } else if real.is_file() {
-            let bytes = read_bounded(File::open(real)?)?;
+            let bytes = saved::read_bytes(real)?;
             self.budget.take(bytes.len()).map_err(io::Error::other)?;
             self.source.settings.insert(name, if self.trims { trimmed(bytes) } else { bytes }.into());
         } else {

@@ -1,7 +1,6 @@
 //! Reads JSON one level at a time as raw values, since these keep the spelling of numbers and their place in the file.
 
 use std::fmt;
-use std::rc::Rc;
 
 use serde::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
@@ -37,7 +36,7 @@ impl<'a> Reader<'a> {
                 for (name, value) in parts()? {
                     fields.add(name.into(), self.node(value, deeper(depth, line)?)?)?;
                 }
-                Content::Map(Rc::new(fields))
+                fields.into_map()
             }
             [b'[', ..] => {
                 let items = parts()?.into_iter().map(|(_, item)| self.node(item, deeper(depth, line)?));

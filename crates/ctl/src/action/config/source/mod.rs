@@ -11,14 +11,13 @@ mod tests;
 mod tree;
 mod yaml;
 
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::{escape, io_text, quote, saved, word};
 
-use super::{BYTES_MAX, Settings};
+use super::Settings;
 use crate::action::pages;
 use tree::{Content, Flaw};
 
@@ -39,7 +38,7 @@ impl Source {
         let mut source = if name != "-" && path.is_dir() {
             folder::read(&path, values.is_set("trim"))?
         } else {
-            let bytes = if name == "-" { read_bounded(io::stdin()) } else { File::open(&path).and_then(read_bounded) };
+            let bytes = if name == "-" { saved::read_stream(io::stdin()) } else { saved::read_bytes(&path) };
             let bytes = bytes.map_err(|error| unreadable(&path, &error))?;
 
             let is_json = path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json"));
@@ -75,25 +74,28 @@ impl Source {
     }
 }
 
-/// Reads a file. Its content decides the form, but one that `is_json` by its name is never read as YAML, which takes
-/// more for valid.
+/// Fails if a text is not JSON, repeats a name in an object, or exceeds the bounds of a source.
+pub(crate) fn check_json(text: &str) -> Result<(), String> {
+    json::read(text).map(drop).map_err(|Flaw { line, reason }| format!("line {line}: {reason}"))
+}
+
+/// Reads a file with one parser: JSON's if it `is_json` by its name or begins as JSON, else YAML's. A second attempt
+/// with YAML would turn the mistakes of a JSON file into settings.
 fn parse(bytes: &[u8], is_json: bool, prefix: &[u8]) -> Result<Settings, Flaw> {
     let text = saved::text(bytes).map_err(|error| Flaw::new(error.line, format!("{error}; save it as UTF-8")))?;
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
 
-    // The parser of YAML would take a zero byte for the end of the file.
+    // UTF-16 without a byte order mark, and many binary files, are valid UTF-8.
     let is_control = |letter: char| letter < ' ' && letter != '\t';
     if let Some(index) = text.lines().position(|line| line.contains(is_control)) {
         return Err(Flaw::new(index + 1, "it has a control character; save the file as UTF-8"));
     }
 
-    // YAML would take a comment in JSON for a part of the next name.
-    let is_json =
-        is_json || (["{", "//", "/*"].iter().any(|start| text.trim_start().starts_with(start)) && text.contains("\":"));
     let empty = || Flaw::new(1, "the file is empty, or has no settings. To delete all keys, use `del --prefix`");
-    let root = match json::read(&text) {
-        Err(_) if !is_json || text.trim().is_empty() => yaml::read(&text)?.ok_or_else(empty)?,
-        read => read?,
+    let root = if (is_json || begins_as_json(&text)) && !text.trim().is_empty() {
+        json::read(&text)?
+    } else {
+        yaml::read(&text)?.ok_or_else(empty)?
     };
 
     let settings = match &root.content {
@@ -107,10 +109,12 @@ fn parse(bytes: &[u8], is_json: bool, prefix: &[u8]) -> Result<Settings, Flaw> {
     if has_only_folders { Err(empty()) } else { Ok(settings) }
 }
 
-fn read_bounded(input: impl Read) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    input.take(BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
-    if bytes.len() > BYTES_MAX { Err(io::Error::other("it has more than 64 MiB")) } else { Ok(bytes) }
+/// Returns whether a text begins with brackets or braces and then a quote, or has a comment of JSON5 before its first
+/// name.
+fn begins_as_json(text: &str) -> bool {
+    let rest = text.trim_start_matches(|letter: char| letter.is_whitespace() || matches!(letter, '{' | '['));
+    let has_comment = (rest.starts_with("//") || rest.starts_with("/*")) && text.contains('{');
+    has_comment || rest.starts_with('"') && !text.trim_start().starts_with('"')
 }
 
 fn unreadable(path: &Path, error: &io::Error) -> String {

@@ -7,7 +7,7 @@ use super::*;
 use crate::action::config::export::document;
 
 fn read(bytes: impl AsRef<[u8]>) -> String {
-    match parse(bytes.as_ref(), bytes.as_ref().starts_with(b"{\""), b"app/") {
+    match parse(bytes.as_ref(), false, b"app/") {
         Ok(settings) => {
             Vec::from_iter(settings.iter().map(|(name, value)| format!("{}={}", escape(name), escape(value)))).join(" ")
         }
@@ -26,6 +26,13 @@ fn a_file_gives_the_same_settings_however_it_was_saved() {
         ("{\"a\":\t[1.10, 1E400, null],\n\t\"b\": \"\\ud83d\\ude00\\/\"}\n", "a/0=1.10 a/1=1E400 a/2=null b=😀/"),
         (r#"[{"key":"app/a","flags":0,"value":"null"}, {"key":"app/d/","flags":0,"value":null}]"#, r"a=\x9e\xe9e d/="),
         (r#"[{"key":"apple/a","flags":0,"value":"MQ=="}]"#, "apple/a=1"),
+        (r#"[{"key":"app/a","value":"ZGIx"}, {"Key":"app/b","Value":"/wA="}]"#, r"a=db1 b=\xff\x00"),
+        (
+            "web:\n  test: [\n    \"CMD\",\n  b\n  ]\n  env: {\n    a: 1\n  }\n",
+            "web/env/a=1 web/test/0=CMD web/test/1=b",
+        ),
+        ("{host: 'db1', url: http://a/b, port: 5432,}\n", "host=db1 port=5432 url=http://a/b"),
+        ("\"a\": [/*, //cdn] # paths\nb: &b\nc: *b\nd: x // y\n", "a/0=/* a/1=//cdn b= c= d=x // y"),
     ] {
         let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
         for saved in [text, text.trim_end(), &windows, &text.replace('\n', "\r")] {
@@ -46,6 +53,16 @@ fn a_bad_file_is_refused_with_its_line() {
         ("[]", "1: the file is empty"),
         (r#"[{"key":"app/","flags":0,"value":""}]"#, "1: the file is empty"),
         ("{\n// the host\n\"host\": 1}", "2: key must be a string"),
+        ("{\n  // the database\n  host: \"db1\",\n}", "2: key must be a string"),
+        ("/* the port */ {port: 1}", "1: expected value"),
+        ("[\n{\"key\": \"a\", \"flags\": 0, \"value\": \"\"},", "2: EOF"),
+        ("{a: 1,\n// the host\nhost: 1}", "2: this looks like JSON5"),
+        ("{a: 1,\nb: 2// seconds\n}", "2: this looks like JSON5"),
+        ("---\n{a: [1 /* one */]}", "2: this looks like JSON5"),
+        ("{port:1}", "1: this looks like JSON5"),
+        ("{a: 'one\\ntwo'}", "1: this looks like JSON5"),
+        ("a: 1\n// note: b is old\n", "2: this looks like JSON5"),
+        ("- a\n", "1: a list at the top"),
         ("A=1\nB=2\n", "1: this is one text"),
         ("a:\n  b: 1\na:\n  c: 1\n", "3: \"a\" is also set in line 1"),
         ("a/b: 1\na:\n  b: 2\n", "3: \"a/b\" is also set in line 1"),
@@ -58,7 +75,7 @@ fn a_bad_file_is_refused_with_its_line() {
         ("a: 1\nb: !vault x\n", "2: the tag"),
         ("a: {{ x }}\n", "1: a name must be a text"),
         ("a: &a [*a]\n", "1: an alias"),
-        ("- key: a\n  value: true\n", "1: a list at the top"),
+        ("- key: a\n  value: true\n", "2: a list at the top"),
         ("- {key: app/a, flags: 0, value: ''}\n- {key: b, flags: 0, value: ''}", "2: some keys begin"),
         (&format!("a: {}{}", "[".repeat(99), "]".repeat(99)), "1: it is nested"),
     ] {
@@ -71,6 +88,13 @@ fn a_bad_file_is_refused_with_its_line() {
 fn aliases_cannot_fill_the_memory() {
     let doubling: String = (0..40).map(|level| format!("a{0}: &a{0} [*a{level}, *a{level}]\n", level + 1)).collect();
     assert!(read(format!("a0: &a0 {}\n{doubling}", "x".repeat(10_000))).contains("more than 64 MiB"));
+}
+
+/// A parser that keeps all tokens of a list in memory, beyond the reach of the budget, would report the later mistake.
+#[test]
+fn a_list_is_parsed_while_it_is_read() {
+    let text = format!("a: [[!vault x, {}@]]", "1,".repeat(2_000));
+    assert!(read(&text).starts_with("1: the tag"), "{}", read(&text));
 }
 
 #[test]

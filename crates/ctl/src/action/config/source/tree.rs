@@ -34,10 +34,11 @@ pub(super) enum Content {
     /// JSON's `null`. It is kept apart, since the text `null` is valid base64.
     Null,
     List(Rc<[Node]>),
-    Map(Rc<Fields>),
+    /// The entries in the order of their names. A slice takes a tenth of the memory of a small `BTreeMap`.
+    Map(Rc<[(Bytes, Node)]>),
 }
 
-/// The entries of a map, whose names must be unique.
+/// Collects the entries of a map, whose names must be unique.
 #[derive(Default)]
 pub(super) struct Fields(pub(super) BTreeMap<Bytes, Node>);
 
@@ -52,7 +53,7 @@ impl Node {
         let below = match &content {
             Content::Scalar(_) | Content::Null => None,
             Content::List(items) => items.iter().map(|item| item.height).max(),
-            Content::Map(fields) => fields.0.values().map(|field| field.height).max(),
+            Content::Map(fields) => fields.iter().map(|(_, field)| field.height).max(),
         };
         Ok(Self { line, content, height: below.map_or(Ok(0), |height| deeper(height, line))? })
     }
@@ -73,6 +74,10 @@ impl Fields {
         let Some(other) = self.0.insert(name.clone(), node) else { return Ok(()) };
         let reason = format!("{} is also set in line {}; remove one of them", quote(&name), line.min(other.line));
         Err(Flaw::new(line.max(other.line), reason))
+    }
+
+    pub(super) fn into_map(self) -> Content {
+        Content::Map(self.0.into_iter().collect())
     }
 
     pub(super) fn into_settings(self) -> Settings {
@@ -98,12 +103,12 @@ pub(super) fn from_base64(text: &[u8], line: usize) -> Result<Bytes, Flaw> {
 ///
 /// `follows_slash` says that the names go below a prefix that ends in a slash. That slash then stands for the one with
 /// which confd's names begin.
-pub(super) fn flatten(root: &Fields, follows_slash: bool) -> Result<Settings, Flaw> {
+pub(super) fn flatten(root: &[(Bytes, Node)], follows_slash: bool) -> Result<Settings, Flaw> {
     // An export has such a name only beside the empty one, and means it literally.
-    let shares_slash = follows_slash && !root.0.contains_key(&b""[..]);
+    let shares_slash = follows_slash && !root.iter().any(|(name, _)| name.is_empty());
 
     let (mut flat, mut budget) = (Fields::default(), Budget::default());
-    for (name, node) in &root.0 {
+    for (name, node) in root {
         let name = name.strip_prefix(b"/").filter(|_| shares_slash).unwrap_or(name);
         collect(node, &join(b"", name, node), &mut flat, &mut budget)?;
     }
@@ -125,6 +130,6 @@ fn collect(node: &Node, path: &[u8], flat: &mut Fields, budget: &mut Budget) -> 
         Content::List(items) => {
             items.iter().enumerate().try_for_each(|(index, item)| descend(index.to_string().as_bytes(), item))
         }
-        Content::Map(fields) => fields.0.iter().try_for_each(|(name, field)| descend(name, field)),
+        Content::Map(fields) => fields.iter().try_for_each(|(name, field)| descend(name, field)),
     }
 }
