@@ -3,7 +3,8 @@
 
 use super::given::Note;
 use super::table::{Flag, Kind, Section, find, find_setting};
-use serde_yaml_ng::{Mapping, Value};
+use super::value::check;
+use super::yaml::{self, Flaw, Map, Node, Value};
 
 /// Keys of the maps within the map, and the flags that they stand for.
 const NESTED: &[(&str, &str)] = &[
@@ -72,51 +73,75 @@ const WITHOUT_EFFECT: [&str; 2] =
 /// refuses) means the default.
 const UNREAD: [&str; 2] = ["discovery-fallback", "v2-deprecation"];
 
-/// Flags and their values, as texts of the command line.
+/// A value of a flag, and where the file gives it.
+struct Setting {
+    flag: &'static Flag,
+    text: String,
+    /// The key with its sections, in lower case.
+    place: String,
+    line: usize,
+}
+
+/// Flags and their checked values, as texts of the command line.
 pub(crate) fn read(bytes: &[u8], notes: &mut Vec<Note>) -> Result<Vec<(&'static Flag, String)>, String> {
-    let document = super::yaml::read(bytes).map_err(|error| format!("configuration file: {error}"))?;
-    let map = match document {
-        Value::Null => return Ok(Vec::new()),
-        Value::Mapping(map) => map,
-        _ => return Err("configuration file: expected keys and values".to_owned()),
-    };
+    let found = read_settings(bytes, notes)
+        .map_err(|Flaw { line, reason }| format!("configuration file: line {line}: {reason}"))?;
+    Ok(found.into_iter().map(|setting| (setting.flag, setting.text)).collect())
+}
+
+fn read_settings(bytes: &[u8], notes: &mut Vec<Note>) -> Result<Vec<Setting>, Flaw> {
+    let document = yaml::read(bytes)?;
+    notes.extend(document.repeats.into_iter().map(|repeat| repeated(repeat.key, repeat.earlier_line, repeat.line)));
+
     let mut found = Vec::new();
-    read_map("", map, &mut found, notes)?;
+    match &document.root.value {
+        Value::Null => {}
+        Value::Map(map) => read_map("", map, &mut found, notes)?,
+        _ => return Err(Flaw::new(document.root.line, "expected keys and values")),
+    }
+
+    for Setting { flag, text, place, line } in &found {
+        check(flag, text).map_err(|reason| Flaw::new(*line, format!("{place}: {reason}")))?;
+    }
     Ok(found)
 }
 
+fn repeated(key: String, ignored_line: usize, line: usize) -> Note {
+    let text = format!(
+        "repeated key in the configuration file: the value in line {line} replaces the whole value in line {ignored_line}"
+    );
+    Note::warning(&text, key)
+}
+
 /// Reads a map that stands behind `path`, which ends with a dot unless it is the file itself.
-fn read_map(
-    path: &str,
-    map: Mapping,
-    found: &mut Vec<(&'static Flag, String)>,
-    notes: &mut Vec<Note>,
-) -> Result<(), String> {
-    for (key, value) in map {
-        let Some(key) = key.as_str() else {
-            return Err(format!("configuration file: {path}{key:?}: a key is not a text"));
-        };
+fn read_map(path: &str, map: &Map, found: &mut Vec<Setting>, notes: &mut Vec<Note>) -> Result<(), Flaw> {
+    for (key, node) in map {
         let place = format!("{path}{key}");
+        let wrong = |reason: &str| Flaw::new(node.line, format!("{place}: {reason}"));
         let section = format!("{}.", place.to_ascii_lowercase());
-        let flag = match path {
+        let name = match path {
             // Upper and lower case are the same, as for etcd.
             "" => find(&key.to_ascii_lowercase()).map(|flag| flag.name),
             _ => NESTED.iter().find(|(name, _)| name.eq_ignore_ascii_case(&place)).map(|(_, flag)| *flag),
         };
-        if let Some(flag) = flag {
-            add(found, flag, &place, &value)?;
+
+        if let Some(name) = name {
+            let flag = find_setting(name).expect("a setting of the table");
+            if let Some(text) = text_of(flag, &node.value).map_err(|kind| wrong(&format!("expected {kind}")))? {
+                add(found, Setting { flag, text, place: place.to_ascii_lowercase(), line: node.line }, notes)?;
+            }
         } else if NESTED.iter().any(|(name, _)| name.starts_with(&section)) {
-            match value {
+            match &node.value {
                 Value::Null => {}
-                Value::Mapping(inner) => read_map(&section, inner, found, notes)?,
-                _ => return Err(format!("configuration file: {place}: expected keys and values")),
+                Value::Map(inner) => read_map(&section, inner, found, notes)?,
+                _ => return Err(wrong("expected keys and values")),
             }
         } else if SECURITY_SECTIONS.contains(&path) {
             let known: Vec<&str> = NESTED.iter().filter_map(|(name, _)| name.strip_prefix(path)).collect();
-            return Err(format!(
-                "configuration file: {place}: unknown key in a section about security. Correct or remove it; the keys are {}",
+            return Err(wrong(&format!(
+                "unknown key in a section about security. Correct or remove it; the keys are {}",
                 known.join(", ")
-            ));
+            )));
         } else if WITHOUT_EFFECT.iter().any(|name| name.eq_ignore_ascii_case(&place)) {
             notes.push(Note::information("accepted for etcd's sake, without effect", place));
         } else {
@@ -126,59 +151,61 @@ fn read_map(
     Ok(())
 }
 
-fn add(found: &mut Vec<(&'static Flag, String)>, name: &str, place: &str, value: &Value) -> Result<(), String> {
-    let flag = find_setting(name).expect("a setting of the table");
-    let wrong = |expected: &str| format!("configuration file: {place}: expected {expected}");
-    let text = match value {
-        Value::Null => return Ok(()),
-        _ if UNREAD.contains(&name) => flag.default.to_owned(),
+fn add(found: &mut Vec<Setting>, setting: Setting, notes: &mut Vec<Note>) -> Result<(), Flaw> {
+    // Of keys that differ only in case, etcd takes the last in the order of their bytes, which is the order of a `Map`.
+    if let Some(index) = found.iter().position(|known| known.place == setting.place) {
+        let ignored = found.remove(index);
+        notes.push(repeated(ignored.place, ignored.line, setting.line));
+    }
+
+    // Some settings have two keys.
+    if let Some(other) = found.iter().find(|known| known.flag.name == setting.flag.name && known.text != setting.text) {
+        let reason = format!(
+            "{}: this setting is also given elsewhere in the file, in line {}, with another value",
+            setting.place, other.line
+        );
+        return Err(Flaw::new(setting.line, reason));
+    }
+    found.push(setting);
+    Ok(())
+}
+
+/// Returns a value as a text of the command line, or `None` if it is empty. The error is the kind that was expected.
+fn text_of(flag: &Flag, value: &Value) -> Result<Option<String>, &'static str> {
+    Ok(Some(match value {
+        Value::Null => return Ok(None),
+        _ if UNREAD.contains(&flag.name) => flag.default.to_owned(),
         Value::Bool(value) => value.to_string(),
         Value::Number(value) if flag.kind == Kind::Duration => {
-            format!("{}ns", value.as_i64().ok_or_else(|| wrong("whole nanoseconds"))?)
+            format!("{}ns", value.as_i64().ok_or("whole nanoseconds")?)
         }
         // YAML writes large numbers as 1e9, too.
         Value::Number(value) => match value.as_f64() {
             Some(number) if value.is_f64() && number.fract() == 0.0 => format!("{number:.0}"),
             _ => value.to_string(),
         },
-        Value::String(text) if text.is_empty() => return Ok(()),
-        Value::String(_) if flag.kind == Kind::Duration => return Err(wrong("whole nanoseconds, not a text")),
-        Value::String(text) if flag.kind == Kind::Bool => {
-            switch(text).map_or_else(|| text.clone(), |on| on.to_string())
-        }
-        Value::String(text) => text.clone(),
-        Value::Sequence(items) => {
-            let texts: Option<Vec<&str>> = items.iter().map(Value::as_str).collect();
-            let texts = texts.ok_or_else(|| wrong("a list of texts"))?;
+        Value::Text(text) if text.is_empty() => return Ok(None),
+        Value::Text(_) if flag.kind == Kind::Duration => return Err("whole nanoseconds, not a text"),
+        Value::Text(text) if flag.kind == Kind::Bool => switch(text).map_or_else(|| text.clone(), |on| on.to_string()),
+        Value::Text(text) => text.clone(),
+        Value::List(items) if items.is_empty() => return Ok(None),
+        Value::List(items) => {
+            let texts: Vec<&str> = items.iter().map(Node::text).collect::<Option<_>>().ok_or("a list of texts")?;
             // Its parts would be taken for names of their own.
             if flag.section == Section::Security && texts.iter().any(|text| text.contains(',')) {
-                return Err(wrong("a list of texts without commas"));
-            }
-            if texts.is_empty() {
-                return Ok(());
+                return Err("a list of texts without commas");
             }
             texts.join(",")
         }
-        Value::Mapping(map) if name == "feature-gates" => {
-            let mut pairs = Vec::new();
-            for (gate, on) in map {
-                let (Some(gate), Some(on)) = (gate.as_str(), on.as_bool()) else {
-                    return Err(wrong("names with true or false"));
-                };
-                pairs.push(format!("{gate}={on}"));
-            }
-            pairs.join(",")
+        Value::Map(gates) if flag.name == "feature-gates" => {
+            let pairs = gates.iter().map(|(gate, node)| match node.value {
+                Value::Bool(on) => Ok(format!("{gate}={on}")),
+                _ => Err("names with true or false"),
+            });
+            pairs.collect::<Result<Vec<_>, _>>()?.join(",")
         }
-        _ => return Err(wrong("a single value")),
-    };
-    // Some settings have two keys.
-    if found.iter().any(|(known, earlier)| known.name == name && *earlier != text) {
-        return Err(format!(
-            "configuration file: {place}: this setting is also given elsewhere in the file, with another value"
-        ));
-    }
-    found.push((flag, text));
-    Ok(())
+        Value::Map(_) => return Err("a single value"),
+    }))
 }
 
 /// The words for true and false that YAML 1.1 has beside these two, and etcd reads.
@@ -191,5 +218,54 @@ fn switch(word: &str) -> Option<bool> {
         _ if is_one_of(&["y", "yes", "on"]) => Some(true),
         _ if is_one_of(&["n", "no", "off"]) => Some(false),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn settings(text: &str, notes: &mut Vec<Note>) -> String {
+        let found = read(text.as_bytes(), notes).expect(text);
+        Vec::from_iter(found.iter().map(|(flag, text)| format!("{}={text}", flag.name))).join(" ")
+    }
+
+    /// The values are those with which etcd 3.7 starts.
+    #[test]
+    fn a_repeated_key_is_read_as_etcd_reads_it() {
+        for (text, expected, key, line, ignored_line) in [
+            ("name: a\n# later\nname: b", "name=b", "name", 3, 1),
+            ("name: a\nname:", "", "name", 2, 1),
+            ("snapshot-count: abc\nsnapshot-count: 77", "snapshot-count=77", "snapshot-count", 2, 1),
+            ("{\"name\": \"a\",\n\t\"name\": \"b\"}", "name=b", "name", 2, 1),
+            ("name: a\nName: b", "name=a", "name", 1, 2),
+            (
+                "socket-options:\n  reuse-port: true\nsocket-options:\n  reuse-address: true",
+                "socket-reuse-address=true",
+                "socket-options",
+                3,
+                1,
+            ),
+        ] {
+            let mut notes = Vec::new();
+            assert_eq!(settings(text, &mut notes), expected, "{text}");
+            assert_eq!(notes, [repeated(key.to_owned(), ignored_line, line)], "{text}");
+        }
+    }
+
+    #[test]
+    fn an_error_names_its_line() {
+        for (text, expected) in [
+            ("name: a\n\nsnapshot-count: abc\ndata-dir: d", "line 3: snapshot-count: parse error"),
+            ("snapshot-count: 1\r\nsnapshot-count: abc\r\n", "line 2: snapshot-count: parse error"),
+            ("name: a\nlog-outputs:\n- [b]", "line 2: log-outputs: expected a list of texts"),
+            ("peer-transport-security:\n  cert-file: c\n  ca: d", "line 3: peer-transport-security.ca: unknown key"),
+            ("name: a\ndata-dir\n\n# more\nwal-dir: w", "line 2: "),
+            ("name: a\ndata-dir: {{ dir }}", "line 2: a key must be a text"),
+            ("name: a\ndata-dir: !env DIR", "line 2: the tag"),
+        ] {
+            let error = read(text.as_bytes(), &mut Vec::new()).map(drop).expect_err(text);
+            assert!(error.starts_with(&format!("configuration file: {expected}")), "{text}: {error}");
+        }
     }
 }

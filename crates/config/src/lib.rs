@@ -18,6 +18,7 @@ mod parse;
 mod parts;
 mod security;
 mod table;
+mod value;
 mod yaml;
 
 #[cfg(test)]

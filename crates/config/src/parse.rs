@@ -1,12 +1,13 @@
 //! Reading settings: Go's flag syntax, `ETCD_*` variables, a configuration file; each value checked by its flag's kind.
 
 use super::checks::{self, Config};
-use super::features::{self, Features};
+use super::features;
 use super::file;
 use super::given::{Note, Values};
 use super::table::{FLAGS, Flag, Kind, Support, default_of, find};
+use super::value::{check, quoted};
 use quorate_go_compat::go_flags::{Reader, brief};
-use quorate_go_compat::{io_text, parse_bool, parse_int, parse_nanoseconds, parse_uint, quote, urls};
+use quorate_go_compat::{io_text, parse_bool, parse_uint, saved, urls};
 
 /// What a command line asks for.
 #[derive(Debug)]
@@ -97,10 +98,9 @@ fn configure(
 }
 
 fn read_file(path: &str, notes: &mut Vec<Note>) -> Result<Values, String> {
-    let bytes = std::fs::read(path).map_err(|error| format!("open {path}: {}", io_text::reason(&error)))?;
+    let bytes = saved::read_bytes(path).map_err(|error| format!("open {path}: {}", io_text::reason(&error)))?;
     let mut values = Values::new();
-    for (flag, text) in file::read(&bytes, notes)? {
-        check(flag, &text).map_err(|reason| format!("{path}: {}: {reason}", flag.name))?;
+    for (flag, text) in file::read(&bytes, notes).map_err(|reason| format!("{path}: {reason}"))? {
         values.insert(flag.name, settled(flag, text));
     }
     // Only where flags and variables say where to listen must they say what to advertise.
@@ -260,42 +260,5 @@ fn settled(flag: &Flag, text: String) -> String {
         "log-level" if text.is_empty() => flag.default.to_owned(),
         "log-level" => text.to_ascii_lowercase(),
         _ => text,
-    }
-}
-
-/// A value within a message.
-fn quoted(text: &str) -> String {
-    quote(text.as_bytes())
-}
-
-/// Whether a text is a value of the flag's kind; the reason in Go's words if not.
-pub(crate) fn check(flag: &Flag, text: &str) -> Result<(), String> {
-    match flag.kind {
-        Kind::Text if flag.name == "feature-gates" => Features::parse(text).map(|_| ()),
-        Kind::Text if flag.name == "cors" && text != "*" => urls::parse_list(text).map(|_| ()),
-        Kind::Text => Ok(()),
-        Kind::Bool => parse_bool(text).map(drop).map_err(brief),
-        Kind::Int => parse_int(text, 0).map(drop).map_err(brief),
-        Kind::Uint => parse_uint(text, 0).map(drop).map_err(brief),
-        // Its text is that of another part of etcd.
-        Kind::Uint32 => match parse_uint(text, 0)? {
-            0..=0xffff_ffff => Ok(()),
-            _ => Err(format!("strconv.ParseUint: parsing {}: value out of range", quoted(text))),
-        },
-        Kind::Duration if text.is_empty() && flag.default.is_empty() => Ok(()),
-        Kind::Duration => parse_nanoseconds(text).map(drop).map_err(brief),
-        Kind::Urls if text.is_empty() => Ok(()),
-        Kind::Urls => urls::parse_list(text).map(|_| ()),
-        Kind::Choice(choices) if choices.contains(&text) => Ok(()),
-        Kind::Choice(choices) if flag.name == "v2-deprecation" => {
-            let unknown = text.split(',').find(|stage| !choices.contains(stage));
-            unknown.map_or(Ok(()), |stage| Err(format!("invalid value {}", quoted(stage))))
-        }
-        Kind::Choice(choices) if flag.name == "log-level" => {
-            let level = text.to_ascii_lowercase();
-            let known = text.is_empty() || level == "warning" || choices.contains(&level.as_str());
-            if known { Ok(()) } else { Err(format!("unrecognized level: {}", quoted(text))) }
-        }
-        Kind::Choice(_) => Err("invalid value".to_owned()),
     }
 }

@@ -2,7 +2,8 @@
 
 use super::checks::resolve;
 use super::given::Values;
-use super::parse::{Parsed, check};
+use super::parse::Parsed;
+use super::value::check;
 use super::{
     Config, ConfigError, FLAGS, Finding, InitialClusterState, Kind, Support, expectation_text, flags_text, parse,
 };

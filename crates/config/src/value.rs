@@ -1,0 +1,43 @@
+//! Checks one value by the kind of its flag, wherever it was given: on the command line, in a variable or in a file.
+
+use super::features::Features;
+use super::table::{Flag, Kind};
+use quorate_go_compat::go_flags::brief;
+use quorate_go_compat::{parse_bool, parse_int, parse_nanoseconds, parse_uint, quote, urls};
+
+/// A value within a message.
+pub(super) fn quoted(text: &str) -> String {
+    quote(text.as_bytes())
+}
+
+/// Whether a text is a value of the flag's kind; the reason in Go's words if not.
+pub(crate) fn check(flag: &Flag, text: &str) -> Result<(), String> {
+    match flag.kind {
+        Kind::Text if flag.name == "feature-gates" => Features::parse(text).map(|_| ()),
+        Kind::Text if flag.name == "cors" && text != "*" => urls::parse_list(text).map(|_| ()),
+        Kind::Text => Ok(()),
+        Kind::Bool => parse_bool(text).map(drop).map_err(brief),
+        Kind::Int => parse_int(text, 0).map(drop).map_err(brief),
+        Kind::Uint => parse_uint(text, 0).map(drop).map_err(brief),
+        // Its text is that of another part of etcd.
+        Kind::Uint32 => match parse_uint(text, 0)? {
+            0..=0xffff_ffff => Ok(()),
+            _ => Err(format!("strconv.ParseUint: parsing {}: value out of range", quoted(text))),
+        },
+        Kind::Duration if text.is_empty() && flag.default.is_empty() => Ok(()),
+        Kind::Duration => parse_nanoseconds(text).map(drop).map_err(brief),
+        Kind::Urls if text.is_empty() => Ok(()),
+        Kind::Urls => urls::parse_list(text).map(|_| ()),
+        Kind::Choice(choices) if choices.contains(&text) => Ok(()),
+        Kind::Choice(choices) if flag.name == "v2-deprecation" => {
+            let unknown = text.split(',').find(|stage| !choices.contains(stage));
+            unknown.map_or(Ok(()), |stage| Err(format!("invalid value {}", quoted(stage))))
+        }
+        Kind::Choice(choices) if flag.name == "log-level" => {
+            let level = text.to_ascii_lowercase();
+            let known = text.is_empty() || level == "warning" || choices.contains(&level.as_str());
+            if known { Ok(()) } else { Err(format!("unrecognized level: {}", quoted(text))) }
+        }
+        Kind::Choice(_) => Err("invalid value".to_owned()),
+    }
+}
