@@ -6,6 +6,7 @@
 mod audit;
 mod checks;
 mod cluster;
+mod common;
 mod discovery;
 mod dns;
 mod features;

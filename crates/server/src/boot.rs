@@ -4,6 +4,7 @@
 //! Then the folders are locked, and store and log are opened and verified. Only then does the member listen and serve. A graceful
 //! stop hands the leadership over, fails the waiting callers, completes the backup and writes a last checkpoint.
 
+mod check;
 mod data;
 mod displacement;
 mod etcd_folder;
@@ -13,6 +14,7 @@ mod ready;
 mod room;
 mod settings;
 
+pub(crate) use check::check;
 pub use ready::Greeting;
 
 use crate::dns::DnsServer;
@@ -195,6 +197,7 @@ impl Server {
         )?;
         let (handle, peers) = (member.handle().clone(), member.peers().clone());
 
+        let common_settings = config.common_settings(backup_key.as_ref().map(Key::id));
         let backup = backup_of(&config, &member, backup_key);
         tokio::spawn(backup.clone().run(member.log_hold(), room::free_bytes));
         tokio::spawn(notices::log_changes(handle.reader().clone()));
@@ -224,6 +227,7 @@ impl Server {
             handle: handle.clone(),
             lag: member.lag().clone(),
             leader_priority: config.consensus.leader_priority,
+            common_settings,
             metrics,
             features: config.operability.features,
             debug_pages: config.operability.debug_pages,

@@ -1,11 +1,16 @@
 //! The server as a program: from the arguments to the exit code.
 
 use crate::boot::{self, Greeting};
-use quorate_config::{ConfigError, Parsed};
-use quorate_daemon::raise_open_files;
+use quorate_config::{Config, ConfigError, Parsed};
+use quorate_daemon::{raise_open_files, reason};
 use quorate_net::version;
 use quorate_telemetry::logging::{self, FATAL, LogFormat};
 use std::io::IsTerminal;
+
+/// This flag is no setting: it has no variable and no key, and it also counts beside `--config-file`.
+const CHECK_FLAG: &str = "check-config";
+const CHECK_HELP: &str =
+    "Checks the settings and the files that they name, and exits. The member may be running meanwhile.";
 
 /// By which name the server was started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +23,12 @@ pub enum Called {
 
 /// Runs the server with the arguments behind its name, until it is stopped; the exit code.
 pub fn main(arguments: &[String], called: Called) -> i32 {
-    let mut config = match quorate_config::parse(arguments, &quorate_config::environment()) {
+    let is_check_flag = |word: &String| word.strip_prefix("--") == Some(CHECK_FLAG);
+    let (checks, arguments): (Vec<String>, Vec<String>) = arguments.iter().cloned().partition(is_check_flag);
+
+    let mut config = match quorate_config::parse(&arguments, &quorate_config::environment()) {
+        Ok(Parsed::Run(config)) if !checks.is_empty() => return check(Ok(*config)),
+        Err(ConfigError::Settings(message)) if !checks.is_empty() => return check(Err(message)),
         Ok(Parsed::Run(config)) => *config,
         Ok(Parsed::Help) => {
             match called {
@@ -28,7 +38,10 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
                     print!("{}", quorate_config::flags_text());
                 }
                 // Also what a pager is to show.
-                Called::AsQuorate => print!("{}{}", quorate_config::OWN_USAGE, quorate_config::own_flags_text()),
+                Called::AsQuorate => {
+                    let check = format!("  quorate server --{CHECK_FLAG} [flags]\n    {CHECK_HELP}\n\n");
+                    print!("{}{check}{}", quorate_config::OWN_USAGE, quorate_config::own_flags_text());
+                }
             }
             return 0;
         }
@@ -62,6 +75,23 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
     }
     raise_open_files();
     boot::run(config, if called == Called::AsQuorate { Greeting::OnTerminal } else { Greeting::Silent })
+}
+
+/// Prints the result of `--check-config`, and returns the exit code.
+fn check(config: Result<Config, String>) -> i32 {
+    match config.and_then(|config| boot::check(config).map_err(|error| reason(&error))) {
+        Ok(warnings) => {
+            for warning in warnings {
+                eprintln!("Warning: {warning}");
+            }
+            println!("The configuration is valid.");
+            0
+        }
+        Err(message) => {
+            eprintln!("Error: {message}");
+            1
+        }
+    }
 }
 
 /// Logs why the settings cannot be used, in a log with its defaults; the exit code.
@@ -99,7 +129,8 @@ pub fn offered(before: &[String], typed: &str) -> (Vec<(String, &'static str)>, 
 
 /// Every flag of the server: name, default, use.
 pub fn flags() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
-    quorate_config::FLAGS.iter().map(|flag| (flag.name, flag.default, quorate_config::own_flag_help(flag)))
+    let settings = quorate_config::FLAGS.iter().map(|flag| (flag.name, flag.default, quorate_config::own_flag_help(flag)));
+    settings.chain([(CHECK_FLAG, "false", CHECK_HELP)])
 }
 
 /// What `quorate --version` prints.

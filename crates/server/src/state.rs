@@ -13,6 +13,7 @@ use quorate_net::load::Loads;
 use quorate_net::tls::TlsAcceptor;
 use quorate_request::Gate;
 use quorate_telemetry::metrics::Metrics;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The state that all client connections share.
@@ -25,6 +26,8 @@ pub(crate) struct ServerState {
     pub(crate) lag: Arc<Lag>,
     /// `--quorate-leader-priority`.
     pub(crate) leader_priority: i64,
+    /// The settings that `ctl health` compares between members.
+    pub(crate) common_settings: BTreeMap<&'static str, String>,
     pub(crate) metrics: Arc<Metrics>,
     /// The feature gates, which the metrics show.
     pub(crate) features: Features,

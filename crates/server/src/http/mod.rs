@@ -5,6 +5,7 @@ mod debug;
 mod form;
 mod health;
 mod path;
+mod settings;
 pub(crate) mod watching;
 
 use crate::metrics_page;
@@ -110,9 +111,13 @@ async fn route(server: &Arc<ServerState>, origin: Origin, request: Request<Sent>
     // The metrics take a millisecond, and anybody may ask for them.
     turns::next(&origin.connection).await;
     let connection = origin.connection.clone();
-    let response = match dashboard::history(server, origin, &request, &path) {
-        Some(history) => history.await,
-        None => page(server, request.method(), request.headers(), &path, query).await,
+    let response = if path == settings::PATH {
+        settings::answer(server, origin, request.method(), request.headers()).await
+    } else {
+        match dashboard::history(server, origin, &request, &path) {
+            Some(history) => history.await,
+            None => page(server, request.method(), request.headers(), &path, query).await,
+        }
     };
 
     let bytes_out = response.body().size_hint().lower();

@@ -1,0 +1,83 @@
+//! `--check-config`: finds the settings with which a start would fail, while the member may be running.
+//!
+//! Invariant: it writes and locks no file, takes none of the member's ports, and connects to nobody.
+
+use super::data::ensure_can_begin;
+use super::ports::Tls;
+use anyhow::{Context, bail, ensure};
+use quorate_config::Config;
+use quorate_go_compat::since_1970_ns;
+use quorate_go_compat::urls::Address;
+use quorate_net::tls::TlsSettings;
+use quorate_request::auth::Authenticator;
+use std::io::ErrorKind;
+use std::net::{IpAddr, UdpSocket};
+use std::path::Path;
+use std::time::SystemTime;
+
+/// Reads the files that the settings name, as a start does. Returns the warnings that the start would log.
+pub(crate) fn check(mut config: Config) -> anyhow::Result<Vec<String>> {
+    ensure_can_begin(&config)?;
+    ensure_own_addresses(&config)?;
+    ensure_log_directories(&config)?;
+    Authenticator::start(&config.tokens, config.bcrypt_cost)?;
+    config.backup.key()?;
+
+    // Loading a generated certificate would write it into the data directory.
+    if config.peers.tls.generated.is_some() {
+        config.peers.tls = TlsSettings::default();
+        config.peers.listen_urls.clear();
+    }
+    if config.clients.tls.generated.is_some() {
+        config.clients.listen_urls.clear();
+        config.clients.listen_http_urls.clear();
+        config.operability.listen_metrics_urls.clear();
+    }
+    let tls = Tls::load(&config)?;
+
+    let notes = config.notes.iter().filter(|note| note.is_warning);
+    let mut warnings: Vec<String> = notes.map(|note| format!("{}: {}", note.subject, note.text)).collect();
+    warnings.extend(tls.trust.warnings(&tls.dialer));
+
+    let now_s = since_1970_ns(SystemTime::now()) / 1_000_000_000;
+    let expired = tls.certificates().into_iter().filter(|(_, acceptor)| acceptor.not_after() < now_s);
+    warnings.extend(expired.map(|(port, _)| format!("the certificate of the {port} port has expired")));
+    Ok(warnings)
+}
+
+/// Refuses an address of another machine, which a copied file may hold.
+fn ensure_own_addresses(config: &Config) -> anyhow::Result<()> {
+    let hosts = |urls: &[Address]| urls.iter().map(|url| url.host.clone()).collect::<Vec<_>>();
+    let listening = [
+        ("listen-client-urls", hosts(&config.clients.listen_urls)),
+        ("listen-client-http-urls", hosts(&config.clients.listen_http_urls)),
+        ("listen-peer-urls", hosts(&config.peers.listen_urls)),
+        ("listen-metrics-urls", hosts(&config.operability.listen_metrics_urls)),
+        ("quorate-dns-listen", config.dns.iter().map(|dns| dns.host.clone()).collect()),
+    ];
+
+    for (flag, hosts) in listening {
+        let addresses = hosts.iter().filter_map(|host| host.parse::<IpAddr>().ok());
+        for address in addresses.filter(|address| !address.is_unspecified()) {
+            // With port 0, the system checks only the address.
+            if UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable) {
+                bail!("--{flag}: {address} is not an address of this machine");
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A member creates its log files, but not their directories.
+fn ensure_log_directories(config: &Config) -> anyhow::Result<()> {
+    let is_file = |output: &&String| *output != "systemd/journal" && !output.starts_with("file://");
+    let logs = config.log.outputs.iter().filter(is_file).map(|output| ("log-outputs", Path::new(output)));
+    let audit = config.audit.iter().map(|audit| ("quorate-audit-log", audit.path.as_path()));
+
+    for (flag, file) in logs.chain(audit) {
+        let directory = file.parent().with_context(|| format!("--{flag}: {} is no file", file.display()))?;
+        let exists = directory.as_os_str().is_empty() || directory.is_dir();
+        ensure!(exists, "--{flag}: the directory {} does not exist", directory.display());
+    }
+    Ok(())
+}
