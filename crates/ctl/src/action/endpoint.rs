@@ -2,7 +2,6 @@
 //!
 //! If one endpoint fails, the others are still asked.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,8 +11,8 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::quoratepb::{MomentAnswer, MomentQuestion};
 use tokio::time::Instant;
 
-use super::alarm;
 use super::member::MemberWord;
+use super::{alarm, warnings};
 use crate::client::{Call, Client, OWN_ERROR};
 use crate::invocation::OWN_PROGRAM;
 use crate::invocation::{Invocation, printer};
@@ -27,6 +26,8 @@ use quorate_go_compat::duration_text;
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// What a server says to a user that may not read the key by which health is probed: it works.
 const PERMISSION_DENIED: &str = "etcdserver: permission denied";
+/// The beginning of the error for an endpoint that has an alarm, in etcd's words.
+const ALARMS: &str = "Active Alarm(s): ";
 
 /// The endpoints of the settings, or with `--cluster` those that the members advertise.
 async fn endpoints(run: &Invocation, settings: &Arc<Settings>) -> Result<Vec<String>, Failure> {
@@ -124,7 +125,9 @@ pub(crate) async fn cluster_health(mut run: Invocation) -> Result<(), Failure> {
         let news: Vec<_> = healths.iter().map(|health| (health.endpoint.clone(), health.error.is_none())).collect();
         if shown.as_ref() != Some(&news) {
             printer.print(Printable::EndpointHealth(&healths))?;
-            print_warnings(&quiet, &healths).await;
+            for warning in warnings::gather(&quiet, &run.values, &answering(&healths)).await {
+                eprintln!("{warning}");
+            }
             if settings.format == Format::Simple {
                 write_out(format!("cluster is {word}\n").as_bytes())?;
             }
@@ -156,21 +159,12 @@ fn unstarted_voter(member: &pb::Member) -> Option<EndpointHealth> {
     })
 }
 
-/// Prints the dangers that healthy members see in their settings, each once. They do not make a cluster unhealthy.
-async fn print_warnings(settings: &Arc<Settings>, healths: &[EndpointHealth]) {
-    let endpoints = || healths.iter().filter(|health| health.error.is_none()).map(|health| health.endpoint.as_str());
-    let questions =
-        endpoints().map(|endpoint| ask(settings, endpoint, MomentQuestion { release: true, ..Default::default() }));
-
-    let mut warned: BTreeMap<String, Vec<&str>> = BTreeMap::new();
-    for (endpoint, answer) in endpoints().zip(futures::future::join_all(questions).await) {
-        for warning in answer.map(|answer| answer.warnings).unwrap_or_default() {
-            warned.entry(warning).or_default().push(endpoint);
-        }
-    }
-    for (warning, endpoints) in warned {
-        eprintln!("Warning for {}: {warning}", endpoints.join(", "));
-    }
+/// Returns the endpoints that can be asked for warnings. The cause of an alarm may be a quota that differs.
+fn answering(healths: &[EndpointHealth]) -> Vec<&str> {
+    let answers = |health: &&EndpointHealth| {
+        health.error.as_ref().is_none_or(|error| error.starts_with(ALARMS) || error.starts_with(OWN_ERROR))
+    };
+    healths.iter().filter(answers).map(|health| health.endpoint.as_str()).collect()
 }
 
 /// Members of different clusters may each be well; who asks them together takes them for one. Most of them are right.
@@ -227,7 +221,7 @@ fn hindrance(alarms: &[pb::AlarmMember], obstacles: Option<&[String]>) -> Option
         return obstacles?.iter().find(|error| error.starts_with(OWN_ERROR)).cloned();
     }
     let names = alarms.iter().map(|alarm| format!("{} ", alarm.alarm().as_str_name()));
-    Some(format!("Active Alarm(s): {}", names.collect::<String>()))
+    Some(format!("{ALARMS}{}", names.collect::<String>()))
 }
 
 /// `endpoint status`

@@ -43,4 +43,5 @@ pub(crate) mod snapshot;
 pub(crate) mod top;
 pub(crate) mod txn;
 pub(crate) mod user;
+mod warnings;
 pub(crate) mod watch;

@@ -1,14 +1,15 @@
-//! Fetches a server's `/metrics` page.
+//! Fetches a server's `/metrics` page, and its other pages.
 //!
 //! The request uses the same transport and TLS settings as gRPC calls.
 
 use std::time::Duration;
 
 use http_body_util::Full;
-use hyper::{Request, header};
+use hyper::{HeaderMap, Request, StatusCode, header};
 use quorate_net::client::http1;
 
 use super::connect::Route;
+use super::{Client, Deadline, TOKEN_KEY, before};
 use crate::settings::Settings;
 use crate::transport::dial_for_http1;
 
@@ -20,7 +21,22 @@ const PAGE_BYTES_MAX: usize = 64 << 20;
 /// # Errors
 /// Why there is none, for the user.
 pub(crate) async fn metrics_page(settings: &Settings, endpoint: &str, timeout: Duration) -> Result<String, String> {
-    tokio::time::timeout(timeout, page(settings, endpoint)).await.map_err(|_| "i/o timeout".to_owned())?
+    let fetching = page(settings, endpoint, "/metrics", HeaderMap::new());
+    let (_, text) = tokio::time::timeout(timeout, fetching).await.map_err(|_| "i/o timeout".to_owned())??;
+    Ok(text)
+}
+
+impl Client {
+    /// Fetches a page from an endpoint, as this client's user. Returns `None` unless the server gives it.
+    pub(crate) async fn page(&self, endpoint: &str, path: &str, deadline: Deadline) -> Option<String> {
+        let mut headers = HeaderMap::new();
+        if let Some(token) = &self.token {
+            headers.insert(TOKEN_KEY, token.clone());
+        }
+
+        let (status, text) = before(deadline, page(&self.settings, endpoint, path, headers)).await.ok()?.ok()?;
+        status.is_success().then_some(text)
+    }
 }
 
 /// The value of a metric without labels, as the page writes it.
@@ -28,15 +44,22 @@ pub(crate) fn metric<'page>(page: &'page str, name: &str) -> Option<&'page str> 
     page.lines().find_map(|line| line.strip_prefix(name)).map(str::trim).filter(|text| !text.is_empty())
 }
 
-async fn page(settings: &Settings, endpoint: &str) -> Result<String, String> {
+async fn page(
+    settings: &Settings,
+    endpoint: &str,
+    path: &str,
+    headers: HeaderMap,
+) -> Result<(StatusCode, String), String> {
     let route = Route::read(&[endpoint.to_owned()], settings.tls.as_ref())?;
     let target = route.targets.first().expect("one endpoint was read");
     let tls = route.tls.as_ref().map(|tls| tls.for_http1());
     let stream = dial_for_http1(target, tls.as_ref()).await.map_err(|error| error.to_string())?;
-    let request = Request::get("/metrics").header(header::HOST, &target.name).body(Full::default());
-    let request = request.map_err(|error| error.to_string())?;
+    let request = Request::get(path).header(header::HOST, &target.name).body(Full::default());
+    let mut request = request.map_err(|error| error.to_string())?;
+    request.headers_mut().extend(headers);
+
     let reply = http1::send(stream, request).await.map_err(|error| error.to_string())?;
     let body = reply.body.read(PAGE_BYTES_MAX).await;
-    let body = body.map_err(|error| format!("reading {endpoint}/metrics: {error}"))?;
-    Ok(String::from_utf8_lossy(&body).into_owned())
+    let body = body.map_err(|error| format!("reading {endpoint}{path}: {error}"))?;
+    Ok((reply.head.status, String::from_utf8_lossy(&body).into_owned()))
 }

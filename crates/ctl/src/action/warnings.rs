@@ -1,0 +1,147 @@
+//! The warnings of `health`: dangers in a cluster that still serves.
+//!
+//! Invariant: a warning rests on what a member has reported. A member that cannot report something, because of its
+//! release or the caller's permissions, is left out of that comparison. No warning changes the exit code.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use futures::future::{join, join_all};
+use quorate_go_compat::flags::Values;
+use quorate_go_compat::{since_1970_ns, time_text, word};
+use quorate_net::tls::CertificateNames;
+use quorate_proto::etcdserverpb::StatusRequest;
+use quorate_proto::quoratepb::{BackupRequest, BackupResponse, MomentQuestion};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+
+use crate::client::{Client, metric};
+use crate::settings::Settings;
+
+/// A certificate expires soon if it has less time left. The alert `QuorateCertificateEndsSoon` has the same limit.
+const EXPIRES_SOON_S: i64 = 14 * 24 * 3_600;
+const SETTINGS_PAGE: &str = "/quorate/settings";
+
+/// What one member says about itself. A part that the member did not give is empty.
+struct Report {
+    endpoint: String,
+    /// The dangers that the member itself sees in its settings.
+    dangers: Vec<String>,
+    /// The settings that all members should have in common, by the names of their flags.
+    settings: BTreeMap<String, String>,
+    backup: Option<BackupResponse>,
+    metrics: String,
+}
+
+/// Asks the members at `endpoints`, and returns the lines to print. `flags` name the caller's own certificates.
+pub(super) async fn gather(settings: &Arc<Settings>, flags: &Values, endpoints: &[&str]) -> Vec<String> {
+    let reports = join_all(endpoints.iter().map(|endpoint| report(settings, endpoint))).await;
+    let reports: Vec<Report> = reports.into_iter().flatten().collect();
+    let now_s = since_1970_ns(SystemTime::now()) / 1_000_000_000;
+
+    let mut of_members: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    for report in &reports {
+        for warning in report.dangers.iter().cloned().chain(member_certificates(report, now_s)) {
+            of_members.entry(warning).or_default().push(&report.endpoint);
+        }
+    }
+    let of_cluster = [differences(&reports), backup(&reports), own_certificates(flags, now_s)].concat();
+
+    let of_members = of_members.iter().map(|(text, endpoints)| format!("Warning for {}: {text}", endpoints.join(", ")));
+    of_members.chain(of_cluster.iter().map(|text| format!("Warning: {text}"))).collect()
+}
+
+async fn report(settings: &Arc<Settings>, endpoint: &str) -> Option<Report> {
+    let mut client = Client::of_endpoints(settings, vec![endpoint.to_owned()]).await.ok()?;
+    let deadline = client.command_deadline();
+
+    // The calls come first, because they renew the token if that is needed.
+    let dangers = client.call(MomentQuestion { release: true, ..Default::default() }, deadline).await;
+    let status = client.call(StatusRequest {}, deadline).await;
+    let backup = client.call(BackupRequest::default(), deadline).await.ok();
+    let (page, metrics) =
+        join(client.page(endpoint, SETTINGS_PAGE, deadline), client.page(endpoint, "/metrics", deadline)).await;
+
+    // Every release has its quota in its status. etcd before 3.6 leaves the field at 0.
+    let mut settings: BTreeMap<String, String> =
+        page.and_then(|page| serde_json::from_str(&page).ok()).unwrap_or_default();
+    let quota = status.ok().map(|status| status.db_size_quota).filter(|&quota| quota != 0);
+    settings.extend(quota.map(|quota| ("quota-backend-bytes".to_owned(), quota.to_string())));
+
+    Some(Report {
+        endpoint: endpoint.to_owned(),
+        dangers: dangers.map(|answer| answer.warnings).unwrap_or_default(),
+        settings,
+        backup,
+        metrics: metrics.unwrap_or_default(),
+    })
+}
+
+/// Names each setting for which the members report more than one value.
+fn differences(reports: &[Report]) -> Vec<String> {
+    let mut settings: BTreeMap<&str, BTreeMap<&str, Vec<&str>>> = BTreeMap::new();
+    for report in reports {
+        for (name, value) in &report.settings {
+            settings.entry(name).or_default().entry(value).or_default().push(&report.endpoint);
+        }
+    }
+
+    let describe = |(name, values): (&&str, &BTreeMap<&str, Vec<&str>>)| {
+        let holders = values.iter().map(|(value, at)| format!("{} at {}", value.escape_debug(), at.join(", ")));
+        format!("the members differ in {}: {}", name.escape_debug(), holders.collect::<Vec<_>>().join("; "))
+    };
+    settings.iter().filter(|(_, values)| values.len() > 1).map(describe).collect()
+}
+
+/// Says why the continuous backup does not protect the newest changes. A cluster that never had one gets no warning.
+fn backup(reports: &[Report]) -> Vec<String> {
+    // The status comes from the replicated state, so one answer is enough. Only root gets it.
+    let Some(status) = reports.iter().find_map(|report| report.backup.as_ref()) else {
+        let is_unsafe = reports.iter().any(|report| metric(&report.metrics, "quorate_backup_problem ") == Some("1"));
+        let text = "the backup is not safe: run `quorate ctl backup status` as root for the reason";
+        return is_unsafe.then(|| text.to_owned()).into_iter().collect();
+    };
+
+    let state = status.state.clone().unwrap_or_default();
+    let (order, mark) = (state.order.unwrap_or_default(), state.mark.unwrap_or_default());
+    let url = order.url.escape_debug();
+    if order.run == 0 {
+        let text = format!("the backup to {url} is stopped: `quorate ctl backup start` starts it again");
+        return (!order.url.is_empty()).then_some(text).into_iter().collect();
+    }
+
+    let problem = (!mark.problem.is_empty()).then(|| format!("the backup to {url} is not safe: {}", mark.problem));
+    problem.into_iter().chain(status.warnings.iter().map(|text| format!("the backup to {url}: {text}"))).collect()
+}
+
+fn member_certificates(report: &Report, now_s: i64) -> Vec<String> {
+    let warning = |port: &str| {
+        let name = format!("quorate_certificate_not_after_seconds{{shown_to=\"{port}\"}}");
+        let not_after_s = metric(&report.metrics, &name)?.parse::<f64>().ok()? as i64;
+        Some(format!("the certificate of the {port} port {}: renew it", expiry(not_after_s, now_s)?))
+    };
+    ["client", "peer"].into_iter().filter_map(warning).collect()
+}
+
+/// Checks the certificate of this client, and the certificate authority that it trusts.
+fn own_certificates(flags: &Values, now_s: i64) -> Vec<String> {
+    let ends = |flag: &str| {
+        let file = CertificateDer::pem_file_iter(word::os_string(flags.text(flag)));
+        file.into_iter().flatten().flatten().filter_map(|der| CertificateNames::read(&der)).map(|it| it.not_after)
+    };
+
+    // A chain is valid until its first certificate expires, and a bundle of authorities until its last one does.
+    let files = [("cert", "certificate", ends("cert").min()), ("cacert", "CA certificate", ends("cacert").max())];
+    let warning = |(flag, what, end): (&str, &str, Option<i64>)| {
+        Some(format!("the {what} in {} {}: replace it", flags.text(flag), expiry(end?, now_s)?))
+    };
+    files.into_iter().filter_map(warning).collect()
+}
+
+/// Says on which day a certificate expires, if that is soon.
+fn expiry(not_after_s: i64, now_s: i64) -> Option<String> {
+    let verb = if not_after_s < now_s { "expired" } else { "expires" };
+    let time = time_text(not_after_s.saturating_mul(1_000_000_000));
+    (not_after_s < now_s + EXPIRES_SOON_S).then(|| format!("{verb} on {time:.10}"))
+}
