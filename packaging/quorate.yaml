@@ -1,5 +1,6 @@
 # Settings of the Quorate member on this machine. The keys are those of etcd's configuration file: each flag of
-# `quorate server --help` without its dashes. After a change: systemctl restart quorate
+# `quorate server --help` without its dashes. After a change:
+#   quorate server --check-config --config-file=/etc/quorate/quorate.yaml && systemctl restart quorate
 
 name: default
 data-dir: /var/lib/quorate

@@ -3,7 +3,6 @@ package stories
 import (
 	"encoding/json"
 	"fmt"
-	"path/filepath"
 	"strings"
 	"testing"
 
@@ -13,17 +12,10 @@ import (
 // site is the cluster of install.md with a backup, and the ways in which it can be lost.
 type site struct{ *shell }
 
-// newSite follows install.md, and starts the backup.
+// newSite follows install.md, which also starts the backup.
 func newSite(t *testing.T) site {
-	machines, err := filepath.Abs("machines.sh")
-	Must(t, err)
-	s := site{withPrograms(t, Programs(t).Control)}
-	s.succeeds(". " + machines + " && make_machines && mount -t tmpfs none /mnt && install -d -o 9999 /mnt/backup")
+	s := site{withMachines(t)}
 	s.follow("install.md")
-	s.succeeds(". prod/env; openssl rand -hex 32 > backup.key")
-	s.install("prod")
-	s.succeeds(`for n in 1 2 3; do ssh 10.0.0.$n "systemctl stop quorate && systemctl start quorate"; done`)
-	s.await("quorate ctl backup status", "Everything is uploaded")
 	s.succeeds("quorate ctl backup start --keep=99h")
 	return s
 }
@@ -37,13 +29,6 @@ func (s site) stop(numbers string) {
 func (s site) loseDisks(numbers string) {
 	s.stop(numbers)
 	s.succeeds("for n in " + numbers + "; do ssh 10.0.0.$n 'rm -rf /var/lib/quorate/*'; done")
-}
-
-// install gives the machines the files of a folder of `quorate init`, with the backup's settings.
-func (s site) install(folder string) {
-	s.succeeds(`for n in 1 2 3; do
-		printf 'quorate-backup-to: /mnt/backup\nquorate-backup-key-file: /etc/quorate/backup.key\n' >> ` + folder + `/m$n/quorate.yaml
-		install -o 9999 -m 600 backup.key ` + folder + `/m$n/* $MACHINES/10.0.0.$n/etc/quorate; done`)
 }
 
 // write puts a value, waits until the backup has it, and returns its revision.
@@ -133,10 +118,10 @@ func TestDisasters(t *testing.T) {
 
 	s.write("sixth")
 	s.loseDisks("1 2 3")
-	s.succeeds("quorate init new m1=10.0.0.1 m2=10.0.0.2 m3=10.0.0.3 && . new/env")
-	s.install("new")
+	s.succeeds("quorate init new m1=10.0.0.1 m2=10.0.0.2 m3=10.0.0.3 --backup-to=/mnt/backup --backup-key=prod/backup.key && . new/env")
+	s.succeeds("for n in 1 2 3; do install -o 9999 -m 600 new/m$n/* $MACHINES/10.0.0.$n/etc/quorate; done")
 	section("The site is lost")
 	s.has("sixth")
 	s.write("seventh")
-	s.await("quorate backup verify /mnt/backup --key-file=backup.key", "The backup is whole")
+	s.await("quorate backup verify /mnt/backup --key-file=prod/backup.key", "The backup is whole")
 }

@@ -9,18 +9,28 @@ import (
 	. "quorate/tests/harness"
 )
 
-// shellBlock gives the first `sh` block below a heading of a page.
-func shellBlock(t *testing.T, page, heading string) string {
+// shellBlocks gives the `sh` blocks below a heading of a page. There is at least one.
+func shellBlocks(t *testing.T, page, heading string) []string {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(docs, page))
 	Must(t, err)
-	_, section, hasHeading := strings.Cut(string(text), "\n## "+heading+"\n")
-	_, block, hasBlock := strings.Cut(section, "\n```sh\n")
-	if !hasHeading || !hasBlock {
+	_, section, _ := strings.Cut(string(text), "\n## "+heading+"\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+
+	blocks := strings.Split(section, "\n```sh\n")[1:]
+	if len(blocks) == 0 {
 		t.Fatalf("%s has no commands below %q", page, heading)
 	}
-	block, _, _ = strings.Cut(block, "\n```")
-	return block
+	for i, block := range blocks {
+		blocks[i], _, _ = strings.Cut(block, "\n```")
+	}
+	return blocks
+}
+
+// shellBlock gives the first of those blocks.
+func shellBlock(t *testing.T, page, heading string) string {
+	t.Helper()
+	return shellBlocks(t, page, heading)[0]
 }
 
 // succeeds runs commands, of which the last must end with 0, and gives what they print.
@@ -44,14 +54,20 @@ func (s *shell) await(command, wanted string) {
 	})
 }
 
+// withMachines starts a shell that has the machines 10.0.0.1 to 10.0.0.3. They share /mnt.
+func withMachines(t *testing.T) *shell {
+	machines, err := filepath.Abs("machines.sh")
+	Must(t, err)
+	s := withPrograms(t, Programs(t).Control)
+	s.succeeds(". " + machines + " && make_machines && mount -t tmpfs none /mnt")
+	return s
+}
+
 // The cluster of install.md is set up as typed. Then its certificates are renewed and both authorities are replaced, as security.md
 // says. A member restarts after each step, because only new connections check certificates.
 func TestInstalledCluster(t *testing.T) {
 	t.Parallel()
-	machines, err := filepath.Abs("machines.sh")
-	Must(t, err)
-	s := withPrograms(t, Programs(t).Control)
-	s.succeeds(". " + machines + " && make_machines")
+	s := withMachines(t)
 	s.follow("install.md")
 
 	s.succeeds(". prod/env; cp -r prod old")
@@ -68,11 +84,18 @@ func TestInstalledCluster(t *testing.T) {
 	}
 	s.succeeds(shellBlock(t, "security.md", "Renew certificates"))
 	reconnects()
-	for _, whose := range []string{"members", "clients"} {
-		for step := range strings.Lines(shellBlock(t, "security.md", "Replace an authority")) {
-			s.succeeds(strings.ReplaceAll(strings.TrimSuffix(step, " &&\n"), "members", whose))
-			reconnects()
-		}
+	for step := range strings.Lines(shellBlock(t, "security.md", "Replace an authority")) {
+		s.succeeds(strings.TrimSuffix(step, " &&\n"))
+		reconnects()
+	}
+
+	// The application gets its files after each step, so it must work with those of the step before.
+	for _, step := range shellBlocks(t, "security.md", "Replace the clients' authority") {
+		s.succeeds("cp -rT prod/web application")
+		s.succeeds(step)
+		reconnects()
+		s.succeeds("ETCDCTL_CACERT=application/ca.crt ETCDCTL_CERT=application/client.crt ETCDCTL_KEY=application/client.key " +
+			"quorate ctl get web/greeting")
 	}
 
 	for _, port := range []struct{ trusted, shown, url string }{

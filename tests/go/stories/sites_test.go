@@ -81,5 +81,5 @@ func TestSites(t *testing.T) {
 	s.succeeds("(for n in 2 3; do ssh 10.0.0.$n 'ls /var/lib/quorate/before-recovery-*' || exit; done)")
 	s.write("back")
 	s.await("ETCDCTL_ENDPOINTS=https://10.0.0.6:2379 quorate ctl get web/key", "back")
-	s.await("quorate backup verify /mnt/backup --key-file=backup.key", "The backup is whole")
+	s.await("quorate backup verify /mnt/backup --key-file=prod/backup.key", "The backup is whole")
 }

@@ -4,7 +4,7 @@
 
 use super::certificate::{Certificate, Pair, Signer};
 use anyhow::{Context, anyhow, bail, ensure};
-use quorate_go_compat::io_text;
+use quorate_go_compat::{io_text, saved};
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -48,11 +48,32 @@ impl Port {
 
 /// Files to be written, each with its path below the folder.
 #[derive(Default)]
-pub(super) struct Files(Vec<(String, String)>);
+pub(super) struct Files(Vec<(String, Vec<u8>)>);
 
 impl Files {
-    pub(super) fn add(&mut self, path: impl Into<String>, text: impl Into<String>) {
-        self.0.push((path.into(), text.into()));
+    pub(super) fn add(&mut self, path: impl Into<String>, contents: impl AsRef<[u8]>) {
+        self.0.push((path.into(), contents.as_ref().to_vec()));
+    }
+
+    /// Adds a file unless the folder has it with this text.
+    pub(super) fn update(&mut self, folder: &Folder, path: String, text: &str) {
+        if !folder.bytes(&path).is_ok_and(|present| present == text.as_bytes()) {
+            self.add(path, text);
+        }
+    }
+
+    /// Removes and returns the files of one subfolder.
+    pub(super) fn take_subfolder(&mut self, name: &str) -> Self {
+        Self(self.0.extract_if(.., |(path, _)| path.split('/').next() == Some(name)).collect())
+    }
+
+    fn tops(&self) -> BTreeSet<&str> {
+        self.0.iter().filter_map(|(path, _)| path.split('/').next()).collect()
+    }
+
+    /// Returns the paths of the files that are not hidden.
+    pub(super) fn paths(&self) -> Vec<&str> {
+        self.0.iter().map(|(path, _)| path.as_str()).filter(|path| !path.contains("/.")).collect()
     }
 
     pub(super) fn add_pair(&mut self, stem: &str, pair: Pair) {
@@ -105,10 +126,21 @@ impl Folder {
         self.path.join(file).symlink_metadata().is_ok()
     }
 
-    pub(super) fn read(&self, file: &str) -> anyhow::Result<String> {
+    pub(super) fn has_file(&self, file: &str) -> bool {
+        self.path.join(file).is_file()
+    }
+
+    pub(super) fn bytes(&self, file: &str) -> anyhow::Result<Vec<u8>> {
         let path = self.path.join(file);
-        let text = fs::read_to_string(&path).map_err(failed("read", &path))?;
-        Ok(text.trim_start_matches('\u{feff}').to_owned())
+        fs::read(&path).map_err(failed("read", &path))
+    }
+
+    pub(super) fn read(&self, file: &str) -> anyhow::Result<String> {
+        saved::text(&self.bytes(file)?).map_err(|error| anyhow!("cannot read {}: {error}", self.show(file)))
+    }
+
+    pub(super) fn read_if_present(&self, file: &str) -> anyhow::Result<Option<String>> {
+        self.has(file).then(|| self.read(file)).transpose()
     }
 
     pub(super) fn certificates(&self, file: &str) -> anyhow::Result<Vec<Certificate>> {
@@ -166,16 +198,20 @@ impl Folder {
         Ok(Authorities { all, signer })
     }
 
+    /// Fails if a file or a subfolder exists.
+    pub(super) fn ensure_new(&self, files: &Files) -> anyhow::Result<()> {
+        match files.tops().into_iter().find(|top| self.has(top)) {
+            Some(taken) => bail!("{} exists, and nothing is overwritten", self.show(taken)),
+            None => Ok(()),
+        }
+    }
+
     /// Writes new files and subfolders: all of them, or none.
     pub(super) fn write_new(&self, files: &Files) -> anyhow::Result<()> {
-        let tops: BTreeSet<&str> = files.0.iter().filter_map(|(path, _)| path.split('/').next()).collect();
-        if let Some(taken) = tops.iter().find(|top| self.has(top)) {
-            bail!("{} exists, and nothing is overwritten", self.show(taken));
-        }
-
+        self.ensure_new(files)?;
         let written = self.replace(files);
         if written.is_err() {
-            for path in tops.iter().map(|top| self.path.join(top)) {
+            for path in files.tops().iter().map(|top| self.path.join(top)) {
                 let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
             }
         }
@@ -184,15 +220,15 @@ impl Folder {
 
     /// Writes files in their order. Each one appears whole, so a member may read it at any time.
     pub(super) fn replace(&self, files: &Files) -> anyhow::Result<()> {
-        for (file, text) in &files.0 {
+        for (file, contents) in &files.0 {
             let path = self.path.join(file);
-            write_whole(&path, text).map_err(failed("write", &path))?;
+            write_whole(&path, contents).map_err(failed("write", &path))?;
         }
         self.lock.sync_all().map_err(failed("write", &self.path))
     }
 }
 
-fn write_whole(path: &Path, text: &str) -> io::Result<()> {
+fn write_whole(path: &Path, contents: &[u8]) -> io::Result<()> {
     let parent = path.parent().expect("it lies below the folder");
     DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
 
@@ -207,7 +243,7 @@ fn write_whole(path: &Path, text: &str) -> io::Result<()> {
         file.set_permissions(old.permissions())?;
     }
 
-    file.write_all(text.as_bytes())?;
+    file.write_all(contents)?;
     file.sync_all()?;
     fs::rename(&aside, path)?;
     File::open(parent)?.sync_all()

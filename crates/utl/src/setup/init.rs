@@ -1,61 +1,138 @@
-//! `quorate init`: writes the folder of a new cluster.
+//! `quorate init`: writes the folder of a new cluster, or generates the members' files in a folder that exists.
 
+use super::backup::{self, Wanted};
 use super::certificate::new_authority;
 use super::folder::{Authorities, Files, Folder, Port};
-use super::issue::{add_member, add_user, end_of_validity};
-use super::member::{CONFIG_FILE, ENVIRONMENT_FILE, Listed, Member, endpoints_line, ensure_distinct, template};
+use super::issue::{add_member, add_user, end_of_validity, is_issued};
+use super::member::{Listed, Member, ensure_distinct, shared_settings};
+use super::sources::{OWN_FILE, SHARED_FILE, Sources};
+use super::update::{self, ENVIRONMENT_FILE, MEMBERS_FILE, SCRIPT_FILE, endpoints_line};
+use anyhow::{anyhow, ensure};
 use quorate_cli::failure::Failure;
 use quorate_cli::new_member::path;
 use quorate_go_compat::flags::Values;
-use quorate_go_compat::{hex, shell_word};
+use quorate_go_compat::{hex, saved, shell_word};
+use std::io::Read;
 
 const ROOT: &str = "root";
 const USERS_FILE: &str = "users.json";
 const PASSWORD_FILE: &str = "root/password";
+const USAGE: &str = "name a folder and the members: quorate init FOLDER m1=HOST m2=HOST m3=HOST";
+/// The most that `--compare` reads.
+const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) fn init(values: &Values) -> Result<(), Failure> {
     let (folder, members) = match &values.words[..] {
-        [folder, members @ ..] if !members.is_empty() && !folder.contains('=') => (folder, members),
-        _ => {
-            return Err(Failure::arguments(
-                "name a folder and the members: quorate init FOLDER m1=HOST m2=HOST m3=HOST",
-            ));
+        [folder, members @ ..] if path(folder).is_dir() || !members.is_empty() && !folder.contains('=') => {
+            (path(folder), members)
         }
+        _ => return Err(Failure::arguments(USAGE)),
     };
     let members = members.iter().map(|word| Member::parse(word)).collect::<Result<Vec<_>, _>>();
     let members = members.map_err(Failure::arguments)?;
     if let Some(flag) = ["config-dir", "data-dir"].into_iter().find(|flag| values.text(flag).is_empty()) {
         return Err(Failure::arguments(format!("--{flag} is empty")));
     }
+    let backup = Wanted::read(values)?;
 
-    let files = files_of(&members, values)?;
-    let folder = Folder::create(path(folder))?;
+    if let Some(name) = values.given("compare") {
+        return Ok(compare(&Folder::open(folder)?, name)?);
+    }
+    if members.is_empty() {
+        return refresh(&Folder::open(folder)?, backup, values);
+    }
+
+    let (sources, files) = first_files(&members, values)?;
+    let folder = Folder::create(folder)?;
+    if members.iter().all(|member| is_issued(&folder, member)) {
+        return refresh(&folder, backup, values);
+    }
+    create(&folder, sources, files, backup, values)
+}
+
+/// Completes and writes the files of a new cluster.
+fn create(
+    folder: &Folder,
+    mut sources: Sources,
+    mut files: Files,
+    backup: Wanted,
+    values: &Values,
+) -> Result<(), Failure> {
+    folder.ensure_new(&files)?;
+    update::plan(folder, &mut sources, backup, &mut files)?;
     folder.write_new(&files)?;
 
-    let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
+    let names: Vec<&str> = sources.members.iter().map(|member| member.name.as_str()).collect();
     let config_dir = values.text("config-dir");
+    let secrets = if values.is_given("backup-to") { "authorities and of the backup" } else { "authorities" };
     print!(
         "Wrote a folder for each member: {names}. The next steps:\n\
          1. Copy the files of each member's folder to {config_dir} on its machine, and start the member there.\n\
          2. Turn on users:\n     . {environment}\n     quorate ctl auth apply {users}\n\
-         3. Keep {folder} safe, and away from the members. It holds the keys of the authorities, and root's password.\n",
+         3. Keep {folder} safe, and away from the members. It holds the keys of the {secrets}, and root's password.\n\
+         Change settings only in {shared} and in each member's {OWN_FILE}, and not on the machines.\n",
         names = names.join(", "),
         environment = shell_word(&folder.show(ENVIRONMENT_FILE)),
         users = shell_word(&folder.show(USERS_FILE)),
         folder = values.words[0],
+        shared = folder.show(SHARED_FILE),
     );
-    if members.len() < 3 {
+    if names.len() < 3 {
         eprintln!("Warning: a cluster of fewer than three members stops when one of them fails.");
     }
     Ok(())
 }
 
-fn files_of(members: &[Member], values: &Values) -> Result<Files, Failure> {
+/// Generates the members' files in a folder that exists.
+fn refresh(folder: &Folder, backup: Wanted, values: &Values) -> Result<(), Failure> {
+    let (mut sources, mut files) = (Sources::load(folder)?, Files::default());
+    if sources.members.is_empty() {
+        return Err(Failure::arguments(format!("{} holds no member's settings; {USAGE}", values.words[0])));
+    }
+
+    // A running member would not find its data or its certificates if these paths changed.
+    let present =
+        [("config-dir", Some(sources.config_dir())), ("data-dir", sources.shared.document.string("data-dir"))];
+    for (flag, present) in present {
+        if values.given(flag).is_some_and(|given| present.map(path) != Some(path(given))) {
+            let file = folder.show(SHARED_FILE);
+            return Err(Failure::failed(format!("{file} exists with another --{flag}, and nothing is overwritten")));
+        }
+    }
+
+    update::plan(folder, &mut sources, backup, &mut files)?;
+    update::write(folder, &sources, &files)?;
+    if files.paths().contains(&backup::KEY_FILE) {
+        println!("Keep a copy of {} elsewhere: nobody can read the backup without it.", folder.show(backup::KEY_FILE));
+    }
+    Ok(())
+}
+
+/// `--compare`: fails if the configuration on standard input has edits that the folder lacks.
+fn compare(folder: &Folder, name: &str) -> anyhow::Result<()> {
+    let mut bytes = Vec::new();
+    std::io::stdin().take(CONFIG_BYTES_MAX).read_to_end(&mut bytes)?;
+    let text = saved::text(&bytes).map_err(|error| anyhow!("the file on the machine of {name}: {error}"))?;
+
+    let keys = Sources::load(folder)?.edits_on_machine(folder, name, &text)?;
+    ensure!(
+        keys.is_empty(),
+        "the configuration on the machine of {name} was edited there, and differs in {}. Enter the values that you \
+         want to keep in {} or {}. `rollout --overwrite` discards the others",
+        keys.join(", "),
+        folder.show(SHARED_FILE),
+        folder.show(&format!("{name}/{OWN_FILE}")),
+    );
+    Ok(())
+}
+
+/// Returns the settings of a new cluster, and its files that are not generated from them.
+fn first_files(members: &[Member], values: &Values) -> Result<(Sources, Files), Failure> {
     let (cluster, not_after): (Vec<Listed>, _) =
         (members.iter().map(Member::listed).collect(), end_of_validity(values)?);
     ensure_distinct(&cluster)?;
     let ports = [Port::Client, Port::Peer];
-    let mut taken = vec![ROOT, ENVIRONMENT_FILE, USERS_FILE];
+    let mut taken = vec![ROOT, ENVIRONMENT_FILE, USERS_FILE, SHARED_FILE, MEMBERS_FILE, SCRIPT_FILE, backup::KEY_FILE];
     taken.extend(ports.iter().flat_map(|port| [port.authorities_file(), port.key_file()]));
     if let Some(member) = members.iter().find(|member| taken.contains(&member.name.as_str())) {
         return Err(Failure::arguments(format!("no member can be named {}: the folder needs that name", member.name)));
@@ -70,17 +147,18 @@ fn files_of(members: &[Member], values: &Values) -> Result<Files, Failure> {
     });
     let (clients, peers) = (clients?, peers?);
 
-    let template = template(&secret(), values.text("config-dir"), values.text("data-dir"));
+    let shared = shared_settings(&cluster, &secret(), values.text("config-dir"), values.text("data-dir"))?;
+    let mut sources = Sources::new(shared);
     for member in members {
         add_member(&mut files, member, &clients, Some(&peers), not_after)?;
-        files.add(format!("{}/{CONFIG_FILE}", member.name), member.config(&template, &cluster));
+        sources.add(member);
     }
 
     add_user(&mut files, ROOT, ROOT, &clients, not_after)?;
     files.add(PASSWORD_FILE, secret() + "\n");
     files.add(USERS_FILE, format!("{{\n  \"{ROOT}\": {{\"password-file\": \"{{folder}}/{PASSWORD_FILE}\"}}\n}}\n"));
     files.add(ENVIRONMENT_FILE, environment(&cluster));
-    Ok(files)
+    Ok((sources, files))
 }
 
 fn secret() -> String {

@@ -1,8 +1,12 @@
 //! `quorate cert user`, `member` and `renew`: the certificates in the subfolders.
 
+use super::backup::Wanted;
 use super::certificate::{DAY, Holder};
+use super::document::{Document, Entry};
 use super::folder::{Authorities, Files, Folder, LEAVES, Port};
-use super::member::{CONFIG_FILE, Member, NAME_CHARS_MAX, configured, ensure_distinct, relisted};
+use super::member::{Member, NAME_CHARS_MAX};
+use super::sources::{CONFIG_FILE, Sources};
+use super::update;
 use quorate_cli::failure::Failure;
 use quorate_cli::new_member::path;
 use quorate_go_compat::flags::Values;
@@ -10,6 +14,7 @@ use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use std::time::SystemTime;
 
 const DAYS_MAX: u32 = 3_650;
+const REPLICA_SETTING: &str = "quorate-replica";
 
 /// The time that `--days` names.
 pub(super) fn end_of_validity(values: &Values) -> Result<SystemTime, Failure> {
@@ -73,6 +78,13 @@ pub(super) fn user(values: &Values) -> Result<(), Failure> {
     let (folder, mut files) = (Folder::open(path(folder))?, Files::default());
     let user = if values.is_set("password-login") { "" } else { name };
     add_user(&mut files, name, user, &folder.authorities(Port::Client)?, end_of_validity(values)?)?;
+    if folder.certificates(&format!("{name}/client.crt")).is_ok_and(|found| found[0].holder().name == user) {
+        println!(
+            "{} exists, and nothing was changed. `quorate cert renew` issues a new certificate.",
+            folder.show(name)
+        );
+        return Ok(());
+    }
     folder.write_new(&files)?;
 
     println!("Wrote {}: ca.crt, client.crt and client.key.", folder.show(name));
@@ -85,43 +97,97 @@ pub(super) fn user(values: &Values) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `cert member`
+/// Returns whether the folder has certificates for this member's name and all of its hosts.
+pub(super) fn is_issued(folder: &Folder, member: &Member) -> bool {
+    let hosts = folder.certificates(&format!("{}/peer.crt", member.name)).map(|found| found[0].holder().hosts);
+    hosts.is_ok_and(|hosts| member.hosts.iter().all(|host| hosts.contains(host)))
+}
+
+/// `cert member`: adds a member, or sets the role and the priority of one that the folder has.
 pub(super) fn member(values: &Values) -> Result<(), Failure> {
     let [folder, word] = &values.words[..] else {
         return Err(Failure::arguments("name the folder and one member, such as m4=10.0.0.4"));
     };
-    let member = Member::parse(word).map_err(Failure::arguments)?;
-    let (folder, mut files) = (Folder::open(path(folder))?, Files::default());
-
-    let clients = folder.authorities(Port::Client)?;
-    let peers = folder.has_peer_authority().then(|| folder.authorities(Port::Peer)).transpose()?;
-    add_member(&mut files, &member, &clients, peers.as_ref(), end_of_validity(values)?)?;
-
-    let mut cluster = configured(&folder)?;
-    cluster.retain(|listed| listed.name != member.name);
-    let model = cluster.first().map(|listed| format!("{}/{CONFIG_FILE}", listed.name));
-    cluster.push(member.listed());
-    let others = relisted(&folder, &cluster)?;
-    if let Some(model) = &model {
-        ensure_distinct(&cluster)?;
-        let config = member.config(&folder.read(model)?, &cluster);
-        files.add(format!("{}/{CONFIG_FILE}", member.name), config);
+    if !matches!(values.given("role"), None | Some("voter" | "replica")) {
+        return Err(Failure::arguments("--role must be voter or replica"));
     }
-    folder.write_new(&files)?;
-    folder.replace(&others)?;
+    let (folder, mut files) = (Folder::open(path(folder))?, Files::default());
+    let mut sources = Sources::load(&folder)?;
 
-    let written = folder.show(&member.name);
-    let Some(model) = model else {
-        println!(
+    let named = sources.find(word).is_none().then(|| Member::parse(word)).transpose().map_err(Failure::arguments)?;
+    let name = named.as_ref().map_or(word, |member| &member.name).clone();
+    let new = named.filter(|member| !is_issued(&folder, member));
+    if let Some(member) = &new {
+        let clients = folder.authorities(Port::Client)?;
+        let peers = folder.has_peer_authority().then(|| folder.authorities(Port::Peer)).transpose()?;
+        add_member(&mut files, member, &clients, peers.as_ref(), end_of_validity(values)?)?;
+        folder.ensure_new(&files)?;
+    }
+
+    if sources.members.is_empty() {
+        return write_certificates_alone(&folder, &name, &files, values);
+    }
+    match &new {
+        Some(member) => sources.add(member),
+        None if sources.find(&name).is_none() => {
+            return Err(Failure::failed(format!("{} exists, but has no settings for {name}", folder.show(&name))));
+        }
+        None => {}
+    }
+
+    let has_new_role = set_role_and_priority(&mut sources, &name, values);
+    update::plan(&folder, &mut sources, Wanted::default(), &mut files)?;
+    let is_replica = sources.find(&name).is_some_and(|member| is_replica(&member.config(&sources.shared)));
+    if new.is_some() {
+        folder.write_new(&files.take_subfolder(&name))?;
+        let role = if is_replica { "replica" } else { "voter" };
+        println!("Wrote {}. The member joins as a {role} when it starts.", folder.show(&name));
+    } else if has_new_role {
+        let text = "the role counts only when a member joins. If it has joined, remove it and start it without data";
+        sources.warnings.push(text.to_owned());
+    }
+    Ok(update::write(&folder, &sources, &files)?)
+}
+
+/// A folder of `make.sh` has no settings.
+fn write_certificates_alone(folder: &Folder, name: &str, files: &Files, values: &Values) -> Result<(), Failure> {
+    if let Some(flag) = ["role", "priority"].into_iter().find(|flag| values.is_given(flag)) {
+        return Err(Failure::failed(format!("--{flag} needs a directory of `quorate init`, which holds the settings")));
+    }
+
+    folder.write_new(files)?;
+    let written = folder.show(name);
+    match files.paths().is_empty() {
+        true => println!("{written} exists, and nothing was changed."),
+        false => println!(
             "Wrote the certificates in {written}. It has no {CONFIG_FILE}, because no other member's folder has one."
-        );
-        return Ok(());
-    };
-    println!("Wrote {written}, with the settings of {}. The member joins when it starts.", folder.show(&model));
-    println!(
-        "The other members' {CONFIG_FILE} now name it in initial-cluster and cors. Bring that change to their machines."
-    );
+        ),
+    }
     Ok(())
+}
+
+/// Enters `--role` and `--priority` in a member's own settings. Returns whether its role has changed.
+fn set_role_and_priority(sources: &mut Sources, name: &str, values: &Values) -> bool {
+    let member =
+        sources.members.iter_mut().find(|member| member.name == name).expect("the caller has found or added it");
+    if values.is_given("priority") {
+        member.own.document.set(Entry::new("quorate-leader-priority", values.int("priority")));
+    }
+
+    let wanted = values.given("role").map(|role| role == "replica");
+    let changed = wanted.filter(|wanted| *wanted != is_replica(&member.config(&sources.shared)));
+    if let Some(wanted) = changed {
+        member.own.document.set(Entry::new(REPLICA_SETTING, wanted));
+    }
+    changed.is_some()
+}
+
+/// The server also reads the words that YAML 1.1 and Go have for `true`.
+fn is_replica(config: &Document) -> bool {
+    let is_true = |word: &str| ["true", "t", "1", "yes", "y", "on"].contains(&word.to_ascii_lowercase().as_str());
+    config
+        .get(REPLICA_SETTING)
+        .is_some_and(|value| value.as_bool() == Some(true) || *value == 1 || value.as_str().is_some_and(is_true))
 }
 
 /// `cert renew`

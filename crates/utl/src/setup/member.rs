@@ -1,15 +1,11 @@
-//! A member as the operator names it, `NAME=HOST[,HOST...]`, and its configuration file.
+//! A member as the operator names it, `NAME=HOST[,HOST...]`, its first settings, and the lists that name all members.
 
-use super::folder::{Files, Folder};
+use super::document::{Document, Entry};
 use anyhow::{Context, ensure};
 use quorate_dns::authority;
 use quorate_go_compat::urls::parse as parse_url;
-use serde_yaml_ng::Value;
 use std::net::IpAddr;
 
-pub(super) const CONFIG_FILE: &str = "quorate.yaml";
-pub(super) const ENVIRONMENT_FILE: &str = "env";
-const ENDPOINTS_EXPORT: &str = "export ETCDCTL_ENDPOINTS=";
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 /// The longest common name that X.509 allows.
@@ -25,8 +21,10 @@ pub(super) struct Member {
 /// A member as the configuration files of all members name it.
 pub(super) struct Listed {
     pub(super) name: String,
-    peer_urls: String,
-    client_urls: String,
+    pub(super) peer_urls: String,
+    pub(super) client_urls: String,
+    /// The host of its first peer URL.
+    pub(super) host: String,
 }
 
 impl Member {
@@ -53,57 +51,61 @@ impl Member {
 
     pub(super) fn listed(&self) -> Listed {
         let host = &self.hosts[0];
-        Listed { name: self.name.clone(), peer_urls: url(host, PEER_PORT), client_urls: url(host, CLIENT_PORT) }
+        Listed {
+            name: self.name.clone(),
+            peer_urls: url(host, PEER_PORT),
+            client_urls: url(host, CLIENT_PORT),
+            host: host.clone(),
+        }
     }
 
-    /// Makes this member's file from the template or from another member's file, whose other lines stay as they are.
-    pub(super) fn config(&self, model: &str, cluster: &[Listed]) -> String {
+    /// Returns the first version of this member's `member.yaml`.
+    pub(super) fn own_settings(&self) -> Document {
         // A member listens on addresses only, and cannot know the one that a name will have.
         let host = &self.hosts[0];
         let listening = if host == "localhost" || host.parse::<IpAddr>().is_ok() { host } else { "0.0.0.0" };
 
-        let Listed { name, peer_urls, client_urls } = self.listed();
-        let own = [
-            ("name", quoted(&name)),
+        let head = "# The settings of this member alone. A key here replaces the whole key of cluster.yaml.\n";
+        let mut own = Document::read(head).expect("it is a comment");
+        let Listed { name, peer_urls, client_urls, .. } = self.listed();
+        for (key, value) in [
+            ("name", name),
             ("listen-client-urls", url(listening, CLIENT_PORT)),
             ("advertise-client-urls", client_urls),
             ("listen-peer-urls", url(listening, PEER_PORT)),
             ("initial-advertise-peer-urls", peer_urls),
-            ("initial-cluster-state", "auto".to_owned()),
-        ];
-        with_members(&with_settings(model, &own), cluster)
-    }
-}
-
-/// Replaces the values of keys at the top level of a YAML text. All other lines stay, with their comments.
-fn with_settings(config: &str, settings: &[(&str, String)]) -> String {
-    let (mut text, mut is_replaced) = (String::new(), false);
-    for line in config.lines() {
-        if is_replaced && line.starts_with([' ', '-']) {
-            continue;
+        ] {
+            own.set(Entry::new(key, value));
         }
-        let setting = settings.iter().find(|(key, _)| line.split(':').next() == Some(key));
-        is_replaced = setting.is_some();
-        text += &setting.map_or_else(|| format!("{line}\n"), |(key, value)| format!("{key}: {value}\n"));
+        own
     }
-    text
 }
 
-/// Makes a configuration name all members. Origins that the operator has added to `cors` stay.
-fn with_members(config: &str, cluster: &[Listed]) -> String {
-    let entries =
-        cluster.iter().flat_map(|member| member.peer_urls.split(',').map(|url| format!("{}={url}", member.name)));
-    let mut settings = vec![("initial-cluster", entries.collect::<Vec<_>>().join(","))];
-
-    let given = serde_yaml_ng::from_str::<Value>(config).unwrap_or_default()["cors"].clone();
-    if given.is_null() || given.as_str().is_some_and(|origins| origins != "*") {
-        let mut origins: Vec<&str> = given.as_str().into_iter().flat_map(|origins| origins.split(',')).collect();
+/// Makes the lists of a configuration name all members, and returns the entries that `initial-cluster` has lost.
+///
+/// A machine that loses its disk gets its file again, and with an outdated list it could bootstrap a second cluster.
+/// Origins that the operator has added to `cors` stay.
+pub(super) fn relist(config: &mut Document, cluster: &[Listed]) -> Vec<String> {
+    if let Some(given) = config.string("cors").filter(|origins| *origins != "*") {
+        let mut origins: Vec<&str> = given.split(',').collect();
         for url in cluster.iter().flat_map(|member| member.client_urls.split(',')) {
             origins.extend((!origins.contains(&url)).then_some(url));
         }
-        settings.push(("cors", origins.join(",")));
+        config.set(Entry::new("cors", origins.join(",")));
     }
-    with_settings(config, &settings)
+
+    if config.get("initial-cluster").is_none() {
+        return Vec::new();
+    }
+    let entries = peer_entries(cluster);
+    let given = config.string("initial-cluster").unwrap_or_default().split(',').map(|entry| entry.trim().to_owned());
+    let dropped = given.filter(|entry| !entry.is_empty() && !entries.contains(entry)).collect();
+    config.set(Entry::new("initial-cluster", entries.join(",")));
+    dropped
+}
+
+fn peer_entries(cluster: &[Listed]) -> Vec<String> {
+    cluster.iter().flat_map(|member| member.peer_urls.split(',').map(|url| format!("{}={url}", member.name))).collect()
 }
 
 fn parse_host(text: &str) -> Result<String, String> {
@@ -147,78 +149,45 @@ pub(super) fn ensure_distinct(cluster: &[Listed]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The line of the shell script that names the members.
-pub(super) fn endpoints_line(cluster: &[Listed]) -> String {
-    let urls: Vec<&str> = cluster.iter().map(|member| member.client_urls.as_str()).collect();
-    format!("{ENDPOINTS_EXPORT}'{}'", urls.join(",").replace('\'', r"'\''"))
-}
-
-/// The files of the folder that name the members, for a cluster that has grown. A machine that loses its disk gets its
-/// file again, and with an outdated list it could found a second cluster.
-pub(super) fn relisted(folder: &Folder, cluster: &[Listed]) -> anyhow::Result<Files> {
-    let mut files = Files::default();
-    for file in cluster.iter().map(|member| format!("{}/{CONFIG_FILE}", member.name)).filter(|file| folder.has(file)) {
-        files.add(&file, with_members(&folder.read(&file)?, cluster));
-    }
-
-    if cluster.len() > 1 && folder.has(ENVIRONMENT_FILE) {
-        let line = |line: &str| if line.starts_with(ENDPOINTS_EXPORT) { endpoints_line(cluster) } else { line.to_owned() } + "\n";
-        files.add(ENVIRONMENT_FILE, folder.read(ENVIRONMENT_FILE)?.lines().map(line).collect::<String>());
-    }
-    Ok(files)
-}
-
-/// The members whose configuration files lie in the folder. A subfolder that was renamed does not count.
-pub(super) fn configured(folder: &Folder) -> anyhow::Result<Vec<Listed>> {
-    let mut cluster = Vec::new();
-    for holder in folder.holders()? {
-        let file = format!("{holder}/{CONFIG_FILE}");
-        if folder.has(&file) {
-            let listed = Listed::read(&folder.read(&file)?).with_context(|| folder.show(&file))?;
-            cluster.extend(Some(listed).filter(|listed| listed.name == holder));
-        }
-    }
-    Ok(cluster)
-}
-
 impl Listed {
-    fn read(config: &str) -> anyhow::Result<Self> {
-        let settings: Value = serde_yaml_ng::from_str(config)?;
-        let text = |key: &str| settings.get(key).and_then(Value::as_str).with_context(|| format!("it lacks {key}"));
+    pub(super) fn read(name: &str, config: &Document) -> anyhow::Result<Self> {
         let urls = |key: &str| {
-            let urls = text(key)?;
-            ensure!(urls.split(',').all(|url| parse_url(url).is_ok()), "{key} holds no URLs");
-            Ok(urls.to_owned())
+            let urls = config.string(key).with_context(|| format!("it lacks {key}"))?;
+            let urls: Vec<&str> = urls.split(',').map(str::trim).collect();
+            let addresses: Option<Vec<_>> = urls.iter().map(|url| parse_url(url).ok()).collect();
+            let first = addresses.with_context(|| format!("{key} holds no URLs"))?.remove(0);
+            anyhow::Ok((urls.join(","), first.host))
         };
-        Ok(Self {
-            name: text("name")?.to_owned(),
-            peer_urls: urls("initial-advertise-peer-urls")?,
-            client_urls: urls("advertise-client-urls")?,
-        })
+        let ((peer_urls, host), (client_urls, _)) =
+            (urls("initial-advertise-peer-urls")?, urls("advertise-client-urls")?);
+        Ok(Self { name: name.to_owned(), peer_urls, client_urls, host })
     }
 }
 
-/// The configuration of a new cluster. [`Member::config`] fills in the empty keys.
-pub(super) fn template(token: &str, config_dir: &str, data_dir: &str) -> String {
+/// Returns the first version of `cluster.yaml`.
+pub(super) fn shared_settings(
+    cluster: &[Listed],
+    token: &str,
+    config_dir: &str,
+    data_dir: &str,
+) -> anyhow::Result<Document> {
     let path = |file: &str| quoted(&format!("{}/{file}", config_dir.trim_end_matches('/')));
     let [ca, server, server_key, peer_ca, peer, peer_key] =
         ["ca.crt", "server.crt", "server.key", "peer-ca.crt", "peer.crt", "peer.key"].map(path);
     let (token, data_dir) = (quoted(token), quoted(data_dir));
+    let members = peer_entries(cluster).join(",");
+    let origins = cluster.iter().map(|member| member.client_urls.as_str()).collect::<Vec<_>>().join(",");
 
-    format!(
+    let text = format!(
         "\
-# Settings of one Quorate member. Each key is a flag of `quorate server --help` without its dashes.
-name:
+# The settings of all members. Each key is a flag of `quorate server --help` without its dashes.
+# After a change, run `rollout` of machines.sh. `quorate init DIRECTORY` only generates each member's quorate.yaml.
 data-dir: {data_dir}
 
-listen-client-urls:
-advertise-client-urls:
-listen-peer-urls:
-initial-advertise-peer-urls:
-
-# The same on all members. Keep the token secret.
-initial-cluster:
-initial-cluster-state:
+# This list follows the members' directories.
+initial-cluster: {members}
+initial-cluster-state: auto
+# Keep the token secret.
 initial-cluster-token: {token}
 
 # Every client needs a certificate. Its common name is the user.
@@ -236,7 +205,7 @@ peer-transport-security:
   client-cert-auth: true
 
 # Of all web pages, only the members' dashboards may use the API.
-cors:
+cors: {origins}
 enable-v2: false
 
 # How much history is kept. Kubernetes compacts by itself: remove these two lines for it.
@@ -246,7 +215,8 @@ auto-compaction-retention: 1h
 # Serves /metrics, /readyz and /livez without a certificate, to all who reach this port.
 # listen-metrics-urls: http://0.0.0.0:2381
 "
-    )
+    );
+    Document::read(&text).context("--config-dir or --data-dir cannot be written as YAML")
 }
 
 #[cfg(test)]
@@ -274,21 +244,21 @@ mod tests {
     }
 
     #[test]
-    fn a_new_member_keeps_the_other_settings_of_its_model() {
+    fn the_lists_follow_the_members_and_keep_other_origins() {
         let [first, second] = ["no=[fd00::1]", "2=M2.example.com.,10.0.0.2"].map(|word| Member::parse(word).unwrap());
-        let model =
-            first.config(&template("0123", "/etc/a: b/", "data"), &[first.listed()]) + "quota-backend-bytes: 7\n";
-        let model = model.replace("cors: ", "cors: >-\n  https://app:1,").replace("state: auto", "state: new");
-        let config = second.config(&model, &[Listed::read(&model).unwrap(), second.listed()]);
+        let shared = shared_settings(&[first.listed()], "0123", "/etc/a: b/", "data").unwrap().text();
+        let shared =
+            shared.replace("cors: ", "cors: >-\n  https://app:1,").replace("cluster: ", "cluster: gone=http://g:1,");
+        let mut shared = Document::read(&shared).unwrap();
+        assert_eq!(relist(&mut shared, &[first.listed(), second.listed()]), ["gone=http://g:1"]);
 
-        let settings: Value = serde_yaml_ng::from_str(&config).unwrap();
+        let text = second.own_settings().over(&shared).bare_text();
+        let settings: serde_yaml_ng::Value = serde_yaml_ng::from_str(&text).unwrap();
         assert_eq!(settings["name"], "2");
         assert_eq!(settings["listen-peer-urls"], "https://0.0.0.0:2380");
         assert_eq!(settings["initial-cluster"], "no=https://[fd00::1]:2380,2=https://m2.example.com:2380");
         assert_eq!(settings["initial-cluster-token"], "0123");
         assert_eq!(settings["peer-transport-security"]["trusted-ca-file"], "/etc/a: b/peer-ca.crt");
-        assert_eq!(settings["initial-cluster-state"], "auto");
         assert_eq!(settings["cors"], "https://app:1,https://[fd00::1]:2379,https://m2.example.com:2379");
-        assert_eq!(settings["quota-backend-bytes"], 7);
     }
 }

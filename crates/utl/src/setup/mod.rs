@@ -3,7 +3,11 @@
 //! ```text
 //! ca.crt, ca.key            the authority of the client port
 //! peer-ca.crt, peer-ca.key  the authority of the peer port; without it, the first one signs for both ports
-//! MEMBER/                   quorate.yaml, ca.crt, peer-ca.crt, server.crt, server.key, peer.crt, peer.key
+//! cluster.yaml              the settings of all members
+//! backup.key, environment   the key and the credentials of the backup; each member's subfolder has copies
+//! env, machines.sh          the operator's shell scripts; the second one finds the machines in members.txt
+//! MEMBER/                   member.yaml with its own settings, and the generated quorate.yaml;
+//!                           ca.crt, peer-ca.crt, server.crt, server.key, peer.crt, peer.key
 //! USER/                     ca.crt, client.crt, client.key
 //! ```
 //!
@@ -11,12 +15,16 @@
 //! of an authority enters a subfolder, and only `renew` and `authority` replace a certificate or a key.
 
 mod authority;
+mod backup;
 mod certificate;
+mod document;
 mod folder;
 mod init;
 mod issue;
 mod list;
 mod member;
+mod sources;
 mod tree;
+mod update;
 
 pub(super) use tree::{CERT, CERT_PROGRAM, INIT, INIT_PROGRAM};

@@ -3,7 +3,7 @@
 use super::{authority, init, issue, list};
 use crate::action::{Action, run};
 use quorate_cli::command_line::tree::Command;
-use quorate_go_compat::flags::{Flag, Kind};
+use quorate_go_compat::flags::{Flag, Hint, Kind};
 
 pub(crate) const INIT_PROGRAM: &str = "quorate init";
 pub(crate) const CERT_PROGRAM: &str = "quorate cert";
@@ -11,20 +11,24 @@ pub(crate) const CERT_PROGRAM: &str = "quorate cert";
 const DAYS: Flag = Flag::new("days", Kind::Int, "For how many days the certificates are valid").or("365");
 
 pub(crate) static INIT: Command<Action> = Command::leaf(
-    "init <folder> <name>=<host>[,<host>...]...",
+    "init <folder> [<name>=<host>[,<host>...]...]",
     "Writes the settings and certificates of a new cluster",
     run(init::init),
 )
 .long(
-    "Writes a folder for each member, with its settings and certificates, and one for the user root. It overwrites nothing.\n\
-     A member's first host is the address or name in its URLs. Its certificates are valid for the other hosts, too.",
+    "Writes a folder for each member, with its settings and certificates, and one for the user root. It replaces no key.\n\
+     A member's first host is the address or name in its URLs. Its certificates are valid for the other hosts, too.\n\
+     Without members, it generates each member's quorate.yaml again, from cluster.yaml and the member's member.yaml.",
 )
 .flags(&[
+    Flag::new("backup-key", Kind::Text, "File with the key of an existing backup, to use instead of a new key").offering(Hint::File),
+    Flag::new("backup-to", Kind::Text, "Set up an encrypted continuous backup to this directory or s3://, gs:// or az:// URL"),
+    Flag::new("compare", Kind::Text, "Only check that this member's quorate.yaml on standard input has no edits that the folder lacks"),
     Flag::new("config-dir", Kind::Text, "Where a member's files will lie on its machine").or("/etc/quorate"),
     Flag::new("data-dir", Kind::Text, "Where a member will keep its data").or("/var/lib/quorate"),
     DAYS,
 ])
-.lesson("PROGRAM prod m1=10.0.0.1 m2=10.0.0.2 m3=10.0.0.3,kv.example.com");
+.lesson("PROGRAM prod m1=10.0.0.1 m2=10.0.0.2 m3=10.0.0.3,kv.example.com\nPROGRAM prod --backup-to=s3://bucket/prod");
 
 pub(crate) static CERT: Command<Action> = Command::parent(
     "cert",
@@ -58,12 +62,16 @@ pub(crate) static CERT: Command<Action> = Command::parent(
         Command::leaf("list <folder>", "Lists the certificates, beginning with those that expire first", run(list::list))
             .lesson("PROGRAM list prod\nPROGRAM list /etc/quorate"),
         Command::leaf(
-            "member <folder> <name>=<host>[,<host>...]",
-            "Writes the folder of a new member",
+            "member <folder> <name>[=<host>[,<host>...]]",
+            "Writes the folder of a new member, or sets a member's role or priority",
             run(issue::member),
         )
-        .flags(&[DAYS])
-        .lesson("PROGRAM member prod m4=10.0.0.4"),
+        .flags(&[
+            DAYS,
+            Flag::new("priority", Kind::Int, "The leader transfers its leadership to a healthy voter with a higher priority"),
+            Flag::new("role", Kind::Text, "voter or replica; a new member is a voter by default").offering(Hint::OneOf(&["voter", "replica"])),
+        ])
+        .lesson("PROGRAM member prod m4=10.0.0.4 --role=replica\nPROGRAM member prod m3 --priority=2"),
         Command::leaf(
             "renew <folder> [name...]",
             "Replaces the certificates and keys of the named members and users, or of all",

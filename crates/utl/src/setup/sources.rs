@@ -1,0 +1,329 @@
+//! The configuration of a cluster: `cluster.yaml`, each member's `member.yaml`, and the files that are generated from them.
+//!
+//! A member reads one complete `quorate.yaml`, so a member of any release can use it. Invariant: generating that file
+//! loses no edit. A three-way comparison with the version that was last generated finds the edited keys, which then
+//! move into the sources. A directory of release 0.4.0 has no such version, so all of its keys move.
+
+use super::document::{Document, Entry};
+use super::folder::{Files, Folder};
+use super::member::{Listed, Member, ensure_distinct, relist};
+use anyhow::{Context, ensure};
+use quorate_go_compat::hex;
+use serde_yaml_ng::Value;
+use sha2::{Digest, Sha256};
+
+pub(super) const SHARED_FILE: &str = "cluster.yaml";
+pub(super) const OWN_FILE: &str = "member.yaml";
+pub(super) const CONFIG_FILE: &str = "quorate.yaml";
+/// A copy of `quorate.yaml` as it was last generated.
+const BASE_FILE: &str = ".quorate.yaml.generated";
+/// A copy of the last `quorate.yaml` that had been edited.
+const EDITED_FILE: &str = ".quorate.yaml.edited";
+/// The first line of a generated file. The checksum of the other lines follows it.
+const HEADER: &str = "# Do not edit: `quorate init` generates this file from cluster.yaml and member.yaml. Checksum: ";
+const MEMBER_LIST: &str = "initial-cluster";
+
+/// A new member must not inherit these keys, even if all present members have the same value.
+const NEVER_SHARED: [&str; 9] = [
+    "name",
+    "advertise-client-urls",
+    "initial-advertise-peer-urls",
+    "listen-client-urls",
+    "listen-peer-urls",
+    "distributed-tracing-instance-id",
+    "force-new-cluster",
+    "quorate-leader-priority",
+    "quorate-replica",
+];
+
+pub(super) struct Sources {
+    pub(super) shared: Source,
+    pub(super) members: Vec<MemberSource>,
+    /// What the operator must be told once the files are written.
+    pub(super) warnings: Vec<String>,
+}
+
+/// A file that the operator edits. It is written only if a command changes it.
+#[derive(Default)]
+pub(super) struct Source {
+    pub(super) document: Document,
+    /// The text of the document when it was read. `None` if the file did not exist.
+    read: Option<String>,
+}
+
+pub(super) struct MemberSource {
+    pub(super) name: String,
+    pub(super) own: Source,
+    /// The text and the keys of `quorate.yaml`, if it was edited since it was generated.
+    edited: Option<(String, Document)>,
+    base: Document,
+}
+
+impl Source {
+    fn new(document: Document) -> Self {
+        Self { document, read: None }
+    }
+
+    fn load(folder: &Folder, file: &str, warnings: &mut Vec<String>) -> anyhow::Result<Self> {
+        let Some(text) = folder.read_if_present(file)? else { return Ok(Self::default()) };
+        let document = parse(folder, file, &text, warnings)?;
+        Ok(Self { read: Some(document.text()), document })
+    }
+
+    fn write(&self, file: &str, files: &mut Files) {
+        let text = self.document.text();
+        if self.read.as_ref() != Some(&text) {
+            files.add(file, text);
+        }
+    }
+}
+
+impl MemberSource {
+    /// Returns `None` for a user's subfolder, and for a copy of a member's subfolder under another name.
+    fn load(folder: &Folder, name: &str, warnings: &mut Vec<String>) -> anyhow::Result<Option<Self>> {
+        let [own, config, base] = [OWN_FILE, CONFIG_FILE, BASE_FILE].map(|file| format!("{name}/{file}"));
+        let own = Source::load(folder, &own, warnings)?;
+
+        // Without the shared file, the keys of the members' files are all that is left.
+        let base = folder.read_if_present(&base)?.filter(|_| folder.has(SHARED_FILE) && own.read.is_some());
+        let edited = match folder.read_if_present(&config)?.filter(|text| Some(text) != base.as_ref()) {
+            Some(text) => {
+                let keys = parse(folder, &config, split_header(&text).map_or(&text, |(_, rest)| rest), warnings)?;
+                Some((text, keys))
+            }
+            None => None,
+        };
+
+        let names = [Some(&own.document), edited.as_ref().map(|(_, keys)| keys)].map(|keys| keys?.string("name"));
+        if !names.contains(&Some(name)) {
+            return Ok(None);
+        }
+        Ok(Some(Self { name: name.to_owned(), own, edited, base: Document::read(&base.unwrap_or_default())? }))
+    }
+
+    /// Returns the member's complete configuration.
+    pub(super) fn config(&self, shared: &Source) -> Document {
+        self.own.document.over(&shared.document)
+    }
+}
+
+impl Sources {
+    pub(super) fn new(shared: Document) -> Self {
+        Self { shared: Source::new(shared), members: Vec::new(), warnings: Vec::new() }
+    }
+
+    /// Reads the sources, and moves the edits of generated files into them. A directory of `make.sh` has no members.
+    pub(super) fn load(folder: &Folder) -> anyhow::Result<Self> {
+        let (mut members, mut warnings) = (Vec::new(), Vec::new());
+        let shared = Source::load(folder, SHARED_FILE, &mut warnings)?;
+        for name in folder.holders()? {
+            members.extend(MemberSource::load(folder, &name, &mut warnings)?);
+        }
+
+        let mut sources = Self { shared, members, warnings };
+        let edited = sources.members.iter().filter_map(|member| Some([&member.edited.as_ref()?.1, &member.base]));
+        let mut adopted = Vec::new();
+        for key in distinct(edited.flatten().flat_map(Document::keys)) {
+            if sources.adopt(folder, &key)? {
+                adopted.push(key);
+            }
+        }
+
+        if sources.shared.read.is_none() && !sources.members.is_empty() {
+            sources.warnings.push(format!(
+                "the settings have moved to {} and to each member's {OWN_FILE}. Edit those files from now on",
+                folder.show(SHARED_FILE)
+            ));
+        } else if !adopted.is_empty() {
+            sources.warnings.push(format!(
+                "a generated {CONFIG_FILE} was edited. These keys have moved to {SHARED_FILE} or {OWN_FILE}: {}",
+                adopted.join(", ")
+            ));
+        }
+        Ok(sources)
+    }
+
+    /// Moves the edits of one key into the sources. Returns whether there were any.
+    fn adopt(&mut self, folder: &Folder, key: &str) -> anyhow::Result<bool> {
+        let (mut wanted, mut is_edited) = (Vec::new(), false);
+        for member in &self.members {
+            let config = member.config(&self.shared);
+            let (source, base) = (config.get(key), member.base.get(key));
+            let edited = member.edited.as_ref().map(|(_, keys)| keys);
+            let edited = edited.filter(|keys| keys.get(key) != base && keys.get(key) != source);
+
+            ensure!(
+                edited.is_none() || source == base || key == MEMBER_LIST,
+                "{} has another {key} than {SHARED_FILE} and {OWN_FILE}, and both were changed. Give them the same value, \
+                 or delete the generated file",
+                folder.show(&format!("{}/{CONFIG_FILE}", member.name))
+            );
+            is_edited |= edited.is_some();
+            wanted.push(edited.unwrap_or(&config).entry(key).cloned());
+        }
+
+        // The lists become equal when they are generated, so they need no place in a member's own file.
+        if key == MEMBER_LIST {
+            let first = wanted.iter().flatten().next().cloned();
+            wanted.iter_mut().filter(|entry| entry.is_some()).for_each(|entry| entry.clone_from(&first));
+        }
+        if is_edited {
+            self.distribute(key, wanted);
+        }
+        Ok(is_edited)
+    }
+
+    /// Gives each member its wanted value of a key. The value of a majority becomes the shared one.
+    fn distribute(&mut self, key: &str, wanted: Vec<Option<Entry>>) {
+        fn value(entry: &Option<Entry>) -> Option<&Value> {
+            entry.as_ref().map(|entry| &entry.value)
+        }
+
+        let votes = |entry: &Option<Entry>| wanted.iter().filter(|other| value(other) == value(entry)).count();
+        match wanted.iter().find(|entry| 2 * votes(entry) > wanted.len()) {
+            Some(Some(entry)) if may_be_shared(entry) => self.shared.document.set(entry.clone()),
+            Some(None) => self.shared.document.remove(key),
+            _ => {}
+        }
+
+        for (member, entry) in self.members.iter_mut().zip(wanted) {
+            if value(&entry) == self.shared.document.get(key) {
+                member.own.document.remove(key);
+            } else {
+                member.own.document.set(entry.unwrap_or_else(|| Entry::new(key, Value::Null)));
+            }
+        }
+    }
+
+    pub(super) fn find(&self, name: &str) -> Option<&MemberSource> {
+        self.members.iter().find(|member| member.name == name)
+    }
+
+    /// Adds a member that has the shared settings, and nothing of any other member.
+    pub(super) fn add(&mut self, member: &Member) {
+        let mut own = member.own_settings();
+        if self.shared.document.string("initial-cluster-state") != Some("auto") {
+            own.set(Entry::new("initial-cluster-state", "auto"));
+        }
+
+        let name = member.name.clone();
+        let has_own = |key: &&str| self.members.iter().all(|other| other.own.document.get(key).is_some());
+        let lacks = |key: &&str| !own.has(key) && !self.shared.document.has(key) && !NEVER_SHARED.contains(key);
+        let keys = self.members.iter().take(1).flat_map(|first| first.own.document.keys());
+        let missing: Vec<&str> = keys.filter(has_own).filter(lacks).collect();
+        if !missing.is_empty() {
+            let keys = missing.join(", ");
+            self.warnings.push(format!("every other member has its own {keys}. Set that in {name}/{OWN_FILE}, too"));
+        }
+
+        self.members.push(MemberSource { name, own: Source::new(own), edited: None, base: Document::default() });
+    }
+
+    /// Returns the members in the order of their names, with their URLs.
+    pub(super) fn listed(&self, folder: &Folder) -> anyhow::Result<Vec<Listed>> {
+        let read = |member: &MemberSource| {
+            let file = || folder.show(&format!("{}/{OWN_FILE}", member.name));
+            Listed::read(&member.name, &member.config(&self.shared)).with_context(file)
+        };
+        let mut cluster = self.members.iter().map(read).collect::<anyhow::Result<Vec<_>>>()?;
+        cluster.sort_by(|one, other| one.name.cmp(&other.name));
+        ensure_distinct(&cluster)?;
+        Ok(cluster)
+    }
+
+    /// Returns the directory that holds a member's files on its machine.
+    pub(super) fn config_dir(&self) -> &str {
+        let documents = self.members.iter().map(|member| &member.own.document);
+        let mut documents = [&self.shared.document].into_iter().chain(documents);
+        let certificate = documents.find_map(|keys| keys.get("peer-transport-security")?["cert-file"].as_str());
+        certificate.map_or("/etc/quorate", |path| path.rsplit_once('/').map_or(".", |(directory, _)| directory))
+    }
+
+    /// Adds the sources and the generated files that differ from those in the directory.
+    ///
+    /// Their order lets an interrupted command be repeated: an edit is in the sources before its file is replaced.
+    pub(super) fn generate(&mut self, folder: &Folder, files: &mut Files) -> anyhow::Result<()> {
+        let cluster = self.listed(folder)?;
+        let mut dropped = relist(&mut self.shared.document, &cluster);
+        for member in &mut self.members {
+            dropped.extend(relist(&mut member.own.document, &cluster));
+            dropped.extend(member.edited.iter().flat_map(|(_, keys)| relist(&mut keys.clone(), &cluster)));
+            member.own.write(&format!("{}/{OWN_FILE}", member.name), files);
+        }
+        self.shared.write(SHARED_FILE, files);
+
+        for entry in distinct(dropped.iter().map(String::as_str)) {
+            self.warnings.push(format!("{entry} was removed from {MEMBER_LIST}, because no member's directory has it"));
+        }
+
+        for member in &self.members {
+            let file = |file: &str| format!("{}/{file}", member.name);
+            if let Some((text, _)) = &member.edited {
+                files.add(file(EDITED_FILE), text);
+            }
+
+            let keys = member.config(&self.shared).bare_text();
+            let text = format!("{HEADER}{}\n{keys}", checksum(&keys));
+            files.update(folder, file(CONFIG_FILE), &text);
+            files.update(folder, file(BASE_FILE), &text);
+        }
+        Ok(())
+    }
+
+    /// Returns the keys that someone has changed in the file on a member's machine, and that the sources lack.
+    pub(super) fn edits_on_machine(&self, folder: &Folder, name: &str, text: &str) -> anyhow::Result<Vec<String>> {
+        let member = self.find(name).with_context(|| format!("{} is no member's directory", folder.show(name)))?;
+        if split_header(text).is_some_and(|(sum, rest)| sum == checksum(rest)) {
+            return Ok(Vec::new());
+        }
+
+        // The machine may have got a file that was edited in this directory, or that release 0.4.0 wrote.
+        let mut known = vec![member.config(&self.shared)];
+        if let Some(earlier) = folder.read_if_present(&format!("{name}/{EDITED_FILE}"))? {
+            known.push(Document::read(&earlier)?);
+        }
+        let mut installed = Document::read(text).with_context(|| format!("the file on the machine of {name}"))?;
+
+        // A machine's file need not name the members that were added after it was copied.
+        let cluster = self.listed(folder)?;
+        for document in known.iter_mut().chain([&mut installed]) {
+            relist(document, &cluster);
+        }
+
+        let mut keys = distinct(installed.keys().chain(known[0].keys()));
+        keys.retain(|key| known.iter().all(|document| document.get(key) != installed.get(key)));
+        Ok(keys)
+    }
+}
+
+fn parse(folder: &Folder, file: &str, text: &str, warnings: &mut Vec<String>) -> anyhow::Result<Document> {
+    let document = Document::read(text).with_context(|| folder.show(file))?;
+    let warning = |key: &String| format!("{} has {key} more than once. The last value counts", folder.show(file));
+    warnings.extend(document.repeated.iter().map(warning));
+    Ok(document)
+}
+
+/// An address to listen on suits every machine only if it is a wildcard, or on the loopback interface.
+fn may_be_shared(entry: &Entry) -> bool {
+    let suits_all = |address: &str| {
+        let address = address.trim().rsplit("//").next().unwrap_or_default();
+        [":", "0.0.0.0:", "[::]:", "127.0.0.1:", "localhost:"].iter().any(|host| address.starts_with(host))
+    };
+    let is_portable = entry.value.as_str().is_some_and(|addresses| addresses.split(',').all(suits_all));
+    !NEVER_SHARED.contains(&entry.key.as_str()) && (is_portable || !entry.key.contains("listen"))
+}
+
+/// Returns the checksum in the header of a generated file, and the lines below it.
+fn split_header(text: &str) -> Option<(&str, &str)> {
+    text.strip_prefix(HEADER)?.split_once('\n')
+}
+
+fn checksum(text: &str) -> String {
+    hex(&Sha256::digest(text)[..8])
+}
+
+/// Returns each word once, in the order of its first appearance.
+fn distinct<'a>(words: impl Iterator<Item = &'a str>) -> Vec<String> {
+    let mut seen = std::collections::BTreeSet::new();
+    words.filter(|word| seen.insert(*word)).map(str::to_owned).collect()
+}

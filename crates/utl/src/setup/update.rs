@@ -1,0 +1,65 @@
+//! Brings everything that is derived from a cluster's settings up to date, after any command that may change them.
+
+use super::backup::{self, Wanted};
+use super::folder::{Files, Folder};
+use super::member::Listed;
+use super::sources::Sources;
+use quorate_go_compat::shell_word;
+
+pub(super) const ENVIRONMENT_FILE: &str = "env";
+pub(super) const SCRIPT_FILE: &str = "machines.sh";
+/// A line for each member with its name, its host and a client URL, which the script reads.
+pub(super) const MEMBERS_FILE: &str = "members.txt";
+const ENDPOINTS_EXPORT: &str = "export ETCDCTL_ENDPOINTS=";
+
+/// Adds the files that are missing or outdated.
+pub(super) fn plan(folder: &Folder, sources: &mut Sources, backup: Wanted, files: &mut Files) -> anyhow::Result<()> {
+    backup::set_up(folder, sources, backup, files)?;
+    sources.generate(folder, files)?;
+
+    // The operator may have adapted the script.
+    if !folder.has(SCRIPT_FILE) {
+        files.add(SCRIPT_FILE, include_str!("machines.sh"));
+    }
+
+    let cluster = sources.listed(folder)?;
+    let line = |member: &Listed| {
+        format!("{} {} {}\n", member.name, member.host, member.client_urls.split(',').next().unwrap_or_default())
+    };
+    let members: String = cluster.iter().map(line).collect();
+
+    // The operator may have chosen other endpoints, so they change only with the members.
+    let has_other_members = match folder.read_if_present(MEMBERS_FILE)? {
+        Some(present) => present != members,
+        None => sources.members.iter().any(|member| !folder.has(&member.name)),
+    };
+    if let Some(script) = folder.read_if_present(ENVIRONMENT_FILE)?.filter(|_| has_other_members) {
+        let line = |line: &str| if line.starts_with(ENDPOINTS_EXPORT) { endpoints_line(&cluster) } else { line.to_owned() } + "\n";
+        files.update(folder, ENVIRONMENT_FILE.to_owned(), &script.lines().map(line).collect::<String>());
+    }
+    files.update(folder, MEMBERS_FILE.to_owned(), &members);
+    Ok(())
+}
+
+/// Writes the planned files into a folder that exists, and tells the operator.
+pub(super) fn write(folder: &Folder, sources: &Sources, files: &Files) -> anyhow::Result<()> {
+    folder.replace(files)?;
+    for warning in &sources.warnings {
+        eprintln!("Warning: {warning}.");
+    }
+
+    let paths = files.paths();
+    if paths.is_empty() {
+        println!("The members' files are up to date.");
+    } else {
+        println!("Updated {}.", paths.join(", "));
+        println!("To bring the change to the running members: . {} && rollout", shell_word(&folder.show(SCRIPT_FILE)));
+    }
+    Ok(())
+}
+
+/// Returns the line of the shell script `env` that names the members.
+pub(super) fn endpoints_line(cluster: &[Listed]) -> String {
+    let urls: Vec<&str> = cluster.iter().map(|member| member.client_urls.as_str()).collect();
+    format!("{ENDPOINTS_EXPORT}'{}'", urls.join(",").replace('\'', r"'\''"))
+}

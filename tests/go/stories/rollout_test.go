@@ -1,0 +1,69 @@
+package stories
+
+import (
+	"strings"
+	"testing"
+)
+
+// fails runs commands that must fail, and must print the reason.
+func (s *shell) fails(commands, reason string) {
+	s.t.Helper()
+	if said := s.run(commands + "\necho status $?"); strings.Contains(said, "status 0") || !strings.Contains(said, reason) {
+		s.t.Fatalf("$ %s\n%s\ndoes not fail with %q", commands, said, reason)
+	}
+}
+
+// The functions of machines.sh meet the mistakes that operations.md and security.md list.
+func TestRollout(t *testing.T) {
+	t.Parallel()
+	s := withMachines(t)
+	s.followSection("install.md", "A cluster of three machines")
+	s.succeeds(". prod/env; . prod/machines.sh; cp prod/cluster.yaml first.yaml")
+	set := func(line string) { s.succeeds("{ cat first.yaml; echo '" + line + "'; } > prod/cluster.yaml") }
+
+	// A refused rollout leaves the processes and their files as they were.
+	const state = `for n in 1 2 3; do ip netns pids 10.0.0.$n; cat $MACHINES/10.0.0.$n/etc/quorate/quorate.yaml; done; ls -A $MACHINES/*/home`
+	refuses := func(command, reason string) {
+		t.Helper()
+		before := s.succeeds(state)
+		s.fails(command, reason)
+		if after := s.succeeds(state); after != before {
+			t.Fatalf("%s has changed the machines from\n%s\nto\n%s", command, before, after)
+		}
+	}
+
+	set("election-timeout: 7")
+	refuses("rollout", "--election-timeout")
+	set("quorate-dns-listen: 10.0.0.1:8053")
+	refuses("rollout", "10.0.0.1 is not an address of this machine")
+	refuses("rollout m9", "m9 is no member")
+
+	set("")
+	s.succeeds("echo 'quota-backend-bytes: 8000000000' >> $MACHINES/10.0.0.3/etc/quorate/quorate.yaml")
+	refuses("rollout", "m3 was edited there, and differs in quota-backend-bytes.")
+
+	set("quota-backend-bytes: 8000000000")
+	s.succeeds("rollout m3")
+	s.await("quorate ctl health", "the members differ in quota-backend-bytes")
+	s.succeeds(shellBlock(t, "operations.md", "Change the configuration"))
+	if said := s.succeeds("quorate ctl health"); strings.Contains(said, "Warning") {
+		t.Errorf("after the rollout: %s", said)
+	}
+
+	s.succeeds("quorate init prod --backup-to=/mnt/backup && openssl rand -hex 32 > $MACHINES/10.0.0.2/etc/quorate/backup.key")
+	refuses("rollout --overwrite", "backup.key on 10.0.0.2 differs")
+	s.succeeds("rm $MACHINES/10.0.0.2/etc/quorate/backup.key")
+
+	// No check can see that two settings of a member want the same port.
+	set("listen-metrics-urls: http://0.0.0.0:2380")
+	s.fails("quorate_patience=1 rollout", "m1 is not healthy after its restart")
+	set("")
+	refuses("quorate_patience=1 rollout m2", "m2 was not restarted, because m1 is not healthy")
+	s.succeeds("rollout m1")
+
+	// The first machine cannot be reached.
+	s.succeeds("quorate cert renew prod && mv $MACHINES/10.0.0.1 $MACHINES/away")
+	s.fails("send", "run: send m1\n")
+	s.succeeds("mv $MACHINES/away $MACHINES/10.0.0.1 && send m1")
+	s.succeeds("(for n in 1 2 3; do cmp prod/m$n/server.crt $MACHINES/10.0.0.$n/etc/quorate/server.crt || exit; done)")
+}

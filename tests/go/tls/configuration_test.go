@@ -1,0 +1,196 @@
+package tls
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	. "quorate/tests/harness"
+)
+
+// directory is a directory of `quorate init`.
+type directory struct {
+	t    *testing.T
+	path string
+}
+
+func newDirectory(t *testing.T, words ...string) directory {
+	d := directory{t, filepath.Join(t.TempDir(), "prod")}
+	mustRun(t, append([]string{"init", d.path}, words...)...)
+	return d
+}
+
+// shell runs commands in the directory, and returns what they print.
+func (d directory) shell(commands string) string {
+	d.t.Helper()
+	command := exec.Command("bash", "-ec", commands)
+	command.Dir = d.path
+	said, err := command.CombinedOutput()
+	if err != nil {
+		d.t.Fatalf("%s: %v: %s", commands, err, said)
+	}
+	return string(said)
+}
+
+// state names every file with its inode, which changes whenever the file is written.
+func (d directory) state() string { return d.shell("find . -printf '%p %i %s\\n' | sort") }
+
+// settings returns the lines of a member's file without comments, in the order of the alphabet.
+func (d directory) settings(name string) string {
+	return d.shell("grep -v '^#\\|^$' " + name + "/quorate.yaml | sort")
+}
+
+func wantText(t *testing.T, text string, present, absent []string) {
+	t.Helper()
+	for _, part := range slices.Concat(present, absent) {
+		if strings.Contains(text, part) != slices.Contains(present, part) {
+			t.Errorf("want %q, and not %q, in:\n%s", present, absent, text)
+			return
+		}
+	}
+}
+
+func TestEachStepOnADirectoryCanBeRepeated(t *testing.T) {
+	onlyOnQuorate(t)
+	d := newDirectory(t, "m1=10.0.0.1", "m2=10.0.0.2")
+	for _, line := range []string{
+		"init DIR m1=10.0.0.1 m2=10.0.0.2",
+		"init DIR --backup-to=s3://bucket/prod",
+		"cert member DIR a=10.0.0.3 --role=replica --priority=-3",
+		"cert member DIR m1 --priority=2",
+		"cert member DIR m4=10.0.0.4",
+		"cert user DIR web",
+	} {
+		words := strings.Fields(strings.Replace(line, "DIR", d.path, 1))
+		mustRun(t, words...)
+		before := d.state()
+		if mustRun(t, words...); d.state() != before {
+			t.Errorf("%s changes files when it is repeated", line)
+		}
+	}
+
+	wantText(t, d.settings("a"), []string{"quorate-replica: true", "priority: -3"}, nil)
+	wantText(t, d.settings("m1"), []string{"priority: 2", "m4=https://10.0.0.4:2380"}, []string{"quorate-replica"})
+	wantText(t, d.settings("m4"), []string{"s3://bucket/prod", "/etc/quorate/backup.key"}, []string{"quorate-replica", "priority"})
+	d.shell("cmp backup.key m4/backup.key")
+
+	if said, err := quorate(t, "init", d.path, "--backup-to=/b", "--backup-key="+d.path+"/root/password"); err == nil {
+		t.Errorf("the key of the backup is replaced: %s", said)
+	}
+}
+
+func TestEditsOfGeneratedFilesAreKept(t *testing.T) {
+	onlyOnQuorate(t)
+	// Release 0.4.0 wrote only the members' complete files.
+	for name, age := range map[string]string{"new": "true", "0.4.0": "rm cluster.yaml m*.* m?/member.yaml m?/.q*; sed -i 1d m?/quorate.yaml"} {
+		t.Run(name, func(t *testing.T) {
+			d := newDirectory(t, "m1=10.0.0.1", "m2=10.0.0.2", "m3=10.0.0.3")
+			d.shell(age + `
+				for n in 1 2 3; do
+					sed -i /^auto-compaction/d m$n/quorate.yaml
+					printf '# Room for the events.\nquota-backend-bytes: 7\nquorate-dns-listen: 10.0.0.%s:53\n' $n >> m$n/quorate.yaml
+					echo 'quorate-leader-priority: 1' >> m$n/quorate.yaml
+				done
+				echo 'quorate-replica: true' >> m1/quorate.yaml
+				sed -i /^enable-v2/d m2/quorate.yaml`)
+			before := []string{d.settings("m1"), d.settings("m2"), d.settings("m3")}
+
+			wantText(t, mustRun(t, "init", d.path), []string{"Warning", "cluster.yaml"}, nil)
+			if after := []string{d.settings("m1"), d.settings("m2"), d.settings("m3")}; !slices.Equal(after, before) {
+				t.Errorf("the settings have changed from\n%s\nto\n%s", before, after)
+			}
+			wantText(t, d.shell("cat cluster.yaml"), []string{"# Room for the events.\nquota-backend-bytes: 7"}, nil)
+
+			wantText(t, mustRun(t, "cert", "member", d.path, "m4=10.0.0.4"), []string{"voter", "its own quorate-dns-listen"}, nil)
+			wantText(t, d.settings("m4"), []string{"bytes: 7", "enable-v2: false"}, []string{"replica", "priority", ":53", "compaction"})
+
+			d.shell("sed -i 's/bytes: 7/bytes: 8/' cluster.yaml; sed -i 's/bytes: 7/bytes: 9/' m2/quorate.yaml")
+			state := d.state()
+			if said, err := quorate(t, "init", d.path); err == nil || !strings.Contains(said, "both were changed") || d.state() != state {
+				t.Errorf("two edits of one key: %v: %s", err, said)
+			}
+
+			d.shell("rm -r m2")
+			wantText(t, mustRun(t, "init", d.path), []string{"m2=https://10.0.0.2:2380 was removed"}, nil)
+			wantText(t, d.settings("m3"), []string{"bytes: 8"}, []string{"m2="})
+		})
+	}
+}
+
+func TestACheckOfTheConfigurationWritesNothing(t *testing.T) {
+	onlyOnQuorate(t)
+	d := directory{t, t.TempDir()}
+	running := StartCluster(t, Programs(t).Server, 1).Members[0]
+	secure := "https://" + running.Endpoint()
+
+	for flags, wanted := range map[string]string{
+		"--listen-peer-urls=" + running.PeerURL:                                            "is valid",
+		"--auto-tls --advertise-client-urls=" + secure + " --listen-client-urls=" + secure: "is valid",
+		"--peer-auto-tls --log-outputs=DIR/log --quorate-audit-log=DIR/audit":              "is valid",
+		"--election-timeout=7":              "Error: --election-timeout",
+		"--quorate-backup-key-file=DIR/key": "Error: cannot read",
+		"--quorate-replica":                 "Error: --quorate-replica needs",
+		"--log-outputs=DIR/missing/log":     "Error: --log-outputs",
+		"--listen-peer-urls=https://localhost:1 --peer-cert-file=DIR/a --peer-key-file=DIR/b": "Error: peer TLS",
+		"--config-file=DIR/missing": "Error: open",
+	} {
+		line := strings.ReplaceAll("server --check-config --data-dir=DIR/data "+flags, "DIR", d.path)
+		said, err := quorate(t, strings.Fields(line)...)
+		if !strings.Contains(said, wanted) || (err == nil) != (wanted == "is valid") {
+			t.Errorf("%s: %v: %s", flags, err, said)
+		}
+	}
+	if written := d.shell("ls -A"); written != "" {
+		t.Errorf("the checks have written %s", written)
+	}
+}
+
+// m2 runs the last release, which must read the generated file, and must cause no warning of its own.
+func TestHealthWarnsAndSucceeds(t *testing.T) {
+	onlyOnQuorate(t)
+	programs := []string{Programs(t).Server, Programs(t).Server, Earlier(t, LastRelease)}
+	hosts, backup := []string{hostOf(Address(t)), hostOf(Address(t)), hostOf(Address(t))}, t.TempDir()
+	d := newDirectory(t, "m0="+hosts[0], "m1="+hosts[1], "m2="+hosts[2], "--config-dir=.", "--data-dir=data", "--backup-to="+backup)
+	d.shell("echo 'bcrypt-cost: 4' >> cluster.yaml; echo 'max-txn-ops: 200' >> m1/member.yaml; echo 'quota-backend-bytes: 9000000' >> m2/member.yaml")
+	d.shell("echo 'auto-compaction-retention: 60m' >> m1/member.yaml")
+	mustRun(t, "init", d.path)
+	mustRun(t, "cert", "renew", d.path, "m2", "--days=2")
+	mustRun(t, "cert", "user", d.path, "web", "--days=3")
+
+	var urls []string
+	for number, name := range []string{"m0", "m1", "m2"} {
+		Beside(t, "env", "--chdir", filepath.Join(d.path, name), "bash", "-c", `exec -a etcd "$0" --config-file=quorate.yaml`, programs[number])
+		urls = append(urls, "https://"+hosts[number]+":2379")
+	}
+	as := func(user string, words ...string) []string {
+		own := filepath.Join(d.path, user)
+		return append([]string{"ctl", "--endpoints", strings.Join(urls, ","), "--cacert", own + "/ca.crt", "--cert", own + "/client.crt",
+			"--key", own + "/client.key"}, words...)
+	}
+	Eventually(t, 2*ReadyLimit, "a healthy cluster with a backup", func() error {
+		said, err := quorate(t, as("root", "health")...)
+		if status, _ := quorate(t, as("root", "backup", "status")...); err != nil || !strings.Contains(status, "Everything is uploaded") {
+			return Wanted("%s\n%s", said, status)
+		}
+		return nil
+	})
+	mustRun(t, as("root", "auth", "apply", d.path+"/users.json")...)
+	mustRun(t, as("root", "user", "add", "web", "--no-password")...)
+	mustRun(t, as("root", "backup", "stop")...)
+
+	forAll := []string{"cluster is healthy", "9000000 at " + urls[2], "Warning for " + urls[2] + ": the certificate of the peer port expires"}
+	forRoot := []string{"max-txn-ops: 128 at " + urls[0], "; 200 at " + urls[1], "the backup to " + backup + " is stopped"}
+	said := mustRun(t, as("root", "health")...)
+	wantText(t, said, slices.Concat(forAll, forRoot), []string{"client.crt"})
+	if count := strings.Count(said, "differ"); count != 2 {
+		t.Errorf("%d settings differ: %s", count, said)
+	}
+	wantText(t, mustRun(t, as("web", "health")...), append(forAll, "web/client.crt expires"), forRoot)
+
+	password, err := os.ReadFile(d.path + "/root/password")
+	Must(t, err)
+	wantText(t, mustRun(t, as("web", "health", "--user=root:"+strings.TrimSpace(string(password)))...), forRoot, nil)
+}
