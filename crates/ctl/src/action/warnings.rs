@@ -4,6 +4,7 @@
 //! release or the caller's permissions, is left out of that comparison. No warning changes the exit code.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -127,8 +128,10 @@ fn member_certificates(report: &Report, now_s: i64) -> Vec<String> {
 /// Checks the certificate of this client, and the certificate authority that it trusts.
 fn own_certificates(flags: &Values, now_s: i64) -> Vec<String> {
     let ends = |flag: &str| {
-        let file = CertificateDer::pem_file_iter(word::os_string(flags.text(flag)));
-        file.into_iter().flatten().flatten().filter_map(|der| CertificateNames::read(&der)).map(|it| it.not_after)
+        // A pipe was read when the command began, and opening it again could block.
+        let file = Some(PathBuf::from(word::os_string(flags.text(flag)))).filter(|path| path.is_file());
+        let certificates = file.and_then(|file| CertificateDer::pem_file_iter(file).ok()).into_iter().flatten();
+        certificates.map_while(Result::ok).filter_map(|der| CertificateNames::read(&der)).map(|names| names.not_after)
     };
 
     // A chain is valid until its first certificate expires, and a bundle of authorities until its last one does.

@@ -30,7 +30,7 @@ impl Wanted {
     pub(super) fn read(values: &Values) -> Result<Self, Failure> {
         let url = values.given("backup-to");
         let is_url = |url: &str| ["/", "s3://", "gs://", "az://"].iter().any(|start| url.starts_with(start));
-        if !url.is_none_or(is_url) {
+        if url.is_some_and(|url| !is_url(url)) {
             return Err(Failure::arguments(
                 "--backup-to must be an absolute path, or begin with s3://, gs:// or az://",
             ));
