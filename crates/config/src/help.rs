@@ -41,10 +41,12 @@ pub const OWN_USAGE: &str =
 Usage:
   quorate server [flags]             every flag also has a variable, such as ETCD_DATA_DIR for --data-dir
   quorate server --config-file=FILE  read the flags from a YAML file; other flags and variables are then ignored
+  quorate server --check-config ...  check the configuration and the files that it names; the member may be running
   quorate server --version           show the version
 
 Without flags, it runs a single-node cluster with its data in ./default.etcd and its clients on port 2379.
-`quorate init` writes the configuration of a cluster. `quorate recover` brings back a cluster that has lost its quorum.
+`quorate init` writes the configuration of a cluster. `quorate recover` brings back a cluster that has lost its quorum,
+and `quorate recover --drill` makes a harmless copy of one.
 
 ";
 

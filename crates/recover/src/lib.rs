@@ -20,19 +20,5 @@ mod terminal;
 
 pub use command::main;
 pub use desk::{Desk, restart};
-pub use options::HELP;
+pub use options::{FLAGS, HELP};
 pub use source::next_order;
-
-/// The flags of the command, for a shell that completes them. Those that take a value end in `=`.
-pub const FLAGS: &[&str] = &[
-    "--from=",
-    "--to=",
-    "--order=",
-    "--lost=",
-    "--lock-pause=",
-    "--dry-run",
-    "--yes",
-    "--drill",
-    "--undo",
-    "--fence=",
-];

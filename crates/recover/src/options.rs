@@ -32,7 +32,24 @@ Flags:
 
 The member's configuration names the other members and proves that you may do this. Without any, it is taken from the variable
 QUORATE_RECOVER_FLAGS, or else from /etc/quorate/quorate.yaml.
+
+To undo changes of some keys, use `quorate ctl rollback`. If the only data directory that is left is damaged, use `quorate utl recover`.
+`quorate utl snapshot restore`, `quorate backup restore` and `--force-new-cluster` are etcd's way, which protects no running client.
 ";
+
+/// The flags of the command, for a shell that completes them. Those that take a value end in `=`.
+pub const FLAGS: &[&str] = &[
+    "--from=",
+    "--to=",
+    "--order=",
+    "--lost=",
+    "--lock-pause=",
+    "--dry-run",
+    "--yes",
+    "--drill",
+    "--undo",
+    "--fence=",
+];
 
 const PACKAGE_SETTINGS: &str = "/etc/quorate/quorate.yaml";
 const SETTINGS_VARIABLE: &str = "QUORATE_RECOVER_FLAGS";

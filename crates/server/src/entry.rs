@@ -38,10 +38,7 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
                     print!("{}", quorate_config::flags_text());
                 }
                 // Also what a pager is to show.
-                Called::AsQuorate => {
-                    let check = format!("  quorate server --{CHECK_FLAG} [flags]\n    {CHECK_HELP}\n\n");
-                    print!("{}{check}{}", quorate_config::OWN_USAGE, quorate_config::own_flags_text());
-                }
+                Called::AsQuorate => print!("{}{}", quorate_config::OWN_USAGE, quorate_config::own_flags_text()),
             }
             return 0;
         }
@@ -129,7 +126,8 @@ pub fn offered(before: &[String], typed: &str) -> (Vec<(String, &'static str)>, 
 
 /// Every flag of the server: name, default, use.
 pub fn flags() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
-    let settings = quorate_config::FLAGS.iter().map(|flag| (flag.name, flag.default, quorate_config::own_flag_help(flag)));
+    let settings =
+        quorate_config::FLAGS.iter().map(|flag| (flag.name, flag.default, quorate_config::own_flag_help(flag)));
     settings.chain([(CHECK_FLAG, "false", CHECK_HELP)])
 }
 

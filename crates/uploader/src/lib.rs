@@ -55,8 +55,8 @@ impl BackupSettings {
     /// Reads the key, if there is one.
     pub fn key(&self) -> anyhow::Result<Option<Key>> {
         let Some(path) = &self.key_file else { return Ok(None) };
-        let contents =
-            std::fs::read(path).map_err(|error| anyhow::anyhow!("cannot read {}: {error}", path.display()))?;
+        let contents = quorate_go_compat::saved::read_bytes(path)
+            .map_err(|error| anyhow::anyhow!("cannot read {}: {error}", path.display()))?;
         let key = Key::of(&contents).map_err(|reason| anyhow::anyhow!("{}: {reason}", path.display()))?;
         Ok(Some(key))
     }

@@ -68,7 +68,7 @@ impl Backup {
 
         let needed_bytes = self.handle.reader().stats().disk_bytes;
         let lacks_room =
-            self.handle.status().is_replica && free_bytes(&self.folders.data).is_ok_and(|free| free < needed_bytes);
+            self.handle.status().is_replica && free_bytes(&self.folders.data).is_some_and(|free| free < needed_bytes);
         let room = lacks_room
             .then_some("this replica has no room for the second copy of its data that `quorate recover` builds");
         [owed, room].into_iter().flatten().map(str::to_owned).collect()

@@ -59,7 +59,7 @@ pub(super) fn recover(values: &Values) -> Result<(), Failure> {
     println!("Recovered into {}: revision {}", folders.data.display(), built.checkpoint.revision);
     if let Some(order) = built.checkpoint.backup.and_then(|backup| backup.order).filter(|order| order.run != 0) {
         println!(
-            "The backup goes on in {}, as a new order. For a trial, end it with `quorate ctl backup stop`.",
+            "The backup goes on in {}, as a new order. If this is a copy, end it with `quorate ctl backup stop`, or make the copy with `quorate recover --drill`.",
             order.url
         );
     }
