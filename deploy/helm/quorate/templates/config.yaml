@@ -34,6 +34,12 @@ data:
     {{- range $number := until (int $listed) }}
     {{- if $number }},{{ end }}{{ $name }}-{{ $number }}=https://{{ $name }}-{{ $number }}.{{ $domain }}:2380
     {{- end }}"
+  # Voters without data bootstrap no cluster while a read replica may have the data.
+  initial-replicas: "
+    {{- $replicaName := include "quorate.replicaName" . }}
+    {{- range $number := until (int (include "quorate.replicaCount" .)) }}
+    {{- if $number }},{{ end }}{{ $replicaName }}-{{ $number }}=https://{{ $replicaName }}-{{ $number }}.{{ $domain }}:2380
+    {{- end }}"
   {{- if .Values.auth.enabled }}
   {{- $users := dict }}
   {{- range $user, $rights := merge (dict "root" dict) .Values.auth.users }}

@@ -161,6 +161,10 @@ spec:
             - name: INITIAL_CLUSTER
               valueFrom:
                 configMapKeyRef: {name: {{ $name }}, key: initial-cluster}
+            # An image of an earlier release ignores the variable, but would refuse the flag.
+            - name: ETCD_QUORATE_INITIAL_REPLICAS
+              valueFrom:
+                configMapKeyRef: {name: {{ $name }}, key: initial-replicas}
             # For `kubectl exec POD -- quorate recover`.
             - name: QUORATE_RECOVER_FLAGS
               value: >-
