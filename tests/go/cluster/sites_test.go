@@ -320,24 +320,3 @@ func TestASoleVoterThatWasReplacedGivesWay(t *testing.T) {
 	awaitKinds(t, replica, 0, "m0", "r0")
 }
 
-func TestADrillInThePlaceOfTheBackupDoesNotStopTheCluster(t *testing.T) {
-	flags := []string{"--initial-cluster-token=recovery", "--quorate-backup-to=" + t.TempDir()}
-	a := newAutomatic(t, 1, flags...)
-	a.found()
-	serving := a.Members[0]
-	a.put(serving, "key/1")
-	awaitBackup(t, serving)
-
-	copied := NewServer(t, Programs(t).Server, "drill", flags...)
-	drill := &automatic{ClusterOf(t, copied), t, initial(copied)}
-	drill.start(copied)
-	drill.recovers("The cluster serves again", "--yes")
-	serving.AwaitLog("another cluster was recovered from this one's backup, and uses the same place. " +
-		"This one goes on: if that was no drill, stop it now")
-
-	serving.Kill()
-	a.start(serving)
-	serving.AwaitReady()
-	a.put(serving, "key/2")
-	awaitBackup(t, serving)
-}

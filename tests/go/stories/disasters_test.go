@@ -113,8 +113,17 @@ func TestDisasters(t *testing.T) {
 
 	s.write("mistake")
 	s.succeeds(fmt.Sprint("then=", before))
+	s.succeeds("id=$(ssh 10.0.0.1 quorate recover --to=$then 2>&1 | sed -n 's/.*--fence=\\([0-9a-f]*\\).*/\\1/p')")
 	section("The data is wrong")
 	s.has("fifth")
+	section("Undo a recovery or a fence")
+	s.has("mistake")
+
+	s.write("copied")
+	s.succeeds("add_machines machines 4 5 6")
+	section("Drills and staging")
+	s.await("(. staging/env; quorate ctl get web/key --print-value-only)", "copied")
+	s.stop("4 5 6")
 
 	s.write("sixth")
 	s.loseDisks("1 2 3")
