@@ -127,9 +127,9 @@ pub fn absent(seen: &[Seen], voters: &BTreeSet<&str>) -> Option<String> {
     let silent = names(seen.iter().filter(|member| member.answer.is_err()), ", ");
     let advice = match include_replica(seen, voters) {
         true => {
-            "Replicas have the votes now. To go back to these members, start them and repeat this command without --lost (docs/sites.md)."
+            "Replicas have the votes now. To go back to these members, start them and run `quorate recover` (docs/sites.md)."
         }
-        false => "Start them without data, or repeat this command without --lost once they run.",
+        false => "Start them without data, or run `quorate recover` once they run.",
     };
     (!silent.is_empty()).then(|| format!("Not in it yet: {silent}. {advice}"))
 }

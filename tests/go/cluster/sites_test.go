@@ -319,4 +319,3 @@ func TestASoleVoterThatWasReplacedGivesWay(t *testing.T) {
 	a.recovers("m0 keeps its old data", own...)
 	awaitKinds(t, replica, 0, "m0", "r0")
 }
-
