@@ -25,6 +25,9 @@ const authorization = () => (token ? { Authorization: token } : {});
 const isLoginRefusal = error =>
   /user name is empty|invalid auth token|revision of auth store is old/.test(messageOf(error));
 
+/** @param {unknown} error */
+const isDenied = error => /permission denied/.test(messageOf(error));
+
 /**
  * Sends a request to the gateway. The caller checks the address first.
  * @param {string} base
@@ -48,7 +51,9 @@ function post(base, path, body, signal) {
  * @returns {Promise<Calls[Path]["reply"]>}
  */
 async function ask(base, path, body, parse = response => response.json()) {
-  const response = await post(base, path, body, AbortSignal.timeout(CALL_LIMIT_MS));
+  const response = await (path.startsWith("/dashboard/")
+    ? request(`${base}${path}`, { headers: authorization() })
+    : post(base, path, body, AbortSignal.timeout(CALL_LIMIT_MS)));
   const answer = /** @type {Calls[Path]["reply"] & ErrorReply} */ (await parse(response));
   if (!response.ok) throw new Refused(answer.message || response.statusText);
 
@@ -108,7 +113,7 @@ async function call(path, body, parse) {
  * @param {unknown} error
  */
 function reason(error) {
-  if (/permission denied/.test(messageOf(error))) return "Permission denied. The roles of this user do not allow this.";
+  if (isDenied(error)) return "Permission denied. The roles of this user do not allow this.";
   if (error instanceof Stranger) return "The page cannot confirm that the server that answers belongs to this cluster.";
   if (isTimeout(error)) return "The cluster does not answer in time.";
   return error instanceof Refused ? error.message.replace(/^etcdserver: /, "") : "No member answers.";

@@ -23,19 +23,34 @@ const RIGHT = 6;
  */
 let pointed;
 
+/** Shows the choice of a member, and returns the members whose samples the charts show. */
+function chooseMembers() {
+  const all = sortedMembers();
+  const one = all.find(({ member }) => hex(member.ID) === place.member);
+  /** @type {(text: string, member: string, isCurrent: boolean) => HTMLElement} */
+  const link = (text, member, isCurrent) => element("a", { href: linkTo({ member }), ...current(isCurrent) }, text);
+
+  const links = all.map(seen => link(nameOf(seen.member.ID), hex(seen.member.ID), seen === one));
+  renew($("charted"), [link("All", "", !one), ...links]);
+  $("charted").hidden = all.length < 2;
+  say("activity-title", `Activity of ${one ? nameOf(one.member.ID) : "all members"}`);
+  return one ? [one] : all;
+}
+
 /**
- * Returns one value for each step of time: the sum over all members for a rate, and otherwise their maximum.
+ * Returns one value for each step of time: the sum over the members for a rate, and otherwise their maximum.
+ * @param {Seen[]} charted
  * @param {Column} column
  * @param {boolean} isRate
  * @param {number} start
  * @param {number} step
  * @param {number} steps
  */
-function merged(column, isRate, start, step, steps) {
+function merged(charted, column, isRate, start, step, steps) {
   /** @type {(number | undefined)[]} */
   const all = Array(steps).fill(undefined);
 
-  for (const { samples } of members.values()) {
+  for (const { samples } of charted) {
     /** @type {number[]} */
     const sums = Array(steps).fill(0);
     /** @type {number[]} */
@@ -75,6 +90,7 @@ function markStep(top) {
 function drawCharts() {
   if (place.view !== "cluster" || needsLogin) return;
 
+  const charted = chooseMembers();
   const seconds = Number(place.range) * 60;
   const step = seconds > 1000 ? 30 : 10;
   const now = Date.now() / 1000;
@@ -91,7 +107,7 @@ function drawCharts() {
     // The scales turn times and values into pixels.
     /** @param {number} time */
     const x = time => LEFT + (1 - (now - time) / seconds) * (width - LEFT - RIGHT);
-    const values = lines.map(line => merged(line, isRate, start, step, steps));
+    const values = lines.map(line => merged(charted, line, isRate, start, step, steps));
     const top = Math.max(...values.flat().filter(value => value !== undefined), 0) || 1;
     const [factor, unit] = unitOf(kind, top);
     const mark = markStep(top / factor);

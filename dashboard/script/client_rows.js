@@ -4,18 +4,6 @@
 const CLIENT_ROWS_MAX = 50;
 
 /**
- * Returns a button for a remedy. Its label names the subject, so a row whose subject changes gets a new button.
- * @param {string} text
- * @param {string} subject
- * @param {() => void} act
- */
-function remedyButton(text, subject, act) {
-  const button = element("button", { "aria-label": `${text} ${subject}` }, text);
-  button.onclick = act;
-  return button;
-}
-
-/**
  * Returns the targets that name a client.
  * @param {string} user
  * @param {string} address It may have a port.
@@ -38,9 +26,9 @@ function targetsOf(user, address) {
  */
 function remedyCell(targets, id) {
   const subject = [...targets.map(targetText), ...(id ? [hex(id)] : [])].join(", ");
-  const limit = targets.length ? [remedyButton("Limit", subject, () => askLimit(targets))] : [];
+  const limit = targets.length ? [actionButton("Limit", subject, () => askLimit(targets))] : [];
   const canClose = id || targets.some(({ scope }) => scope !== "PREFIX");
-  return [...limit, ...(canClose ? [remedyButton("Disconnect", subject, () => askDisconnect(targets, id))] : []), "actions"];
+  return [...limit, ...(canClose ? [actionButton("Disconnect", subject, () => askDisconnect(targets, id))] : []), "actions"];
 }
 
 /**
@@ -150,7 +138,7 @@ function showLimits(replies) {
       BYTES: [size(Number(most)), size(Number(used)), Math.max(...hits)],
     }[kind].map(String);
 
-    const remove = remedyButton("Remove", targetText(limit), () => askRemoval({ scope, name }));
+    const remove = actionButton("Remove", targetText(limit), () => askRemoval({ scope, name }));
     const until = until_unix_s ? moment(until_unix_s) : "no end";
     return row(bytesText(targetText(limit)), text + (dry_run ? " (dry run)" : ""), figureCell(use), figureCell(count(allHits)), until, [remove, "actions"]);
   });

@@ -42,14 +42,6 @@ const isAnswering = seen => Boolean(seen.status);
 /** @param {Seen} seen */
 const isReplica = ({ member }) => Boolean(member.isReplica);
 
-/** @param {[name: string, value: Content][]} facts */
-function showFacts(facts) {
-  renew(
-    $("facts"),
-    facts.map(([name, value]) => element("div", {}, element("dt", {}, name), element("dd", {}, value))),
-  );
-}
-
 /** @param {Answering[]} known */
 function alarmsOf(known) {
   const found = known
@@ -61,9 +53,7 @@ function alarmsOf(known) {
 }
 
 function showCluster() {
-  const all = [...members.values()].sort((one, other) =>
-    (one.member.name || "").localeCompare(other.member.name || "", "en", { numeric: true }),
-  );
+  const all = sortedMembers();
   const known = all.filter(isAnswering);
   /** @param {(seen: Answering) => number} figure */
   const highest = figure => Math.max(0, ...known.map(figure));
@@ -89,8 +79,7 @@ function showCluster() {
   // A replica without a leader may be cut off from a healthy cluster. Only the other members can tell.
   const isCutOff = !leader && known.every(isReplica);
 
-  const newestIndex = highest(({ status }) => Number(status.raftIndex));
-  const rows = all.map(seen => memberRow(seen, leader, newestIndex));
+  const rows = all.map(seen => memberRow(seen, leader));
   fill("members", rows, "no members");
   drawCharts();
   if (!known.length) {
@@ -100,13 +89,14 @@ function showCluster() {
     return;
   }
 
-  showFacts([
+  const leading = known.find(({ member }) => member.ID === leader) ?? known[0];
+  showFacts("facts", [
     ["Leader", leader ? nameOf(leader) : isCutOff ? "unknown" : "none"],
     ["Term", count(term)],
     ["Revision", count(revision)],
     ["Keys", count(highest(({ last }) => last.metrics.sums.etcd_debugging_mvcc_keys_total || 0))],
     ["Leases", count(highest(({ last }) => last.metrics.sums.quorate_leases || 0))],
-    ["Backup", backupState((known.find(({ member }) => member.ID === leader) ?? known[0]).last.metrics)],
+    ["Backup", element("a", { href: linkTo({ view: "backup" }) }, backupState(leading.last.metrics))],
     ["Cluster ID", element("code", {}, hex(known[0].status.header.cluster_id))],
   ]);
 
@@ -170,6 +160,8 @@ function showCluster() {
   if (place.view === "cluster") showEvents();
   if (place.view === "leases") showLeases();
   if (place.view === "clients") refreshClients();
+  if (place.view === "users") refreshAccess();
+  if (place.view === "backup") refreshBackup();
   if (place.view === "services") refreshServices();
   if (place.view !== "keys") return;
   if (listing?.hasFailed) browse();
@@ -187,7 +179,9 @@ async function tick() {
     });
     if (answer) takeMembers(answer.members || []);
 
-    await Promise.race([Promise.all([...members.values()].map(lookAt)), delay(LOOK_WAIT_MS)]);
+    const all = [...members.values()];
+    const reached = Math.max(0, ...all.map(({ status }) => Number(status?.raftAppliedIndex || 0)));
+    await Promise.race([Promise.all(all.map(seen => lookAt(seen, reached))), delay(LOOK_WAIT_MS)]);
     if (!needsLogin) showCluster();
   } catch (error) {
     if (needsLogin) return;

@@ -51,6 +51,18 @@ const bytesText = (text, properties = {}) => element("span", { className: "bytes
 /** @param {string} text */
 const small = text => element("small", {}, text);
 
+/**
+ * Returns a button for a row. Its label names the subject, so a row whose subject changes gets a new button.
+ * @param {string} text
+ * @param {string} subject
+ * @param {() => void} act
+ */
+function actionButton(text, subject, act) {
+  const button = element("button", { "aria-label": `${text} ${subject}` }, text);
+  button.onclick = act;
+  return button;
+}
+
 /** @param {...Cell} cells */
 const row = (...cells) =>
   element(
@@ -116,6 +128,18 @@ function fill(id, rows, ifNone) {
 function say(id, text) {
   if ($(id).textContent !== text) $(id).textContent = text;
   if ($(id).matches(".notice")) $(id).hidden = !text;
+}
+
+/**
+ * Sets the entries of a description list.
+ * @param {string} id
+ * @param {[name: string, value: Content][]} facts
+ */
+function showFacts(id, facts) {
+  renew(
+    $(id),
+    facts.map(([name, value]) => element("div", {}, element("dt", {}, name), element("dd", {}, value))),
+  );
 }
 
 /** @typedef {"good" | "warn" | "bad" | "leader"} Tone */

@@ -1,6 +1,7 @@
 // This file formats IDs, numbers, sizes, times and long values for display.
 
 const VALUE_BYTES_MAX = 4096;
+const NAME_BYTES_MAX = 200;
 
 /** @typedef {"rate" | "seconds" | "bytes"} Quantity */
 
@@ -28,8 +29,20 @@ const UNITS = {
 /** @param {Int64 | undefined} id */
 const hex = id => BigInt(id || 0).toString(16);
 
+/**
+ * Returns a lease's ID as `quorate ctl` prints it: with 16 digits, of which a minus sign is one.
+ * @param {Int64} id
+ */
+const leaseText = id => (id.startsWith("-") ? `-${hex(id.slice(1)).padStart(15, "0")}` : hex(id).padStart(16, "0"));
+
 /** @param {Int64 | number | undefined} value */
 const count = value => Number(value || 0).toLocaleString("en-US");
+
+/** @type {(number: number, noun: string) => string} */
+const counted = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
+
+/** @type {(size: number, most: number) => string} */
+const cutNote = (size, most) => (size > most ? `, the first ${count(most)} shown` : "");
 
 /**
  * Returns the largest unit that does not exceed the value, or else the smallest unit.
@@ -91,3 +104,14 @@ const plain = name => shown(utf8(name || ""));
 const cut = bytes =>
   shownValue(bytes.slice(0, VALUE_BYTES_MAX)) +
   (bytes.length > VALUE_BYTES_MAX ? ` … ${size(bytes.length)} in all` : "");
+
+/**
+ * Returns the start of a name, address or proposal as text.
+ * @param {Uint8Array} bytes
+ */
+function shortened(bytes) {
+  // The cut must not split a character, or all other characters would appear as \xNN.
+  let end = NAME_BYTES_MAX;
+  while (end > NAME_BYTES_MAX - 3 && bytes[end] >> 6 === 2) end--;
+  return shown(bytes.slice(0, end)) + (bytes.length > end ? "…" : "");
+}

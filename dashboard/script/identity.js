@@ -18,6 +18,7 @@ const RECENT_SECONDS = (3 * INTERVAL_MS) / 1000;
  * @property {string} [base] The member last answered at this address.
  * @property {StatusReply} [status] The status is absent while the member does not answer.
  * @property {Look} [last]
+ * @property {number} [behind] The member lacked at least this many log entries when it gave its status.
  * @property {string} [failure]
  * @property {Date} [lostAt]
  * @property {boolean} [isAsked] A look at the member is in progress.

@@ -1,6 +1,4 @@
 // This file creates, edits and deletes single keys, in transactions that compare the key's revision.
-//
-// It uses `askLogin` from login.js, a later file, because a change may find that the login has expired.
 
 /** @typedef {Partial<TxnReply> & { failure?: string }} ChangeResult */
 
@@ -22,17 +20,6 @@ function change(key, revision, operation) {
     success: [operation],
     failure: [{ request_range: { key: base64(key) } }],
   });
-}
-
-/**
- * Explains why a change failed. The page does not repeat a change, because an unanswered change may have happened.
- * @param {unknown} error
- */
-function changeFailure(error) {
-  if (isLoginRefusal(error)) askLogin();
-  return error instanceof Refused
-    ? reason(error)
-    : "No answer. The change may have happened: look at the key before you repeat it.";
 }
 
 function endEdit() {

@@ -6,7 +6,7 @@ const VERSIONS_MAX = 50;
 function authorOf({ unix_s, user, address, ended_lease, expired }) {
   const parts = [
     unix_s && moment(unix_s),
-    ended_lease && `lease ${hex(ended_lease)} ${expired ? "expired" : "was revoked"}`,
+    ended_lease && `lease ${leaseText(ended_lease)} ${expired ? "expired" : "was revoked"}`,
     user && `by ${plain(user)}`,
     address && `from ${address}`,
   ];
@@ -15,15 +15,13 @@ function authorOf({ unix_s, user, address, ended_lease, expired }) {
 
 /**
  * @param {KeyVersion} version
- * @param {((value: Uint8Array) => void) | undefined} restore This is absent for the current version.
+ * @param {HTMLButtonElement[]} buttons
  */
-function versionRow(version, restore) {
+function versionRow(version, buttons) {
   const value = bytesOf(version.value);
   const text = version.deleted ? element("em", {}, "deleted") : bytesText(kubernetesName(value) || cut(value));
-
-  const button = element("button", {}, "Restore");
-  button.onclick = () => restore?.(value);
-  return row([version.revision, "number"], [text, small(authorOf(version)), ""], [restore && !version.deleted ? button : "", "actions"]);
+  const footer = element("div", { className: "version" }, small(authorOf(version)), element("span", {}, ...buttons));
+  return row([version.revision, "number"], [text, footer, ""]);
 }
 
 /**
@@ -35,7 +33,14 @@ async function readHistory(key, restore) {
   try {
     const request = { key: base64(key), limit: VERSIONS_MAX, serializable: isLeaderless };
     const { versions = [], more, compact_revision } = await call("/v3/quorate/history", request);
-    const rows = versions.map((version, at) => versionRow(version, at ? restore : undefined));
+    const rows = versions.map((version, at) => {
+      const subject = `revision ${version.revision}`;
+      const buttons = [
+        actionButton("Compare", subject, () => openDiff(key, versions, at)),
+        actionButton("Restore", subject, () => restore(bytesOf(version.value))),
+      ];
+      return versionRow(version, at && !version.deleted ? buttons : []);
+    });
 
     if (more) return { rows, note: "Older versions are not shown." };
     return { rows, note: compact_revision ? `Changes before revision ${compact_revision} were compacted.` : "" };

@@ -80,7 +80,7 @@ async function browse(takesFocus = false) {
   $("find").value = place.find;
   $("keys-below").textContent = isV3 ? "Keys below" : "Time left";
   for (const id of ["watch-prefix", "new-key", "search"]) $(id).hidden = !isV3;
-  $("more").hidden = true;
+  $("more").hidden = $("prefix-actions").hidden = true;
   $("keys").setAttribute("aria-busy", "true");
   showCrumbs();
 
@@ -91,6 +91,10 @@ async function browse(takesFocus = false) {
       if (turn !== browseTurn) return;
       for (const row of old) row.remove();
       if (!listing.shown && !listing.next) fill("keys", [], place.find ? "no name contains this text" : "no keys");
+
+      // A search lists only some of the keys that these buttons act on. No button deletes all keys of the store.
+      $("prefix-actions").hidden = !listing.shown || Boolean(place.find);
+      $("delete-prefix").hidden = !prefix.length;
     } else {
       await showV2(turn);
     }

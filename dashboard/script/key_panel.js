@@ -1,8 +1,5 @@
 // This file shows the chosen key on the keys page: its value, its earlier versions and any unsaved text.
 
-/** After a conflict, Save is disabled for this long. */
-const READ_MS = 1000;
-
 /**
  * @typedef {object} Chosen
  * @property {string} name The name is "" for a new key, and when no key is chosen.
@@ -78,6 +75,17 @@ async function openKey(note = "") {
 }
 
 /**
+ * @param {KeyValue} kv
+ * @param {Uint8Array} value
+ * @returns {Content[]}
+ */
+function factsOf({ mod_revision, version, lease }, value) {
+  const object = kubernetesName(value);
+  const text = `${object ? `${object}. ` : ""}Revision ${mod_revision}, version ${version}, ${size(value.length)}`;
+  return lease ? [`${text}, lease `, leaseLink(lease)] : [text];
+}
+
+/**
  * Draws the panel from `chosen` and `edits`.
  * @param {string} note
  */
@@ -89,10 +97,9 @@ function showKey(note, isRefusal = false) {
   $("key-title").replaceChildren(isNew ? "New key" : "Key ", isNew ? "" : element("code", {}, name));
   say("key-note", note);
   $("key-note").className = isRefusal ? "refusal" : "soft";
-  const object = value && kubernetesName(value);
-  $("key-facts").textContent = kv
-    ? `${object ? `${object}. ` : ""}Revision ${kv.mod_revision}, version ${kv.version}, ${size(present(value).length)}${kv.lease ? `, lease ${hex(kv.lease)}` : ""}`
-    : "";
+  $("key-facts").replaceChildren(...(kv ? factsOf(kv, present(value)) : []));
+  $("key-access").hidden = !name || place.api !== "v3";
+  $("key-access").href = linkTo({ view: "users", access: name });
   $("key-actions").hidden = !name || place.api !== "v3" || Boolean(isEditing);
   $("edit").hidden = $("delete").hidden = !kv;
 

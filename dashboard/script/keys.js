@@ -18,7 +18,7 @@ const range = (body, parse) => call("/v3/kv/range", { ...body, serializable: isL
  * @param {unknown} error
  */
 const listingFailure = error =>
-  `${reason(error)}${/permission denied/.test(messageOf(error)) ? " Type a prefix that this user may read." : ""}`;
+  `${reason(error)}${isDenied(error) ? " Type a prefix that this user may read." : ""}`;
 
 /**
  * Reads the newest version of a key.

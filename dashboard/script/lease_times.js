@@ -1,6 +1,6 @@
 // This file shows the time left of the leases in a table.
 //
-// Each lease needs a request, so the page asks only for the rows from the table's scroll position on.
+// Each lease needs a request, so the page asks only for the rows from the first visible one on.
 
 const TIMED_ROWS_MAX = 40;
 
@@ -53,7 +53,7 @@ async function showTimes(id) {
     return;
   }
 
-  const { top } = present($(id).closest(".scroll")).getBoundingClientRect();
+  const top = Math.max(0, present($(id).closest(".scroll")).getBoundingClientRect().top);
   const visible = timeFields($(id)).filter(field => field.getBoundingClientRect().bottom >= top);
   const leases = [...new Set(visible.slice(0, TIMED_ROWS_MAX).map(leaseOf))];
 

@@ -1,39 +1,109 @@
-// This file shows the leases page.
+// This file shows the leases page, and revokes a lease.
 
 const LEASES_MAX = 50;
+/** A lease's row names at most this many keys. */
+const LEASE_KEYS_MAX = 10;
 
 /** @typedef {TimeToLiveReply & { refusal?: string }} LeaseResult */
 
+/** @param {Int64} ID */
+const readLease = ID => call("/v3/lease/timetolive", { ID, keys: true });
+
+/** @param {TimeToLiveReply} lease */
+const hasEnded = ({ grantedTTL }) => !grantedTTL;
+
+/** @param {Int64} id */
+const leaseLink = id =>
+  element("a", { className: "bytes", href: linkTo({ view: "leases", lease: leaseText(id) }) }, leaseText(id));
+
+/**
+ * Returns the ID that a hexadecimal text names.
+ * @param {string} text
+ */
+function leaseIdOf(text) {
+  const [, sign, digits] = /^(-?)([0-9a-f]{1,16})$/i.exec(text) ?? [];
+  if (!digits) throw new Refused("A lease's ID has up to 16 hexadecimal digits.");
+  return String(BigInt.asIntN(64, BigInt(`0x${digits}`) * (sign ? -1n : 1n)));
+}
+
+/**
+ * Revokes a lease, unless it has a key that the user has not seen. The API cannot make a revocation depend on a
+ * comparison, so a key that is attached between the two calls is deleted, too.
+ * @param {Int64} ID
+ * @param {Set<Base64>} seen
+ */
+async function revokeLease(ID, seen) {
+  const lease = await readLease(ID);
+  if (hasEnded(lease) || !(lease.keys || []).every(key => seen.has(key))) return false;
+
+  await askHome("/v3/lease/revoke", { ID });
+  if (!needsLogin) say("lease-result", `Lease ${leaseText(ID)} is revoked.`);
+  showLeases();
+  return true;
+}
+
+/** @param {Int64} ID */
+function askRevocation(ID) {
+  const title = ["Revoke lease ", element("code", {}, leaseText(ID)), "?"];
+  const hint = "Its client loses the locks and registrations of this lease at once, and may go on working until it notices. This cannot be undone.";
+  const button = "Revoke lease";
+  say("lease-result", "");
+
+  askRemovalOf({ title, hint, button }, async () => {
+    const lease = await readLease(ID);
+    const { keys = [] } = lease;
+    if (hasEnded(lease)) return { summary: "This lease has ended.", keys, total: 0, button };
+
+    const summary = keys.length ? `This deletes ${counted(keys.length, "key")}:` : "This lease has no keys.";
+    return { summary, keys, total: keys.length, button, act: () => revokeLease(ID, new Set(keys)) };
+  });
+}
+
+/** @param {LeaseResult} lease */
+function leaseRow(lease) {
+  const { ID, refusal, grantedTTL, TTL, keys = [] } = lease;
+  const id = element("code", {}, leaseText(ID));
+  if (refusal || hasEnded(lease)) return row(id, "", "", [refusal ?? "This lease has ended, or never existed.", "soft"], "");
+
+  const names = keys.slice(0, LEASE_KEYS_MAX).map(key => shown(bytesOf(key)));
+  const links = names.map(name => element("div", {}, element("a", { className: "bytes", href: linkToKey(name) }, name)));
+  const rest = keys.length > names.length ? [small(`and ${count(keys.length - names.length)} more`)] : [];
+  const revoke = actionButton("Revoke", leaseText(ID), () => askRevocation(ID));
+  return row(id, [`${grantedTTL} s`, "number"], [`${TTL || 0} s`, "number"], [...links, ...rest, ""], [revoke, "actions"]);
+}
+
+/** Shows all leases, or the one that the current place names. */
 async function showLeases() {
+  const wanted = place.lease;
+  const isDropped = () => needsLogin || wanted !== place.lease;
+
   try {
-    const { leases = [] } = await call("/v3/lease/leases", {});
+    const leases = wanted ? [{ ID: leaseIdOf(wanted) }] : (await call("/v3/lease/leases", {})).leases || [];
     /** @type {LeaseResult[]} */
     const asked = await Promise.all(
-      leases
-        .slice(0, LEASES_MAX)
-        .map(({ ID }) =>
-          call("/v3/lease/timetolive", { ID, keys: true }).catch(error => ({ ID, refusal: reason(error) })),
-        ),
+      leases.slice(0, LEASES_MAX).map(({ ID }) => readLease(ID).catch(error => ({ ID, refusal: reason(error) }))),
     );
-    if (needsLogin) return;
+    if (isDropped()) return;
 
-    $("lease-count").textContent =
-      leases.length > LEASES_MAX ? `${count(leases.length)}, the first ${LEASES_MAX} shown` : count(leases.length);
-    fill(
-      "leases",
-      asked.map(({ ID, refusal, grantedTTL, TTL, keys = [] }) => {
-        const id = element("code", {}, hex(ID));
-        if (refusal) return row(id, "", "", refusal);
-
-        const links = keys.flatMap(key => [
-          element("a", { className: "bytes", href: linkToKey(shown(bytesOf(key))) }, shown(bytesOf(key))),
-          element("br"),
-        ]);
-        return row(id, [`${grantedTTL || 0} s`, "number"], [`${TTL || 0} s`, "number"], [...links, ""]);
-      }),
-      "no leases",
-    );
+    say("lease-count", wanted ? "" : count(leases.length) + cutNote(leases.length, LEASES_MAX));
+    fill("leases", asked.map(leaseRow), "no leases");
   } catch (error) {
-    if (!needsLogin) fill("leases", [], reason(error));
+    if (isDropped()) return;
+    const advice = isDenied(error) ? " Type the ID of a lease, or follow its link from a key." : "";
+    say("lease-count", "");
+    fill("leases", [], reason(error) + advice);
   }
 }
+
+function openLeases() {
+  $("lease-id").value = place.lease;
+  $("all-leases").hidden = !place.lease;
+  $("all-leases").href = linkTo({ lease: "" });
+  say("lease-result", "");
+  showLeases();
+}
+
+$("lease-form").onsubmit = event => {
+  event.preventDefault();
+  go({ lease: $("lease-id").value.trim() });
+};

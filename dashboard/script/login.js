@@ -11,6 +11,11 @@ function askLogin() {
   closeWatch();
   clearServices();
   clearClients();
+  clearAccess();
+  clearBackup();
+  closeRemoval();
+  closeDiff();
+  showResult("");
   $("confirm").close();
   $("events-section").hidden = true;
   listing = chosen = undefined;
@@ -37,8 +42,10 @@ function askLogin() {
   ]) {
     $(id).replaceChildren();
   }
-  for (const field of [$("prefix"), $("find"), $("under"), $("editor-name"), $("editor-value")]) field.value = "";
-  for (const id of ["alarms", "warnings", "failure"]) say(id, "");
+  const fields = /** @type {const} */ (["prefix", "find", "under", "lease-id", "access-key", "editor-name", "editor-value"]);
+  for (const id of fields) $(id).value = "";
+  $("key-access").removeAttribute("href");
+  for (const id of ["alarms", "warnings", "failure", "lease-result"]) say(id, "");
 
   $("logout").hidden = true;
   $("login").hidden = false;
@@ -76,7 +83,7 @@ $("login-form").onsubmit = async event => {
 };
 
 $("logout").onclick = () => {
-  go({ prefix: "", key: "", under: "" });
+  go({ prefix: "", key: "", under: "", lease: "", access: "" });
   edits.clear();
   askLogin();
 };

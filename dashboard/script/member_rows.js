@@ -61,10 +61,9 @@ function dataCell(seen) {
 /**
  * @param {Seen} seen
  * @param {Int64 | undefined} leader
- * @param {number} newest This is the highest log index of all members.
  */
-function memberRow(seen, leader, newest) {
-  const { member, status, last, lostAt } = seen;
+function memberRow(seen, leader) {
+  const { member, status, last, lostAt, behind = 0 } = seen;
   const [state, tone] = stateOf(seen, leader);
   const sums = last?.metrics.sums;
   const sample = seen.samples.at(-1);
@@ -80,7 +79,6 @@ function memberRow(seen, leader, newest) {
   ];
   if (!status) return row(name, pill, "", "", "", "", "", "", "", id);
 
-  const behind = newest - Number(status.raftAppliedIndex);
   const lag = lagOf(seen);
   const slow = sums?.etcd_debugging_mvcc_slow_watcher_total;
   const made = row(

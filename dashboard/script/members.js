@@ -37,9 +37,13 @@ async function loadHistory(seen, base) {
 
 /**
  * Looks at one member. A member that hangs keeps its last state until the look times out, and delays no other member.
+ *
+ * The members answer at different moments, so under load their indexes differ although none of them lags. A member is
+ * behind only if it lacks entries that another member had applied before this look began.
  * @param {Seen} seen
+ * @param {number} reached This is the highest applied index of the earlier looks at all members.
  */
-async function lookAt(seen) {
+async function lookAt(seen, reached) {
   if (seen.isAsked) return;
   seen.isAsked = true;
 
@@ -63,7 +67,8 @@ async function lookAt(seen) {
       }
       seen.samples = seen.samples.filter(sample => sample.to > look.at - 3700);
 
-      Object.assign(seen, { base, status, last: look, failure: "", lostAt: undefined, isAsked: false });
+      const behind = Math.max(0, reached - Number(status.raftAppliedIndex || 0));
+      Object.assign(seen, { base, status, behind, last: look, failure: "", lostAt: undefined, isAsked: false });
       failing.delete(base);
       return;
     } catch (error) {
@@ -92,6 +97,11 @@ function takeMembers(listed) {
 
   for (const id of members.keys()) if (!listed.some(member => member.ID === id)) members.delete(id);
 }
+
+const sortedMembers = () =>
+  [...members.values()].sort((one, other) =>
+    (one.member.name || "").localeCompare(other.member.name || "", "en", { numeric: true }),
+  );
 
 /** @param {Int64} id */
 const nameOf = id => members.get(id)?.member.name || hex(id);

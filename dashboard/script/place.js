@@ -8,6 +8,9 @@
  * @property {string} key
  * @property {string} find The list of keys shows those that contain this text.
  * @property {string} under The page of services and locks reads the keys with this prefix.
+ * @property {string} lease The leases page shows only the lease with this hexadecimal ID.
+ * @property {string} access The page of users shows who can use this key.
+ * @property {string} member The charts show only the member with this hexadecimal ID.
  * @property {string} range This is a key of `RANGES`.
  * @property {string} by This is a key of `BYS`, as `sort` is one of `SORTS` and `last` one of `LASTS`.
  * @property {string} sort
@@ -24,6 +27,8 @@ const VIEWS = {
   leases: "leases-view",
   services: "services-view",
   clients: "clients-view",
+  users: "users-view",
+  backup: "backup-view",
 };
 
 /**
@@ -45,6 +50,9 @@ const START = {
   key: "",
   find: "",
   under: "",
+  lease: "",
+  access: "",
+  member: "",
   range: "15",
   by: "clients",
   sort: "calls",

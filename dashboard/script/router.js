@@ -28,6 +28,7 @@ function route() {
   }
   $("views").hidden = $("pause").hidden = needsLogin;
 
+  drawCharts();
   choice("ranges", "range", RANGES);
   choice("apis", "api", { v3: "v3", v2: "v2" });
   choice("bys", "by", BYS);
@@ -37,9 +38,10 @@ function route() {
     /** @type {HTMLElement} */ ($(hadFocus).querySelector("[aria-current]")).focus();
   }
 
-  drawCharts();
   if (needsLogin) return;
-  if (place.view === "leases") showLeases();
+  if (place.view === "leases") openLeases();
+  if (place.view === "users") openAccess();
+  if (place.view === "backup") refreshBackup();
   if (place.view === "clients") refreshClients();
   if (place.view === "services") openServices();
   else clearServices();

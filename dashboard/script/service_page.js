@@ -38,15 +38,18 @@ function showGaps({ keys, skipped, large, isCut }) {
   $("scan-gaps").hidden = !parts.length;
 }
 
-/** @param {Scan} scan */
-function showScan(scan) {
+/**
+ * @param {Scan} scan
+ * @param {Stored[]} reports These are the reports of failing checks.
+ */
+function showScan(scan, reports) {
   const isPartial = scan.gaps.length > 0 || scan.large.length > 0;
   const where = isPartial ? " among the keys that the page read" : scan.prefix ? " with this prefix" : "";
 
-  const services = servicesOf(scan);
+  const services = servicesOf(scan, reports);
   const instances = groupedRows(
     services,
-    service => service.instances.length,
+    service => service.instances.length || 1,
     (service, most) => serviceRows(scan, service, most),
   );
   fill("instances", instances.rows, `no services${where}`);
@@ -66,21 +69,24 @@ function showScan(scan) {
 }
 
 /**
- * Shows the instances below the prefix that fail their checks. A user may lack the right to read only these.
+ * Shows the instances below the prefix that fail their checks, and returns their reports. A user may lack the
+ * right to read only these.
  * @param {() => boolean} isDropped
  */
 async function refreshFailing(isDropped) {
   try {
     const { keys, isCut } = await scanKeys(typed(FAILING_PREFIX + place.under), () => true, isDropped);
-    if (isDropped()) return;
+    if (isDropped()) return [];
     fill("failing", keys.slice(0, ROWS_MAX).map(failingRow), "");
     say("failing-count", `${isCut ? "at least " : ""}${count(keys.length)}${cutNote(keys.length, ROWS_MAX)}`);
     $("failing-section").hidden = !keys.length;
+    return keys;
   } catch (error) {
-    if (isDropped()) return;
+    if (isDropped()) return [];
     fill("failing", [], `The page cannot read ${FAILING_PREFIX}${place.under}. ${reason(error)}`);
     say("failing-count", "unknown");
     $("failing-section").hidden = false;
+    return [];
   }
 }
 
@@ -109,10 +115,10 @@ async function refreshServices() {
         stored => isClaim(stored) || addressOf(stored) !== undefined,
         () => turn !== scanTurn,
       );
-      await refreshFailing(() => turn !== scanTurn);
+      const reports = await refreshFailing(() => turn !== scanTurn);
       if (turn !== scanTurn) return;
       nextScanAt = began + scan.requests * REST_PER_REQUEST_MS;
-      showScan(scan);
+      showScan(scan, reports);
     } catch (error) {
       // The last result goes too, because its holders may have changed.
       if (turn === scanTurn) clearServices(listingFailure(error));
@@ -136,4 +142,6 @@ $("scan").onsubmit = event => {
   else go({ under: $("under").value });
 };
 
-for (const id of SERVICE_TABLES) $(id).closest(".scroll")?.addEventListener("scrollend", () => showTimes(id));
+for (const id of SERVICE_TABLES) {
+  for (const scroller of [document, $(id).closest(".scroll")]) scroller?.addEventListener("scrollend", () => showTimes(id));
+}

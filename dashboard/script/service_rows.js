@@ -3,18 +3,6 @@
 const ROWS_MAX = 300;
 /** If a table has too many rows, each service or lock that it shows keeps at least this many. */
 const GROUP_ROWS_MIN = 3;
-const NAME_BYTES_MAX = 200;
-
-/**
- * Returns the start of a name, address or proposal as text.
- * @param {Uint8Array} bytes
- */
-function shortened(bytes) {
-  // The cut must not split a character, or all other characters would appear as \xNN.
-  let end = NAME_BYTES_MAX;
-  while (end > NAME_BYTES_MAX - 3 && bytes[end] >> 6 === 2) end--;
-  return shown(bytes.slice(0, end)) + (bytes.length > end ? "…" : "");
-}
 
 /**
  * Returns a link that narrows the page to a folder.
@@ -29,9 +17,6 @@ const folderLink = (folder, text = folder.slice(0, -1) || folder) =>
  */
 const keyLink = (key, text = key) =>
   element("a", { className: "bytes", href: linkToKey(shown(rawBytes(key))) }, shortened(rawBytes(text || key)));
-
-/** @type {(number: number, noun: string) => string} */
-const counted = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
 
 /**
  * Returns the largest number of rows for each group with which all groups fit into a table.
@@ -69,9 +54,6 @@ function groupedRows(groups, sizeOf, rowsOf) {
   return { rows, listed };
 }
 
-/** @type {(size: number, most: number) => string} */
-const cutNote = (size, most) => (size > most ? `, the first ${count(most)} shown` : "");
-
 /** @param {unknown} field */
 const fieldText = field => (typeof field === "string" ? shortened(utf8(field)) : "");
 
@@ -100,9 +82,22 @@ function failingRow({ key, value }) {
  * @param {Service} service
  * @param {number} most
  */
-function serviceRows(scan, { folder, instances }, most) {
+function serviceRows(scan, { folder, instances, failing }, most) {
+  if (!instances.length) {
+    // Working instances may be among the keys that the scan left out.
+    const isDown = folder.startsWith(scan.prefix) && !scan.gaps.length && !scan.large.length;
+    const text = isDown ? "all instances fail" : "no working instance found";
+    const state = element("span", { className: `pill ${isDown ? "bad" : "warn"}` }, text);
+    return [row([folderLink(folder), small(`${count(failing)} failing`), "group"], state, "", "", "")];
+  }
+
   const number = `${hasAllOf(scan, folder) ? "" : "at least "}${counted(instances.length, "instance")}`;
-  const name = [folderLink(folder), small(number + cutNote(instances.length, most)), "group"];
+  const name = [
+    folderLink(folder),
+    small(number + cutNote(instances.length, most)),
+    ...(failing ? [element("small", { className: "slow" }, `${count(failing)} more failing`)] : []),
+    "group",
+  ];
 
   return instances
     .slice(0, most)
@@ -111,7 +106,7 @@ function serviceRows(scan, { folder, instances }, most) {
         at ? "" : name,
         keyLink(key, key.slice(folder.length)),
         addressCell(address, fieldsOf(value)),
-        lease ? element("code", {}, hex(lease)) : "",
+        lease ? leaseLink(lease) : "",
         timeCell(lease),
       ),
     );
@@ -163,7 +158,7 @@ function queueRows(scan, queue, most) {
         claimState(queue, verdict, claim),
         claim.value ? bytesText(shortened(rawBytes(claim.value))) : "",
         [holds?.(claim) ? String(claim.created) : "", "number"],
-        keyLink(claim.key, hex(claim.lease)),
+        keyLink(claim.key, leaseText(present(claim.lease))),
         timeCell(claim.lease),
       ),
     );

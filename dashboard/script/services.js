@@ -5,10 +5,14 @@ const COREDNS_PREFIX = "/skydns/";
 /** `quorate ctl register` reports a failing check at this prefix and the instance's key. */
 const FAILING_PREFIX = "failing-checks/";
 
+/** These are the fields of the endpoints that etcd's naming resolver and `quorate ctl register` write. */
+const ENDPOINT_FIELDS = ["Op", "Addr", "Metadata", "Tags"];
+
 /**
  * @typedef {object} Service
  * @property {ByteString} folder
  * @property {(Stored & { address: string })[]} instances
+ * @property {number} failing This many further instances fail their checks. Their keys are absent meanwhile.
  */
 
 /**
@@ -55,20 +59,39 @@ function detailsOf({ Tags, Metadata }) {
   return [tags && `tags: ${tags}`, pairs.map(([name, value]) => `${name}=${text(value)}`).join(", ")].filter(Boolean);
 }
 
-/** @param {Scan} scan */
-function servicesOf(scan) {
+/**
+ * Returns whether a key with an address is certainly an instance. An application's configuration may have an address,
+ * too, such as {"host": "db", "port": 5432}. But it has no lease, and it is not in the form of an endpoint.
+ * @param {Stored} stored
+ */
+const isRegistered = ({ key, value, lease }) =>
+  Boolean(lease) ||
+  key.startsWith(COREDNS_PREFIX) ||
+  Object.keys(fieldsOf(value)).every(name => ENDPOINT_FIELDS.includes(name));
+
+/**
+ * Returns the services of a scan in the order of their names. A folder is a service if it has a registered or a failing
+ * instance. Then all addresses in it are instances, as they are for clients.
+ * @param {Scan} scan
+ * @param {Stored[]} reports These are the reports of failing checks.
+ */
+function servicesOf(scan, reports) {
   /** @type {Map<ByteString, Service>} */
   const services = new Map();
+  /** @param {ByteString} key */
+  const serviceOf = key => {
+    const folder = folderOf(key);
+    if (!services.has(folder)) services.set(folder, { folder, instances: [], failing: 0 });
+    return present(services.get(folder));
+  };
 
   for (const stored of scan.keys) {
     const address = addressOf(stored);
-    if (address === undefined) continue;
-
-    const folder = folderOf(stored.key);
-    const service = services.get(folder) || { folder, instances: [] };
-    service.instances.push({ ...stored, address });
-    services.set(folder, service);
+    if (address !== undefined) serviceOf(stored.key).instances.push({ ...stored, address });
   }
+  for (const { key } of reports) serviceOf(key.slice(FAILING_PREFIX.length)).failing++;
 
-  return [...services.values()];
+  return [...services.values()]
+    .filter(({ folder, instances, failing }) => folder && (failing || instances.some(isRegistered)))
+    .sort((one, other) => (one.folder < other.folder ? -1 : 1));
 }

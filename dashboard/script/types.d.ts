@@ -7,15 +7,20 @@
 type Int64 = string;
 type Base64 = string;
 
-/** This table maps each path of the gateway to its request and its reply. */
+/** This table maps each path that the page calls to its request and its reply. */
 interface Calls {
+  "/dashboard/backup": { request: NoFields; reply: BackupReply };
   "/v3/auth/authenticate": { request: { name: string; password: string }; reply: Reply & { token: string } };
   "/v3/auth/role/get": { request: { role: string }; reply: Reply & { perm?: Permission[] } };
+  "/v3/auth/role/list": { request: NoFields; reply: Reply & { roles?: string[] } };
+  "/v3/auth/status": { request: NoFields; reply: Reply & { enabled?: boolean; authRevision?: Int64 } };
+  "/v3/auth/user/list": { request: NoFields; reply: Reply & { users?: string[] } };
   "/v3/auth/user/get": { request: { name: string }; reply: Reply & { roles?: string[] } };
   "/v3/cluster/member/list": { request: NoFields; reply: Reply & { members?: Member[] } };
   "/v3/kv/range": { request: RangeRequest; reply: RangeReply };
   "/v3/kv/txn": { request: TxnRequest; reply: TxnReply };
   "/v3/lease/leases": { request: NoFields; reply: Reply & { leases?: { ID: Int64 }[] } };
+  "/v3/lease/revoke": { request: { ID: Int64 }; reply: Reply };
   "/v3/lease/timetolive": { request: { ID: Int64; keys: boolean }; reply: Reply & TimeToLiveReply };
   "/v3/maintenance/status": { request: NoFields; reply: StatusReply };
   "/v3/quorate/activity": { request: ActivityRequest; reply: ActivityReply };
@@ -56,7 +61,6 @@ interface StatusReply extends Reply {
   version: string;
   leader?: Int64;
   raftTerm?: Int64;
-  raftIndex?: Int64;
   raftAppliedIndex?: Int64;
   dbSizeInUse?: Int64;
   dbSizeQuota?: Int64;
@@ -93,17 +97,17 @@ interface RangeReply extends Reply {
 type Operation =
   | { request_range: RangeRequest }
   | { request_put: { key: Base64; value: Base64; ignore_lease: boolean } }
-  | { request_delete_range: { key: Base64 } };
+  | { request_delete_range: { key: Base64; range_end?: Base64 } };
 
 interface TxnRequest {
-  compare: { key: Base64; target: "MOD"; result: "EQUAL"; mod_revision: Int64 }[];
+  compare: { key: Base64; range_end?: Base64; target: "MOD"; result: "EQUAL" | "LESS"; mod_revision: Int64 }[];
   success: Operation[];
   failure: Operation[];
 }
 
 interface TxnReply extends Reply {
   succeeded?: boolean;
-  responses?: { response_range?: RangeReply }[];
+  responses?: { response_range?: RangeReply; response_delete_range?: { deleted?: Int64 } }[];
 }
 
 interface TimeToLiveReply {
@@ -268,14 +272,46 @@ interface HistoryReply {
   rows: [time: number, ...values: (number | null)[]][];
 }
 
+interface RestorePoint {
+  revision: Int64;
+  unix_s: number;
+}
+
+/** /dashboard/backup gives this reply. It has no header. */
+interface BackupReply extends Partial<Reply> {
+  /** The URL is empty if the cluster never had a backup. */
+  url: string;
+  running: boolean;
+  encrypted: boolean;
+  /** The backup keeps every second, each hour and each day for these times. */
+  kept: { all_s: number; hourly_s: number; daily_s: number };
+  uploader: Int64;
+  checked_unix_s: number;
+  /** Every second from `oldest` to `uploaded` can be restored. `oldest` is null unless the members have confirmed that. */
+  oldest: RestorePoint | null;
+  uploaded: RestorePoint | null;
+  /** This is the age of the oldest change that is not uploaded, or null if there is none. */
+  waiting_s: number | null;
+  problem: string;
+  warnings: string[];
+}
+
 /** This table maps an ID to the type of its element, if the script needs more than an HTMLElement. */
 interface Elements {
   [link: `to-${string}`]: HTMLAnchorElement;
   [chart: `${string}-chart`]: SVGSVGElement;
+  "access-key": HTMLInputElement;
+  "all-leases": HTMLAnchorElement;
+  axis: HTMLInputElement;
   confirm: HTMLDialogElement;
+  diff: HTMLDialogElement;
+  "diff-from": HTMLSelectElement;
+  "diff-to": HTMLSelectElement;
   "editor-name": HTMLInputElement;
   "editor-value": HTMLTextAreaElement;
   find: HTMLInputElement;
+  "key-access": HTMLAnchorElement;
+  "lease-id": HTMLInputElement;
   "login-name": HTMLInputElement;
   "login-password": HTMLInputElement;
   measure: HTMLFormElement;
@@ -291,6 +327,10 @@ interface Elements {
   "remedy-target": HTMLSelectElement;
   "remedy-time": HTMLSelectElement;
   "remedy-yes": HTMLButtonElement;
+  removal: HTMLDialogElement;
+  "removal-no": HTMLButtonElement;
+  "removal-yes": HTMLButtonElement;
+  "restore-time": HTMLInputElement;
   save: HTMLButtonElement;
   under: HTMLInputElement;
 }

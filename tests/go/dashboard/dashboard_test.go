@@ -143,11 +143,14 @@ func (p *page) submit(form string, fields map[string]string) {
 // photograph keeps a picture of the page for whoever names a folder in DASHBOARD_PICTURES.
 func (p *page) photograph(name string) {
 	p.t.Helper()
-	folder := os.Getenv("DASHBOARD_PICTURES")
-	if folder == "" {
-		return
+	if os.Getenv("DASHBOARD_PICTURES") != "" {
+		p.keep(name, do(p, chromedp.FullScreenshot(100)))
 	}
-	Must(p.t, os.WriteFile(filepath.Join(folder, name+".png"), do(p, chromedp.FullScreenshot(100)), 0o644))
+}
+
+func (p *page) keep(name string, picture []byte) {
+	p.t.Helper()
+	Must(p.t, os.WriteFile(filepath.Join(os.Getenv("DASHBOARD_PICTURES"), name+".png"), picture, 0o644))
 }
 
 func valueOf(t *testing.T, client *clientv3.Client, key string) string {
@@ -198,7 +201,7 @@ func TestACluster(t *testing.T) {
 	p.await("#requests", ".")
 	p.photograph("cluster")
 	p.press("Leases")
-	p.await("#leases", fmt.Sprintf("%x", int64(lease.ID)), "600 s", "service/a")
+	p.await("#leases", fmt.Sprintf("%016x", int64(lease.ID)), "600 s", "service/a")
 	p.press("Keys")
 	p.await("#keys", "app/ 301", "service/ 1")
 	p.press("app/")

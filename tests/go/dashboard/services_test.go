@@ -87,6 +87,8 @@ func TestServicesAndLocks(t *testing.T) {
 		put(t, client, "/skydns/local/db/a", `{"host":"fd00::1","port":5432}`, clientv3.WithLease(second))
 		put(t, client, "/skydns/local/db/b", `{"host":"10.0.0.9"}`)
 		put(t, client, "my_app/settings/db", `{"host":"not-an-instance"}`)
+		put(t, client, "my_app/settings/cache", `{"host":"cache.internal","port":6379}`)
+		put(t, client, "my_app/settings/http", `{"Addr":":8080","ReadTimeout":5}`)
 		put(t, client, "my_app/settings/broken", `{"Addr":`)
 		put(t, client, "my_app/web/host-7", address, clientv3.WithLease(first))
 		claim(t, client, "services/api", third, address)
@@ -113,11 +115,20 @@ func TestServicesAndLocks(t *testing.T) {
 		const tagged = `{"Addr":"10.0.0.7:80","Tags":["canary","v2"],"Metadata":{"zone":"<b>"}}`
 		put(t, client, "shop/web/a", tagged)
 		put(t, client, "failing-checks/shop/web/b", `{"Instance":`+tagged+`,"Reason":"<i>disk full","Since":"2026-01-02T03:04:05Z"}`)
+		put(t, client, "failing-checks/shop/mail/c", `{"Instance":{"Addr":"10.0.0.8:25"},"Reason":"refused","Since":"now"}`)
 		put(t, client, "failing-checks/other/web/c", "junk")
+		put(t, client, "shop/zone/leased", `{"host":"10.0.0.1","port":53}`, clientv3.WithLease(first))
+		put(t, client, "shop/zone/static", `{"host":"10.0.0.2","port":53}`)
 
 		p.narrowTo("shop/")
-		p.awaitRows("#instances", "shop/web 1 instance a 10.0.0.7:80 tags: canary, v2 zone=<b> no lease")
-		p.awaitRows("#failing", "shop/web/b 10.0.0.7:80 tags: canary, v2 zone=<b> <i>disk full since 2026-01-02T03:04:05Z")
+		p.awaitRows("#instances",
+			"shop/mail 1 failing all instances fail",
+			"shop/web 1 instance 1 more failing a 10.0.0.7:80 tags: canary, v2 zone=<b> no lease",
+			"shop/zone 2 instances leased 10.0.0.1:53 7fffffffffffffff TIME",
+			"static 10.0.0.2:53 no lease")
+		p.awaitRows("#failing",
+			"shop/mail/c 10.0.0.8:25 refused since now",
+			"shop/web/b 10.0.0.7:80 tags: canary, v2 zone=<b> <i>disk full since 2026-01-02T03:04:05Z")
 		p.photograph("failing-checks")
 
 		for _, prefix := range []string{"failing-checks/", "shop/"} {
@@ -141,10 +152,10 @@ func TestServicesAndLocks(t *testing.T) {
 
 		p.narrowTo("turns/")
 		p.awaitRows("#claims",
-			fmt.Sprintf("turns/boss election, 3 clients leader anna %d abc TIME", election.Rev()),
+			fmt.Sprintf("turns/boss election, 3 clients leader anna %d 0000000000000abc TIME", election.Rev()),
 			"waits bert 7fffffffffffffff TIME",
 			"waits carl 7ffffffffffffffe TIME",
-			lock, "waits -5 TIME")
+			lock, "waits -000000000000005 TIME")
 		p.photograph("locks")
 
 		// The page finds the next leader by itself.
@@ -152,7 +163,7 @@ func TestServicesAndLocks(t *testing.T) {
 		p.awaitRows("#claims",
 			fmt.Sprintf("turns/boss election, 2 clients leader bert %d 7fffffffffffffff TIME", next),
 			"waits carl 7ffffffffffffffe TIME",
-			lock, "waits -5 TIME")
+			lock, "waits -000000000000005 TIME")
 	})
 
 	part("other kinds", func(t *testing.T, p *page) {
@@ -175,7 +186,7 @@ func TestServicesAndLocks(t *testing.T) {
 			fmt.Sprintf("kinds/rw read-write lock, 4 clients reader %d 7fffffffffffffff TIME", read),
 			fmt.Sprintf("reader %d 7ffffffffffffffe TIME", read+1),
 			"waits to write 7ffffffffffffffd TIME",
-			"waits to read 7 TIME",
+			"waits to read 0000000000000007 TIME",
 			fmt.Sprintf("kinds/slots semaphore (limit 2), 3 clients holder %d 7fffffffffffffff TIME", permit),
 			fmt.Sprintf("holder %d 7ffffffffffffffe TIME", permit+1),
 			"waits 7ffffffffffffffd TIME")

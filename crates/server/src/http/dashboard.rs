@@ -2,7 +2,10 @@
 //!
 //! Owns the page and the headers that restrict it in browsers. Invariant: the page is the same for all users and holds no
 //! data of the cluster. It reads through the JSON gateway and `/metrics` with the rights of the user that logs in. It
-//! changes single keys only, in transactions that compare the key's revision. It also sets limits and closes connections.
+//! changes keys in transactions that compare their revisions with those that the user saw. It also revokes leases, sets
+//! limits and closes connections.
+
+mod backup;
 
 use super::method_not_allowed;
 use super::path::redirect;
@@ -10,9 +13,10 @@ use crate::state::ServerState;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
+use futures::FutureExt;
 use http::header::{
-    ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderMap, HeaderValue, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
-    X_FRAME_OPTIONS,
+    ACCEPT, AUTHORIZATION, CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderMap, HeaderValue, REFERRER_POLICY,
+    X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
 };
 use http::{Method, Response, StatusCode};
 use quorate_go_compat::json::Escapes;
@@ -23,13 +27,16 @@ use quorate_proto::method::Method as ApiMethod;
 use quorate_request::{Freshness, Origin, Request};
 use quorate_store::auth::Act;
 use ring::digest::{SHA256, digest};
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 /// Where it is.
 const PATH: &str = "/dashboard";
 
 /// What the member measured over the last hour.
 const HISTORY_PATH: &str = "/dashboard/history";
+
+/// The state of the continuous backup, and the times that it can restore.
+const BACKUP_PATH: &str = "/dashboard/backup";
 
 const PAGE: &str = concat!(
     "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<style>\n",
@@ -43,10 +50,13 @@ const PAGE: &str = concat!(
     include_str!("../../../../dashboard/script/formats.js"),
     include_str!("../../../../dashboard/script/values.js"),
     include_str!("../../../../dashboard/script/dom.js"),
+    include_str!("../../../../dashboard/script/scroll_hints.js"),
+    include_str!("../../../../dashboard/script/commands.js"),
     include_str!("../../../../dashboard/script/place.js"),
     include_str!("../../../../dashboard/script/metrics.js"),
     include_str!("../../../../dashboard/script/identity.js"),
     include_str!("../../../../dashboard/script/calls.js"),
+    include_str!("../../../../dashboard/script/confirmation.js"),
     include_str!("../../../../dashboard/script/members.js"),
     include_str!("../../../../dashboard/script/member_rows.js"),
     include_str!("../../../../dashboard/script/charts.js"),
@@ -55,11 +65,14 @@ const PAGE: &str = concat!(
     include_str!("../../../../dashboard/script/leases.js"),
     include_str!("../../../../dashboard/script/keys.js"),
     include_str!("../../../../dashboard/script/key_list.js"),
+    include_str!("../../../../dashboard/script/diff.js"),
+    include_str!("../../../../dashboard/script/key_diff.js"),
     include_str!("../../../../dashboard/script/key_history.js"),
     include_str!("../../../../dashboard/script/key_panel.js"),
     include_str!("../../../../dashboard/script/key_editor.js"),
     include_str!("../../../../dashboard/script/watch.js"),
     include_str!("../../../../dashboard/script/key_scan.js"),
+    include_str!("../../../../dashboard/script/prefix_actions.js"),
     include_str!("../../../../dashboard/script/services.js"),
     include_str!("../../../../dashboard/script/locks.js"),
     include_str!("../../../../dashboard/script/lease_times.js"),
@@ -68,6 +81,9 @@ const PAGE: &str = concat!(
     include_str!("../../../../dashboard/script/remedies.js"),
     include_str!("../../../../dashboard/script/client_rows.js"),
     include_str!("../../../../dashboard/script/client_page.js"),
+    include_str!("../../../../dashboard/script/access.js"),
+    include_str!("../../../../dashboard/script/access_page.js"),
+    include_str!("../../../../dashboard/script/backup_page.js"),
     include_str!("../../../../dashboard/script/cluster.js"),
     include_str!("../../../../dashboard/script/router.js"),
     include_str!("../../../../dashboard/script/login.js"),
@@ -107,29 +123,42 @@ pub(super) fn answer(
     match path {
         _ if !server.http.gateway => None,
         "/" if is_browser() => Some(redirect(method, PATH, "")),
-        PATH | HISTORY_PATH if !matches!(*method, Method::GET | Method::HEAD) => Some(method_not_allowed(Some("GET"))),
+        PATH | HISTORY_PATH | BACKUP_PATH if !matches!(*method, Method::GET | Method::HEAD) => {
+            Some(method_not_allowed(Some("GET")))
+        }
         PATH => Some(page()),
         _ => None,
     }
 }
 
-/// Answers a request for the member's measurements; `None`: it is another request. They need the same right as its status.
+/// Answers a request for data about the past, which needs a user: the member's measurements or the backup's restore
+/// points. `None`: it is another request.
 pub(super) fn history<'a, B>(
     server: &'a ServerState,
     origin: Origin,
     asked: &http::Request<B>,
     path: &str,
 ) -> Option<impl Future<Output = Response<ReplyBody>> + Send + use<'a, B>> {
-    if path != HISTORY_PATH || !server.http.gateway || !matches!(*asked.method(), Method::GET | Method::HEAD) {
+    if !server.http.gateway || !matches!(*asked.method(), Method::GET | Method::HEAD) {
         return None;
     }
-    let request = Request::new(&server.gate, origin, asked.headers(), false);
-    Some(async move {
-        match request.authorize(Act::Call(ApiMethod::Status), Freshness::Applied).await {
-            Ok(_) => content(JSON, server.metrics.history.text()),
-            Err(status) => json(StatusCode::UNAUTHORIZED, status_text(&status, Escapes::Required)),
+    match path {
+        HISTORY_PATH => {
+            Some(measurements(server, Request::new(&server.gate, origin, asked.headers(), false)).left_future())
         }
-    })
+        BACKUP_PATH => {
+            Some(backup::answer(server, origin, asked.headers().get(AUTHORIZATION).cloned()).boxed().right_future())
+        }
+        _ => None,
+    }
+}
+
+/// The measurements need the same permission as the member's status.
+async fn measurements(server: &ServerState, request: Arc<Request>) -> Response<ReplyBody> {
+    match request.authorize(Act::Call(ApiMethod::Status), Freshness::Applied).await {
+        Ok(_) => content(JSON, server.metrics.history.text()),
+        Err(status) => json(StatusCode::UNAUTHORIZED, status_text(&status, Escapes::Required)),
+    }
 }
 
 fn page() -> Response<ReplyBody> {
@@ -155,17 +184,21 @@ mod tests {
         assert_eq!((PAGE.matches("<script>").count(), PAGE.matches("<style>").count()), (1, 1));
     }
 
-    /// Every path that the page asks for. Only the transaction changes keys.
+    /// Every path that the page asks for. Only the two transactions and the revocation of a lease change keys.
     #[test]
-    fn the_page_changes_keys_in_transactions_only() {
+    fn the_page_changes_keys_only_after_a_comparison() {
         let calls = [
             "/v3/auth/authenticate",
             "/v3/auth/role/get",
+            "/v3/auth/role/list",
+            "/v3/auth/status",
             "/v3/auth/user/get",
+            "/v3/auth/user/list",
             "/v3/cluster/member/list",
             "/v3/kv/range",
             "/v3/kv/txn",
             "/v3/lease/leases",
+            "/v3/lease/revoke",
             "/v3/lease/timetolive",
             "/v3/maintenance/status",
             "/v3/quorate/activity",
@@ -182,7 +215,8 @@ mod tests {
         for path in &asked {
             assert!(calls.contains(path), "{path}");
         }
-        assert_eq!(asked.iter().filter(|path| **path == "/v3/kv/txn").count(), 1);
+        assert_eq!(asked.iter().filter(|path| **path == "/v3/kv/txn").count(), 2);
+        assert!(PAGE.contains("target: \"MOD\", result: \"LESS\", mod_revision: String(BigInt(revision) + 1n)"));
         assert!(PAGE.contains("target: \"MOD\", result: \"EQUAL\", mod_revision: revision"));
         // The one call with a method of its own is the gateway's POST. All others, such as those to v2, are GET requests.
         assert_eq!((PAGE.matches("/v3/").count(), PAGE.matches("method:").count()), (asked.len(), 1));

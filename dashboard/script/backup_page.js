@@ -1,0 +1,206 @@
+// This file shows the page of the continuous backup: its state, its restore points, and the commands that restore one.
+//
+// The page only reads. A restore is a command, because it must also work when no member serves this page.
+
+/** The time axis has about one label for this many pixels. */
+const TICK_PIXELS = 120;
+/** The distance between two labels of the axis is one of these, in seconds, or a multiple of the last. */
+const TICK_STEPS = [1, 5, 15, 30, 60, 300, 900, 1800, 3600, 3 * 3600, 6 * 3600, 12 * 3600, 86400];
+
+/** @type {BackupReply | undefined} */
+let backup;
+/**
+ * The user chose this restore point, in seconds since 1970. Without a choice, the page shows the newest one. The value
+ * is NaN while the user's text is not a time.
+ * @type {number | undefined}
+ */
+let chosenTime;
+/** Each logout increases this number, so that replies for an earlier user are dropped. */
+let backupTurn = 0;
+let isReadingBackup = false;
+
+/**
+ * Returns a time as the commands read it. All times of this page are in UTC, like those of `quorate backup list`.
+ * @param {number} unixSeconds
+ */
+const utcText = unixSeconds => `${new Date(unixSeconds * 1000).toISOString().slice(0, 19)}Z`;
+
+/** @param {number} unixSeconds */
+const utcMoment = unixSeconds => utcText(unixSeconds).replace("T", " ").replace("Z", " UTC");
+
+/** @param {number} seconds */
+const keptText = seconds => (seconds % 86400 ? duration(seconds).replace(/ 0 \w+$/, "") : counted(seconds / 86400, "day"));
+
+/**
+ * Returns the first and the last second that can be restored, or undefined if the members confirm none.
+ * @param {BackupReply | undefined} status
+ */
+function spanOf(status) {
+  if (!status?.oldest) return undefined;
+  return { first: status.oldest.unix_s, last: Math.max(status.oldest.unix_s, status.uploaded?.unix_s ?? 0) };
+}
+
+/**
+ * @param {BackupReply} status
+ * @returns {[state: string, tone: Tone]}
+ */
+function backupStateOf({ url, running, problem, warnings }) {
+  if (!running) return [url ? "stopped" : "off", "warn"];
+  if (problem) return ["not safe", "bad"];
+  return ["running", warnings.length ? "warn" : "good"];
+}
+
+/** @param {BackupReply} status */
+function showBackupFacts(status) {
+  const { url, running, encrypted, kept, uploaded, uploader, waiting_s, checked_unix_s } = status;
+  const [state, tone] = backupStateOf(status);
+  /** @type {[string, Content][]} */
+  const facts = [["State", element("span", { className: `pill ${tone}` }, state)]];
+
+  if (url) facts.push(["Destination", element("code", {}, plain(url))]);
+  if (uploaded) facts.push(["Last upload", `revision ${count(uploaded.revision)}`]);
+  if (running) {
+    facts.push(
+      ["Not uploaded", waiting_s ? `the last ${duration(waiting_s)}` : status.problem ? "unknown" : "nothing"],
+      ["Uploader", uploader === "0" ? "none yet" : nameOf(uploader)],
+      ["Last check", checked_unix_s ? utcMoment(checked_unix_s) : "none yet"],
+      ["Encryption", encrypted ? "on" : "off"],
+    );
+  }
+  showFacts("backup-facts", facts);
+
+  const periods = [
+    kept.all_s && `every second for ${keptText(kept.all_s)}`,
+    kept.hourly_s && `one for each hour for ${keptText(kept.hourly_s)}`,
+    kept.daily_s && `one for each day for ${keptText(kept.daily_s)}`,
+  ].filter(Boolean);
+  say("backup-kept", running && periods.length ? `The backup keeps these restore points: ${periods.join(", ")}. ` : "");
+}
+
+/**
+ * Draws the labels of the time axis.
+ * @param {{ first: number, last: number }} span
+ */
+function drawTicks({ first, last }) {
+  const width = $("axis-ticks").clientWidth;
+  const least = ((last - first) * TICK_PIXELS) / (width || 1);
+  const step = TICK_STEPS.find(seconds => seconds >= least) ?? Math.ceil(least / 86400) * 86400;
+
+  const parts = [];
+  for (let time = Math.ceil(first / step) * step; time < last; time += step) {
+    const x = ((time - first) / (last - first)) * width;
+    if (x < 30 || x > width - 30) continue;
+
+    const text = utcText(time);
+    const label = time % 86400 ? text.slice(11, step < 60 ? 19 : 16) : text.slice(0, 10);
+    parts.push(drawn("line", { x1: x, x2: x, y1: 0, y2: 5 }), drawn("text", { x, y: 17, "text-anchor": "middle" }, label));
+  }
+  $("axis-ticks").replaceChildren(...parts);
+}
+
+/**
+ * @param {BackupReply} status
+ * @param {string} time
+ */
+function showRestoreCommands({ url, encrypted }, time) {
+  const from = shellWord(utf8(url));
+  const key = encrypted ? " --key-file=KEY_FILE" : "";
+  renew($("restore-keys"), [commandBox(`quorate ctl rollback PREFIX --to=${time} --backup=${from}${key} --dry-run`)]);
+  renew($("restore-drill"), [commandBox(`quorate recover --drill --from=${from} --to=${time}`)]);
+  renew($("restore-cluster"), [commandBox(`quorate recover --to=${time}`)]);
+}
+
+/** Shows the time axis, and the commands for the chosen restore point. */
+function showRestorePoints() {
+  const span = spanOf(backup);
+  $("axis-box").hidden = !span;
+  if (!backup || !span) {
+    $("restore").hidden = true;
+    return;
+  }
+
+  const { first, last } = span;
+  const time = chosenTime ?? last;
+  const isCovered = time >= first && time <= last;
+  Object.assign($("axis"), { min: first, max: last, value: Number.isNaN(time) ? last : time });
+  $("axis").ariaValueText = utcMoment($("axis").valueAsNumber);
+  if (chosenTime === undefined && document.activeElement !== $("restore-time")) $("restore-time").value = utcText(time);
+
+  say("axis-first", `${utcMoment(first)}\nrevision ${count(present(backup.oldest).revision)}`);
+  say("axis-last", `${utcMoment(last)}\nrevision ${count(backup.uploaded?.revision)}`);
+  drawTicks(span);
+
+  const doubt = Number.isNaN(time)
+    ? `Type a time in UTC, such as ${utcText(last)}.`
+    : "The members have not confirmed a restore point at this time. Choose a time on the axis.";
+  say("restore-doubt", isCovered ? "" : doubt);
+  $("restore").hidden = !isCovered;
+  if (isCovered) showRestoreCommands(backup, utcText(time));
+}
+
+/** @param {BackupReply} status */
+function showBackup(status) {
+  const { url, problem, warnings } = status;
+  backup = status;
+  showBackupFacts(status);
+  say("backup-problem", problem && `The backup is not safe: ${plain(problem)}.`);
+  say("backup-warnings", warnings.map(warning => `Warning: ${plain(warning)}.`).join("\n"));
+
+  let hint = "The members confirm no restore point at present. This command lists those that the destination holds:";
+  if (status.oldest) hint = "The axis shows those that the members have read back. This command also lists older ones:";
+  if (!url) hint = "This cluster has no continuous backup, so it has no restore points. This command starts one:";
+  say("backup-hint", hint);
+  const command = url ? `quorate backup list ${shellWord(utf8(url))}` : "quorate ctl backup start s3://BUCKET/FOLDER";
+  renew($("backup-command"), [commandBox(command)]);
+  showRestorePoints();
+}
+
+/** Empties the page, and shows the note in place of the restore points. */
+function clearBackup(note = "") {
+  backupTurn++;
+  isReadingBackup = false;
+  backup = undefined;
+
+  for (const id of ["facts", "problem", "warnings", "kept", "command"]) say(`backup-${id}`, "");
+  for (const id of ["restore-keys", "restore-drill", "restore-cluster", "axis-first", "axis-last"]) say(id, "");
+  say("backup-hint", note);
+  showRestorePoints();
+}
+
+async function refreshBackup() {
+  if (!isRoot) return clearBackup("Only a user with the role root may see this.");
+  if (isReadingBackup) return undefined;
+  isReadingBackup = true;
+  const turn = backupTurn;
+
+  try {
+    const status = await call("/dashboard/backup", {});
+    if (turn !== backupTurn) return undefined;
+    isReadingBackup = false;
+    return showBackup(status);
+  } catch (error) {
+    const advice = "quorate backup list URL shows the restore points without a running cluster.";
+    return turn === backupTurn ? clearBackup(`The page cannot read the backup's state. ${reason(error)} ${advice}`) : undefined;
+  }
+}
+
+$("axis").oninput = () => {
+  chosenTime = $("axis").valueAsNumber;
+  $("restore-time").value = utcText(chosenTime);
+  showRestorePoints();
+};
+
+$("restore-time").oninput = () => {
+  const text = $("restore-time").value.trim().replace(" ", "T").replace(/(Z| UTC)?$/, "Z");
+  const time = Date.parse(text) / 1000;
+  // The way back to text refuses the loose forms and the impossible dates that browsers accept.
+  chosenTime = !Number.isNaN(time) && utcText(time) === text ? time : NaN;
+  showRestorePoints();
+};
+
+$("restore-newest").onclick = () => {
+  chosenTime = undefined;
+  showRestorePoints();
+};
+
+new ResizeObserver(showRestorePoints).observe($("backup-view"));
