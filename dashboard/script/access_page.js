@@ -25,7 +25,10 @@ function scopeOf(permission) {
   if (own?.key) return ["the key ", element("a", { className: "bytes", href: linkToKey(own.key) }, own.key)];
   if (own && !own.prefix) return ["all keys"];
   if (own) {
-    return ["the prefix ", element("a", { className: "bytes", href: linkTo({ view: "keys", api: "v3", ...own }) }, own.prefix)];
+    return [
+      "the prefix ",
+      element("a", { className: "bytes", href: linkTo({ view: "keys", api: "v3", ...own }) }, own.prefix),
+    ];
   }
 
   const [start, end] = [permission.key, permission.range_end].map(key => bytesText(shown(bytesOf(key))));
@@ -53,15 +56,23 @@ function showKeyUsers(known) {
   const cause = ({ role, permission }) => element("div", {}, `${plain(role)}: `, ...permissionText(permission));
 
   const rows = found.map(({ user, grants }) =>
-    row([plain(user), "names"], verdict(grants.some(grantsWriting)), verdict(grants.some(grantsReading)), [...grants.map(cause), "names"]),
+    row([plain(user), "names"], verdict(grants.some(grantsWriting)), verdict(grants.some(grantsReading)), [
+      ...grants.map(cause),
+      "names",
+    ]),
   );
-  fill("key-users", rows, known.isOwn ? "Your roles give no permission for this key." : "No user has a permission for this key.");
+  fill(
+    "key-users",
+    rows,
+    known.isOwn ? "Your roles give no permission for this key." : "No user has a permission for this key.",
+  );
   $("key-users-box").hidden = !place.access;
 
   const writers = found.filter(({ grants }) => grants.some(grantsWriting)).length;
   let answer = `${known.isCut ? "At least " : ""}${counted(writers, "user")} can write this key.`;
   if (known.isOwn) answer = `You ${writers ? "can" : "cannot"} write this key.`;
-  if (!known.isEnabled) answer = "Every client can write this key. With authentication on, these permissions would apply:";
+  if (!known.isEnabled)
+    answer = "Every client can write this key. With authentication on, these permissions would apply:";
   say("access-answer", place.access ? answer : "");
 }
 
@@ -69,22 +80,34 @@ function showKeyUsers(known) {
 function showAccess(known) {
   const { users, roles, isEnabled, isOwn, isCut } = known;
   const warnings = [
-    !isEnabled && "Authentication is off, so every client can read and write all keys. Turn it on with: quorate ctl auth enable",
+    !isEnabled &&
+      "Authentication is off, so every client can read and write all keys. Turn it on with: quorate ctl auth enable",
     isCut && `The page reads only the first ${count(ACCOUNTS_MAX)} users and roles, so its answers may lack some.`,
   ];
   say("access-gaps", warnings.filter(Boolean).join("\n"));
   say("access-note", isOwn ? "Only a user with the role root may see other users and their roles." : "");
 
-  fill("users", [...users].map(([name, own]) => row([plain(name), "names"], namesCell(own, "no roles"))), "no users");
+  fill(
+    "users",
+    [...users].map(([name, own]) => row([plain(name), "names"], namesCell(own, "no roles"))),
+    "no users",
+  );
   say("user-count", isOwn ? "" : count(users.size));
 
   const roleRows = [...roles].map(([name, permissions]) => {
-    const lines = permissions.slice(0, PERMISSIONS_MAX).map(permission => element("div", {}, ...permissionText(permission)));
-    if (permissions.length > lines.length) lines.push(element("div", {}, `and ${count(permissions.length - lines.length)} more`));
+    const lines = permissions
+      .slice(0, PERMISSIONS_MAX)
+      .map(permission => element("div", {}, ...permissionText(permission)));
+    if (permissions.length > lines.length)
+      lines.push(element("div", {}, `and ${count(permissions.length - lines.length)} more`));
     if (name === "root") lines.push(element("div", {}, "administer the cluster"));
 
     const holders = [...users].filter(([, own]) => own.includes(name)).map(([user]) => user);
-    return row([plain(name), "names"], lines.length ? [...lines, "names"] : ["none", "soft"], namesCell(holders, "no users"));
+    return row(
+      [plain(name), "names"],
+      lines.length ? [...lines, "names"] : ["none", "soft"],
+      namesCell(holders, "no users"),
+    );
   });
   fill("roles", roleRows, "no roles");
   say("role-count", isOwn ? "" : count(roles.size));

@@ -26,10 +26,11 @@ let isReadingBackup = false;
 const utcText = unixSeconds => `${new Date(unixSeconds * 1000).toISOString().slice(0, 19)}Z`;
 
 /** @param {number} unixSeconds */
-const utcMoment = unixSeconds => utcText(unixSeconds).replace("T", " ").replace("Z", " UTC");
+const utcMoment = unixSeconds => utcText(unixSeconds).replace("T", " ").slice(0, -1);
 
 /** @param {number} seconds */
-const keptText = seconds => (seconds % 86400 ? duration(seconds).replace(/ 0 \w+$/, "") : counted(seconds / 86400, "day"));
+const keptText = seconds =>
+  seconds % 86400 ? duration(seconds).replace(/ 0 \w+$/, "") : counted(seconds / 86400, "day");
 
 /**
  * Returns the first and the last second that can be restored, or undefined if the members confirm none.
@@ -63,7 +64,7 @@ function showBackupFacts(status) {
     facts.push(
       ["Not uploaded", waiting_s ? `the last ${duration(waiting_s)}` : status.problem ? "unknown" : "nothing"],
       ["Uploader", uploader === "0" ? "none yet" : nameOf(uploader)],
-      ["Last check", checked_unix_s ? utcMoment(checked_unix_s) : "none yet"],
+      ["Last check", checked_unix_s ? `${utcMoment(checked_unix_s)} UTC` : "none yet"],
       ["Encryption", encrypted ? "on" : "off"],
     );
   }
@@ -71,10 +72,10 @@ function showBackupFacts(status) {
 
   const periods = [
     kept.all_s && `every second for ${keptText(kept.all_s)}`,
-    kept.hourly_s && `one for each hour for ${keptText(kept.hourly_s)}`,
-    kept.daily_s && `one for each day for ${keptText(kept.daily_s)}`,
+    kept.hourly_s && `each hour for ${keptText(kept.hourly_s)}`,
+    kept.daily_s && `each day for ${keptText(kept.daily_s)}`,
   ].filter(Boolean);
-  say("backup-kept", running && periods.length ? `The backup keeps these restore points: ${periods.join(", ")}. ` : "");
+  say("backup-kept", running && periods.length ? `The backup keeps ${periods.join(", ")}. ` : "");
 }
 
 /**
@@ -93,7 +94,10 @@ function drawTicks({ first, last }) {
 
     const text = utcText(time);
     const label = time % 86400 ? text.slice(11, step < 60 ? 19 : 16) : text.slice(0, 10);
-    parts.push(drawn("line", { x1: x, x2: x, y1: 0, y2: 5 }), drawn("text", { x, y: 17, "text-anchor": "middle" }, label));
+    parts.push(
+      drawn("line", { x1: x, x2: x, y1: 0, y2: 5 }),
+      drawn("text", { x, y: 17, "text-anchor": "middle" }, label),
+    );
   }
   $("axis-ticks").replaceChildren(...parts);
 }
@@ -114,6 +118,7 @@ function showRestoreCommands({ url, encrypted }, time) {
 function showRestorePoints() {
   const span = spanOf(backup);
   $("axis-box").hidden = !span;
+  say("older-points-title", span ? "Older restore points" : "Restore points");
   if (!backup || !span) {
     $("restore").hidden = true;
     return;
@@ -147,7 +152,7 @@ function showBackup(status) {
   say("backup-warnings", warnings.map(warning => `Warning: ${plain(warning)}.`).join("\n"));
 
   let hint = "The members confirm no restore point at present. This command lists those that the destination holds:";
-  if (status.oldest) hint = "The axis shows those that the members have read back. This command also lists older ones:";
+  if (status.oldest) hint = "This command lists all restore points at the destination:";
   if (!url) hint = "This cluster has no continuous backup, so it has no restore points. This command starts one:";
   say("backup-hint", hint);
   const command = url ? `quorate backup list ${shellWord(utf8(url))}` : "quorate ctl backup start s3://BUCKET/FOLDER";
@@ -180,7 +185,9 @@ async function refreshBackup() {
     return showBackup(status);
   } catch (error) {
     const advice = "quorate backup list URL shows the restore points without a running cluster.";
-    return turn === backupTurn ? clearBackup(`The page cannot read the backup's state. ${reason(error)} ${advice}`) : undefined;
+    return turn === backupTurn
+      ? clearBackup(`The page cannot read the backup's state. ${reason(error)} ${advice}`)
+      : undefined;
   }
 }
 
@@ -191,7 +198,10 @@ $("axis").oninput = () => {
 };
 
 $("restore-time").oninput = () => {
-  const text = $("restore-time").value.trim().replace(" ", "T").replace(/(Z| UTC)?$/, "Z");
+  const text = $("restore-time")
+    .value.trim()
+    .replace(" ", "T")
+    .replace(/(Z| UTC)?$/, "Z");
   const time = Date.parse(text) / 1000;
   // The way back to text refuses the loose forms and the impossible dates that browsers accept.
   chosenTime = !Number.isNaN(time) && utcText(time) === text ? time : NaN;

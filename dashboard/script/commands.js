@@ -12,7 +12,9 @@ function shellWord(bytes) {
   if (text === decoded(bytes)) return `'${text.replaceAll("'", "'\\''")}'`;
 
   // Invisible characters do not survive a terminal. bash and zsh read \xNN in this kind of quotes.
-  const parts = Array.from(bytes, b => (/[\w./-]/.test(String.fromCharCode(b)) ? String.fromCharCode(b) : escaped([b])));
+  const parts = Array.from(bytes, b =>
+    /[\w./-]/.test(String.fromCharCode(b)) ? String.fromCharCode(b) : escaped([b]),
+  );
   return `$'${parts.join("")}'`;
 }
 
@@ -35,14 +37,19 @@ function prefixCommand(name, prefix, { flags = [], words = [] }) {
  * @param {string} command
  */
 function commandBox(command) {
-  const code = element("code", {}, command);
+  // Each word is a box of its own, so that lines do not break at the hyphens of flags and dates.
+  const words = command.split(/( )/).map(word => (word === " " ? word : element("span", {}, word)));
+  const code = element("code", {}, ...words);
   const button = element("button", { type: "button" }, "Copy");
 
   button.onclick = async () => {
     // Browsers offer the clipboard only to pages from https or localhost. Elsewhere the selected text is copied.
     const box = present(button.parentElement?.firstElementChild);
     getSelection()?.selectAllChildren(box);
-    const isCopied = await navigator.clipboard?.writeText(box.textContent).then(() => true, () => false);
+    const isCopied = await navigator.clipboard?.writeText(box.textContent).then(
+      () => true,
+      () => false,
+    );
     if (!isCopied && !document.execCommand("copy")) return;
 
     button.textContent = "Copied";

@@ -34,8 +34,11 @@ function changeFailure(error) {
 
 /** @param {Removal} removal */
 function showRemoval({ summary, keys, total, button }) {
-  const names = keys.slice(0, NAMED_KEYS_MAX).map(key => element("li", { className: "bytes" }, shortened(bytesOf(key))));
-  const rest = total > names.length ? [element("li", { className: "soft" }, `and ${count(total - names.length)} more`)] : [];
+  const names = keys
+    .slice(0, NAMED_KEYS_MAX)
+    .map(key => element("li", { className: "bytes" }, shortened(bytesOf(key))));
+  const rest =
+    total > names.length ? [element("li", { className: "soft" }, `and ${count(total - names.length)} more`)] : [];
 
   say("removal-summary", summary);
   say("removal-yes", button);
@@ -55,7 +58,7 @@ function closeRemoval() {
  * @param {{ title: Content[], hint: string, button: string }} texts
  * @param {() => Promise<Removal>} read
  */
-function askRemovalOf({ title, hint, button }, read) {
+function confirmRemoval({ title, hint, button }, read) {
   closeRemoval();
   const turn = removalTurn;
   $("removal-title").replaceChildren(...title);

@@ -81,7 +81,10 @@ function showDiff(versions) {
   const lines = diffLines(before, after);
   const [removed, added] = ["removed", "added"].map(kind => lines.filter(line => line.kind === kind).length);
 
-  say("diff-summary", removed || added ? `${counted(removed, "line")} removed, ${count(added)} added` : "The values are equal.");
+  say(
+    "diff-summary",
+    removed || added ? `${counted(removed, "line")} removed, ${count(added)} added` : "The values are equal.",
+  );
   $("diff-lines").hidden = !removed && !added;
   $("diff-lines").replaceChildren(...diffRows(lines));
 }
@@ -95,7 +98,11 @@ function showDiff(versions) {
 function openDiff(key, versions, from) {
   /** @param {KeyVersion} version */
   const option = ({ revision, deleted, unix_s }) =>
-    element("option", {}, [`Revision ${revision}`, deleted && "deleted", unix_s && moment(unix_s)].filter(Boolean).join(", "));
+    element(
+      "option",
+      {},
+      [`Revision ${revision}`, deleted && "deleted", unix_s && moment(unix_s)].filter(Boolean).join(", "),
+    );
   for (const field of [$("diff-from"), $("diff-to")]) {
     field.replaceChildren(...versions.map(option));
     field.onchange = () => showDiff(versions);

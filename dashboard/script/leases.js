@@ -45,11 +45,12 @@ async function revokeLease(ID, seen) {
 /** @param {Int64} ID */
 function askRevocation(ID) {
   const title = ["Revoke lease ", element("code", {}, leaseText(ID)), "?"];
-  const hint = "Its client loses the locks and registrations of this lease at once, and may go on working until it notices. This cannot be undone.";
+  const hint =
+    "Its client loses the locks and registrations of this lease at once, and may go on working until it notices. This cannot be undone.";
   const button = "Revoke lease";
   say("lease-result", "");
 
-  askRemovalOf({ title, hint, button }, async () => {
+  confirmRemoval({ title, hint, button }, async () => {
     const lease = await readLease(ID);
     const { keys = [] } = lease;
     if (hasEnded(lease)) return { summary: "This lease has ended.", keys, total: 0, button };
@@ -63,13 +64,22 @@ function askRevocation(ID) {
 function leaseRow(lease) {
   const { ID, refusal, grantedTTL, TTL, keys = [] } = lease;
   const id = element("code", {}, leaseText(ID));
-  if (refusal || hasEnded(lease)) return row(id, "", "", [refusal ?? "This lease has ended, or never existed.", "soft"], "");
+  if (refusal || hasEnded(lease))
+    return row(id, "", "", [refusal ?? "This lease has ended, or never existed.", "soft"], "");
 
   const names = keys.slice(0, LEASE_KEYS_MAX).map(key => shown(bytesOf(key)));
-  const links = names.map(name => element("div", {}, element("a", { className: "bytes", href: linkToKey(name) }, name)));
+  const links = names.map(name =>
+    element("div", {}, element("a", { className: "bytes", href: linkToKey(name) }, name)),
+  );
   const rest = keys.length > names.length ? [small(`and ${count(keys.length - names.length)} more`)] : [];
   const revoke = actionButton("Revoke", leaseText(ID), () => askRevocation(ID));
-  return row(id, [`${grantedTTL} s`, "number"], [`${TTL || 0} s`, "number"], [...links, ...rest, ""], [revoke, "actions"]);
+  return row(
+    id,
+    [`${grantedTTL} s`, "number"],
+    [`${TTL || 0} s`, "number"],
+    [...links, ...rest, ""],
+    [revoke, "actions"],
+  );
 }
 
 /** Shows all leases, or the one that the current place names. */

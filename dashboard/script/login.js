@@ -42,7 +42,15 @@ function askLogin() {
   ]) {
     $(id).replaceChildren();
   }
-  const fields = /** @type {const} */ (["prefix", "find", "under", "lease-id", "access-key", "editor-name", "editor-value"]);
+  const fields = /** @type {const} */ ([
+    "prefix",
+    "find",
+    "under",
+    "lease-id",
+    "access-key",
+    "editor-name",
+    "editor-value",
+  ]);
   for (const id of fields) $(id).value = "";
   $("key-access").removeAttribute("href");
   for (const id of ["alarms", "warnings", "failure", "lease-result"]) say(id, "");

@@ -22,7 +22,10 @@ function showResult(text, command = "", isRefusal = false) {
 }
 
 /** @param {Uint8Array} prefix */
-const rangeOf = prefix => ({ key: base64(prefix.length ? prefix : Uint8Array.of(0)), range_end: base64(prefixEnd(prefix)) });
+const rangeOf = prefix => ({
+  key: base64(prefix.length ? prefix : Uint8Array.of(0)),
+  range_end: base64(prefixEnd(prefix)),
+});
 
 /**
  * Reads the keys with a prefix at one revision, as entries of `consul kv export`. That format keeps whole names and
@@ -37,7 +40,7 @@ async function readExport(prefix, isDropped) {
   const entries = [];
   let [bytes, leased] = [0, 0];
 
-  for (let more = true; more && !isDropped(); ) {
+  for (let more = true; more && !isDropped();) {
     let page = await range({ ...request, revision, limit: String(PAGE_KEYS_MAX) }, parsePage);
     if (page.more && !page.kvs) page = await range({ ...request, revision, limit: "1" });
     more = Boolean(page.more);
@@ -128,9 +131,10 @@ async function deletePrefix(prefix, revision) {
 /** @param {Uint8Array} prefix */
 function askPrefixDeletion(prefix) {
   const title = ["Delete all keys that begin with ", element("code", {}, shown(prefix)), "?"];
-  const hint = "Clients see the deletion at once. You can roll it back until the next compaction, except for keys on leases.";
+  const hint =
+    "Clients see the deletion at once. You can roll it back until the next compaction, except for keys on leases.";
 
-  askRemovalOf({ title, hint, button: "Delete" }, async () => {
+  confirmRemoval({ title, hint, button: "Delete" }, async () => {
     const reply = await range({ ...rangeOf(prefix), keys_only: true, limit: String(NAMED_KEYS_MAX) });
     const [total, revision] = [Number(reply.count || 0), present(reply.header.revision)];
     if (!total) return { summary: "No key has this prefix.", keys: [], total, button: "Delete" };

@@ -143,5 +143,6 @@ $("scan").onsubmit = event => {
 };
 
 for (const id of SERVICE_TABLES) {
-  for (const scroller of [document, $(id).closest(".scroll")]) scroller?.addEventListener("scrollend", () => showTimes(id));
+  for (const scroller of [document, $(id).closest(".scroll")])
+    scroller?.addEventListener("scrollend", () => showTimes(id));
 }

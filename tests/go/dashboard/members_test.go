@@ -25,7 +25,7 @@ func TestEachMember(t *testing.T) {
 			s.AddFlags("--advertise-client-urls=http://" + front.Listener.Addr().String())
 		}
 	})
-	client := Client(t, c.Members[1])
+	other, client := Client(t, c.Members[0]), Client(t, c.Members[1])
 	put(t, client, "counter", "v")
 	target, err := url.Parse(c.Members[1].ClientURL)
 	Must(t, err)
@@ -57,7 +57,8 @@ func TestEachMember(t *testing.T) {
 			for range 5 {
 				client.Put(r.Context(), "counter", "v")
 			}
-			client.Get(r.Context(), "counter")
+			// After this read, it has applied them too, so it does not lag at the next poll.
+			other.Get(r.Context(), "counter")
 			looks.Add(1)
 		}
 		proxy.ServeHTTP(w, r)

@@ -1,6 +1,7 @@
 package dashboard
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math"
@@ -64,12 +65,12 @@ func trade(t *testing.T, c *Cluster, length time.Duration) {
 // box hides rows without a hint.
 //
 // With DASHBOARD_PICTURES it keeps a picture of each page, and those of the manual, whose names begin with "dashboard".
-// DASHBOARD_SECONDS fills the charts for that long first.
+// DASHBOARD_SECONDS fills the charts for that long first, and DASHBOARD_BACKUP names an empty folder for the backup.
 func TestATour(t *testing.T) {
 	c := StartCluster(t, Programs(t).Server, 3, "--bcrypt-cost=4")
 	home := c.Members[0]
 	furnish(t, Client(t, home))
-	shell(t, home, "", "quorate ctl backup start "+t.TempDir())
+	shell(t, home, "", "quorate ctl backup start "+cmp.Or(os.Getenv("DASHBOARD_BACKUP"), t.TempDir()))
 	p := open(t, home, "#cluster?range=5")
 	if seconds := Setting(t, "DASHBOARD_SECONDS", 0); seconds > 0 {
 		trade(t, c, time.Duration(seconds)*time.Second)
@@ -89,7 +90,7 @@ func TestATour(t *testing.T) {
 	portray("dashboard", "section:has(#charts)")
 	p.visit("#backup")
 	p.await("#restore", "quorate recover")
-	portray("dashboard-backup", "#restore")
+	portray("dashboard-backup", "section:has(#backup-command)")
 	p.visit("#keys?prefix=config/shop/&key=config/shop/database")
 	p.await("#history", "Compare")
 	portray("dashboard-keys", "#key")

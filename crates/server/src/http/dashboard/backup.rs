@@ -1,7 +1,7 @@
 //! `/dashboard/backup`: the status of the continuous backup, as JSON for the dashboard.
 //!
 //! The method `Backup` has no route in the JSON gateway, and a browser cannot speak gRPC. So this page makes the call
-//! of `ctl backup status` with the browser's token. It reads nothing from the request's body, and so cannot start or stop
+//! of `ctl backup status` with the browser's token. The request has no arguments, so it cannot start or stop
 //! a backup.
 
 use crate::state::ServerState;
