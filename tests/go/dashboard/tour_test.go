@@ -71,10 +71,13 @@ func TestATour(t *testing.T) {
 	home := c.Members[0]
 	furnish(t, Client(t, home))
 	shell(t, home, "", "quorate ctl backup start "+cmp.Or(os.Getenv("DASHBOARD_BACKUP"), t.TempDir()))
-	p := open(t, home, "#cluster?range=5")
+
+	// The browser idles while the members measure, because its work would show in their latencies.
+	p := openAt(t, "about:blank")
 	if seconds := Setting(t, "DASHBOARD_SECONDS", 0); seconds > 0 {
 		trade(t, c, time.Duration(seconds)*time.Second)
 	}
+	do(p, chromedp.Navigate(home.ClientURL+"/dashboard#cluster?range=5"))
 
 	// The manual's pictures are as high as their content, up to the events of the cluster page.
 	portray := func(name, last string) {
@@ -87,6 +90,7 @@ func TestATour(t *testing.T) {
 	}
 	p.await("#state", "healthy")
 	p.await("#facts", "running")
+	p.awaitTrue("[...members.values()].every(seen => seen.last && seen.samples.at(-1)?.to === seen.last.at)")
 	portray("dashboard", "section:has(#charts)")
 	p.visit("#backup")
 	p.await("#restore", "quorate recover")
