@@ -133,7 +133,7 @@ pub(super) fn answer(
 
 /// Answers a request for data about the past, which needs a user: the member's measurements or the backup's restore
 /// points. `None`: it is another request.
-pub(super) fn history<'a, B>(
+pub(super) fn data<'a, B>(
     server: &'a ServerState,
     origin: Origin,
     asked: &http::Request<B>,

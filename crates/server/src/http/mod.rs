@@ -114,7 +114,7 @@ async fn route(server: &Arc<ServerState>, origin: Origin, request: Request<Sent>
     let response = if path == settings::PATH {
         settings::answer(server, origin, request.method(), request.headers()).await
     } else {
-        match dashboard::history(server, origin, &request, &path) {
+        match dashboard::data(server, origin, &request, &path) {
             Some(history) => history.await,
             None => page(server, request.method(), request.headers(), &path, query).await,
         }
