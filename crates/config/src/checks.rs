@@ -158,6 +158,7 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
         dns: dns::resolve(&given)?,
         audit: audit::resolve(&given)?,
         backup: BackupSettings {
+            can_rejoin: given.text("initial-cluster-state") == "auto",
             to: given.text("quorate-backup-to").to_owned(),
             key_file: given.optional("quorate-backup-key-file"),
             hold_bytes: given.unsigned("quorate-backup-hold-bytes"),

@@ -147,7 +147,7 @@ pub static FLAGS: &[Flag] = &[
     flag(Section::Clustering, "initial-cluster", Kind::Text, "default=http://localhost:2380", Support::Served, "The first members: NAME=URL pairs, comma separated."),
     flag(Section::Clustering, "initial-cluster-state", Kind::Choice(&["new", "existing", "auto"]), "new", Support::Served, "Whether the cluster is made now or this member joins one; with auto, a member without data asks the others."),
     flag(Section::Clustering, "initial-cluster-token", Kind::Text, "etcd-cluster", Support::Served, "Keeps clusters of equal addresses apart."),
-    flag(Section::Clustering, "quorate-initial-replicas", Kind::Text, "", Support::Served, "Names and peer URLs of the replicas, as in --initial-cluster. Members without data bootstrap a cluster only when these have none either; needs --initial-cluster-state=auto."),
+    flag(Section::Clustering, "quorate-initial-replicas", Kind::Text, "", Support::Served, "Names and peer URLs of the replicas, as in --initial-cluster. With auto, empty members bootstrap a cluster only when these are empty, too."),
     flag(Section::Clustering, "quorate-replica", Kind::Bool, "false", Support::Served, "Whether this member joins as a replica, which serves every call and has no vote; needs --initial-cluster-state=auto."),
     flag(Section::Clustering, "quorate-leader-priority", Kind::Int, "0", Support::Served, "A leader hands over to a healthy voter with a higher number."),
     flag(Section::Clustering, "advertise-client-urls", Kind::Urls, "http://localhost:2379", Support::Served, "Where clients reach this member, comma separated."),

@@ -110,6 +110,11 @@ impl Survivor {
         self.log.identity.cluster_id
     }
 
+    /// Returns whether no entry is known to be missing.
+    pub fn has_whole_log(&self) -> bool {
+        !matches!(self.log.end, LogEnd::Lost(_))
+    }
+
     /// Describes the data without applying the log.
     pub fn holding(&self) -> Holding {
         let (checkpoint, last) = (self.store.checkpoint(), self.log.entries.last());

@@ -57,8 +57,8 @@ impl Asker {
         }
         first.sort_by_key(|listed| listed.name != own.name);
 
-        let (run, fenced_cluster) = (rand::random::<u64>().max(1), wanted.fenced_cluster);
-        let request = RecoveryRequest { member: Some(own), proof, run, fenced_cluster, ..RecoveryRequest::default() };
+        let (run, fenced) = (rand::random::<u64>().max(1), wanted.fenced.clone());
+        let request = RecoveryRequest { member: Some(own), proof, run, fenced, ..RecoveryRequest::default() };
         let dialer = TlsDialer::new(&config.peers.tls, Protocol::Http1)?;
         Ok(Self { dialer, request, first, lost: wanted.lost.clone(), sample_indexes: RefCell::default() })
     }

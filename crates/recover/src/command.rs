@@ -189,7 +189,7 @@ impl Recovery {
         let (request, builder) = (&self.options.request, plan.chosen.member);
         let visitor = plan.visitor();
         let claim = Inquiry { claim: self.asker.run(), ..plan.inquiry.clone() };
-        let inquest = Inquest::new(seen, request, &plan.inquiry, self.visit(visitor, &claim).await?);
+        let inquest = Inquest::new(seen, request, &claim, self.visit(visitor, &claim).await?);
         say_all(inquest.risks(visitor.name()));
 
         let wait = Duration::from_millis(inquest.wait_ms());
@@ -251,7 +251,7 @@ impl Recovery {
         let found = self.asker.survey(earlier).await;
         ensure_lost(&found, &self.options.request)?;
 
-        // `--fence` names a cluster id, which a recovery keeps. It must not stop one that another run has begun meanwhile.
+        // A member on which another run has begun a timeline may not have its leader yet.
         for (then, now) in earlier.iter().zip(&found).filter(|(then, _)| then.answer.is_ok()) {
             let job = now.reply().and_then(|reply| reply.job.as_ref());
             let has_moved_on = now.holding().is_some() && now.timeline().first_term != then.timeline().first_term;

@@ -20,7 +20,7 @@ use quorate_proto::quoratepb::{Holding, MemberChange, RecoveryJob, RecoveryPlan,
 use quorate_store::error::Error;
 use quorate_telemetry::logging::FATAL;
 use quorate_timeline::DRILL_ADVICE;
-use quorate_timeline::survey::committed;
+use quorate_timeline::survey::{committed, fence_id};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::Arc;
@@ -120,9 +120,9 @@ impl Desk {
     ) -> RecoveryReply {
         let mut reply = self.describe(handle, members);
         let last_index = reply.holding.as_ref().map_or(0, |holding| holding.index);
-        let (applied_index, cluster_id) =
-            reply.holding.as_ref().map_or((0, 0), |holding| (committed(holding), holding.cluster_id));
-        let is_fenced = cluster_id != 0 && request.fenced_cluster == cluster_id;
+        let applied_index = reply.holding.as_ref().map_or(0, committed);
+        let own_id = |holding: &Holding| fence_id(holding.history.map_or(0, |history| history.id), holding.cluster_id);
+        let is_fenced = reply.holding.as_ref().is_some_and(|holding| request.fenced.contains(&own_id(holding)));
         // The log of a cluster that serves keeps growing, and the operator has accepted to lose that.
         let last_index = (!is_fenced).then_some(last_index);
 
@@ -158,8 +158,11 @@ impl Desk {
             handle.map_or(0, |handle| handle.identity().member_id),
             config.cluster.initial_advertise_peer_urls.clone(),
         );
-        let order =
-            handle.and_then(|handle| handle.reader().backup().state.order).filter(|order| !order.url.is_empty());
+        let order = handle.and_then(|handle| handle.reader().backup().state.order);
+        // A drill has its original's flag, which it does not follow.
+        let is_foreign = order.as_ref().is_some_and(|order| order.url.is_empty() && order.flag_url == config.backup.to);
+        let flag_url = if is_foreign { String::new() } else { config.backup.to.clone() };
+        let order = order.filter(|order| !order.url.is_empty());
         let status = handle.map(MemberHandle::status).unwrap_or_default();
         let is_replica = config.cluster.is_replica || status.is_replica;
         RecoveryReply {
@@ -173,10 +176,9 @@ impl Desk {
             is_auto: config.cluster.initial_cluster_state == InitialClusterState::Auto,
             can_inquire: true,
             succession: handle.map(|handle| handle.reader().cluster().succession()),
-            has_had_leader: status.leader_changes > 0,
             is_backup_running: order.as_ref().is_some_and(|order| order.run != 0),
-            configured_backup_url: config.backup.to.clone(),
-            backup_url: order.map_or_else(|| config.backup.to.clone(), |order| order.url),
+            configured_backup_url: flag_url.clone(),
+            backup_url: order.map_or(flag_url, |order| order.url),
             ..RecoveryReply::default()
         }
     }
@@ -311,6 +313,7 @@ fn holding(handle: &MemberHandle) -> Holding {
         keys: stats.keys,
         unapplied: status.last_index.saturating_sub(stats.applied_index),
         cluster_id: handle.identity().cluster_id,
+        uploaded_index: reader.backup().running().map_or(0, |(_, mark)| mark.index),
         is_doubtful: !notes.is_empty(),
         notes,
         ..Holding::default()

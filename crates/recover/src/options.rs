@@ -25,7 +25,7 @@ Flags:
   --lost=NAME,...       members that do not answer, and that you have made sure do not run
   --drill               make a harmless copy: it has another cluster ID, never writes to the source, and stops nobody else
   --undo                go back to the data from before the last recovery, or serve again after a fence that was a mistake
-  --fence=CLUSTER_ID    stop this cluster although it serves; the refusal names the ID
+  --fence=ID            stop the cluster with this timeline ID although it serves; the refusal prints the ID
   --lock-pause=DURATION how long after the loss no new lock is granted, so that holders of lost locks notice (default 60s)
   --dry-run             only show what there is
   --yes                 do not ask
@@ -108,8 +108,10 @@ fn split(arguments: &[String]) -> Result<(Options, Vec<String>), String> {
                 request.lock_pause_s = parse_duration(value()?)?.min(LOCK_PAUSE_MAX).as_secs().cast_signed()
             }
             "--fence" => {
-                request.fenced_cluster = u64::from_str_radix(value()?, 16)
-                    .map_err(|_| "--fence needs a cluster ID in hexadecimal digits, as the refusal prints it")?;
+                let id = u64::from_str_radix(value()?, 16);
+                request
+                    .fenced
+                    .push(id.map_err(|_| "--fence needs an ID in hexadecimal digits, as the refusal prints it")?);
             }
             "--dry-run" | "--yes" | "--drill" | "--undo" if attached.is_some() => {
                 return Err(format!("{name} takes no value"));

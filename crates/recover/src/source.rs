@@ -10,20 +10,26 @@ use quorate_datadir::build::Built;
 use quorate_datadir::from_backup::RestorePoint;
 use quorate_datadir::initial_cluster::NewCluster;
 use quorate_datadir::reading_disk::ReadingDisk;
-use quorate_datadir::recover::{self, survey_in_use};
+use quorate_datadir::recover::{self, Survivor, survey_in_use};
 use quorate_datadir::restore::{HashCheck, restore};
 use quorate_datadir::switch;
 use quorate_go_compat::counted;
+use quorate_member::peer::Token;
 use quorate_node::wal::LogReader;
 use quorate_object_storage::{Objects, Purpose, open};
 use quorate_proto::etcdserverpb::Member;
-use quorate_proto::quoratepb::{Destination, EntrySample, Holding, Inquiry, RecoveryPlan, RecoverySource};
+use quorate_proto::quoratepb::{
+    BackupManifest, Destination, EntrySample, Holding, Inquiry, RecoveryPlan, RecoverySource,
+};
 use quorate_store::meta::history::{Beginning, NextOrder, PAUSE_LEASE};
 use quorate_timeline::compare::{SAMPLES_MAX, sample};
 use quorate_timeline::{inquiry, plan, votes};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
+
+/// The log is read in parts of this size.
+const READ_BYTES: usize = 4 << 20;
 
 pub(super) fn now_s() -> i64 {
     quorate_go_compat::since_1970_ns(SystemTime::now()) / 1_000_000_000
@@ -63,7 +69,7 @@ pub(super) fn inspect(
 ) -> anyhow::Result<Option<Holding>> {
     let indexes = &indexes[..indexes.len().min(SAMPLES_MAX)];
     if source.is_kept {
-        switch::kept(&config.folders).map(|kept| Ok(recover::survey(&kept)?.holding())).transpose()
+        Ok(open_kept(config)?.map(|kept| kept.holding()))
     } else if source.place.is_empty() {
         Ok(Some(Holding { samples: own_samples(config, indexes, applied_index), ..Holding::default() }))
     } else {
@@ -71,23 +77,48 @@ pub(super) fn inspect(
     }
 }
 
-/// Returns samples of those entries that are still in this member's log.
+/// Opens the data that the last recovery has put aside, if there is any.
+fn open_kept(config: &Config) -> anyhow::Result<Option<Survivor>> {
+    let Some(kept) = switch::kept(&config.folders) else { return Ok(None) };
+
+    // The store alone may be much older than the log.
+    ensure!(kept.has_log(), "the log of {} is missing", kept.data.display());
+    let survivor = recover::survey(&kept)?;
+    ensure!(survivor.has_whole_log(), "the log of {} is damaged", kept.data.display());
+    Ok(Some(survivor))
+}
+
+/// Returns samples of those entries from which this member's log leads to its present data.
 fn own_samples(config: &Config, indexes: &[u64], applied_index: u64) -> Vec<EntrySample> {
     let (root, name) = config.folders.wal_parts();
     let mut log = LogReader::new(Arc::new(ReadingDisk::new(root)), &name);
-    let read =
-        |&index: &u64| log.read(index, applied_index, 1).ok()?.iter().find(|entry| entry.index == index).map(sample);
-    indexes.iter().filter(|index| **index <= applied_index).filter_map(read).collect()
+
+    let (mut samples, mut next) = (Vec::new(), indexes.iter().copied().min().unwrap_or(u64::MAX));
+    while next <= applied_index {
+        let entries = log.read(next, applied_index, READ_BYTES).unwrap_or_default();
+        let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return Vec::new() };
+
+        // A gap is a snapshot, which has replaced whatever the earlier entries made.
+        if first.index != next {
+            samples.clear();
+        }
+        samples.extend(entries.iter().filter(|entry| indexes.contains(&entry.index)).map(sample));
+        next = last.index + 1;
+    }
+    samples
+}
+
+/// Returns whether a backup series belongs to the cluster of a configuration. The cluster id follows from the first members, which
+/// the configuration no longer names once others were added.
+fn is_own(config: &Config, manifest: &BackupManifest) -> bool {
+    manifest.cluster_id == config.cluster.first_members().1
+        || manifest.cluster_token_hash == Token::new(&config.cluster.initial_cluster_token).hash()
 }
 
 /// Looks for signs of life in the backup destinations, and leaves the claims.
 pub(super) fn visit(config: &Config, inquiry: &Inquiry) -> Vec<Destination> {
-    let cluster_id = config.cluster.first_members().1;
-    inquiry
-        .urls
-        .iter()
-        .map(|url| inquiry::visit(&Objects::new(url, Purpose::Upload), url, inquiry, cluster_id))
-        .collect()
+    let is_own = |manifest: &BackupManifest| is_own(config, manifest);
+    inquiry.urls.iter().map(|url| inquiry::visit(&Objects::new(url, Purpose::Upload), url, inquiry, &is_own)).collect()
 }
 
 /// Describes the newest end of the backup that holds the wanted moment. Of a file it only checks that it can be opened.
@@ -153,14 +184,13 @@ pub(super) fn prepare(
             survivor.copy(&prepared, &new_cluster(config, plan, survivor.cluster_id()), beginning(None), progress)?
         }
         Some(source) if source.is_kept => {
-            let survivor =
-                recover::survey(&switch::kept(&folders).context("it keeps no data from before a recovery")?)?;
+            let survivor = open_kept(config)?.context("it keeps no data from before a recovery")?;
             survivor.copy(&prepared, &new_cluster(config, plan, survivor.cluster_id()), beginning(None), progress)?
         }
         Some(source) if is_file(source)? => restore(
             Path::new(&source.place),
             &prepared,
-            &new_cluster(config, plan, 0),
+            &new_cluster(config, plan, cluster_of_file(config, plan, &known)),
             HashCheck::Required,
             Beginning {
                 retention: known.iter().rev().find_map(|run| run.manifest.as_ref()?.retention),
@@ -183,6 +213,15 @@ pub(super) fn prepare(
     };
     notes.extend(result_lines(config, &built, plan.lock_pause_s));
     Ok(notes)
+}
+
+/// Returns the id of the cluster that a snapshot file is restored into, or 0 if neither a member nor the backup tells it.
+fn cluster_of_file(config: &Config, plan: &RecoveryPlan, known: &[Run]) -> u64 {
+    // Unrelated clusters share the default token.
+    let manifests = known.iter().filter_map(|run| run.manifest.as_ref());
+    let backed_up =
+        manifests.filter(|manifest| manifest.cluster_token_hash != 0).rfind(|manifest| is_own(config, manifest));
+    if plan.cluster_id == 0 { backed_up.map_or(0, |manifest| manifest.cluster_id) } else { plan.cluster_id }
 }
 
 /// The orders in the place of the flags and in that of the source, as far as they can be read now. Each place has its oldest first.

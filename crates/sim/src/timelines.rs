@@ -118,6 +118,7 @@ impl World {
             self.take_census();
             self.greet_peers();
             self.look_out();
+            self.watch_late_notices();
             self.serve();
         }
     }

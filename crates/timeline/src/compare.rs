@@ -43,7 +43,15 @@ pub fn compare(one: &Holding, other: &Holding) -> Option<Ordering> {
     let by_term = if one.term == 0 || other.term == 0 { Ordering::Equal } else { one.term.cmp(&other.term) };
     let order = by_term.then(one.index.cmp(&other.index));
     let (newer, older) = if order.is_ge() { (one, other) } else { (other, one) };
-    (newer.index >= committed(older)).then_some(order)
+    (newer.index >= committed(older) && !is_unproven(newer, older)).then_some(order)
+}
+
+/// Whether a member is past a backup's end, but can show neither that entry nor that its own cluster uploaded it. It keeps its
+/// log from its last upload on, unless it got a snapshot, which may have come from members that were rolled back.
+fn is_unproven(member: &Holding, backup: &Holding) -> bool {
+    let has_end = |holding: &Holding| holding.samples.iter().any(|sample| sample.index == backup.index);
+    let is_beyond_upload = (1..backup.index).contains(&member.uploaded_index) && backup.index <= committed(member);
+    backup.unix_s != 0 && is_beyond_upload && has_end(backup) && !has_end(member)
 }
 
 fn is_child(child: &Holding, parent: &Holding) -> bool {
@@ -93,6 +101,18 @@ mod tests {
                 "{other:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_member_covers_a_backup_only_if_it_has_the_last_entry_or_has_uploaded_it() {
+        let samples = vec![EntrySample { index: 40, term: 2, checksum: 1 }];
+        let backup = Holding { unix_s: 100, samples: samples.clone(), ..holding(7, 0, 2, 40) };
+        let order =
+            |uploaded_index, samples| compare(&Holding { uploaded_index, samples, ..holding(7, 0, 3, 90) }, &backup);
+        assert_eq!(
+            [order(30, samples), order(40, Vec::new()), order(30, Vec::new())],
+            [Some(Greater), Some(Greater), None]
+        );
     }
 
     #[test]

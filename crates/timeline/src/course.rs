@@ -24,23 +24,30 @@ pub fn choose<'a>(seen: &'a [Seen], request: &Request) -> Result<Course<'a>, Ref
     let (strangers, name) = (strangers(seen, serving), serving.name().to_owned());
     let is_unfinished =
         serving.timeline().is_recovery && !(strangers.is_empty() && placeless(seen, serving).is_empty());
-    let undoes = request.is_undo && !serving.succession().is_undo;
-    if undoes || !is_unfinished && !request.is_undo && request.wants_change() {
-        return match serving.cluster_id() {
-            0 => Err(Refusal::Serves(name)),
-            cluster_id if request.fences(cluster_id) => Ok(Course::Recover),
-            cluster_id => Err(Refusal::NotFenced { name, cluster_id }),
+    let others = names(strangers.iter().copied(), ", ");
+
+    // The same command has made the cluster that serves.
+    let has_fenced = serving.succession().histories.iter().any(|replaced| request.fences(replaced.id));
+    let is_repeated =
+        if request.is_undo { serving.succession().is_undo } else { has_fenced && !request.fences(serving.fence_id()) };
+
+    if request.wants_change() && !is_repeated {
+        return match serving.fence_id() {
+            id if request.fences(id) => Ok(Course::Recover),
+            id if request.is_drill => Err(Refusal::DrillOnServing { name, id }),
+            id if is_unfinished && !request.is_undo => Err(Refusal::Unfinished { id }),
+            id if id != 0 && serving.reply().is_some_and(|reply| reply.can_inquire) => {
+                Err(Refusal::NotFenced { name, id })
+            }
+            _ => Err(Refusal::Serves(name)),
         };
     }
 
-    let others = names(strangers.iter().copied(), ", ");
-    let may_stop = |stranger: &&Seen| !stranger.has_leader() || request.fences(stranger.cluster_id());
+    let may_stop = |stranger: &&Seen| !stranger.has_leader() || request.fences(stranger.fence_id());
     if !is_unfinished && strangers.is_empty() {
-        Err(if request.is_undo { Refusal::Undone } else { Refusal::Serves(name) })
+        Err(if is_repeated { Refusal::Done } else { Refusal::Serves(name) })
     } else if !is_unfinished || !strangers.iter().all(may_stop) {
         Err(Refusal::TwoClusters { serving: name, others })
-    } else if !strangers.is_empty() && !request.is_undo && (request.from.is_some() || request.has_target) {
-        Err(Refusal::Unfinished(others))
     } else {
         Ok(Course::Gather(serving))
     }
@@ -51,7 +58,7 @@ pub fn choose<'a>(seen: &'a [Seen], request: &Request) -> Result<Course<'a>, Ref
 pub fn ensure_lost(found: &[Seen], request: &Request) -> Result<(), Refusal> {
     // A drill cannot harm the members that it leaves out.
     let found = if request.is_drill { request.without_lost(found.to_vec()) } else { found.to_vec() };
-    let protected = || found.iter().filter(|member| !request.fences(member.cluster_id()));
+    let protected = || found.iter().filter(|member| !request.fences(member.fence_id()));
     if let Some(serving) = protected().find(|member| member.has_leader()) {
         return Err(Refusal::Serves(serving.name().to_owned()));
     }
@@ -87,9 +94,7 @@ pub fn ensure_lost(found: &[Seen], request: &Request) -> Result<(), Refusal> {
 mod tests {
     use super::*;
     use quorate_proto::etcdserverpb::Member;
-    use quorate_proto::quoratepb::{History, Holding, RecoveryReply};
-
-    const CLUSTER: u64 = 0xc1;
+    use quorate_proto::quoratepb::{History, Holding, RecoveryReply, Replaced, Succession};
 
     /// A letter for each member: `d` has data, `l` also a leader, `o` has the data of another timeline, `e` is empty, and `s` is silent.
     fn cluster(states: &str) -> Vec<Seen> {
@@ -100,14 +105,10 @@ mod tests {
             let reply = RecoveryReply {
                 member: Some(Member { id: if state == 'e' { 0 } else { own.id }, ..own.clone() }),
                 members: members.clone(),
-                holding: (state != 'e').then(|| Holding {
-                    history,
-                    index: 9,
-                    cluster_id: CLUSTER,
-                    ..Holding::default()
-                }),
+                holding: (state != 'e').then(|| Holding { history, index: 9, ..Holding::default() }),
                 has_leader: state == 'l',
                 is_auto: true,
+                can_inquire: true,
                 ..RecoveryReply::default()
             };
             Seen { member: own.clone(), answer: if state == 's' { Err("no answer".to_owned()) } else { Ok(reply) } }
@@ -139,22 +140,44 @@ mod tests {
     }
 
     #[test]
+    fn a_repeated_command_finishes_its_recovery_and_another_one_is_never_ignored() {
+        let recovered = |states| {
+            let mut seen = cluster(states);
+            for reply in
+                seen.iter_mut().filter_map(|member| member.answer.as_mut().ok()).filter(|reply| reply.has_leader)
+            {
+                reply.holding.as_mut().unwrap().history.as_mut().unwrap().is_recovery = true;
+                reply.succession = Some(Succession {
+                    histories: vec![Replaced { id: 8, is_witnessed: true }],
+                    ..Succession::default()
+                });
+                reply.members.truncate(1);
+            }
+            seen
+        };
+        let back = |fenced| Request { has_target: true, fenced, ..Request::default() };
+
+        assert!(matches!(choose(&recovered("l"), &back(vec![8])), Err(Refusal::Done)));
+        for states in ["lo", "le"] {
+            assert!(matches!(choose(&recovered(states), &back(vec![8])), Ok(Course::Gather(_))));
+            assert!(matches!(choose(&recovered(states), &back(vec![7])), Ok(Course::Recover)));
+            assert!(matches!(choose(&recovered(states), &back(Vec::new())), Err(Refusal::Unfinished { .. })));
+        }
+    }
+
+    #[test]
     fn only_its_own_id_allows_to_stop_a_cluster_that_serves() {
         let lost = Request { lost: vec!["m2".to_owned(), "m3".to_owned()], ..Request::default() };
         let back = Request { has_target: true, ..Request::default() };
         let undo = Request { is_undo: true, ..Request::default() };
         let drill = Request { is_drill: true, ..Request::default() };
         for (states, request) in [("dll", &lost), ("lll", &back), ("lll", &undo), ("lll", &drill)] {
-            let outcomes =
-                [0, 1, CLUSTER].map(|fenced_cluster| outcome(states, &Request { fenced_cluster, ..request.clone() }));
+            let outcomes = [0, 1, 7].map(|id| outcome(states, &Request { fenced: vec![id], ..request.clone() }));
             assert_eq!(outcomes.map(|outcome| outcome.is_ok()), [false, false, true], "{request:?}");
         }
 
-        assert!(outcome("lll", &back).unwrap_err().contains("--fence=c1"));
-        assert!(
-            outcome("lll", &Request { fenced_cluster: CLUSTER, ..Request::default() }).is_err(),
-            "nothing is to change"
-        );
+        assert!(outcome("lll", &back).unwrap_err().contains("--fence=0000000000000007"));
+        assert!(outcome("lll", &Request { fenced: vec![7], ..Request::default() }).is_err(), "nothing is to change");
         assert_eq!(outcome("ell", &Request { is_drill: true, ..lost }), Ok(()));
     }
 }

@@ -4,20 +4,19 @@
 //! [`Inquest::judge`]. A cluster shows life if it answers the claim, uploads an entry that no surviving member has, or commits a
 //! new token. The last is how members of release 0.3 and 0.4 answer the knock that comes with the claim.
 
-use crate::notice::{self, LOOK_INTERVAL_MS};
+use crate::notice::{self, ANSWER_WAIT_MS, LOOK_INTERVAL_MS};
 use crate::refusal::Refusal;
 use crate::request::Request;
 use crate::standing::Certainty;
-use crate::survey::Seen;
+use crate::survey::{Seen, fence_id};
 use quorate_backup::catalog::{Run, survey};
-use quorate_backup::names;
 use quorate_backup::ship::{knock, listing_interval_ms};
 use quorate_backup::storage::{ObjectStorage, StorageError};
-use quorate_proto::quoratepb::{Destination, Inquiry, LifeSign, Notice};
+use quorate_proto::quoratepb::{BackupManifest, Destination, Inquiry, LifeSign, Notice};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Each member looks three times within this wait, so an election or a restart does not pass for silence, ms.
-const ANSWER_WAIT_MS: u64 = 3 * LOOK_INTERVAL_MS;
+/// A recovered cluster remembers so many notices.
+const NOTICES_MAX: usize = 32;
 
 /// Returns these timelines, and all others of a destination that recoveries connect with them: parents, children and their kin.
 pub fn family(runs: &[Run], ids: impl IntoIterator<Item = u64>) -> BTreeSet<u64> {
@@ -35,11 +34,16 @@ pub fn family(runs: &[Run], ids: impl IntoIterator<Item = u64>) -> BTreeSet<u64>
     family
 }
 
-/// Reads the signs of life in a destination, and then leaves the claims if the inquiry has any. `cluster_id` is that of the
-/// member's configuration. It selects the timelines if the inquiry names none, as for a snapshot file.
-pub fn visit(storage: &dyn ObjectStorage, url: &str, inquiry: &Inquiry, cluster_id: u64) -> Destination {
+/// Reads the signs of life in a destination, and then leaves the claims if the inquiry has any. `is_own` tells the series of
+/// the member's configuration. It selects the timelines if the inquiry names none, as for a snapshot file.
+pub fn visit(
+    storage: &dyn ObjectStorage,
+    url: &str,
+    inquiry: &Inquiry,
+    is_own: &dyn Fn(&BackupManifest) -> bool,
+) -> Destination {
     let mut destination = Destination { url: url.to_owned(), ..Destination::default() };
-    match read_signs(storage, inquiry, cluster_id) {
+    match read_signs(storage, inquiry, is_own) {
         Ok(signs) => destination.signs = signs,
         Err(failure) => destination.read_failure = failure.to_string(),
     }
@@ -48,12 +52,16 @@ pub fn visit(storage: &dyn ObjectStorage, url: &str, inquiry: &Inquiry, cluster_
         notice::claim(storage, sign.timeline, inquiry.claim)?;
         knock(storage, &sign.series, inquiry.claim as u8)
     };
-    let mut asked = destination.signs.iter().filter(|sign| inquiry.claim != 0 && !sign.is_stopped);
+    let mut asked = destination.signs.iter().filter(|sign| inquiry.claim != 0 && listens(sign));
     destination.write_failure = asked.try_for_each(ask).err().map(|failure| failure.to_string()).unwrap_or_default();
     destination
 }
 
-fn read_signs(storage: &dyn ObjectStorage, inquiry: &Inquiry, cluster_id: u64) -> Result<Vec<LifeSign>, StorageError> {
+fn read_signs(
+    storage: &dyn ObjectStorage,
+    inquiry: &Inquiry,
+    is_own: &dyn Fn(&BackupManifest) -> bool,
+) -> Result<Vec<LifeSign>, StorageError> {
     let runs = survey(storage)?;
     let family = family(&runs, inquiry.timelines.iter().copied());
 
@@ -61,7 +69,7 @@ fn read_signs(storage: &dyn ObjectStorage, inquiry: &Inquiry, cluster_id: u64) -
     let mut signs = BTreeMap::new();
     for (run, manifest) in runs.iter().filter_map(|run| Some((run, run.manifest.as_ref()?))) {
         let timeline = manifest.history.map_or(0, |history| history.id);
-        if family.contains(&timeline) || family.is_empty() && manifest.cluster_id == cluster_id {
+        if family.contains(&timeline) || family.is_empty() && is_own(manifest) {
             let knock_wait_ms = listing_interval_ms(run.objects.len()) + LOOK_INTERVAL_MS;
             let sign = LifeSign {
                 timeline,
@@ -77,13 +85,16 @@ fn read_signs(storage: &dyn ObjectStorage, inquiry: &Inquiry, cluster_id: u64) -
         }
     }
 
-    let mut unfenced = Vec::new();
-    for sign in signs.into_values() {
-        if notice::read(storage, sign.timeline)? != Some(Certainty::Certain) {
-            unfenced.push(LifeSign { answer: notice::answer(storage, sign.timeline)?, ..sign });
-        }
+    for sign in signs.values_mut() {
+        sign.is_fenced = notice::read(storage, sign.timeline)? == Some(Certainty::Certain);
+        sign.answer = notice::answer(storage, sign.timeline)?;
     }
-    Ok(unfenced)
+    Ok(signs.into_values().collect())
+}
+
+/// Whether a timeline may serve, and look at the destination.
+fn listens(sign: &LifeSign) -> bool {
+    !sign.is_stopped && !sign.is_fenced
 }
 
 /// The first visit of the destinations, with which later ones are compared.
@@ -95,7 +106,7 @@ pub struct Inquest<'a> {
 }
 
 impl<'a> Inquest<'a> {
-    /// `seen` are the members that take part.
+    /// `seen` are the members that take part, and `inquiry` is that of the first visit, with its claim.
     pub fn new(seen: &'a [Seen], request: &'a Request, inquiry: &'a Inquiry, first: Vec<Destination>) -> Self {
         Self { seen, request, inquiry, first }
     }
@@ -110,14 +121,11 @@ impl<'a> Inquest<'a> {
         self.members_of(timeline).any(Seen::has_leader)
     }
 
-    /// Whether `--fence` means a cluster that only the destination shows, and not one at the peer ports with the same id.
-    fn is_overridden(&self, cluster_id: u64) -> bool {
-        self.request.fences(cluster_id) && !self.seen.iter().any(Seen::has_leader)
-    }
-
     /// Whether a timeline must stay silent for the recovery to go on.
     fn is_asked(&self, sign: &LifeSign) -> bool {
-        !sign.is_stopped && !self.is_at_hand(sign.timeline) && !self.is_overridden(sign.cluster_id)
+        listens(sign)
+            && !self.is_at_hand(sign.timeline)
+            && !self.request.fences(fence_id(sign.timeline, sign.cluster_id))
     }
 
     /// How long the timelines may take to answer, ms.
@@ -138,11 +146,12 @@ impl<'a> Inquest<'a> {
                 let after = later.signs.iter().find(|sign| sign.timeline == before.timeline);
                 if let Some(sign) = after.and_then(|after| self.life(before, after)) {
                     let cluster_id = before.cluster_id;
-                    let remedy = match self.seen.iter().any(Seen::has_leader) {
-                        true => "stop that cluster first".to_owned(),
-                        false => format!("add --fence={cluster_id:x} to stop that cluster and lose its newer writes"),
-                    };
-                    return Err(Refusal::ServesElsewhere { cluster_id, url, sign, remedy });
+                    return Err(Refusal::ServesElsewhere {
+                        cluster_id,
+                        url,
+                        sign,
+                        id: fence_id(before.timeline, cluster_id),
+                    });
                 }
             }
         }
@@ -163,33 +172,43 @@ impl<'a> Inquest<'a> {
         }
     }
 
-    /// Returns the notices that the recovered cluster owes. There is none for a timeline whose backup the operator has stopped.
+    /// Returns the notices that the recovered cluster owes, with those of the members' earlier recoveries. There is none for a
+    /// timeline whose backup the operator has stopped.
     pub fn notices(&self) -> Vec<Notice> {
+        let inherited = self.seen.iter().flat_map(|member| member.succession().notices);
         let mut notices = Vec::new();
-        for destination in self.first.iter().filter(|_| !self.inquiry.timelines.is_empty()) {
-            let was_asked = destination.read_failure.is_empty() && destination.write_failure.is_empty();
-            for (timeline, cluster_id) in self.listeners(destination) {
-                // Files can be cloned, but only a real member's process has followed the old leader.
-                let is_original = |member: &Seen| member.reply().is_some_and(|reply| reply.has_had_leader);
-                let is_certain =
-                    was_asked || self.is_overridden(cluster_id) || self.members_of(timeline).any(is_original);
-                notices.push(Notice { timeline, url: destination.url.clone(), is_certain });
+        for notice in inherited.chain(self.first.iter().flat_map(|destination| self.new_notices(destination))) {
+            let is_same = |other: &Notice| (other.timeline, &other.url) == (notice.timeline, &notice.url);
+            if notice.is_certain || !notices.iter().any(is_same) {
+                notices.retain(|other| !is_same(other));
+                notices.push(notice);
             }
         }
-        notices
+        notices.split_off(notices.len().saturating_sub(NOTICES_MAX))
     }
 
-    /// The timelines that may look for a notice in a destination, each with its cluster's id.
-    fn listeners(&self, destination: &Destination) -> BTreeMap<u64, u64> {
+    fn new_notices(&self, destination: &Destination) -> Vec<Notice> {
+        // A snapshot file has no timeline, so nothing proves that those in the destination are its ancestors.
+        let found = destination.signs.iter().filter(|sign| listens(sign) && !self.inquiry.timelines.is_empty());
+        let found = found.map(|sign| (sign.timeline, destination.write_failure.is_empty()));
+        let missing = self.missing(destination).map(|timeline| (timeline, false));
+
+        let notice = |(timeline, was_asked): (u64, bool)| Notice {
+            timeline,
+            url: destination.url.clone(),
+            is_certain: was_asked || self.request.fences(timeline),
+            id: self.inquiry.claim,
+        };
+        found.chain(missing).filter(|(timeline, _)| *timeline != 0 && !self.is_at_hand(*timeline)).map(notice).collect()
+    }
+
+    /// The timelines whose members back up to a destination in which the visit found nothing of them.
+    fn missing(&self, destination: &Destination) -> impl Iterator<Item = u64> {
         let backs_up_there = |member: &&Seen| {
             member.reply().is_some_and(|reply| reply.is_backup_running && reply.backup_url == destination.url)
         };
-        let unread = self.seen.iter().filter(|_| !destination.read_failure.is_empty()).filter(backs_up_there);
-        let running = destination.signs.iter().filter(|sign| !sign.is_stopped);
-
-        let found = running.map(|sign| (sign.timeline, sign.cluster_id));
-        let known = unread.map(|member| (member.timeline().id, member.cluster_id()));
-        found.chain(known).filter(|(timeline, _)| *timeline != 0 && !self.is_at_hand(*timeline)).collect()
+        let timelines = self.seen.iter().filter(backs_up_there).map(|member| member.timeline().id);
+        timelines.filter(|timeline| destination.signs.iter().all(|sign| sign.timeline != *timeline))
     }
 
     /// Returns whether the operator has stopped a timeline's backup in a destination.
@@ -202,16 +221,17 @@ impl<'a> Inquest<'a> {
     /// Returns a line for each destination through which the old cluster cannot be asked. `asker` is the member that has tried.
     pub fn risks(&self, asker: &str) -> Vec<String> {
         let risk = |destination: &Destination| {
-            let (verb, failure) = match destination {
-                Destination { read_failure, .. } if !read_failure.is_empty() => ("read", read_failure),
-                Destination { write_failure, .. } if !write_failure.is_empty() => ("write to", write_failure),
-                _ => return None,
+            let Destination { url, read_failure, write_failure, .. } = destination;
+            let failure = if !read_failure.is_empty() {
+                format!("cannot read {url}: {read_failure}")
+            } else if !write_failure.is_empty() {
+                format!("cannot write to {url}: {write_failure}")
+            } else {
+                self.missing(destination).next().map(|_| format!("finds nothing of its cluster's backup in {url}"))?
             };
             Some(format!(
-                "Risk: {asker} cannot {verb} {}: {failure}\n  So the old cluster cannot be asked there, and is not fenced through \
-                 the backup until the new one can write its notice ({}/)",
-                destination.url,
-                names::NOTICES
+                "Risk: {asker} {failure}\n  So the old cluster cannot be asked there. It is not fenced through the backup until the new \
+                 cluster can write there, and without --fence not at all if it serves then"
             ))
         };
         self.first.iter().filter_map(risk).collect()
@@ -221,7 +241,7 @@ impl<'a> Inquest<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_proto::quoratepb::{BackupManifest, History};
+    use quorate_proto::quoratepb::{History, Holding, RecoveryReply, Succession};
 
     #[test]
     fn recoveries_make_a_family_and_a_restored_copy_leaves_it() {
@@ -232,6 +252,35 @@ mod tests {
         let runs = [(1, 0, false), (2, 1, true), (3, 1, false), (4, 2, true), (5, 3, true), (6, 0, true), (7, 1, true)]
             .map(run);
         assert_eq!(family(&runs, [4, 0]), BTreeSet::from([1, 2, 4, 7]));
+    }
+
+    #[test]
+    fn a_notice_is_certain_only_after_a_claim_or_by_order_and_outlives_a_second_recovery() {
+        let earlier = Notice { timeline: 6, is_certain: true, id: 1, ..Notice::default() };
+        let reply = RecoveryReply {
+            holding: Some(Holding { history: Some(History { id: 7, ..History::default() }), ..Holding::default() }),
+            succession: Some(Succession { notices: vec![earlier], ..Succession::default() }),
+            is_backup_running: true,
+            ..RecoveryReply::default()
+        };
+        let seen = [Seen { member: Default::default(), answer: Ok(reply) }];
+        let inquiry = Inquiry { timelines: vec![7], claim: 2, ..Inquiry::default() };
+        let notices = |destination, fenced| {
+            let request = Request { fenced, ..Request::default() };
+            let notices = Inquest::new(&seen, &request, &inquiry, vec![destination]).notices();
+            Vec::from_iter(notices.iter().map(|notice| (notice.timeline, notice.is_certain)))
+        };
+
+        let found = |is_stopped| Destination {
+            signs: vec![LifeSign { timeline: 7, is_stopped, ..LifeSign::default() }],
+            ..Destination::default()
+        };
+        let read_only = Destination { write_failure: "no".to_owned(), ..found(false) };
+        assert_eq!(notices(found(false), Vec::new()), [(6, true), (7, true)]);
+        assert_eq!(notices(read_only.clone(), Vec::new()), [(6, true), (7, false)]);
+        assert_eq!(notices(read_only, vec![7]), [(6, true), (7, true)]);
+        assert_eq!(notices(Destination::default(), Vec::new()), [(6, true), (7, false)]);
+        assert_eq!(notices(found(true), Vec::new()), [(6, true)]);
     }
 
     #[test]

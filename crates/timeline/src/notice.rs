@@ -7,6 +7,9 @@
 //! | notice | the recovered cluster | "This timeline was replaced." |
 //! | receipt | the recovered cluster | "The notice was read back", so it is never written again. |
 //!
+//! A recovery that could not leave its claim asks later, with an unconfirmed notice. A cluster that serves withdraws that.
+//! Otherwise the recovered cluster makes it certain after the usual wait.
+//!
 //! None of them is encrypted, so a member with the wrong key takes part, too.
 
 use crate::standing::{Certainty, Evidence, Situation, Verdict, decide};
@@ -17,6 +20,9 @@ use quorate_proto::quoratepb::Notice;
 
 /// The pause between two looks, ms.
 pub const LOOK_INTERVAL_MS: u64 = 5_000;
+
+/// Each member looks three times within this wait, so an election or a restart does not pass for silence, ms.
+pub(crate) const ANSWER_WAIT_MS: u64 = 3 * LOOK_INTERVAL_MS;
 
 /// The contents of a notice. Release 0.4.0 knows the same three.
 const CERTAIN: &[u8] = b"replaced\n";
@@ -60,83 +66,132 @@ pub fn withdraw(storage: &dyn ObjectStorage, timeline: u64) -> Result<bool, Stor
     storage.put(&notice_name(timeline), Bytes::from_static(WITHDRAWN)).map(|()| true)
 }
 
-/// Writes a notice that the timeline `own` owes, unless a receipt says that this was done.
-fn deliver(storage: &dyn ObjectStorage, notice: &Notice, own: u64) -> Result<(), StorageError> {
+/// How far a notice has got.
+enum Delivery {
+    Done,
+    /// It is unconfirmed, and waits for an answer.
+    Asking,
+    Withdrawn,
+}
+
+/// Takes the next step with a notice. `has_waited`: it has stood unconfirmed for the whole wait.
+fn deliver(storage: &dyn ObjectStorage, notice: &Notice, has_waited: bool) -> Result<Delivery, StorageError> {
     let name = notice_name(notice.timeline);
-    let receipt = format!("{name}.by-{own:016x}");
-    if storage.get(&receipt)?.is_some() {
-        return Ok(());
-    }
+    let receipt_name = format!("{name}.receipt-{:016x}", notice.id);
+    let (receipt, found) = (storage.get(&receipt_name)?, storage.get(&name)?);
+    let text = match (receipt.as_deref(), found.as_deref()) {
+        (None, found) if notice.is_certain || found == Some(CERTAIN) => CERTAIN,
+        (None, _) => UNCONFIRMED,
+        (Some(UNCONFIRMED), Some(UNCONFIRMED)) if has_waited => CERTAIN,
+        (Some(UNCONFIRMED), Some(UNCONFIRMED)) => return Ok(Delivery::Asking),
+        (Some(_), Some(WITHDRAWN)) => return Ok(Delivery::Withdrawn),
+        (Some(_), _) => return Ok(Delivery::Done),
+    };
 
-    // An unconfirmed notice must not weaken a certain one.
-    let is_certain = notice.is_certain || read(storage, notice.timeline)? == Some(Certainty::Certain);
-    let text = if is_certain { CERTAIN } else { UNCONFIRMED };
     storage.put(&name, Bytes::from_static(text))?;
-
-    let found = storage.get(&name)?;
-    if found.as_deref() != Some(text) && (is_certain || found.as_deref() != Some(WITHDRAWN)) {
+    if storage.get(&name)?.is_none_or(|found| found != text && found != WITHDRAWN) {
         return Err(StorageError::Unavailable("the destination does not keep what is written to it".to_owned()));
     }
-    storage.put(&receipt, Bytes::from_static(text))
+    storage.put(&receipt_name, Bytes::from_static(text))?;
+    Ok(if text == CERTAIN { Delivery::Done } else { Delivery::Asking })
+}
+
+/// What the operator must know about a member's last look.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Trouble {
+    /// The member cannot read or answer the claims for its own timeline.
+    Deaf(StorageError),
+    /// It cannot write a notice that its cluster owes.
+    Owed(StorageError),
+    /// This timeline has withdrawn its notice, so it serves beside the cluster that replaced it.
+    Withdrawn(u64),
 }
 
 /// One member's watch on its backup destination. It also writes the notices that its cluster owes there.
 pub struct Lookout {
-    owed: Vec<Notice>,
-    failure: Option<StorageError>,
+    /// Each notice with the time since which it was seen to stand unconfirmed.
+    owed: Vec<(Notice, Option<u64>)>,
+    trouble: Option<Trouble>,
     next_ms: u64,
     is_starting: bool,
+    /// The answer that this member failed to write, until it has answered a later claim.
+    unanswered: Option<Bytes>,
 }
 
 impl Lookout {
     /// `is_starting`: the process has just started, and found this backup running.
     pub fn new(owed: Vec<Notice>, is_starting: bool) -> Self {
-        Self { owed, failure: None, next_ms: 0, is_starting }
+        let owed = owed.into_iter().map(|notice| (notice, None)).collect();
+        Self { owed, trouble: None, next_ms: 0, is_starting, unanswered: None }
     }
 
-    /// Returns why a notice is still owed, if one is.
-    pub fn failure(&self) -> Option<&StorageError> {
-        self.failure.as_ref()
+    pub fn trouble(&self) -> Option<&Trouble> {
+        self.trouble.as_ref()
     }
 
-    /// Looks, if it is time. A destination that cannot be read stops nobody; the uploader reports that.
+    /// Looks, if it is time. A destination that cannot be read stops nobody.
     pub fn look(&mut self, now_ms: u64, timeline: u64, has_leader: bool, storage: &dyn ObjectStorage) -> Verdict {
         if timeline == 0 || now_ms < self.next_ms {
             return Verdict::Serve;
         }
         self.next_ms = now_ms + LOOK_INTERVAL_MS;
 
-        let situation = Situation { is_starting: std::mem::take(&mut self.is_starting), has_leader };
-        let verdict = react(storage, timeline, situation).unwrap_or_default();
+        let (is_starting, is_unheard) = (std::mem::take(&mut self.is_starting), self.unanswered.is_some());
+        let reaction = self.react(storage, timeline, Situation { is_starting, has_leader, is_unheard });
+        self.trouble = reaction.clone().err().map(Trouble::Deaf);
+        self.pay(now_ms, storage);
+        reaction.unwrap_or_default()
+    }
 
-        self.failure = None;
-        while let Some(notice) = self.owed.last().filter(|_| self.failure.is_none()) {
-            match deliver(storage, notice, timeline) {
-                Ok(()) => drop(self.owed.pop()),
-                Err(failure) => self.failure = Some(failure),
-            }
+    /// Reads the notice and the claim for a timeline, and answers them. [`Verdict::Refuse`] is returned only for a new answer.
+    fn react(
+        &mut self,
+        storage: &dyn ObjectStorage,
+        timeline: u64,
+        situation: Situation,
+    ) -> Result<Verdict, StorageError> {
+        let notice = read(storage, timeline)?;
+        let verdict = notice.map_or(Verdict::Serve, |certainty| decide(Evidence::Notice(certainty), situation));
+        match verdict {
+            Verdict::Wait | Verdict::Fence => return Ok(verdict),
+            Verdict::Refuse => self.answer(storage, &notice_name(timeline), Bytes::from_static(WITHDRAWN))?,
+            Verdict::Serve => {}
         }
-        verdict
-    }
-}
 
-/// Reads the notice and the claim for a timeline, and answers them. [`Verdict::Refuse`] is returned only for a new answer.
-fn react(storage: &dyn ObjectStorage, timeline: u64, situation: Situation) -> Result<Verdict, StorageError> {
-    let notice = read(storage, timeline)?;
-    let verdict = notice.map_or(Verdict::Serve, |certainty| decide(Evidence::Notice(certainty), situation));
-    match verdict {
-        Verdict::Wait | Verdict::Fence => return Ok(verdict),
-        Verdict::Refuse => storage.put(&notice_name(timeline), Bytes::from_static(WITHDRAWN))?,
-        Verdict::Serve => {}
+        if decide(Evidence::Claim, situation) == Verdict::Refuse
+            && let Some(claim) = storage.get(&claim_name(timeline))?
+            && claim != answer(storage, timeline)?
+        {
+            self.answer(storage, &answer_name(timeline), claim.clone())?;
+            self.unanswered.take_if(|failed| *failed != claim && verdict == Verdict::Serve);
+            return Ok(Verdict::Refuse);
+        }
+        Ok(verdict)
     }
 
-    if decide(Evidence::Claim, situation) == Verdict::Refuse
-        && let Some(claim) = storage.get(&claim_name(timeline))?
-        && claim != answer(storage, timeline)?
-    {
-        return storage.put(&answer_name(timeline), claim).map(|()| Verdict::Refuse);
+    fn answer(&mut self, storage: &dyn ObjectStorage, name: &str, text: Bytes) -> Result<(), StorageError> {
+        storage.put(name, text.clone()).inspect_err(|_| self.unanswered = self.unanswered.take().or(Some(text)))
     }
-    Ok(verdict)
+
+    /// Takes the next step with each notice that is owed.
+    fn pay(&mut self, now_ms: u64, storage: &dyn ObjectStorage) {
+        self.owed.retain_mut(|(notice, asked_ms)| {
+            let has_waited = asked_ms.is_some_and(|asked_ms| now_ms >= asked_ms + ANSWER_WAIT_MS);
+            let trouble = match deliver(storage, notice, has_waited) {
+                Ok(Delivery::Done) => return false,
+                Ok(Delivery::Asking) => {
+                    asked_ms.get_or_insert(now_ms);
+                    return true;
+                }
+                Ok(Delivery::Withdrawn) => Trouble::Withdrawn(notice.timeline),
+                Err(failure) => Trouble::Owed(failure),
+            };
+
+            // A destination that fails here may have kept the answer out, too.
+            (self.trouble, *asked_ms) = (Some(trouble), None);
+            true
+        });
+    }
 }
 
 #[cfg(test)]
@@ -148,7 +203,7 @@ mod tests {
     const NEW: u64 = 8;
 
     fn heir(is_certain: bool) -> Lookout {
-        Lookout::new(vec![Notice { timeline: OLD, is_certain, ..Notice::default() }], true)
+        Lookout::new(vec![Notice { timeline: OLD, is_certain, id: is_certain.into(), ..Notice::default() }], true)
     }
 
     fn verdict(storage: &MemoryStorage, is_starting: bool, has_leader: bool) -> Verdict {
@@ -187,14 +242,42 @@ mod tests {
         let (storage, mut lookout) = (MemoryStorage::default(), heir(false));
         storage.fail(Fault::Refused);
         lookout.look(0, NEW, true, &storage);
-        assert!(lookout.failure().is_some());
+        assert!(matches!(lookout.trouble(), Some(Trouble::Owed(_))));
 
         storage.fail(Fault::None);
         lookout.look(LOOK_INTERVAL_MS, NEW, true, &storage);
-        assert_eq!((lookout.failure(), verdict(&storage, false, true)), (None, Verdict::Refuse));
+        assert_eq!((lookout.trouble(), verdict(&storage, false, true)), (None, Verdict::Refuse));
 
-        heir(false).look(0, NEW, true, &storage);
-        assert_eq!(verdict(&storage, true, false), Verdict::Serve);
+        let mut restarted = heir(false);
+        restarted.look(0, NEW, true, &storage);
+        assert_eq!(
+            (restarted.trouble(), verdict(&storage, true, false)),
+            (Some(&Trouble::Withdrawn(OLD)), Verdict::Serve)
+        );
+    }
+
+    #[test]
+    fn an_unconfirmed_notice_becomes_certain_if_nobody_withdraws_it() {
+        let (storage, mut lookout) = (MemoryStorage::default(), heir(false));
+        let certainties = [0, ANSWER_WAIT_MS - LOOK_INTERVAL_MS, ANSWER_WAIT_MS].map(|now_ms| {
+            lookout.look(now_ms, NEW, true, &storage);
+            read(&storage, OLD).unwrap().unwrap()
+        });
+        assert_eq!(certainties, [Certainty::Unconfirmed, Certainty::Unconfirmed, Certainty::Certain]);
+    }
+
+    #[test]
+    fn a_cluster_that_could_not_write_its_answer_is_not_fenced_for_its_silence() {
+        let (storage, mut serving) = (MemoryStorage::default(), Lookout::new(Vec::new(), false));
+        claim(&storage, OLD, 1).unwrap();
+        storage.fail(Fault::Refused);
+        serving.look(0, OLD, true, &storage);
+        assert!(matches!(serving.trouble(), Some(Trouble::Deaf(_))));
+
+        storage.fail(Fault::None);
+        heir(true).look(0, NEW, true, &storage);
+        assert_eq!(serving.look(LOOK_INTERVAL_MS, OLD, true, &storage), Verdict::Refuse);
+        assert_eq!(read(&storage, OLD), Ok(None));
     }
 
     #[test]

@@ -98,8 +98,10 @@ pub fn undo<'a>(seen: &'a [Seen], request: &Request, kept: Vec<Candidate<'a>>) -
 
     // A member may also keep the data of an earlier recovery.
     let is_of_last_recovery = |kept: &Candidate<'_>| {
-        let (own, old) = (kept.member.timeline(), kept.timeline());
-        !is_fenced(own.id) && own.is_recovery && (own.parent == old || kept.member.succession().given_up.contains(&old))
+        let (own, succession, old) = (kept.member.timeline(), kept.member.succession(), kept.timeline());
+        let was_given_up =
+            if succession.knows_given_up { succession.given_up.contains(&old) } else { own.parent == old };
+        !is_fenced(own.id) && own.is_recovery && was_given_up
     };
     candidates.extend(kept.into_iter().filter(is_of_last_recovery));
 
@@ -176,6 +178,7 @@ impl<'a> Plan<'a> {
             displaced: displaced.map(|member| member.name().to_owned()).collect(),
             invited: votes::invited(seen.iter().filter(|member| member.name() != builder.name()), &voters),
             taken_history: chosen.timeline(),
+            cluster_id: seen.iter().filter_map(Seen::holding).map(|holding| holding.cluster_id).next().unwrap_or(0),
             is_drill: request.is_drill,
             is_undo: request.is_undo,
             ..RecoveryPlan::default()
@@ -267,6 +270,7 @@ fn succession(order: &RecoveryPlan, known: &[Run]) -> Succession {
         notices: order.notices.clone(),
         given_up: order.witnessed.clone(),
         is_undo: order.is_undo,
+        knows_given_up: true,
     }
 }
 

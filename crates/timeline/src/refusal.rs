@@ -9,15 +9,19 @@ pub enum Refusal {
     #[error("{0} has a leader, so a quorum serves and needs no recovery. Nothing was changed")]
     Serves(String),
     #[error(
-        "{name} has a leader, so cluster {cluster_id:x} serves. To stop it and replace its data, add --fence={cluster_id:x}. \
-         Nothing was changed"
+        "{name} has a leader, so its cluster serves. To stop it and replace its data, add --fence={id:016x}. Nothing was changed"
     )]
-    NotFenced { name: String, cluster_id: u64 },
+    NotFenced { name: String, id: u64 },
     #[error(
-        "cluster {cluster_id:x} still serves: {sign} in {url}. {DRILL_ADVICE}. Otherwise repair the network, or {remedy}. \
-         Nothing was changed"
+        "{name} has a leader, so its cluster serves, and a drill belongs on other machines. Only if this cluster is itself a copy, \
+         add --fence={id:016x} to replace it. Nothing was changed"
     )]
-    ServesElsewhere { cluster_id: u64, url: String, sign: &'static str, remedy: String },
+    DrillOnServing { name: String, id: u64 },
+    #[error(
+        "cluster {cluster_id:x} still serves: {sign} in {url}. {DRILL_ADVICE}. Otherwise repair the network, or add \
+         --fence={id:016x} to stop that cluster and lose its newer writes. Nothing was changed"
+    )]
+    ServesElsewhere { cluster_id: u64, url: String, sign: &'static str, id: u64 },
     #[error("cannot read {url} any more, so the old cluster may have answered there: {failure}. Nothing was changed")]
     NoAnswerRead { url: String, failure: String },
     #[error(
@@ -43,8 +47,11 @@ pub enum Refusal {
          start them with empty data directories, and repeat this command. Nothing was changed"
     )]
     TwoClusters { serving: String, others: String },
-    #[error("the recovered cluster serves, so --from and --to do not apply. Leave them out to have {0} join it")]
-    Unfinished(String),
+    #[error(
+        "the recovered cluster serves, so --from and --to do not apply. Leave them out to have the other members \
+         join it. To stop it and replace its data instead, add --fence={id:016x}. Nothing was changed"
+    )]
+    Unfinished { id: u64 },
     #[error("no member has data, and none knows of a backup. Name a backup or a snapshot file with --from")]
     NoData,
     #[error("no member knows of a backup: give its URL with --from")]
@@ -70,6 +77,6 @@ pub enum Refusal {
         "no member is fenced, and none keeps data from before the last recovery. To recover from other data, use --from or --to"
     )]
     NothingToUndo,
-    #[error("the last recovery was undone already. Nothing was changed")]
-    Undone,
+    #[error("that was done already, and the resulting cluster serves. Nothing was changed")]
+    Done,
 }

@@ -97,6 +97,15 @@ fn losses(seen: &[Seen], request: &Request, plan: &Plan<'_>) -> Vec<String> {
         lines.push("Lost: the changes that the serving cluster takes from now on".to_owned());
     }
 
+    // The command has looked at no other backup than the one that it names above.
+    let looked_at = |url: &&String| {
+        plan.candidates.iter().filter_map(|other| other.source.as_ref()).any(|source| source.place == **url)
+    };
+    let urls = BTreeSet::from_iter(seen.iter().filter_map(Seen::reply).map(|reply| &reply.backup_url));
+    for url in urls.into_iter().filter(|url| !url.is_empty() && !looked_at(url)) {
+        lines.push(format!("Lost: any changes that only the backup in {url} has, which was not compared"));
+    }
+
     for other in &plan.candidates {
         let name = other.name();
         match compare(&other.holding, &plan.chosen.holding) {
@@ -108,7 +117,11 @@ fn losses(seen: &[Seen], request: &Request, plan: &Plan<'_>) -> Vec<String> {
         }
     }
 
-    let unseen = names(seen.iter().filter(|member| member.holding().is_none()), ", ");
+    let is_unseen = |member: &&Seen| match request.is_undo {
+        true => plan.candidates.iter().all(|other| other.name() != member.name()),
+        false => member.holding().is_none(),
+    };
+    let unseen = names(seen.iter().filter(is_unseen), ", ");
     if !unseen.is_empty() && !request.goes_back {
         lines.push(format!("Lost: any later changes that only {unseen} had, even if they were acknowledged"));
         let kept = plan.kept_until_unix_s().filter(|_| !request.is_undo);

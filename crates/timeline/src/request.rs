@@ -13,8 +13,8 @@ pub struct Request {
     pub goes_back: bool,
     /// `--lost`.
     pub lost: Vec<String>,
-    /// `--fence`: the id of a cluster that may be stopped although it serves; 0: none.
-    pub fenced_cluster: u64,
+    /// `--fence`: the clusters that may be stopped although they serve.
+    pub fenced: Vec<u64>,
     /// `--lock-pause`.
     pub lock_pause_s: i64,
     /// `--drill`.
@@ -25,8 +25,8 @@ pub struct Request {
 
 impl Request {
     /// Whether the operator has allowed to stop this cluster.
-    pub fn fences(&self, cluster_id: u64) -> bool {
-        cluster_id != 0 && cluster_id == self.fenced_cluster
+    pub fn fences(&self, fence_id: u64) -> bool {
+        fence_id != 0 && self.fenced.contains(&fence_id)
     }
 
     /// Whether the operator wants other data than the newest, or another cluster. Only that is a reason to replace one that serves.
@@ -39,7 +39,7 @@ impl Request {
     pub fn without_lost(&self, mut seen: Vec<Seen>) -> Vec<Seen> {
         for member in seen.iter_mut().filter(|member| member.answer.is_ok() && self.lost.contains(&member.member.name))
         {
-            if !member.has_leader() || self.is_drill || self.fences(member.cluster_id()) {
+            if !member.has_leader() || self.is_drill || self.fences(member.fence_id()) {
                 member.answer = Err("it answers, but is left out, because --lost names it".to_owned());
             }
         }

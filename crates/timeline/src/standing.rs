@@ -7,7 +7,7 @@ use quorate_proto::quoratepb::Succession;
 pub enum Certainty {
     /// The recovery could not ask that cluster, so it may have run on a copy.
     Unconfirmed,
-    /// That cluster was asked and stayed silent, one of its members took part, or the operator named it.
+    /// That cluster was asked and stayed silent, or the operator named it. A peer is also certain if one of its members took part.
     Certain,
 }
 
@@ -31,6 +31,8 @@ pub struct Situation {
     pub is_starting: bool,
     /// Whether its cluster has a leader.
     pub has_leader: bool,
+    /// Whether it had a leader when it saw the last claim, but could not write its answer.
+    pub is_unheard: bool,
 }
 
 /// What the member does. Later verdicts are stronger, and no verdict changes the member's data.
@@ -53,6 +55,8 @@ pub fn decide(evidence: Evidence, situation: Situation) -> Verdict {
     use Evidence::{Claim, Marker, Notice, Peer};
 
     match evidence {
+        // The silence on which this notice rests was only a failed write.
+        Notice(Certain) if situation.is_unheard && situation.has_leader => Verdict::Refuse,
         Marker | Peer(Certain) | Notice(Certain) => Verdict::Fence,
         // A process that was running before the report appeared has not missed a disaster.
         Peer(Unconfirmed) | Notice(Unconfirmed) if situation.is_starting => Verdict::Wait,

@@ -38,9 +38,9 @@ impl Seen {
         self.reply().and_then(|reply| reply.member.as_ref()).map_or(0, |member| member.id)
     }
 
-    /// The id of its cluster; 0: it does not tell.
-    pub fn cluster_id(&self) -> u64 {
-        self.holding().map_or(0, |holding| holding.cluster_id)
+    /// The id by which `--fence` names its cluster; 0: it has none.
+    pub fn fence_id(&self) -> u64 {
+        self.holding().map_or(0, |holding| fence_id(self.timeline().id, holding.cluster_id))
     }
 
     /// The members in its table.
@@ -80,6 +80,12 @@ impl Seen {
         let is_listed = member.table().iter().any(|listed| listed.id == self.id());
         self.holding().zip(member.holding()).is_some_and(|(its, own)| !is_listed || !identity(its).fits(identity(own)))
     }
+}
+
+/// Returns the id by which `--fence` names a cluster: that of its timeline, if it has one. Each recovery changes it, so a command
+/// that is typed again cannot stop the cluster that it has made.
+pub fn fence_id(timeline: u64, cluster_id: u64) -> u64 {
+    if timeline == 0 { cluster_id } else { timeline }
 }
 
 /// Returns the last entry that the data has applied, and so knows to be committed.

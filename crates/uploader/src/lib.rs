@@ -49,6 +49,8 @@ pub struct BackupSettings {
     pub key_file: Option<PathBuf>,
     /// `--quorate-backup-hold-bytes`.
     pub hold_bytes: u64,
+    /// Whether the member has `--initial-cluster-state=auto`, with which it joins a recovered cluster.
+    pub can_rejoin: bool,
 }
 
 impl BackupSettings {
@@ -96,8 +98,8 @@ pub struct Backup {
     is_starting: AtomicBool,
     /// Whether an unconfirmed notice keeps this member from serving.
     waits_for_notice: AtomicBool,
-    /// Why a notice that the cluster owes cannot be written.
-    owed: parking_lot::Mutex<Option<String>>,
+    /// The warning about the last look at the destination.
+    trouble: parking_lot::Mutex<Option<String>>,
 }
 
 impl Backup {
@@ -113,7 +115,7 @@ impl Backup {
         Arc::new(Self {
             is_starting: AtomicBool::new(true),
             waits_for_notice: AtomicBool::new(false),
-            owed: parking_lot::Mutex::default(),
+            trouble: parking_lot::Mutex::default(),
             handle,
             peers,
             folders,

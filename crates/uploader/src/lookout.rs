@@ -4,11 +4,25 @@ use super::Backup;
 use quorate_backup::names;
 use quorate_datadir::disk::free_bytes;
 use quorate_object_storage::{Objects, Purpose};
-use quorate_timeline::notice::{self, LOOK_INTERVAL_MS, Lookout};
+use quorate_timeline::notice::{self, LOOK_INTERVAL_MS, Lookout, Trouble};
 use quorate_timeline::standing::{Certainty, Verdict};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
+
+fn warning(trouble: &Trouble) -> String {
+    match trouble {
+        Trouble::Deaf(_) => "this member cannot hear or answer a recovery through the backup destination".to_owned(),
+        Trouble::Owed(_) => {
+            "the cluster that this one has replaced is not fenced through the backup, because the notice cannot be written there".to_owned()
+        }
+        Trouble::Withdrawn(timeline) => format!(
+            "split brain: the cluster that this one has replaced has answered that it still serves. Stop one of the two, and then \
+             delete {} in the backup destination",
+            names::notice(*timeline)
+        ),
+    }
+}
 
 impl Backup {
     fn timeline(&self) -> u64 {
@@ -26,7 +40,7 @@ impl Backup {
     pub(super) fn look_out(&self, lookout: &mut Lookout, now_ms: u64, storage: &Objects) -> bool {
         let timeline = self.timeline();
         let verdict = lookout.look(now_ms, timeline, self.handle.status().leader != 0, storage);
-        self.note_owed(lookout.failure().map(ToString::to_string));
+        self.note_trouble(lookout.trouble());
 
         let message = match verdict {
             Verdict::Serve => return true,
@@ -50,28 +64,37 @@ impl Backup {
         verdict < Verdict::Wait
     }
 
-    pub(super) fn note_owed(&self, failure: Option<String>) {
-        let before = std::mem::replace(&mut *self.owed.lock(), failure.clone());
-        if let Some(error) = failure.filter(|_| before.is_none()) {
-            tracing::warn!(
-                error,
-                "cannot write the notice that fences the cluster which this one has replaced; trying again"
-            );
+    pub(super) fn note_trouble(&self, trouble: Option<&Trouble>) {
+        let warning = trouble.map(warning);
+        if std::mem::replace(&mut *self.trouble.lock(), warning.clone()) == warning {
+            return;
+        }
+        match (trouble, warning) {
+            (Some(Trouble::Deaf(error) | Trouble::Owed(error)), Some(warning)) => tracing::warn!(%error, "{warning}"),
+            (_, Some(warning)) => tracing::error!("{warning}"),
+            (_, None) => {}
         }
     }
 
     /// Returns what keeps this member from its part in a recovery, for `ctl health`. Any user may read these lines.
     pub fn recovery_warnings(&self) -> Vec<String> {
-        let owed = self.owed.lock().is_some().then_some(
-            "the cluster that this one has replaced is not fenced through the backup, because the notice cannot be written there",
-        );
+        let mut warnings = Vec::from_iter(self.trouble.lock().clone());
+        if !self.handle.status().is_replica {
+            return warnings;
+        }
 
-        let needed_bytes = self.handle.reader().stats().disk_bytes;
-        let lacks_room =
-            self.handle.status().is_replica && free_bytes(&self.folders.data).is_some_and(|free| free < needed_bytes);
-        let room = lacks_room
-            .then_some("this replica has no room for the second copy of its data that `quorate recover` builds");
-        [owed, room].into_iter().flatten().map(str::to_owned).collect()
+        if free_bytes(&self.folders.data).is_some_and(|free| free < self.handle.reader().stats().disk_bytes) {
+            warnings.push(
+                "this replica has no room for the second copy of its data that `quorate recover` builds".to_owned(),
+            );
+        }
+        if !self.settings.can_rejoin {
+            warnings.push(
+                "this replica could not join a recovered cluster, because it lacks --initial-cluster-state=auto"
+                    .to_owned(),
+            );
+        }
+        warnings
     }
 
     /// Returns when the unconfirmed notice for which this member waits was withdrawn or confirmed. Without one, it never returns.

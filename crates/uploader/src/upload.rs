@@ -41,7 +41,7 @@ impl Bell {
 pub(super) fn run(backup: &Arc<Backup>, runtime: &Handle) {
     while let Some(order) = backup.handle.reader().backup().running().map(|(order, _)| order.clone()) {
         let end = carry_out(backup, runtime, order);
-        backup.note_owed(None);
+        backup.note_trouble(None);
         if end != End::Order {
             return;
         }

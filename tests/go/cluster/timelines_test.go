@@ -33,12 +33,25 @@ func elsewhere(t *testing.T, flags ...string) *automatic {
 	return other
 }
 
-// header returns a member's cluster id as --fence wants it, its term and its revision.
+// header returns a member's cluster id, its term and its revision.
 func header(t *testing.T, s *Server) (id string, term uint64, revision int64) {
 	t.Helper()
 	status, err := s.Status()
 	Must(t, err)
 	return fmt.Sprintf("%x", status.Header.ClusterId), status.RaftTerm, status.Header.Revision
+}
+
+// timeline returns the id by which --fence names the first member's cluster.
+func (a *automatic) timeline() string {
+	a.t.Helper()
+	own := a.Members[0]
+	said, _ := quorate(a.t, "recover", "--dry-run", "--name="+own.Name, "--initial-advertise-peer-urls="+own.PeerURL,
+		"--initial-cluster="+a.first, "--initial-cluster-token=recovery")
+	_, rest, found := strings.Cut(said, "(history ")
+	if !found {
+		a.t.Fatal(said)
+	}
+	return rest[:16]
 }
 
 func filesIn(t *testing.T, place string) map[string]int64 {
@@ -56,7 +69,7 @@ func filesIn(t *testing.T, place string) map[string]int64 {
 func TestOnlyItsIDLetsACopyStopAnIdleClusterAndThatCanBeUndone(t *testing.T) {
 	a, _, flags := backedUp(t)
 	serving, other := a.Members[0], elsewhere(t, flags...)
-	id, _, _ := header(t, serving)
+	id := a.timeline()
 
 	other.recovers("add --fence="+id, "--yes", "--lost=x")
 	a.put(serving, "key/2")
@@ -67,13 +80,14 @@ func TestOnlyItsIDLetsACopyStopAnIdleClusterAndThatCanBeUndone(t *testing.T) {
 	awaitBackup(t, other.Members[0])
 
 	// The copy is a cluster that serves now, so the undo must not stop it unasked either.
-	a.recovers("cluster "+id+" still serves", "--yes", "--undo")
+	id = other.timeline()
+	a.recovers("add --fence="+id, "--yes", "--undo")
 	a.recovers("The cluster serves again", "--yes", "--undo", "--fence="+id)
 	other.Members[0].AwaitLog(fenced)
 	if keys, junk := a.count(serving, "key/"), a.count(serving, "junk/"); keys != 2 || junk != 0 {
 		t.Errorf("%d keys, and %d of the copy", keys, junk)
 	}
-	a.recovers("was undone already", "--yes", "--undo", "--fence="+id)
+	a.recovers("was done already", "--yes", "--undo", "--fence="+id)
 }
 
 // A member of the last release knows no claim, but its uploader answers the knock.
@@ -118,9 +132,7 @@ func TestADrillHasAnotherIDAndWritesNothingToTheSource(t *testing.T) {
 func TestANoticeFromTheTimeOfAStoppedBackupStopsNobody(t *testing.T) {
 	a, place, _ := backedUp(t)
 	serving := a.Members[0]
-	timeline, _ := quorate(t, "recover", "--name=m0", "--initial-advertise-peer-urls="+serving.PeerURL, "--initial-cluster="+a.first,
-		"--initial-cluster-token=recovery")
-	_, timeline, _ = strings.Cut(timeline, "(history ")
+	timeline := a.timeline()
 	if said, code := control(t, serving, "backup", "stop"); code != 0 {
 		t.Fatal(said)
 	}
@@ -131,7 +143,7 @@ func TestANoticeFromTheTimeOfAStoppedBackupStopsNobody(t *testing.T) {
 	}
 
 	// Release 0.4.0 wrote this notice for a copy.
-	notice := filepath.Join(place, "replaced", timeline[:16])
+	notice := filepath.Join(place, "replaced", timeline)
 	Must(t, os.MkdirAll(filepath.Dir(notice), 0o700))
 	Must(t, os.WriteFile(notice, []byte("replaced\n"), 0o600))
 	if said, code := control(t, serving, "backup", "start"); code != 0 {
@@ -199,9 +211,11 @@ func TestTermsAndRevisionsRiseThroughRecoveriesWithTheLogInsideMember(t *testing
 
 	for step, flag := range []string{"--from=" + file, "--from=" + file, "--undo"} {
 		a.put(own, fmt.Sprint("later/", step))
-		id, term, revision := header(t, own)
+		id := a.timeline()
+		_, term, revision := header(t, own)
 		a.recovers("add --fence="+id, "--yes", flag)
 		a.recovers("The cluster serves again", "--yes", flag, "--fence="+id)
+		a.recovers("was done already", "--yes", flag, "--fence="+id)
 		own.CloseConn()
 		if _, newTerm, newRevision := header(t, own); newTerm <= term || newRevision <= revision {
 			t.Errorf("%s: term %d follows %d, and revision %d follows %d", flag, newTerm, term, newRevision, revision)
@@ -272,6 +286,7 @@ func TestANoticeStaysOwedOverARestartAndHealthWarns(t *testing.T) {
 	}
 	warns("member r0 could not take over: it cannot write to the backup")
 
+	notice := filepath.Join(place, "replaced", a.timeline())
 	old.Kill()
 	a.recovers("Risk: r0 cannot write to "+place, "--yes", "--lost=m0", "--name=r0", "--initial-advertise-peer-urls="+replica.PeerURL)
 	warns("is not fenced through the backup")
@@ -279,7 +294,12 @@ func TestANoticeStaysOwedOverARestartAndHealthWarns(t *testing.T) {
 	replica.Kill()
 	replica.Wrapper = nil
 	a.start(replica)
-	awaitBackup(t, replica)
+	Eventually(t, 2*ReadyLimit, "a certain notice", func() error {
+		if text, _ := os.ReadFile(notice); string(text) != "replaced\n" {
+			return Wanted("%q", text)
+		}
+		return nil
+	})
 	replica.Kill()
 	a.start(old)
 	old.AwaitLog("the backup destination says that a recovery has replaced this cluster")

@@ -71,7 +71,8 @@ func startApplications(s *site) *applications {
 	a.lasting = append(a.lasting, s.launch(s.apps, s.asApp("render", "app/config", "--to-folder=rendered")...),
 		s.launch(s.apps, s.asApp("observe", "app/config/", patientLogin, "--command-timeout=30s")...))
 	for number := range instances {
-		a.lasting = append(a.lasting, s.launch(s.apps, s.asApp("register", "services/web", fmt.Sprint("i", number), fmt.Sprintf("10.1.0.%d:80", number+1), ttl)...))
+		a.lasting = append(a.lasting, s.launch(s.apps, s.asApp("register", "services/web", fmt.Sprint("i", number), fmt.Sprintf("10.1.0.%d:80", number+1), ttl,
+			patientLogin, "--command-timeout=30s")...))
 	}
 
 	a.repeat(20*time.Millisecond, a.writer())

@@ -50,6 +50,11 @@ func (s site) has(value string) {
 	s.await("quorate ctl backup status", "everything for 99h")
 }
 
+// findFenceID sets the variable id to what a refusal prints.
+func (s site) findFenceID() {
+	s.succeeds("id=$(ssh 10.0.0.1 quorate recover --to=$then 2>&1 | sed -n 's/.*--fence=\\([0-9a-f]*\\).*/\\1/p')")
+}
+
 // Each section of disasters.md runs as typed, after its disaster.
 func TestDisasters(t *testing.T) {
 	t.Parallel()
@@ -113,9 +118,10 @@ func TestDisasters(t *testing.T) {
 
 	s.write("mistake")
 	s.succeeds(fmt.Sprint("then=", before))
-	s.succeeds("id=$(ssh 10.0.0.1 quorate recover --to=$then 2>&1 | sed -n 's/.*--fence=\\([0-9a-f]*\\).*/\\1/p')")
+	s.findFenceID()
 	section("The data is wrong")
 	s.has("fifth")
+	s.findFenceID()
 	section("Undo a recovery or a fence")
 	s.has("mistake")
 

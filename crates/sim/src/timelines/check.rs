@@ -9,11 +9,16 @@ use quorate_timeline::standing::Verdict;
 use quorate_timeline::survey::Seen;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The wait before an unconfirmed notice becomes certain, and one look, s.
+const LATE_WAIT_S: i64 = 20;
+
 #[derive(Default)]
 pub(super) struct Checker {
     pub(super) violation: Option<(&'static str, String)>,
     /// The strongest verdict that a recovery has justified, for each timeline.
     allowed: BTreeMap<u64, Verdict>,
+    /// When each timeline could last not be reached through the backup.
+    unreachable_s: BTreeMap<u64, i64>,
     /// The highest term and revision that clients have seen, outside staging and in it.
     highest: [(u64, i64); 2],
     /// Pairs of an old timeline, and the recovered one that must fence it.
@@ -26,6 +31,11 @@ impl Checker {
     /// A cluster whose backup was stopped, started or rolled back has left the destination in which it was to be fenced.
     pub(super) fn forget_debts(&mut self) {
         self.debts.clear();
+    }
+
+    /// A cluster that has answered that it serves is reported to the operator, and not fenced.
+    pub(super) fn forgive(&mut self, timeline: u64) {
+        self.debts.retain(|(old, _)| *old != timeline);
     }
 }
 
@@ -135,15 +145,17 @@ impl World {
         // The operator has made a real cluster of the drill's data.
         self.checker.drills.remove(&built.cluster_id);
 
-        let (is_forced, parent) = (request.fenced_cluster != 0, built.history().parent);
+        let parent = built.history().parent;
         let was_alive = witness.can_ask && witness.reachable.contains(&parent);
-        self.require(is_forced || !was_alive, "life", || "the old cluster served, and could be asked".to_owned());
+        self.require(request.fences(parent) || !was_alive, "life", || {
+            "the old cluster served, and could be asked".to_owned()
+        });
 
         let disks =
             self.machines.iter().flat_map(|machine| [&machine.disk, &machine.kept, &machine.snapshot]).flatten();
         for timeline in disks.map(|disk| disk.history().id) {
             let verdict = match self.destination.is_running(timeline) {
-                _ if !is_staging || is_forced => Verdict::Fence,
+                _ if !is_staging || request.fences(timeline) => Verdict::Fence,
                 true if witness.can_ask && !witness.reachable.contains(&timeline) => Verdict::Fence,
                 false if self.destination.open(Zone::Staging).is_some() => Verdict::Serve,
                 _ => Verdict::Wait,
@@ -152,13 +164,26 @@ impl World {
             *allowed = verdict.max(*allowed);
         }
 
-        let is_original = |member: &Seen| {
-            member.timeline().id == parent
-                && member.reply().is_some_and(|reply| reply.has_had_leader && reply.is_backup_running)
+        let knows_backup = |member: &Seen| {
+            member.timeline().id == parent && member.reply().is_some_and(|reply| reply.is_backup_running)
         };
         let is_owed =
-            seen.iter().any(is_original) && !seen.iter().any(Seen::has_leader) && self.destination.is_running(parent);
+            seen.iter().any(knows_backup) && !seen.iter().any(Seen::has_leader) && self.destination.is_running(parent);
         self.checker.debts.extend(is_owed.then_some((parent, 0)));
+    }
+
+    /// A recovery that asks late may fence a timeline that could not be reached during that wait.
+    pub(super) fn watch_late_notices(&mut self) {
+        let reachable = reachable(self);
+        for (timeline, allowed) in self.checker.allowed.iter_mut().filter(|(_, allowed)| **allowed == Verdict::Wait) {
+            let unreachable_s = self.checker.unreachable_s.entry(*timeline).or_default();
+            if !reachable.contains(timeline) {
+                *unreachable_s = self.now_s;
+            }
+            if self.now_s - *unreachable_s <= LATE_WAIT_S && self.destination.is_fenced(*timeline) {
+                *allowed = Verdict::Fence;
+            }
+        }
     }
 
     /// Completes the debt of a recovery with the id that its first leader has drawn.

@@ -4,6 +4,8 @@ use super::machine::{Disk, Zone};
 use quorate_backup::memory_storage::{Fault, MemoryStorage};
 use quorate_backup::{manifest, names};
 use quorate_proto::quoratepb::BackupManifest;
+use quorate_timeline::notice;
+use quorate_timeline::standing::Certainty;
 use std::collections::BTreeMap;
 
 pub(super) const URL: &str = "/backup";
@@ -40,6 +42,10 @@ impl Destination {
     pub(super) fn open(&self, zone: Zone) -> Option<&MemoryStorage> {
         self.storage.fail(if self.can_write(zone) { Fault::None } else { Fault::Refused });
         (self.access[zone as usize] != Access::None).then_some(&self.storage)
+    }
+
+    pub(super) fn is_fenced(&self, timeline: u64) -> bool {
+        notice::read(&self.storage, timeline) == Ok(Some(Certainty::Certain))
     }
 
     /// Returns whether the newest series of a timeline is still open.

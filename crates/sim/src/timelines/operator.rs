@@ -66,10 +66,8 @@ impl World {
                     request.from = Some(if self.random.coin() { one } else { other })
                 }
                 Refusal::UnseenBackup { name, .. } => request.from = Some(name),
-                Refusal::NotFenced { cluster_id, .. } => request.fenced_cluster = cluster_id,
-                Refusal::ServesElsewhere { cluster_id, .. } if self.random.permille(100) => {
-                    request.fenced_cluster = cluster_id
-                }
+                Refusal::NotFenced { id, .. } | Refusal::DrillOnServing { id, .. } => request.fenced.push(id),
+                Refusal::ServesElsewhere { id, .. } if self.random.permille(100) => request.fenced.push(id),
                 _ => return,
             }
         }
@@ -99,7 +97,7 @@ impl World {
 
         let visitor = self.find(index, plan.visitor().name()).expect("it has answered");
         let claim = Inquiry { claim: self.random.bits().max(1), ..plan.inquiry.clone() };
-        let inquest = Inquest::new(&seen, request, &plan.inquiry, self.visit(visitor, &claim));
+        let inquest = Inquest::new(&seen, request, &claim, self.visit(visitor, &claim));
         let mut witness =
             Witness::new(self, visitor, seen.iter().filter_map(Seen::reply).any(|reply| !reply.backup_url.is_empty()));
         for _ in 0..inquest.wait_ms() / 1_000 {
@@ -148,7 +146,6 @@ impl World {
             holding: disk.map(holding),
             succession: disk.map(Disk::succession),
             has_leader: process.has_leader,
-            has_had_leader: process.led_s.is_some(),
             is_superseded,
             is_auto: true,
             can_inquire: true,
@@ -207,7 +204,7 @@ impl World {
 
     fn visit(&self, visitor: usize, inquiry: &Inquiry) -> Vec<Destination> {
         let at = |url: &String| match self.destination.open(self.machines[visitor].zone) {
-            Some(storage) => visit(storage, url, inquiry, CLUSTER_ID),
+            Some(storage) => visit(storage, url, inquiry, &|manifest| manifest.cluster_id == CLUSTER_ID),
             None => Destination { url: url.clone(), read_failure: "no route".to_owned(), ..Destination::default() },
         };
         inquiry.urls.iter().map(at).collect()

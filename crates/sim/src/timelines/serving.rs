@@ -70,6 +70,9 @@ impl World {
                 let now_ms = (self.now_s - START_S).unsigned_abs() * 1_000;
                 let verdict = lookout.look(now_ms, timeline, process.has_leader, storage);
                 process.waits_for_notice = verdict == Verdict::Wait;
+                if verdict == Verdict::Refuse {
+                    self.checker.forgive(timeline);
+                }
                 self.follow(index, verdict);
             }
         }

@@ -297,7 +297,7 @@ mod tests {
     #[test]
     fn notices_are_owed_only_where_the_backup_goes_on_and_a_drill_owes_nothing() {
         let recovered = |flag_url: &str, is_drill| {
-            let notices = vec![Notice { timeline: 7, url: "/b".to_owned(), is_certain: true }];
+            let notices = vec![Notice { timeline: 7, url: "/b".to_owned(), ..Notice::default() }];
             let beginning = Beginning {
                 loss: Some(Loss::default()),
                 succession: Succession { notices, ..Succession::default() },
