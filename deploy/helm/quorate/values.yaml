@@ -16,6 +16,8 @@ removeMembers: []
 stopped: false
 # Lets an upgrade restart a pod although the quorum needs it. Do not keep it in your values.
 restartWithoutSpare: false
+# Confirms an upgrade that the chart has refused because its values may be old. The refusal gives the number, which is valid once.
+confirmRevision: 0
 
 # Members without a vote, behind the Service NAME-replicas. They share all other settings with the voters.
 readReplicas:
@@ -33,7 +35,7 @@ storage:
   size: 10Gi
   # Empty: the cluster's default.
   className: ""
-  # The data folder in each volume. To go back to an earlier moment, stop the pods and choose a new one (docs/disasters.md).
+  # The data directory in each volume. A restore needs a new one: see "Restore a snapshot file" in docs/helm.md.
   folder: data
 
 # Runs only the first pod, which waits until you restore a snapshot file.

@@ -24,6 +24,7 @@ func TestTheChart(t *testing.T) {
 	procedures := map[string]func(*testing.T, *installation){
 		"Members": growAndShrink, "Replicas": readReplicas, "Image": wrongImage,
 		"Disasters": disasters, "File": restoreAFile, "Released": upgradeFromTheRelease,
+		"Failed": failedUpgrades, "Folders": oldFolders, "Scaled": scaledByHand,
 	}
 
 	// They mostly wait for controllers, so all run at once, whatever the limit for parallel tests is.
@@ -55,7 +56,8 @@ func growAndShrink(t *testing.T, i *installation) {
 		t.Errorf("a prefix that was taken away: %s", said)
 	}
 
-	i.refuses("would remove quorate-3, quorate-4", "--set=image.tag=next")
+	i.refuses("deletes the Secret quorate-tls", "--set=replicas=5")
+	i.refuses("would remove quorate-3, quorate-4", "--set=tls.enabled=true")
 	i.refuses("would remove quorate-3, quorate-4", "--reuse-values", "--set=replicas=3,removeMembers=quorate-4")
 	if notes := i.set("replicas=3,removeMembers={quorate-3,quorate-4}"); !strings.Contains(notes, "data-quorate-3 data-quorate-4") {
 		t.Errorf("the notes do not name the claims: %s", notes)
@@ -232,7 +234,7 @@ func restoreAFile(t *testing.T, i *installation) {
 	Must(t, saved.Close())
 	restore := func(lost string) {
 		t.Helper()
-		i.awaitReason(podName(0), podName(1))
+		i.awaitReason(podName(0), "has no data, and waits")
 		first := i.pods[podName(0)]
 		if said, err := i.command(first, first.Spec.Containers[1], "cp", file, "/mnt/tmp/backup.db").CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, said)
@@ -256,22 +258,26 @@ func restoreAFile(t *testing.T, i *installation) {
 	i.set("stopped=true")
 	i.awaitPods(0)
 	i.set("stopped=false,restore.enabled=true,storage.folder=restored,replicas=3,readReplicas.count=1")
-	restore("quorate-1,quorate-2")
+	restore("quorate-1,quorate-2,quorate-replica-0")
 	i.awaitMembers(3, 1)
 	i.await(asRoot+"get a", "kept")
 	i.await(asRoot+"backup status", "Everything is uploaded")
 }
 
-// A release of chart 0.4.0 keeps its values, and gets a certificate that OpenSSL accepts and larger volumes. No pod restarts.
+// A release of chart 0.4.0 keeps its values, and gets a certificate that OpenSSL accepts and larger volumes. Only its first
+// upgrade restarts the pods.
 func upgradeFromTheRelease(t *testing.T, i *installation) {
 	i.chart = releasedChart(t)
 	i.set(withUsers + ",replicas=2,tls.enabled=true,storage.size=1.5Gi")
 	i.awaitMembers(2, 0)
-	before, old := i.uids(), i.data("secrets", release+"-tls")
+	old := i.data("secrets", release+"-tls")
 
 	i.chart = chart
 	i.refuses("would remove quorate-1", "--reuse-values", "--set=replicas=1")
-	if notes := i.set("monitoring.enabled=false"); !strings.Contains(notes, "OpenSSL refuse") || i.handshake(old["ca.crt"]) == nil {
+	notes := i.set("monitoring.enabled=false")
+	i.awaitMembers(2, 0)
+	before := i.uids()
+	if !strings.Contains(notes, "OpenSSL refuse") || i.handshake(old["ca.crt"]) == nil {
 		t.Errorf("the notes do not name a certificate that OpenSSL refuses: %s", notes)
 	}
 

@@ -64,7 +64,8 @@ func render(chart string, flags ...string) (string, error) {
 const ownPeerSecret = "--set=peerTls.secretName=peers"
 
 func TestTheChartRefusesWrongValues(t *testing.T) {
-	for _, wrong := range []string{"replicas=0", "auth.enabled=true", "auth.users.web.read={a}", "tls.requireClientCertificates=true"} {
+	for _, wrong := range []string{"replicas=0", "auth.enabled=true", "auth.users.web.read={a}", "tls.requireClientCertificates=true",
+		"image.tag=20261231235959123"} {
 		if _, err := render(chart, ownPeerSecret, "--set="+wrong); err == nil {
 			t.Errorf("%s is accepted", wrong)
 		}
@@ -72,10 +73,29 @@ func TestTheChartRefusesWrongValues(t *testing.T) {
 
 	// The schema reports all mistakes at once.
 	said, _ := render(chart, "--set=tls.enable=true,replicaCount=5,readReplicas.count=-1,quotaBytes=8Gi,storage.size=10GB",
-		"--set=auth.users.web.readWrite={a},resources.limit.memory=1Gi,backup=s3://bucket", "--set-string=monitoring.enabled=false")
-	for _, name := range []string{`enable\b`, "replicaCount", "count", "quotaBytes", "size", "readWrite", `limit\b`, "backup", "monitoring"} {
+		"--set=auth.users.web.readWrite={a},resources.limit.memory=1Gi,backup=s3://bucket", "--set-string=monitoring.enabled=false",
+		"--set=resources.requests.memory=6GB")
+	for _, name := range []string{`enable\b`, "replicaCount", "count", "quotaBytes", "size", "readWrite", `limit\b`, "backup", "monitoring", "requests"} {
 		if !regexp.MustCompile(name).MatchString(said) {
 			t.Errorf("the error does not name %s: %s", name, said)
+		}
+	}
+}
+
+// Helm reads the numbers of a file as floats, as it does those of --reuse-values.
+func TestTheChartKeepsTheDigitsOfNumbers(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "numbers.yaml")
+	Must(t, os.WriteFile(file, []byte(`{image: {tag: 20261231}, storage: {folder: 20261231, className: 20261231}, stopped: 1,
+compactionRetention: 20261231, extraArgs: [--snapshot-count, 20261231], backup: {url: 20261231, keySecret: 20261231},
+tls: {enabled: 1, secretName: 20261231}, auth: {enabled: true, secretName: 20261231}, readReplicas: {count: 1}}`), 0o600))
+
+	said, err := render(chart, ownPeerSecret, "--values", file)
+	if err != nil || strings.Contains(said, "e+07") || strings.Contains(said, "%!") {
+		t.Fatalf("%v: %s", err, said)
+	}
+	for _, text := range []string{`"quorate:20261231"`, "--data-dir=/data/20261231", `- "20261231"`, "  replicas: 0", "https://0.0.0.0:2379"} {
+		if strings.Count(said, text) != 2 {
+			t.Errorf("not both StatefulSets have %s", text)
 		}
 	}
 }

@@ -22,13 +22,18 @@
 {{- toJson $members }}
 {{- end }}
 
+{{/* removeMembers as a list. */}}
+{{- define "quorate.namedForRemoval" -}}
+{{- $named := .Values.removeMembers | default list }}
+{{- kindIs "string" $named | ternary (list $named) $named | toJson }}
+{{- end }}
+
 {{/*
 Refuses to remove a member that the operator has not named. A lower number is no such order, because it also comes from a forgotten
 --reuse-values or an old values file. Takes root, members and isServing.
 */}}
 {{- define "quorate.guardMembers" -}}
-{{- $named := .root.Values.removeMembers | default list }}
-{{- if kindIs "string" $named }}{{ $named = list $named }}{{ end }}
+{{- $named := include "quorate.namedForRemoval" .root | fromJsonArray }}
 {{- $leaving := .members.leaving }}
 {{- range $leaving }}
   {{- if not (has . $named) }}
@@ -70,11 +75,14 @@ Refuses a change of the pods that would take the quorum. Kubernetes replaces the
 This guard and the following ones take root, the present StatefulSet, whether its pods change, and the pods that are down.
 */}}
 {{- define "quorate.guardQuorum" -}}
-{{- $count := int .present.spec.replicas }}
-{{- $hasNoSpare := eq (sub $count (len .down)) (add1 (div $count 2)) }}
-{{- $isLastDown := has (printf "%s-%d" .present.metadata.name (sub $count 1)) .down }}
-{{- if and .changes .down $hasNoSpare (not $isLastDown) (not .root.Values.restartWithoutSpare) }}
-{{- fail (printf "this upgrade restarts the pods, and the quorum has none to spare. Not ready: %s. Repair that first, or accept an outage with --set restartWithoutSpare=true" (join ", " .down)) }}
+{{- /* Members leave before the pods restart, so only those that stay count. */}}
+{{- $count := min .present.spec.replicas (int .root.Values.replicas) }}
+{{- $down := .down }}
+{{- range (include "quorate.members" .root | fromJson).leaving }}{{ $down = without $down . }}{{ end }}
+{{- $hasNoSpare := eq (sub $count (len $down)) (add1 (div $count 2)) }}
+{{- $isLastDown := has (printf "%s-%d" .present.metadata.name (sub $count 1)) $down }}
+{{- if and .changes $down $hasNoSpare (not $isLastDown) (not .root.Values.restartWithoutSpare) }}
+{{- fail (printf "this upgrade restarts the pods, and the quorum has none to spare. Not ready: %s. Repair that first, or accept an outage with --set restartWithoutSpare=true" (join ", " $down)) }}
 {{- end }}
 {{- end }}
 
@@ -88,9 +96,10 @@ This guard and the following ones take root, the present StatefulSet, whether it
 {{- if and $wasRestoring (not $isRestoring) .down }}
 {{- fail (printf "%s is not ready, so the members could bootstrap an empty cluster. Finish the restore first, or give it up with --set stopped=true" (first .down)) }}
 {{- end }}
+{{- $folder := include "quorate.folder" .root }}
 {{- range .present.spec.template.spec.containers }}
-  {{- if and (eq .name "quorate") (not (has (print "--data-dir=/data/" $.root.Values.storage.folder) .args)) }}
-  {{- fail (printf "this upgrade changes storage.folder to %v while the pods run. To keep their data, add --reuse-values or correct your values. To leave it, upgrade with --set stopped=true first" $.root.Values.storage.folder) }}
+  {{- if and (eq .name "quorate") (not (has (print "--data-dir=/data/" $folder) .args)) }}
+  {{- fail (printf "this upgrade changes storage.folder to %v while the pods run. To keep their data, add --reuse-values or correct your values. To leave it, upgrade with --set stopped=true first" $folder) }}
   {{- end }}
 {{- end }}
 {{- end }}

@@ -24,7 +24,7 @@
 {{- end }}
 
 {{- define "quorate.scheme" -}}
-{{ ternary "https" "http" .Values.tls.enabled }}
+{{ if .Values.tls.enabled }}https{{ else }}http{{ end }}
 {{- end }}
 
 {{- define "quorate.image" -}}

@@ -1,3 +1,4 @@
+{{- include "quorate.restoreIntegers" . }}
 {{- if lt (int .Values.replicas) 1 }}
 {{- fail "replicas must be 1 or more" }}
 {{- end }}
@@ -29,6 +30,9 @@ data:
   # The next upgrade reads these numbers, because the StatefulSets may be stopped or deleted by then.
   voters: {{ int .Values.replicas | quote }}
   read-replicas: {{ include "quorate.replicaCount" . | quote }}
+  # The volumes keep every data directory, and an upgrade must not return to an old one by mistake.
+  {{- $folder := include "quorate.folder" . }}
+  folders: {{ append (without (include "quorate.folders" . | fromJsonArray) $folder) $folder | toJson | quote }}
   # Only a member without data reads the list. It stands here, so that a new number of members restarts no pod.
   initial-cluster: "
     {{- range $number := until (int $listed) }}
@@ -47,7 +51,7 @@ data:
   {{- end }}
   users.json: {{ toJson $users | quote }}
   {{- end }}
-{{- $members := list (printf "*.%s" $domain) (printf "*.%s.%s" $domain .Values.clusterDomain) }}
+{{- $members := list (printf "*.%s" $domain) (printf "*.%s.%v" $domain .Values.clusterDomain) }}
 {{- if not .Values.peerTls.secretName }}
 ---
 {{ include "quorate.certificate" (dict "root" . "name" (printf "%s-peer-tls" $name) "hosts" $members) }}
@@ -57,7 +61,7 @@ data:
 {{- /* The certificate is made once, so it names the Service of read replicas even if there are none. */}}
 {{- range list $name (printf "%s-replicas" $name) }}
 {{- $service := printf "%s.%s" . $.Release.Namespace }}
-{{- $hosts = concat $hosts (list . $service (printf "%s.svc" $service) (printf "%s.svc.%s" $service $.Values.clusterDomain)) }}
+{{- $hosts = concat $hosts (list . $service (printf "%s.svc" $service) (printf "%s.svc.%v" $service $.Values.clusterDomain)) }}
 {{- end }}
 ---
 {{ include "quorate.certificate" (dict "root" . "name" (printf "%s-tls" $name) "hosts" $hosts "renewal" .Values.tls.renewal) }}

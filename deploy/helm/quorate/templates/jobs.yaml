@@ -1,3 +1,4 @@
+{{- include "quorate.restoreIntegers" . }}
 {{- $name := include "quorate.name" . }}
 {{- $isServing := not (or .Values.stopped (include "quorate.isRestoring" .)) }}
 {{- $members := include "quorate.members" . | fromJson }}

@@ -1,3 +1,4 @@
+{{- include "quorate.restoreIntegers" . }}
 {{- if .Values.monitoring.enabled }}
 {{- $name := include "quorate.name" . }}
 {{- $job := printf "quorate/%s/%s" .Release.Namespace $name }}

@@ -1,3 +1,4 @@
+{{- include "quorate.restoreIntegers" . }}
 {{- $count := int (include "quorate.replicaCount" .) }}
 {{- if $count }}
 {{- $name := include "quorate.name" . }}

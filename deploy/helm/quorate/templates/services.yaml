@@ -1,3 +1,4 @@
+{{- include "quorate.restoreIntegers" . }}
 {{- $name := include "quorate.name" . }}
 apiVersion: v1
 kind: Service

@@ -1,7 +1,9 @@
+{{- include "quorate.restoreIntegers" . }}
+{{- include "quorate.guardOldValues" . }}
 {{- $name := include "quorate.name" . }}
 {{- $checksum := include "quorate.member" . | sha256sum }}
 {{- $present := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- $count := .Values.stopped | ternary 0 (include "quorate.isRestoring" . | empty | ternary (int .Values.replicas) 1) }}
+{{- $count := empty .Values.stopped | ternary (include "quorate.isRestoring" . | empty | ternary (int .Values.replicas) 1) 0 }}
 {{- if $present }}
 {{- $changes := ne $checksum (dig "metadata" "annotations" "quorate/pods" "" $present) }}
 {{- $upgrade := dict "root" . "present" $present "changes" $changes "down" (include "quorate.podsDown" . | fromJsonArray) }}
@@ -19,6 +21,7 @@ metadata:
   name: {{ $name }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
   annotations:
+    quorate/applied: {{ include "quorate.record" . | quote }}
     quorate/pods: {{ quote $checksum }}
     quorate/restoring: {{ include "quorate.isRestoring" . | quote }}
 spec:
@@ -114,7 +117,7 @@ spec:
           command: [quorate, server]
           args:
             - --name=$(POD_NAME)
-            - --data-dir=/data/{{ .Values.storage.folder }}
+            - --data-dir=/data/{{ include "quorate.folder" . }}
             - --listen-client-urls={{ $scheme }}://0.0.0.0:2379
             - --advertise-client-urls={{ $scheme }}://{{ $host }}:2379
             - --listen-peer-urls=https://0.0.0.0:2380
@@ -146,7 +149,7 @@ spec:
             - --client-cert-auth
             {{- end }}
             {{- with .Values.backup.url }}
-            - {{ printf "--quorate-backup-to=%s" . | quote }}
+            - {{ printf "--quorate-backup-to=%v" . | quote }}
             {{- end }}
             {{- if .Values.backup.keySecret }}
             - --quorate-backup-key-file=/etc/quorate/backup/key
@@ -230,7 +233,7 @@ spec:
         {{- if and (include "quorate.isRestoring" .) (not .isReplica) }}
         # `kubectl cp` needs tar, which the member's image lacks.
         - name: files
-          {{- $files := dict "image" (.Values.restore.image | default "busybox:1.37") }}
+          {{- $files := dict "image" (.Values.restore.image | default "busybox:1.37" | toString) }}
           {{- include "quorate.container" . | fromYaml | merge $files | toYaml | nindent 10 }}
           command: [sh, -c, "trap exit TERM; sleep 2147483647 & wait"]
           resources: {requests: {cpu: 10m, memory: 16Mi}, limits: {memory: 256Mi}}

@@ -1,0 +1,100 @@
+package apiserver
+
+import (
+	"regexp"
+	"strings"
+	"testing"
+
+	. "quorate/tests/harness"
+)
+
+// These procedures need no process, so their image does not exist, and the test reports which pods are ready.
+const withoutProcesses = "image.tag=" + wrongTag + ",peerTls.secretName=peers"
+
+// fails applies an upgrade whose Job then times out.
+func (i *installation) fails(settings string) {
+	i.t.Helper()
+	i.refuses("post-upgrade hooks failed", "--reuse-values", "--set", settings, "--timeout=1s")
+}
+
+// confirms expects a refusal, and repeats the upgrade with the confirmation that it shows.
+func (i *installation) confirms(reason, settings string, flags ...string) string {
+	i.t.Helper()
+	said, err := i.helm(append(flags, "--reuse-values", "--set", settings)...)
+	confirmation := regexp.MustCompile(`confirmRevision=\d+`).FindString(said)
+	if err == nil || !strings.Contains(said, reason) || confirmation == "" {
+		i.t.Fatalf("%s is not refused with %q: %v: %s", settings, reason, err, said)
+	}
+	return i.set(settings+","+confirmation, flags...)
+}
+
+// expectSet checks the number of voters' pods and their data directory.
+func (i *installation) expectSet(count int, folder string) {
+	i.t.Helper()
+	var set struct {
+		Spec struct {
+			Replicas int
+			Template pod
+		}
+	}
+	Must(i.t, i.k.ask("GET", i.setPath(release), nil, &set))
+	if found := set.Spec.Template.Spec.Containers[0].Args[1]; set.Spec.Replicas != count || found != "--data-dir=/data/"+folder {
+		i.t.Fatalf("%d pods with %s", set.Spec.Replicas, found)
+	}
+}
+
+func failedUpgrades(t *testing.T, i *installation) {
+	i.set(withoutProcesses+","+withUsers+",stopped=true", "--no-hooks")
+	i.fails("stopped=false,backup.url=/backups,image.repository=other")
+	i.refuses("again: backup.url=/backups, stopped=false.", "--reuse-values", "--set=monitoring.labels.a=b")
+
+	// Helm still reuses the first values after a second failure.
+	i.fails("stopped=false,backup.url=/backups,image.repository=other")
+	i.confirms("again: stopped=false.", "stopped=true,backup.url=/backups")
+	i.expectSet(0, "data")
+
+	// The confirmation stays in the values, and has no effect.
+	i.fails("stopped=false")
+	i.refuses("again: stopped=false.", "--reuse-values")
+	i.set("stopped=false", "--no-hooks")
+	i.expectSet(3, "data")
+	i.set("stopped=true")
+	i.expectSet(0, "data")
+}
+
+func oldFolders(t *testing.T, i *installation) {
+	// Chart 0.4.0 names the directory after a float.
+	i.chart = releasedChart(t)
+	i.set(withoutProcesses+",stopped=true", "--set-json=storage.folder=20261230")
+	i.chart = chart
+	i.set("monitoring.labels.a=b")
+	i.expectSet(0, "2.026123e+07")
+
+	i.set("storage.folder=20261231")
+	i.set("monitoring.labels.a=c")
+	i.expectSet(0, "20261231")
+
+	i.refuses("from 20261231 back to data", "--set="+withoutProcesses)
+	i.set("storage.folder=third")
+	i.confirms("from third back to 20261231", "storage.folder=20261231,stopped=false")
+	i.expectSet(3, "20261231")
+}
+
+func scaledByHand(t *testing.T, i *installation) {
+	const shrink = "replicas=3,removeMembers={quorate-3,quorate-4}"
+	i.set(withoutProcesses + ",replicas=5")
+	for number := 1; number < 5; number++ {
+		ready := object{"status": object{"conditions": []object{{"type": "Ready", "status": "True"}}}}
+		i.until(podName(number), func() error { return i.k.ask("PATCH", i.path("pods/"+podName(number)+"/status"), ready, nil) })
+	}
+
+	// Five members have one to spare, but the three that stay do not.
+	i.refuses("Not ready: quorate-0", "--reuse-values", "--set="+shrink+",image.repository=other")
+	i.set(shrink, "--no-hooks")
+
+	Must(t, i.k.ask("PATCH", i.setPath(release), object{"spec": object{"replicas": 5}}, nil))
+	said := i.confirms("removeMembers is from an earlier upgrade", "monitoring.labels.a=b", "--dry-run=server")
+	if !strings.Contains(said, "name: quorate-shrink") {
+		t.Errorf("the confirmed upgrade removes no member: %s", said)
+	}
+}
