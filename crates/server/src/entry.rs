@@ -76,12 +76,17 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
 
 /// Prints the result of `--check-config`, and returns the exit code.
 fn check(config: Result<Config, String>) -> i32 {
+    let quota_bytes = config.as_ref().map_or(0, |config| config.limits.quota_bytes);
     match config.and_then(|config| boot::check(config).map_err(|error| reason(&error))) {
         Ok(warnings) => {
             for warning in warnings {
                 eprintln!("Warning: {warning}");
             }
             println!("The configuration is valid.");
+            if quota_bytes > 0 {
+                // `rollout` compares this number with the size of the data.
+                println!("The quota is {quota_bytes} bytes.");
+            }
             0
         }
         Err(message) => {

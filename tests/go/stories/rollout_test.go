@@ -18,11 +18,11 @@ func TestRollout(t *testing.T) {
 	t.Parallel()
 	s := withMachines(t)
 	s.followSection("install.md", "A cluster of three machines")
-	s.succeeds(". prod/env; . prod/machines.sh; cp prod/cluster.yaml first.yaml")
+	s.succeeds(". prod/env; . prod/machines.sh; cp prod/cluster.yaml first.yaml; cp -a prod stale")
 	set := func(line string) { s.succeeds("{ cat first.yaml; echo '" + line + "'; } > prod/cluster.yaml") }
 
 	// A refused rollout leaves the processes and their files as they were.
-	const state = `for n in 1 2 3; do ip netns pids 10.0.0.$n; cat $MACHINES/10.0.0.$n/etc/quorate/quorate.yaml; done; ls -A $MACHINES/*/home`
+	const state = `for n in 1 2 3; do ip netns pids 10.0.0.$n; cksum $MACHINES/10.0.0.$n/etc/quorate/*; done; ls -A $MACHINES/*/{home,etc/quorate}`
 	refuses := func(command, reason string) {
 		t.Helper()
 		before := s.succeeds(state)
@@ -37,8 +37,29 @@ func TestRollout(t *testing.T) {
 	set("quorate-dns-listen: 10.0.0.1:8053")
 	refuses("rollout", "10.0.0.1 is not an address of this machine")
 	refuses("rollout m9", "m9 is no member")
+	set("auto-compaction-retension: 2h")
+	refuses("rollout", "m3 would ignore the unknown key")
+	set("force-new-cluster: true")
+	refuses("rollout --overwrite m1", "force-new-cluster is never rolled out")
+	set("wal-dir: /var/lib/quorate/log")
+	refuses("rollout m1", "the wal-dir of m1 would change")
+	s.succeeds("head -c 900000 /dev/urandom | quorate ctl put large")
+	set("quota-backend-bytes: 800000")
+	refuses("rollout m1", "m1 would refuse writes")
+	s.succeeds("install -m 600 prod/ca.key $MACHINES/10.0.0.1/etc/only-root.key")
+	set("quorate-backup-key-file: /etc/only-root.key")
+	refuses("rollout m1", "ermission denied")
 
 	set("")
+	s.succeeds("cp prod/m1/peer.crt prod/m1/server.crt")
+	refuses("rollout m1", "client TLS")
+	refuses("send m1", "client TLS")
+	s.succeeds("cp stale/m1/server.crt prod/m1")
+
+	s.succeeds("echo A=old > prod/environment; echo A=rotated > $MACHINES/10.0.0.1/etc/quorate/environment")
+	refuses("rollout m1", "environment on 10.0.0.1 was changed there")
+	s.succeeds("rollout --overwrite m1 && cmp prod/environment $MACHINES/10.0.0.1/etc/quorate/environment")
+
 	s.succeeds("echo 'quota-backend-bytes: 8000000000' >> $MACHINES/10.0.0.3/etc/quorate/quorate.yaml")
 	refuses("rollout", "m3 was edited there, and differs in quota-backend-bytes.")
 
@@ -50,20 +71,30 @@ func TestRollout(t *testing.T) {
 		t.Errorf("after the rollout: %s", said)
 	}
 
+	refuses("(. stale/machines.sh; rollout)", "another copy of this one, and differs in quota-backend-bytes.")
+	s.succeeds("quorate init staging m1=10.0.0.1")
+	refuses("(. staging/machines.sh; rollout)", "initial-cluster-token")
+	refuses("(. staging/machines.sh; send)", "send --overwrite m1")
+
 	s.succeeds("quorate init prod --backup-to=/mnt/backup && openssl rand -hex 32 > $MACHINES/10.0.0.2/etc/quorate/backup.key")
 	refuses("rollout --overwrite", "backup.key on 10.0.0.2 differs")
 	s.succeeds("rm $MACHINES/10.0.0.2/etc/quorate/backup.key")
 
-	// No check can see that two settings of a member want the same port.
-	set("listen-metrics-urls: http://0.0.0.0:2380")
+	// The check takes no port, so it cannot see that the service may not have this one.
+	set("listen-metrics-urls: http://0.0.0.0:80")
 	s.fails("quorate_patience=1 rollout", "m1 is not healthy after its restart")
 	set("")
 	refuses("quorate_patience=1 rollout m2", "m2 was not restarted, because m1 is not healthy")
-	s.succeeds("rollout m1")
+
+	// The cluster's members count, also those that the directory lacks. A member that is down may always restart.
+	s.succeeds("mv prod/m1 m1.away")
+	refuses("quorate_patience=1 rollout m2", "m2 was not restarted, because m1 is not healthy")
+	s.succeeds("mv m1.away prod/m1 && ssh 10.0.0.3 systemctl stop quorate && rollout m1 && rollout m3")
 
 	// The first machine cannot be reached.
 	s.succeeds("quorate cert renew prod && mv $MACHINES/10.0.0.1 $MACHINES/away")
 	s.fails("send", "run: send m1\n")
 	s.succeeds("mv $MACHINES/away $MACHINES/10.0.0.1 && send m1")
 	s.succeeds("(for n in 1 2 3; do cmp prod/m$n/server.crt $MACHINES/10.0.0.$n/etc/quorate/server.crt || exit; done)")
+	refuses("(. stale/machines.sh; send m2)", "server.crt on 10.0.0.2 was changed there, or comes from another directory")
 }

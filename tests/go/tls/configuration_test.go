@@ -82,6 +82,21 @@ func TestEachStepOnADirectoryCanBeRepeated(t *testing.T) {
 	}
 }
 
+func TestADirectoryFollowsTheOperatorsChoices(t *testing.T) {
+	onlyOnQuorate(t)
+	prod := newDirectory(t, "m1=10.0.0.1", "--backup-to=/b")
+	d := newDirectory(t, "m1=10.0.0.4", "--config-dir=/etc/kv", "--backup-key="+prod.path+"/backup.key")
+	wantText(t, d.settings("m1"), []string{"quorate-backup-key-file: /etc/kv/backup.key"}, []string{"quorate-backup-to"})
+	d.shell("cmp m1/backup.key " + prod.path + "/backup.key; grep -x quorate_etc=/etc/kv machines.sh")
+
+	d.shell("mv cluster.yaml ../linked.yaml; ln -s ../linked.yaml cluster.yaml")
+	mustRun(t, "cert", "member", d.path, "m2=10.0.0.5")
+	d.shell("test -L cluster.yaml; grep m2= ../linked.yaml")
+
+	mustRun(t, "cert", "renew", d.path, "m1=kv.example.com")
+	wantText(t, mustRun(t, "cert", "list", d.path), []string{"m1 at kv.example.com, 10.0.0.4\n", "m2 at 10.0.0.5\n"}, nil)
+}
+
 func TestEditsOfGeneratedFilesAreKept(t *testing.T) {
 	onlyOnQuorate(t)
 	// Release 0.4.0 wrote only the members' complete files.
@@ -135,7 +150,9 @@ func TestACheckOfTheConfigurationWritesNothing(t *testing.T) {
 		"--quorate-replica":                 "Error: --quorate-replica needs",
 		"--log-outputs=DIR/missing/log":     "Error: --log-outputs",
 		"--listen-peer-urls=https://localhost:1 --peer-cert-file=DIR/a --peer-key-file=DIR/b": "Error: peer TLS",
-		"--config-file=DIR/missing": "Error: open",
+		"--config-file=DIR/missing":                 "Error: open",
+		"--quorate-backup-to=s4://a/b":              "Error: --quorate-backup-to",
+		"--listen-metrics-urls=http://0.0.0.0:2380": "both want the port 2380",
 	} {
 		line := strings.ReplaceAll("server --check-config --data-dir=DIR/data "+flags, "DIR", d.path)
 		said, err := quorate(t, strings.Fields(line)...)

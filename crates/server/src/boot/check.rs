@@ -19,6 +19,8 @@ use std::time::SystemTime;
 pub(crate) fn check(mut config: Config) -> anyhow::Result<Vec<String>> {
     ensure_can_begin(&config)?;
     ensure_own_addresses(&config)?;
+    ensure_distinct_ports(&config)?;
+    ensure_backup_scheme(&config.backup.to)?;
     ensure_log_directories(&config)?;
     Authenticator::start(&config.tokens, config.bcrypt_cost)?;
     config.backup.key()?;
@@ -38,6 +40,10 @@ pub(crate) fn check(mut config: Config) -> anyhow::Result<Vec<String>> {
     let notes = config.notes.iter().filter(|note| note.is_warning);
     let mut warnings: Vec<String> = notes.map(|note| format!("{}: {}", note.subject, note.text)).collect();
     warnings.extend(tls.trust.warnings(&tls.dialer));
+    if config.cluster.force_new_cluster {
+        // `rollout` stops at this warning.
+        warnings.push("force-new-cluster: each start removes all other members from this member's cluster".to_owned());
+    }
 
     let now_s = since_1970_ns(SystemTime::now()) / 1_000_000_000;
     let expired = tls.certificates().into_iter().filter(|(_, acceptor)| acceptor.not_after() < now_s);
@@ -45,26 +51,53 @@ pub(crate) fn check(mut config: Config) -> anyhow::Result<Vec<String>> {
     Ok(warnings)
 }
 
+/// Returns the flag, the host and the port of each TCP listener.
+fn listeners(config: &Config) -> Vec<(&'static str, &str, u16)> {
+    let flags: [(&str, &[Address]); 4] = [
+        ("listen-client-urls", &config.clients.listen_urls),
+        ("listen-client-http-urls", &config.clients.listen_http_urls),
+        ("listen-peer-urls", &config.peers.listen_urls),
+        ("listen-metrics-urls", &config.operability.listen_metrics_urls),
+    ];
+    let urls = flags.into_iter().flat_map(|(flag, urls)| urls.iter().map(move |url| (flag, url)));
+    let urls = urls.filter(|(_, url)| !url.is_unix()).map(|(flag, url)| (flag, url.host.as_str(), url.port));
+    urls.chain(config.dns.iter().map(|dns| ("quorate-dns-listen", dns.host.as_str(), dns.port))).collect()
+}
+
 /// Refuses an address of another machine, which a copied file may hold.
 fn ensure_own_addresses(config: &Config) -> anyhow::Result<()> {
-    let hosts = |urls: &[Address]| urls.iter().map(|url| url.host.clone()).collect::<Vec<_>>();
-    let listening = [
-        ("listen-client-urls", hosts(&config.clients.listen_urls)),
-        ("listen-client-http-urls", hosts(&config.clients.listen_http_urls)),
-        ("listen-peer-urls", hosts(&config.peers.listen_urls)),
-        ("listen-metrics-urls", hosts(&config.operability.listen_metrics_urls)),
-        ("quorate-dns-listen", config.dns.iter().map(|dns| dns.host.clone()).collect()),
-    ];
-
-    for (flag, hosts) in listening {
-        let addresses = hosts.iter().filter_map(|host| host.parse::<IpAddr>().ok());
-        for address in addresses.filter(|address| !address.is_unspecified()) {
-            // With port 0, the system checks only the address.
-            if UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable) {
-                bail!("--{flag}: {address} is not an address of this machine");
-            }
+    for (flag, host, _) in listeners(config) {
+        let Some(address) = host.parse::<IpAddr>().ok().filter(|address| !address.is_unspecified()) else { continue };
+        // With port 0, the system checks only the address.
+        if UdpSocket::bind((address, 0)).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable) {
+            bail!("--{flag}: {address} is not an address of this machine");
         }
     }
+    Ok(())
+}
+
+/// Refuses two flags that want the same port. The URLs of one flag may share a listener.
+fn ensure_distinct_ports(config: &Config) -> anyhow::Result<()> {
+    let covers = |host: &str, other: &str| {
+        host == other || ["", "::"].contains(&host) || host == "0.0.0.0" && !other.contains(':')
+    };
+    let listeners = listeners(config);
+    for (flag, host, port) in listeners.iter().filter(|(_, _, port)| *port != 0) {
+        let rival = listeners.iter().find(|other| other.0 != *flag && other.2 == *port && covers(host, other.1));
+        if let Some((other, ..)) = rival.filter(|_| !config.operability.socket_reuse_port) {
+            bail!("--{flag} and --{other} both want the port {port}");
+        }
+    }
+    Ok(())
+}
+
+/// Opening the storage would need the service's credentials, so only the kind of URL is checked.
+fn ensure_backup_scheme(url: &str) -> anyhow::Result<()> {
+    let scheme = url.split_once("://").map_or("file", |(scheme, _)| scheme);
+    ensure!(
+        ["file", "s3", "s3a", "gs", "az", "azure"].contains(&scheme),
+        "--quorate-backup-to must be a path, or begin with s3://, gs:// or az://"
+    );
     Ok(())
 }
 

@@ -35,9 +35,6 @@ impl Wanted {
                 "--backup-to must be an absolute path, or begin with s3://, gs:// or az://",
             ));
         }
-        if url.is_none() && values.is_given("backup-key") {
-            return Err(Failure::arguments("--backup-key needs --backup-to"));
-        }
 
         let read = |file: &str| {
             let key = std::fs::read(path(file)).map_err(|error| io_text::reason(&error));
@@ -50,12 +47,20 @@ impl Wanted {
 /// Enters the wanted backup in the sources, and gives each member's subfolder a copy of the keys and the credentials.
 pub(super) fn set_up(folder: &Folder, sources: &mut Sources, wanted: Wanted, files: &mut Files) -> anyhow::Result<()> {
     let mut keys = find_keys(folder, sources)?;
+    let needs_key = wanted.key.is_some() || wanted.url.is_some();
     if let Some(given) = wanted.key {
         let is_same = is_same_key(keys.entry(KEY_FILE.to_owned()).or_insert_with(|| given.clone()), &given);
         ensure!(is_same, "{} holds another key than --backup-key, and no key is overwritten", folder.show(KEY_FILE));
     }
 
     if let Some(url) = wanted.url {
+        sources.shared.document.set(Entry::new(URL_SETTING, url));
+        for member in &mut sources.members {
+            member.own.document.remove(URL_SETTING);
+        }
+    }
+
+    if needs_key {
         // A key that the settings already name may exist only on the machines, so no second one is made.
         let named =
             sources.members.iter().find_map(|member| member.config(&sources.shared).entry(KEY_SETTING).cloned());
@@ -64,12 +69,10 @@ pub(super) fn set_up(folder: &Folder, sources: &mut Sources, wanted: Wanted, fil
             Entry::new(KEY_SETTING, format!("{}/{KEY_FILE}", sources.config_dir()))
         });
 
-        sources.shared.document.set(Entry::new(URL_SETTING, url));
         if sources.shared.document.get(KEY_SETTING).is_none() {
             sources.shared.document.set(key_setting);
         }
         for own in sources.members.iter_mut().map(|member| &mut member.own.document) {
-            own.remove(URL_SETTING);
             if own.get(KEY_SETTING).is_none() {
                 own.remove(KEY_SETTING);
             }

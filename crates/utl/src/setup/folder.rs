@@ -4,12 +4,16 @@
 
 use super::certificate::{Certificate, Pair, Signer};
 use anyhow::{Context, anyhow, bail, ensure};
-use quorate_go_compat::{io_text, saved};
+use quorate_go_compat::{hex, io_text, saved};
+use sha2::{Digest, Sha256};
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
+
+/// In a member's subfolder: a line with the SHA-256 of each version of its files. `machines.sh` reads and extends it.
+const HISTORY_FILE: &str = ".history";
 
 /// The port for which an authority signs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -220,15 +224,55 @@ impl Folder {
 
     /// Writes files in their order. Each one appears whole, so a member may read it at any time.
     pub(super) fn replace(&self, files: &Files) -> anyhow::Result<()> {
+        self.extend_histories(files)?;
         for (file, contents) in &files.0 {
             let path = self.path.join(file);
             write_whole(&path, contents).map_err(failed("write", &path))?;
         }
         self.lock.sync_all().map_err(failed("write", &self.path))
     }
+
+    /// Returns whether a file of this member has ever had these contents.
+    pub(super) fn has_held(&self, member: &str, contents: &[u8]) -> anyhow::Result<bool> {
+        Ok(self.history(member)?.contains(&history_line(contents)))
+    }
+
+    fn history(&self, member: &str) -> anyhow::Result<String> {
+        Ok(self.read_if_present(&format!("{member}/{HISTORY_FILE}"))?.unwrap_or_default())
+    }
+
+    /// Notes the present and the next version of the members' files, because either may be on a machine.
+    fn extend_histories(&self, files: &Files) -> anyhow::Result<()> {
+        for member in files.tops() {
+            let (prefix, certificate) = (format!("{member}/"), format!("{member}/peer.crt"));
+            if !self.has(&certificate) && !files.paths().contains(&certificate.as_str()) {
+                continue;
+            }
+
+            let mut history = self.history(member)?;
+            for (file, contents) in files.0.iter().filter(|(file, _)| file.starts_with(&prefix)) {
+                for line in self.bytes(file).iter().chain([contents]).map(|version| history_line(version)) {
+                    if !history.contains(&line) {
+                        history += &line;
+                    }
+                }
+            }
+            let path = self.path.join(member).join(HISTORY_FILE);
+            write_whole(&path, history.as_bytes()).map_err(failed("write", &path))?;
+        }
+        Ok(())
+    }
+}
+
+fn history_line(contents: &[u8]) -> String {
+    hex(&Sha256::digest(contents)[..]) + "\n"
 }
 
 fn write_whole(path: &Path, contents: &[u8]) -> io::Result<()> {
+    // Settings may be a link into the operator's repository, which must get the change.
+    let is_link = path.extension().is_some_and(|ending| ending == "yaml") && path.is_symlink();
+    let path = &if is_link { path.canonicalize()? } else { path.to_owned() };
+
     let parent = path.parent().expect("it lies below the folder");
     DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
 

@@ -3,23 +3,20 @@
 use super::backup::{self, Wanted};
 use super::certificate::new_authority;
 use super::folder::{Authorities, Files, Folder, Port};
+use super::installed::compare;
 use super::issue::{add_member, add_user, end_of_validity, is_issued};
 use super::member::{Listed, Member, ensure_distinct, shared_settings};
 use super::sources::{OWN_FILE, SHARED_FILE, Sources};
 use super::update::{self, ENVIRONMENT_FILE, MEMBERS_FILE, SCRIPT_FILE, endpoints_line};
-use anyhow::{anyhow, ensure};
 use quorate_cli::failure::Failure;
 use quorate_cli::new_member::path;
 use quorate_go_compat::flags::Values;
-use quorate_go_compat::{hex, saved, shell_word};
-use std::io::Read;
+use quorate_go_compat::{hex, shell_word};
 
 const ROOT: &str = "root";
 const USERS_FILE: &str = "users.json";
 const PASSWORD_FILE: &str = "root/password";
 const USAGE: &str = "name a folder and the members: quorate init FOLDER m1=HOST m2=HOST m3=HOST";
-/// The most that `--compare` reads.
-const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) fn init(values: &Values) -> Result<(), Failure> {
     let (folder, members) = match &values.words[..] {
@@ -64,7 +61,7 @@ fn create(
 
     let names: Vec<&str> = sources.members.iter().map(|member| member.name.as_str()).collect();
     let config_dir = values.text("config-dir");
-    let secrets = if values.is_given("backup-to") { "authorities and of the backup" } else { "authorities" };
+    let secrets = if folder.has(backup::KEY_FILE) { "authorities and of the backup" } else { "authorities" };
     print!(
         "Wrote a folder for each member: {names}. The next steps:\n\
          1. Copy the files of each member's folder to {config_dir} on its machine, and start the member there.\n\
@@ -105,24 +102,6 @@ fn refresh(folder: &Folder, backup: Wanted, values: &Values) -> Result<(), Failu
     if files.paths().contains(&backup::KEY_FILE) {
         println!("Keep a copy of {} elsewhere: nobody can read the backup without it.", folder.show(backup::KEY_FILE));
     }
-    Ok(())
-}
-
-/// `--compare`: fails if the configuration on standard input has edits that the folder lacks.
-fn compare(folder: &Folder, name: &str) -> anyhow::Result<()> {
-    let mut bytes = Vec::new();
-    std::io::stdin().take(CONFIG_BYTES_MAX).read_to_end(&mut bytes)?;
-    let text = saved::text(&bytes).map_err(|error| anyhow!("the file on the machine of {name}: {error}"))?;
-
-    let keys = Sources::load(folder)?.edits_on_machine(folder, name, &text)?;
-    ensure!(
-        keys.is_empty(),
-        "the configuration on the machine of {name} was edited there, and differs in {}. Enter the values that you \
-         want to keep in {} or {}. `rollout --overwrite` discards the others",
-        keys.join(", "),
-        folder.show(SHARED_FILE),
-        folder.show(&format!("{name}/{OWN_FILE}")),
-    );
     Ok(())
 }
 

@@ -118,6 +118,13 @@ pub(super) fn member(values: &Values) -> Result<(), Failure> {
     let name = named.as_ref().map_or(word, |member| &member.name).clone();
     let new = named.filter(|member| !is_issued(&folder, member));
     if let Some(member) = &new {
+        if folder.has(&format!("{name}/peer.crt")) {
+            return Err(Failure::failed(format!(
+                "{} exists, and nothing is overwritten. `quorate cert renew {} {word}` adds hosts to its certificates",
+                folder.show(&name),
+                values.words[0]
+            )));
+        }
         let clients = folder.authorities(Port::Client)?;
         let peers = folder.has_peer_authority().then(|| folder.authorities(Port::Peer)).transpose()?;
         add_member(&mut files, member, &clients, peers.as_ref(), end_of_validity(values)?)?;
@@ -197,7 +204,14 @@ pub(super) fn renew(values: &Values) -> Result<(), Failure> {
     let (clients, peers) = (folder.authorities(Port::Client)?, folder.authorities(Port::Peer)?);
 
     let mut holders = folder.holders()?;
-    let chosen: Vec<&str> = chosen.iter().map(|name| name.trim_end_matches('/')).collect();
+    let extended = chosen.iter().filter(|word| word.contains('=') && !folder.has(word)).map(|word| Member::parse(word));
+    let extended = extended.collect::<Result<Vec<_>, _>>().map_err(Failure::arguments)?;
+    if let Some(other) = extended.iter().find(|member| !folder.has(&format!("{}/peer.crt", member.name))) {
+        return Err(Failure::failed(format!("{} is no folder of a member", folder.show(&other.name))));
+    }
+    let plain =
+        chosen.iter().filter(|word| !word.contains('=') || folder.has(word)).map(|name| name.trim_end_matches('/'));
+    let chosen: Vec<&str> = plain.chain(extended.iter().map(|member| member.name.as_str())).collect();
     if let Some(unknown) = chosen.iter().find(|name| !holders.iter().any(|holder| holder == *name)) {
         return Err(Failure::failed(format!("{} is no folder of a member or a user", folder.show(unknown))));
     }
@@ -214,8 +228,13 @@ pub(super) fn renew(values: &Values) -> Result<(), Failure> {
         }
 
         let authorities = if port == Port::Peer { &peers } else { &clients };
-        let old = folder.leaf(&file, authorities)?;
-        files.add_pair(&format!("{holder}/{leaf}"), authorities.signer.issue(&old.holder(), not_after)?);
+        let mut names = folder.leaf(&file, authorities)?.holder();
+        for host in extended.iter().filter(|member| member.name == *holder).flat_map(|member| &member.hosts) {
+            if !names.hosts.contains(host) {
+                names.hosts.push(host.clone());
+            }
+        }
+        files.add_pair(&format!("{holder}/{leaf}"), authorities.signer.issue(&names, not_after)?);
     }
     folder.replace(&files)?;
 

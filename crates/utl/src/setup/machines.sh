@@ -2,9 +2,10 @@
 # Brings the files of this directory to the members' machines, with ssh and sudo. In bash or zsh: . DIRECTORY/machines.sh
 #
 #   send [NAME...]       installs the certificates. It tries every machine, and names those that it missed.
-#   rollout [NAME...]    checks the configuration on every machine, and then restarts one member after the other.
-#     --overwrite        discards edits that were made on the machines
+#   rollout [NAME...]    checks the new files on every machine, and then restarts one member after the other.
 #     --skip=NAME,NAME   goes on although these members are down
+#
+# Both compare the directory with what runs, and stop if something would be lost. --overwrite before the names goes on.
 #
 # It expects the Debian package. Adapt it to your machines: `quorate init` writes it only if it is missing.
 
@@ -12,18 +13,23 @@ quorate_directory=$(CDPATH='' cd -- "$(dirname -- "${BASH_SOURCE:-$0}")" > /dev/
 quorate_etc=/etc/quorate
 # How many seconds a member may take to become healthy.
 quorate_patience=60
+# The exit code of a check that --overwrite overrides.
+quorate_objection=10
 
 send() (
+  overwrite='' missed=''
+  if [ "${1-}" = --overwrite ]; then overwrite=yes && shift; fi
+  echo "Using $quorate_directory" >&2
   members=$(quorate_members "$@") || exit
-  missed=
+
   while read -r name host _ <&3; do
-    quorate_install "$name" "$host" -name '*.crt' -o -name server.key -o -name peer.key || missed="$missed $name"
+    quorate_send "$name" "$host" "$overwrite" || missed="$missed $name"
   done 3<<< "$members"
-  [ -z "$missed" ] || quorate_fail "these members did not get their certificates:$missed. When they are back, run: send$missed"
+  [ -z "$missed" ] || quorate_fail "these members did not get their certificates:$missed. When that is mended, run: send$missed"
 )
 
 rollout() (
-  overwrite='' skipped=''
+  overwrite='' skipped='' objected=''
   while [ $# -gt 0 ]; do
     case $1 in
       --overwrite) overwrite=yes ;;
@@ -33,26 +39,29 @@ rollout() (
     shift
   done
 
+  echo "Using $quorate_directory" >&2
   quorate init "$quorate_directory" > /dev/null || exit
   # shellcheck disable=SC1091
   . "$quorate_directory/env"
   members=$(quorate_members "$@") || exit
+  statuses=$(quorate ctl endpoint status -w fields 2> /dev/null) || true
 
-  # No member restarts unless every machine has accepted its new configuration.
+  # No machine changes unless every machine has accepted its new files. The operator sees all objections before overriding them.
   while read -r name host _ <&3; do
     case $skipped, in *,"$name",*) continue ;; esac
-    quorate_prepare "$name" "$host" "$overwrite" || quorate_fail "stopped at $name. No member was restarted"
+    quorate_prepare "$name" "$host" "$statuses" || case $? in
+      "$quorate_objection") objected=yes ;;
+      *) quorate_fail "stopped at $name. No member was restarted" ;;
+    esac
   done 3<<< "$members"
+  [ -z "$objected" ] || [ -n "$overwrite" ] ||
+    quorate_fail "no member was restarted. If you want all of the above, run: rollout --overwrite${skipped:+ --skip=${skipped#,}}${*:+ $*}"
 
   while read -r name host url <&3; do
     case $skipped, in *,"$name",*) continue ;; esac
-    while read -r other _ other_url <&4; do
-      case $skipped,$name, in *,"$other",*) continue ;; esac
-      quorate_await "$other_url" || quorate_fail "$name was not restarted, because $other is not healthy"
-    done 4<<< "$(quorate_members)"
-
-    ssh "$host" "sudo mv $quorate_etc/quorate.yaml.new $quorate_etc/quorate.yaml &&
-      sudo systemctl stop quorate && sudo systemctl start --no-block quorate" || quorate_fail "cannot restart $name"
+    quorate_may_stop "$name" "$url" "$skipped" || exit
+    quorate_install "$name" "$host" "$(quorate_files "$name")" || quorate_fail "cannot install the files of $name"
+    ssh "$host" "sudo systemctl stop quorate && sudo systemctl start --no-block quorate" || quorate_fail "cannot restart $name"
     quorate_await "$url" || quorate_fail "$name is not healthy after its restart. Read its log, correct it, and run: rollout $name"
     echo "$name is restarted and healthy"
   done 3<<< "$members"
@@ -75,37 +84,131 @@ quorate_members() (
   done < "$quorate_directory/members.txt"
 )
 
-# quorate_install NAME HOST TEST...: installs the member's files that pass the tests of find. The configuration gets the
-# name quorate.yaml.new, which the member does not read.
+# Prints the names of the files that a member needs on its machine.
+quorate_files() {
+  find -L "$quorate_directory/$1" -maxdepth 1 -type f ! -name '.*' ! -name member.yaml | sed 's|.*/||' | sort
+}
+
+# quorate_send NAME HOST OVERWRITE
+quorate_send() (
+  files=$(quorate_files "$1" | grep -E '\.crt$|^(server|peer)\.key$')
+  quorate_compare "$1" "$2" "$files" || {
+    [ $? = "$quorate_objection" ] || exit 1
+    [ -n "$3" ] || quorate_fail "$1 keeps its certificates. If you want to replace them, run: send --overwrite $1"
+  }
+
+  # Release 0.4.0 has no check, and its members need certificates, too.
+  said=$(quorate_check "$1" "$2" "$files" 2>&1) || [[ $said = *'not defined: -check-config'* ]] ||
+    quorate_fail "$1 could not start with these certificates: ${said#Error: }"
+  quorate_install "$1" "$2" "$files"
+)
+
+# quorate_prepare NAME HOST STATUSES: checks a member's new files, and compares them with what runs. It changes nothing.
+quorate_prepare() (
+  code=0 files=$(quorate_files "$1")
+  installed=$(ssh "$2" "if sudo test -e $quorate_etc/quorate.yaml; then sudo cat $quorate_etc/quorate.yaml; fi") || exit 1
+  quorate init "$quorate_directory" --compare="$1" <<< "$installed" || code=$quorate_objection
+  quorate_compare "$1" "$2" "$(grep -vx quorate.yaml <<< "$files")" || code=$?
+  [ "$code" = 0 ] || [ "$code" = "$quorate_objection" ] || exit 1
+
+  said=$(quorate_check "$1" "$2" "$files" 2>&1) || { echo "$said" >&2 && exit 1; }
+  grep -v '^The ' <<< "$said" >&2 || true
+  case $said in
+    *'Warning: force-new-cluster:'*)
+      quorate_fail "force-new-cluster is never rolled out. Remove it. If the quorum is lost, use \`quorate recover\`, or set it on one machine" ;;
+    *': unknown key in the configuration file'*)
+      echo "Error: $1 would ignore the unknown key. Correct or remove it" >&2
+      code=$quorate_objection
+      ;;
+  esac
+
+  # A store that is full already does not count, unless its quota falls.
+  quota=$(sed -n 's/^The quota is \([0-9]*\) bytes\.$/\1/p' <<< "$said")
+  used=$(awk -v quota="${quota:-0}" '/^"DBSizeInUse"/ { used = $3 }
+    /^"DBSizeQuota"/ && quota > 0 && used >= quota && ($3 > quota || $3 < 0) { print used; exit }' <<< "$3")
+  if [ -n "$used" ]; then
+    echo "Error: $1 would refuse writes, because its quota-backend-bytes would be $quota, and the data takes $used bytes" >&2
+    code=$quorate_objection
+  fi
+  exit "$code"
+)
+
+# quorate_compare NAME HOST FILES: objects to each of these files on the machine that this directory has never held.
+quorate_compare() (
+  code=0
+  sums=$(ssh "$2" "cd $quorate_etc && for file in $(quorate_quote "$3"); do
+    if sudo test -e \"\$file\"; then sudo sha256sum \"\$file\" || exit; fi; done") || exit 1
+
+  while read -r sum file; do
+    own=$quorate_directory/$1/$file
+    if [ -z "$sum" ] || [ "$sum  -" = "$(sha256sum < "$own")" ]; then continue; fi
+    # Not even --overwrite replaces a key of the backup, which cannot be read without it.
+    case $file in backup*.key)
+      quorate_fail "$quorate_etc/$file on $2 differs from $own. Put the key of the running backup into this directory" ;;
+    esac
+    if ! grep -qsx "$sum" "$quorate_directory/$1/.history"; then
+      echo "Error: $quorate_etc/$file on $2 was changed there, or comes from another directory" >&2
+      code=$quorate_objection
+    fi
+  done <<< "$sums"
+  exit "$code"
+)
+
+# quorate_check NAME HOST FILES: checks, as the service's user, whether the member could start once it has these files.
+quorate_check() (
+  new=$quorate_etc/.new config=$quorate_etc/quorate.yaml
+  if grep -qx quorate.yaml <<< "$3"; then config=$new/quorate.yaml; fi
+  edits=$(while read -r file; do printf '%s\n' "-es#$quorate_etc/($file)([\"', ]|\$)#$new/\\1\\2#g"; done <<< "$3")
+
+  quorate_with_files "$1" "$2" "$3" "sudo sed -E $(quorate_quote "$edits") $config | sudo install -o quorate -m 600 /dev/stdin $new/.yaml &&
+    sudo setpriv --reuid=quorate --regid=\$(id -g quorate) --init-groups quorate server --check-config --config-file=$new/.yaml"
+)
+
+# quorate_install NAME HOST FILES
 quorate_install() (
+  # The history must also know the files that the operator has put into the member's directory.
+  history_file=$quorate_directory/$1/.history
+  umask 077
+  while read -r file; do
+    sum=$(sha256sum < "$quorate_directory/$1/$file") || exit
+    grep -qsx "${sum%% *}" "$history_file" || echo "${sum%% *}" >> "$history_file" || exit
+  done <<< "$3"
+
+  quorate_with_files "$1" "$2" "$3" "sudo mv $quorate_etc/.new/* $quorate_etc"
+)
+
+# quorate_with_files NAME HOST FILES COMMAND: runs a command on the machine while these files lie in .new, which the member does not read.
+quorate_with_files() (
   stage=$(mktemp -d -t quorate.XXXXXX) || exit
   trap 'rm -rf "$stage"' EXIT
-  find -L "$quorate_directory/$1" -maxdepth 1 -type f \( "${@:3}" \) -exec cp -t "$stage" {} + || exit
-  if [ -e "$stage/quorate.yaml" ]; then mv "$stage/quorate.yaml" "$stage/quorate.yaml.new" || exit; fi
+  while read -r file; do cp "$quorate_directory/$1/$file" "$stage" || exit; done <<< "$3"
 
   case $2 in *:*) target="[$2]:" ;; *) target="$2:" ;; esac
   scp -qr "$stage" "$target" || exit
-  ssh "$2" "sudo install -o quorate -m 600 ${stage##*/}/* $quorate_etc; code=\$?; rm -r ${stage##*/}; exit \$code"
+  new=$quorate_etc/.new
+  ssh "$2" "sudo rm -rf $new && sudo install -d -m 755 $new && sudo install -o quorate -m 600 ${stage##*/}/* $new && (cd / && $4)
+    code=\$?; sudo rm -rf $new ${stage##*/}; exit \$code"
 )
 
-# quorate_prepare NAME HOST OVERWRITE: installs a member's files beside its running configuration, and checks them.
-quorate_prepare() (
-  if [ -z "$3" ]; then
-    installed=$(ssh "$2" "sudo cat $quorate_etc/quorate.yaml") || exit
-    quorate init "$quorate_directory" --compare="$1" <<< "$installed" || exit
-  fi
+# Turns lines into words for the shell of a machine.
+quorate_quote() {
+  sed "s/'/'\\\\''/g; s/.*/'&'/" <<< "$1" | tr '\n' ' '
+}
 
-  # Not even --overwrite replaces a key of the backup, which cannot be read without it.
-  while read -r key <&5; do
-    [ -n "$key" ] || continue
-    there=$quorate_etc/${key##*/}
-    installed=$(ssh "$2" "if sudo test -e $there; then sudo sha256sum $there; fi") || exit
-    [ -z "$installed" ] || [ "${installed%% *}  -" = "$(sha256sum < "$key")" ] ||
-      quorate_fail "$there on $2 differs from $key. Put the key of the running backup into this directory"
-  done 5<<< "$(find "$quorate_directory/$1" -maxdepth 1 -name 'backup*.key')"
+# quorate_may_stop NAME URL SKIPPED: waits until all other members of the running cluster are healthy.
+quorate_may_stop() (
+  # The restart of a member that is down takes nothing from the quorum.
+  case $(ETCDCTL_ENDPOINTS=$2 quorate ctl health 2>&1) in *'connection refused'*) exit 0 ;; esac
 
-  quorate_install "$1" "$2" ! -name '.*' ! -name member.yaml || exit
-  ssh "$2" "cd $quorate_etc && sudo quorate server --check-config --config-file=quorate.yaml.new" > /dev/null
+  # The cluster may have members that this directory lacks. One that has never started has only its id.
+  others=$(quorate ctl member list --consistency=s -w simple 2> /dev/null |
+    awk -F ', ' '{ sub(/,.*/, "", $5); print ($3 == "" ? $1 : $3), "-", $5 }') || true
+  while read -r other _ url <&4; do
+    case $3,$1, in *,"$other",*) continue ;; esac
+    if [ -z "$url" ] || ! quorate_await "$url"; then
+      quorate_fail "$1 was not restarted, because $other is not healthy. Repair or remove that member, or pass --skip=$other"
+    fi
+  done 4<<< "${others:-$(quorate_members)}"
 )
 
 # Waits until the member at a URL is healthy. A full store does not count, because a higher quota needs a rollout.

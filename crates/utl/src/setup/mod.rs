@@ -7,7 +7,8 @@
 //! backup.key, environment   the key and the credentials of the backup; each member's subfolder has copies
 //! env, machines.sh          the operator's shell scripts; the second one finds the machines in members.txt
 //! MEMBER/                   member.yaml with its own settings, and the generated quorate.yaml;
-//!                           ca.crt, peer-ca.crt, server.crt, server.key, peer.crt, peer.key
+//!                           ca.crt, peer-ca.crt, server.crt, server.key, peer.crt, peer.key;
+//!                           .history with a checksum of each version that these files have had
 //! USER/                     ca.crt, client.crt, client.key
 //! ```
 //!
@@ -20,6 +21,7 @@ mod certificate;
 mod document;
 mod folder;
 mod init;
+mod installed;
 mod issue;
 mod list;
 mod member;

@@ -18,7 +18,7 @@ pub(super) const CONFIG_FILE: &str = "quorate.yaml";
 /// A copy of `quorate.yaml` as it was last generated.
 const BASE_FILE: &str = ".quorate.yaml.generated";
 /// A copy of the last `quorate.yaml` that had been edited.
-const EDITED_FILE: &str = ".quorate.yaml.edited";
+pub(super) const EDITED_FILE: &str = ".quorate.yaml.edited";
 /// The first line of a generated file. The checksum of the other lines follows it.
 const HEADER: &str = "# Do not edit: `quorate init` generates this file from cluster.yaml and member.yaml. Checksum: ";
 const MEMBER_LIST: &str = "initial-cluster";
@@ -269,31 +269,6 @@ impl Sources {
         }
         Ok(())
     }
-
-    /// Returns the keys that someone has changed in the file on a member's machine, and that the sources lack.
-    pub(super) fn edits_on_machine(&self, folder: &Folder, name: &str, text: &str) -> anyhow::Result<Vec<String>> {
-        let member = self.find(name).with_context(|| format!("{} is no member's directory", folder.show(name)))?;
-        if split_header(text).is_some_and(|(sum, rest)| sum == checksum(rest)) {
-            return Ok(Vec::new());
-        }
-
-        // The machine may have got a file that was edited in this directory, or that release 0.4.0 wrote.
-        let mut known = vec![member.config(&self.shared)];
-        if let Some(earlier) = folder.read_if_present(&format!("{name}/{EDITED_FILE}"))? {
-            known.push(Document::read(&earlier)?);
-        }
-        let mut installed = Document::read(text).with_context(|| format!("the file on the machine of {name}"))?;
-
-        // A machine's file need not name the members that were added after it was copied.
-        let cluster = self.listed(folder)?;
-        for document in known.iter_mut().chain([&mut installed]) {
-            relist(document, &cluster);
-        }
-
-        let mut keys = distinct(installed.keys().chain(known[0].keys()));
-        keys.retain(|key| known.iter().all(|document| document.get(key) != installed.get(key)));
-        Ok(keys)
-    }
 }
 
 fn parse(folder: &Folder, file: &str, text: &str, warnings: &mut Vec<String>) -> anyhow::Result<Document> {
@@ -318,12 +293,17 @@ fn split_header(text: &str) -> Option<(&str, &str)> {
     text.strip_prefix(HEADER)?.split_once('\n')
 }
 
+/// Returns whether some directory has generated this file, and nobody has edited it since.
+pub(super) fn is_generated(text: &str) -> bool {
+    split_header(text).is_some_and(|(sum, rest)| sum == checksum(rest))
+}
+
 fn checksum(text: &str) -> String {
     hex(&Sha256::digest(text)[..8])
 }
 
 /// Returns each word once, in the order of its first appearance.
-fn distinct<'a>(words: impl Iterator<Item = &'a str>) -> Vec<String> {
+pub(super) fn distinct<'a>(words: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut seen = std::collections::BTreeSet::new();
     words.filter(|word| seen.insert(*word)).map(str::to_owned).collect()
 }

@@ -21,9 +21,9 @@ pub(crate) static INIT: Command<Action> = Command::leaf(
      Without members, it generates each member's quorate.yaml again, from cluster.yaml and the member's member.yaml.",
 )
 .flags(&[
-    Flag::new("backup-key", Kind::Text, "File with the key of an existing backup, to use instead of a new key").offering(Hint::File),
+    Flag::new("backup-key", Kind::Text, "File with the key of an existing backup, to use instead of a new key. Without --backup-to, the members only get the key").offering(Hint::File),
     Flag::new("backup-to", Kind::Text, "Set up an encrypted continuous backup to this directory or s3://, gs:// or az:// URL"),
-    Flag::new("compare", Kind::Text, "Only check that this member's quorate.yaml on standard input has no edits that the folder lacks"),
+    Flag::new("compare", Kind::Text, "Only check that the folder may replace this member's quorate.yaml, which is on standard input"),
     Flag::new("config-dir", Kind::Text, "Where a member's files will lie on its machine").or("/etc/quorate"),
     Flag::new("data-dir", Kind::Text, "Where a member will keep its data").or("/var/lib/quorate"),
     DAYS,
@@ -73,12 +73,12 @@ pub(crate) static CERT: Command<Action> = Command::parent(
         ])
         .lesson("PROGRAM member prod m4=10.0.0.4 --role=replica\nPROGRAM member prod m3 --priority=2"),
         Command::leaf(
-            "renew <folder> [name...]",
+            "renew <folder> [<name>[=<host>,...]...]",
             "Replaces the certificates and keys of the named members and users, or of all",
             run(issue::renew),
         )
         .flags(&[DAYS])
-        .lesson("PROGRAM renew prod\nPROGRAM renew prod web --days=90"),
+        .lesson("PROGRAM renew prod\nPROGRAM renew prod web --days=90\nPROGRAM renew prod m1=kv.example.com"),
         Command::leaf("user <folder> <name>", "Writes the folder of a client", run(issue::user))
             .flags(&[
                 DAYS,

@@ -19,7 +19,9 @@ pub(super) fn plan(folder: &Folder, sources: &mut Sources, backup: Wanted, files
 
     // The operator may have adapted the script.
     if !folder.has(SCRIPT_FILE) {
-        files.add(SCRIPT_FILE, include_str!("machines.sh"));
+        let directory = Some(sources.config_dir()).filter(|path| path.starts_with('/')).unwrap_or("/etc/quorate");
+        let line = format!("quorate_etc={}", shell_word(directory));
+        files.add(SCRIPT_FILE, include_str!("machines.sh").replacen("quorate_etc=/etc/quorate", &line, 1));
     }
 
     let cluster = sources.listed(folder)?;

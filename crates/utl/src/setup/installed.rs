@@ -1,0 +1,89 @@
+//! `quorate init --compare`: what a member would lose if the directory replaced the configuration on its machine.
+
+use super::document::Document;
+use super::folder::Folder;
+use super::member::relist;
+use super::sources::{EDITED_FILE, OWN_FILE, SHARED_FILE, Sources, distinct, is_generated};
+use anyhow::{Context, anyhow, ensure};
+use quorate_go_compat::saved;
+use std::io::Read;
+use std::path::Path;
+
+/// The most that is read from standard input.
+const CONFIG_BYTES_MAX: u64 = 1 << 20;
+
+/// Fails with every reason not to replace the configuration on standard input, because one flag overrides them all.
+pub(super) fn compare(folder: &Folder, name: &str) -> anyhow::Result<()> {
+    let mut bytes = Vec::new();
+    std::io::stdin().take(CONFIG_BYTES_MAX).read_to_end(&mut bytes)?;
+    let text = saved::text(&bytes).map_err(|error| anyhow!("the file on the machine of {name}: {error}"))?;
+    let installed = Document::read(&text).with_context(|| format!("the file on the machine of {name}"))?;
+
+    let sources = Sources::load(folder)?;
+    let member = sources.find(name).with_context(|| format!("{} is no member's directory", folder.show(name)))?;
+    let wanted = member.config(&sources.shared);
+
+    let mut objections = Vec::new();
+    if !folder.has_held(name, &bytes)? {
+        objections.extend(foreign_settings(folder, &sources, name, &text, [installed.clone(), wanted.clone()])?);
+    }
+    for key in ["data-dir", "wal-dir"] {
+        let [old, new] = [&installed, &wanted].map(|config| config.string(key));
+        if old.map(Path::new) != new.map(Path::new) {
+            let [old, new] = [old, new].map(|path| path.unwrap_or("its default"));
+            objections.push(format!(
+                "the {key} of {name} would change from {old} to {new}, where the member does not find its data. \
+                 If you want that, first stop the member and move the data"
+            ));
+        }
+    }
+    ensure!(objections.is_empty(), "{}", objections.join("\nError: "));
+    Ok(())
+}
+
+/// Describes a file that this directory has not written, unless the directory has all of its settings.
+fn foreign_settings(
+    folder: &Folder,
+    sources: &Sources,
+    name: &str,
+    text: &str,
+    [mut installed, wanted]: [Document; 2],
+) -> anyhow::Result<Option<String>> {
+    let owner = installed.string("name").unwrap_or("default");
+    if owner != name && !is_generated(text) {
+        return Ok(Some(format!(
+            "the machine of {name} has the settings of a member named {owner:?}. Check its host. \
+             If the machine is new, copy the files and start the member as install.md says"
+        )));
+    }
+
+    let mut known = vec![wanted];
+    if !is_generated(text) {
+        // The machine may have got a file that was edited in this directory, or that release 0.4.0 wrote.
+        if let Some(earlier) = folder.read_if_present(&format!("{name}/{EDITED_FILE}"))? {
+            known.push(Document::read(&earlier)?);
+        }
+
+        // Such a file need not name the members that were added after it was copied.
+        let cluster = sources.listed(folder)?;
+        for document in known.iter_mut().chain([&mut installed]) {
+            relist(document, &cluster);
+        }
+    }
+
+    let mut keys = distinct(installed.keys().chain(known[0].keys()));
+    keys.retain(|key| known.iter().all(|document| document.get(key) != installed.get(key)));
+    let origin = match is_generated(text) {
+        true => "comes from another directory, or from another copy of this one",
+        false => "was edited there",
+    };
+    Ok((!keys.is_empty()).then(|| {
+        format!(
+            "the configuration on the machine of {name} {origin}, and differs in {}. \
+             Enter the values that you want to keep in {} or {}",
+            keys.join(", "),
+            folder.show(SHARED_FILE),
+            folder.show(&format!("{name}/{OWN_FILE}")),
+        )
+    }))
+}
