@@ -136,6 +136,10 @@ fn read_map(path: &str, map: &Map, found: &mut Vec<Setting>, notes: &mut Vec<Not
                 Value::Map(inner) => read_map(&section, inner, found, notes)?,
                 _ => return Err(wrong("expected keys and values")),
             }
+        } else if node.is_garbled {
+            let reason =
+                format!("the key {key:?} has //, /* or a quote, and may hide a setting. Begin a comment with #");
+            return Err(Flaw::new(node.line, reason));
         } else if SECURITY_SECTIONS.contains(&path) {
             let known: Vec<&str> = NESTED.iter().filter_map(|(name, _)| name.strip_prefix(path)).collect();
             return Err(wrong(&format!(
@@ -254,6 +258,29 @@ mod tests {
     }
 
     #[test]
+    fn a_comment_of_json5_hides_no_setting() {
+        for comment in ["// moved\n", "/* moved */\n", "/* moved */ "] {
+            for setting in [r#""data-dir": "d""#, r#""data-dir":"d""#, "data-dir: d"] {
+                let text = format!("{{\"name\": \"a\",\n{comment}{setting}\n}}");
+                assert!(read(text.as_bytes(), &mut Vec::new()).is_err(), "{text}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_syntax_that_etcd_tolerates_is_read() {
+        for (text, expected) in [
+            ("name: \"a\"# first", "name=a"),
+            ("log-outputs: [\n\tstderr\n]# c", "log-outputs=stderr"),
+            ("log-outputs: [-]", "log-outputs=-"),
+            (r#"{"//": "a note", "// \"b\"": "is old", "name": "a"}"#, "name=a"),
+            ("// name: old\nname: a\nx-notes: {http://a: it's}", "name=a"),
+        ] {
+            assert_eq!(settings(text, &mut Vec::new()), expected, "{text}");
+        }
+    }
+
+    #[test]
     fn an_error_names_its_line() {
         for (text, expected) in [
             ("name: a\n\nsnapshot-count: abc\ndata-dir: d", "line 3: snapshot-count: parse error"),
@@ -261,7 +288,11 @@ mod tests {
             ("name: a\nlog-outputs:\n- [b]", "line 2: log-outputs: expected a list of texts"),
             ("peer-transport-security:\n  cert-file: c\n  ca: d", "line 3: peer-transport-security.ca: unknown key"),
             ("name: a\ndata-dir\n\n# more\nwal-dir: w", "line 2: "),
-            ("name: a\ndata-dir: {{ dir }}", "line 2: a key must be a text"),
+            ("name: a\ndata-dir: {{ dir }}", "line 2: data-dir: invalid type: map, expected a text as key"),
+            ("name: \u{fc}\rdata-dir: d\r'snapshot-count': abc", "line 3: snapshot-count: parse error"),
+            ("name: a\n# it\u{92}s", "line 2: control characters"),
+            ("{\"name\": \"//a\",\n\n// moved\n\"data-dir\":\"d\"}", "line 3: the key"),
+            ("name: a\ndata-dir: !!binary YQ==", "line 2: the tag"),
             ("name: a\ndata-dir: !env DIR", "line 2: the tag"),
         ] {
             let error = read(text.as_bytes(), &mut Vec::new()).map(drop).expect_err(text);

@@ -1,18 +1,19 @@
-//! A YAML document as etcd's library reads it, with the line of each value.
+//! A YAML document as etcd's library reads it, with the line of each key.
 //!
-//! Unlike the YAML specification, etcd takes the last value of a repeated key, and lets a merge key override the keys
-//! above it.
+//! The parser descends from libyaml, as etcd's does, so both accept and refuse the same syntax. Unlike the YAML
+//! specification, etcd takes the last value of a repeated key, and lets a merge key override the keys above it.
 
-use granit_parser::{Event, Parser, ScalarStyle, StrInput, Tag, options};
 use quorate_go_compat::saved;
+use serde::de::{DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, Visitor};
 use serde_yaml_ng::Number;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::fmt;
 
 const MERGE_KEY: &str = "<<";
-/// The deepest nesting, which bounds the stack.
-const DEPTH_MAX: usize = 64;
 /// The memory that each value counts beside its text.
 const VALUE_BYTES: usize = 256;
+/// The most opening brackets and braces. The parser's time for each token grows with their nesting.
+const BRACKETS_MAX: usize = 4096;
 
 /// The reason why a file is refused.
 #[derive(Debug)]
@@ -33,14 +34,14 @@ pub(super) struct Repeat {
     pub(super) earlier_line: usize,
 }
 
-/// A value. In a map, its line is that of its key.
-#[derive(Clone)]
+/// A value, with the line of its key.
 pub(super) struct Node {
     pub(super) line: usize,
+    /// Whether the key looks like a comment that YAML has joined with the setting behind it.
+    pub(super) is_garbled: bool,
     pub(super) value: Value,
 }
 
-#[derive(Clone)]
 pub(super) enum Value {
     Null,
     Bool(bool),
@@ -53,36 +54,35 @@ pub(super) enum Value {
 pub(super) type Map = BTreeMap<String, Node>;
 
 struct Reader<'a> {
-    parser: Parser<'a, StrInput<'a>>,
-    /// The line of the last event.
+    text: &'a str,
+    /// The offsets of the line ends.
+    line_ends: Vec<usize>,
+    /// The line of the last key.
     line: usize,
-    /// The values that have an anchor, and the memory that a copy takes.
-    anchors: HashMap<usize, (Node, usize)>,
-    /// The memory of all values and their copies.
+    /// Whether a line begins with a brace, as in JSON.
+    has_braces: bool,
+    /// The memory of all values, and of their copies through aliases.
     bytes: usize,
     repeats: Vec<Repeat>,
+    /// The reader's own reason to stop, which the parser would reword.
+    flaw: Option<Flaw>,
 }
+
+/// Reads a key, and its offset in the file if the file spells it in one piece.
+struct Key<'a>(&'a str);
 
 /// Reads the first document of a file.
 pub(super) fn read(bytes: &[u8]) -> Result<Document, Flaw> {
     let text = saved::text(bytes).map_err(|error| Flaw::new(error.line, error.to_string()))?;
-    let like_etcd = options! { bom_inside_document_as_content: true, block_scalar_eof_without_line_feed: true };
-    let parser = Parser::new_from_str_with_options(&text, like_etcd);
-    let mut reader = Reader { parser, line: 1, anchors: HashMap::new(), bytes: 0, repeats: Vec::new() };
+    let mut reader = Reader::new(&text);
+    reader.check_size()?;
+    reader.check_properties()?;
 
-    let root = loop {
-        match reader.next()? {
-            Event::StreamStart { .. } | Event::DocumentStart { .. } => {}
-            Event::StreamEnd { .. } => break Node { line: 1, value: Value::Null },
-            first => {
-                let root = reader.node(first, 0)?;
-                // The parser reports stray text behind the root in place of the document's end.
-                reader.next()?;
-                break root;
-            }
-        }
-    };
-    Ok(Document { root, repeats: reader.repeats })
+    let document = serde_yaml_ng::Deserializer::from_str(&text).next();
+    match document.map_or(Ok(Value::Null), |document| DeserializeSeed::deserialize(&mut reader, document)) {
+        Ok(value) => Ok(Document { root: Node::new(1, value), repeats: reader.repeats }),
+        Err(error) => Err(reader.flaw.take().unwrap_or_else(|| reader.parser_flaw(&error))),
+    }
 }
 
 impl Flaw {
@@ -92,142 +92,246 @@ impl Flaw {
 }
 
 impl Node {
-    pub(super) fn text(&self) -> Option<&str> {
-        if let Value::Text(text) = &self.value { Some(text) } else { None }
+    fn new(line: usize, value: Value) -> Self {
+        Self { line, is_garbled: false, value }
     }
 
-    /// Returns the number of levels below this value.
-    fn height(&self) -> usize {
-        let below = match &self.value {
-            Value::List(items) => items.iter().map(Self::height).max(),
-            Value::Map(map) => map.values().map(Self::height).max(),
-            _ => None,
-        };
-        below.map_or(0, |height| height + 1)
+    pub(super) fn text(&self) -> Option<&str> {
+        if let Value::Text(text) = &self.value { Some(text) } else { None }
     }
 }
 
 impl<'a> Reader<'a> {
-    fn next(&mut self) -> Result<Event<'a>, Flaw> {
-        let next = self.parser.next_event().ok_or_else(|| Flaw::new(self.line, "the file ends too early"))?;
-        let (event, span) = next.map_err(|error| Flaw::new(error.marker().line(), error.info()))?;
-        self.line = span.start.line();
-        Ok(event)
+    fn new(text: &'a str) -> Self {
+        let ends = text.match_indices(['\n', '\r']).map(|(offset, _)| offset);
+        Self {
+            text,
+            line_ends: ends.filter(|offset| !text[*offset..].starts_with("\r\n")).collect(),
+            line: 1,
+            has_braces: text.lines().any(|line| line.trim_start_matches([' ', '\t', '-']).starts_with('{')),
+            bytes: 0,
+            repeats: Vec::new(),
+            flaw: None,
+        }
     }
 
-    /// Returns the first event of the next entry of a list or map, or `None` at its end.
-    fn next_entry(&mut self) -> Result<Option<Event<'a>>, Flaw> {
-        Ok(Some(self.next()?).filter(Event::is_node))
+    fn line_at(&self, offset: usize) -> usize {
+        self.line_ends.partition_point(|end| *end < offset) + 1
     }
 
-    /// Reads the value that begins with `first`.
-    fn node(&mut self, first: Event<'a>, depth: usize) -> Result<Node, Flaw> {
-        let (line, bytes_before, anchor) = (self.line, self.bytes, first.anchor_id());
-        self.ensure_room(VALUE_BYTES + first.scalar().map_or(0, |(text, _)| text.len()), depth)?;
-        let tag = first.tag().map(|tag| tag_name(tag, line)).transpose()?;
+    /// Finds a key that spans lines, by the first line from the last key on that ends with its beginning.
+    fn first_line_of(&self, key: &str) -> Option<usize> {
+        let start = self.line.checked_sub(2).map_or(0, |index| self.line_ends[index]);
+        let word = key.split(' ').next()?;
+        let ends_with_key =
+            |line: &&str| line.match_indices(word).any(|(at, _)| key.starts_with(line[at..].trim_end()));
+        let line = self.text[start..].split(['\n', '\r']).find(ends_with_key)?;
+        offset_in(self.text, line).map(|offset| self.line_at(offset))
+    }
 
-        let value = match first {
-            Event::Scalar { value, style, .. } => {
-                let is_typed = tag.map_or(matches!(style, ScalarStyle::Plain { .. }), |name| name != "str");
-                if is_typed { typed(&value) } else { Value::Text(value.into_owned()) }
+    /// Bounds the nesting and the number of values, since the parser loads the whole document before it returns any.
+    fn check_size(&self) -> Result<(), Flaw> {
+        for (marks, most, name) in [
+            (&['[', '{'][..], BRACKETS_MAX, "opening brackets and braces"),
+            (&[',', ':', '-', '?'][..], saved::BYTES_MAX / VALUE_BYTES, "commas, colons, dashes and question marks"),
+        ] {
+            if let Some((offset, _)) = self.text.match_indices(marks).nth(most) {
+                return Err(Flaw::new(self.line_at(offset), format!("the file has more than {most} {name}")));
             }
-            Event::SequenceStart { .. } => self.list(depth + 1)?,
-            Event::MappingStart { .. } => self.map(depth + 1)?,
-            Event::Alias { anchor_id, .. } => {
-                let found = self.anchors.get(&anchor_id).cloned();
-                let (node, bytes) = found.ok_or_else(|| Flaw::new(line, "an alias is inside its own anchor"))?;
-                self.ensure_room(bytes, depth + node.height())?;
-                node.value
-            }
-            _ => return Err(Flaw::new(line, "a value is missing")),
+        }
+        Ok(())
+    }
+
+    /// Refuses the tag and the anchors for which the parser would return a wrong value.
+    fn check_properties(&self) -> Result<(), Flaw> {
+        let lines = self.text.split(['\n', '\r']);
+        let words =
+            lines.flat_map(|line| line.split([' ', '\t', '[', '{', ',']).take_while(|word| !word.starts_with('#')));
+        let refuse = |word: &str, reason: String| {
+            Err(Flaw::new(self.line_at(offset_in(self.text, word).unwrap_or_default()), reason))
         };
 
-        let node = Node { line, value };
-        if let Some(anchor) = anchor {
-            let bytes = self.bytes - bytes_before;
-            self.ensure_room(bytes, depth)?;
-            self.anchors.insert(anchor, (node.clone(), bytes));
+        // If another definition follows a repeated anchor, the aliases of the repeated one get that later value.
+        let (mut seen, mut repeated) = (HashSet::new(), None);
+        for word in words {
+            if word == "!!binary" {
+                return refuse(word, "the tag !!binary is not supported".to_owned());
+            }
+            let Some(name) = word.strip_prefix('&') else { continue };
+            if let Some(name) = repeated {
+                return refuse(
+                    name,
+                    format!("the anchor &{name} is defined twice: give each anchor a name of its own"),
+                );
+            }
+            if !seen.insert(name) && !name.is_empty() && self.text.contains(&format!("*{name}")) {
+                repeated = Some(name);
+            }
         }
-        Ok(node)
+        Ok(())
     }
 
-    fn list(&mut self, depth: usize) -> Result<Value, Flaw> {
-        let mut items = Vec::new();
-        while let Some(event) = self.next_entry()? {
-            items.push(self.node(event, depth)?);
-        }
-        Ok(Value::List(items))
+    /// Finds the line of an error. For a token that does not end, and for a control character, only the message has it.
+    fn parser_flaw(&self, error: &serde_yaml_ng::Error) -> Flaw {
+        let reason = error.to_string();
+        let number = |text: &str, label: &str| text.split_once(label)?.1.split(' ').next()?.parse::<usize>().ok();
+
+        let line = reason
+            .split_once(", while scanning ")
+            .and_then(|(_, token)| number(token, " at line "))
+            .or_else(|| number(&reason, " at position ").map(|offset| self.line_at(offset)))
+            .or_else(|| error.location().map(|location| location.line()));
+        Flaw::new(line.unwrap_or(self.line), reason)
     }
 
-    fn map(&mut self, depth: usize) -> Result<Value, Flaw> {
+    fn refuse<E: Error>(&mut self, line: usize, reason: &str) -> E {
+        self.flaw = Some(Flaw::new(line, reason));
+        E::custom(reason)
+    }
+
+    /// Counts the memory of a key or value, which aliases can multiply.
+    fn count<E: Error>(&mut self, bytes: usize) -> Result<(), E> {
+        self.bytes += bytes;
+        if self.bytes > saved::BYTES_MAX {
+            return Err(self.refuse(self.line, &format!("its values take more than {} MiB", saved::BYTES_MAX >> 20)));
+        }
+        Ok(())
+    }
+
+    /// Returns whether a key without quotes holds a comment or a quote. A quoted key such as `"//"` is meant as it is,
+    /// and outside braces, a line such as `// name: old` hides no other line.
+    fn is_garbled(&self, key: &str, offset: Option<usize>, value: &Value) -> bool {
+        let is_suspect = key.contains(['"', '\'']) || key.contains("//") || key.contains("/*");
+        is_suspect
+            && match offset {
+                Some(offset) if self.text[..offset].ends_with(['"', '\'']) => false,
+                Some(_) => self.has_braces || !key.starts_with("//"),
+                // The key has escapes, or it spans lines. In the second case it has no value.
+                None => matches!(value, Value::Null),
+            }
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for &mut Reader<'_> {
+    type Value = Value;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Value, D::Error> {
+        self.count::<D::Error>(VALUE_BYTES)?;
+        deserializer.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for &mut Reader<'_> {
+    type Value = Value;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a text, or a number of at most 64 bits")
+    }
+
+    fn visit_unit<E: Error>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_none<E: Error>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_bool<E: Error>(self, value: bool) -> Result<Value, E> {
+        Ok(Value::Bool(value))
+    }
+
+    fn visit_i64<E: Error>(self, value: i64) -> Result<Value, E> {
+        Ok(Value::Number(value.into()))
+    }
+
+    fn visit_u64<E: Error>(self, value: u64) -> Result<Value, E> {
+        Ok(Value::Number(value.into()))
+    }
+
+    fn visit_f64<E: Error>(self, value: f64) -> Result<Value, E> {
+        Ok(Value::Number(value.into()))
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Value, E> {
+        self.count(text.len()).map(|()| Value::Text(text.to_owned()))
+    }
+
+    /// Refuses another tool's tag, since the text behind it is not the value that was meant.
+    fn visit_enum<A: EnumAccess<'de>>(self, tagged: A) -> Result<Value, A::Error> {
+        let (tag, _) = tagged.variant::<String>()?;
+        let reason = format!("the tag {tag:?} is not supported; put a value that begins with ! in quotes");
+        Err(self.refuse(self.line, &reason))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
+        let mut list = Vec::new();
+        while let Some(value) = items.next_element_seed(&mut *self)? {
+            list.push(Node::new(self.line, value));
+        }
+        Ok(Value::List(list))
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
         let (mut map, mut own_lines) = (Map::new(), HashMap::new());
-        while let Some(event) = self.next_entry()? {
-            let line = self.line;
-            let spelling = event.scalar().map(|(text, _)| text.to_owned());
-            let node = self.node(event, depth)?;
-            let key = spelling.or_else(|| node.text().map(str::to_owned));
-            let key = key.ok_or_else(|| Flaw::new(line, "a key must be a text; put a value like {{ x }} in quotes"))?;
+        while let Some((key, offset)) = entries.next_key_seed(Key(self.text))? {
+            let line = offset.map_or(self.line, |offset| self.line_at(offset));
+            self.line = line;
+            self.count::<A::Error>(key.len())?;
 
-            let event = self.next()?;
-            let node = Node { line, value: self.node(event, depth)?.value };
+            let value = entries.next_value_seed(&mut *self)?;
             if key == MERGE_KEY {
-                merge(&mut map, node)?;
+                merge(&mut map, value).map_err(|reason| self.refuse::<A::Error>(line, reason))?;
                 continue;
             }
 
             if let Some(earlier_line) = own_lines.insert(key.clone(), line) {
                 self.repeats.push(Repeat { key: key.clone(), line, earlier_line });
             }
-            map.insert(key, node);
+            let is_garbled = self.is_garbled(&key, offset, &value);
+            let line = if is_garbled && offset.is_none() { self.first_line_of(&key).unwrap_or(line) } else { line };
+            map.insert(key, Node { line, is_garbled, value });
         }
         Ok(Value::Map(map))
     }
+}
 
-    /// Counts the memory of a value that reaches down to `depth`. Aliases can multiply both.
-    fn ensure_room(&mut self, bytes: usize, depth: usize) -> Result<(), Flaw> {
-        self.bytes += bytes;
-        if depth > DEPTH_MAX {
-            Err(Flaw::new(self.line, format!("it is nested more than {DEPTH_MAX} deep")))
-        } else if self.bytes > saved::BYTES_MAX {
-            Err(Flaw::new(self.line, format!("its values take more than {} MiB", saved::BYTES_MAX >> 20)))
-        } else {
-            Ok(())
-        }
+impl<'de> DeserializeSeed<'de> for Key<'_> {
+    type Value = (String, Option<usize>);
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        deserializer.deserialize_str(self)
     }
+}
+
+impl Visitor<'_> for Key<'_> {
+    type Value = (String, Option<usize>);
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a text as key (put a value like {{ x }} in quotes)")
+    }
+
+    /// The parser tells no positions, but it passes a slice of the file where it can.
+    fn visit_str<E: Error>(self, key: &str) -> Result<Self::Value, E> {
+        Ok((key.to_owned(), offset_in(self.0, key)))
+    }
+}
+
+/// Returns where `part` begins, if it is a slice of `text`.
+fn offset_in(text: &str, part: &str) -> Option<usize> {
+    part.as_ptr().addr().checked_sub(text.as_ptr().addr()).filter(|offset| *offset < text.len())
 }
 
 /// Adds the keys of a merge. Of several maps, the first one wins.
-fn merge(map: &mut Map, node: Node) -> Result<(), Flaw> {
-    let line = node.line;
-    let sources = if let Value::List(sources) = node.value { sources } else { vec![node] };
+fn merge(map: &mut Map, value: Value) -> Result<(), &'static str> {
+    let sources = match value {
+        Value::List(sources) => sources.into_iter().map(|node| node.value).collect(),
+        value => vec![value],
+    };
     for source in sources.into_iter().rev() {
-        let Value::Map(source) = source.value else {
-            return Err(Flaw::new(line, "map merge requires map or sequence of maps as the value"));
-        };
+        let Value::Map(source) = source else { return Err("map merge requires map or sequence of maps as the value") };
         map.extend(source);
     }
     Ok(())
-}
-
-/// Returns the name of one of YAML's own tags. The text behind another tool's tag is not the value that was meant.
-fn tag_name(tag: &Tag, line: usize) -> Result<String, Flaw> {
-    let name = tag.suffix_in_namespace("tag:yaml.org,2002:").filter(|name| name != "binary");
-    name.map(String::from).ok_or_else(|| {
-        Flaw::new(
-            line,
-            format!("the tag {:?} is not supported; put a value that begins with ! in quotes", tag.suffix()),
-        )
-    })
-}
-
-/// Returns the value that a text without quotes stands for.
-fn typed(text: &str) -> Value {
-    match text {
-        "" | "~" | "null" | "Null" | "NULL" => Value::Null,
-        "true" | "True" | "TRUE" => Value::Bool(true),
-        "false" | "False" | "FALSE" => Value::Bool(false),
-        _ => text.parse().map_or_else(|_| Value::Text(text.to_owned()), Value::Number),
-    }
 }
 
 #[cfg(test)]
@@ -262,20 +366,24 @@ mod tests {
     }
 
     #[test]
-    fn an_alias_has_the_value_of_the_last_anchor_of_its_name() {
-        assert_eq!(text("a: &x one\nb: &x two\nc: &y three\nd: *x", "d"), "two");
+    fn an_alias_never_gets_the_value_of_another_anchor() {
+        assert!(reason("a: &x one\nb: &x two\nc: &y three\nd: *x").contains("&x is defined twice"));
+        assert_eq!(text("a: &x one\nb: &x two\nd: *x", "d"), "two");
+        assert_eq!(text("# a: &x one\nb: &x two\nc: &y three\nd: *x", "d"), "two");
     }
 
     #[test]
     fn nesting_and_aliases_are_bounded() {
-        assert!(reason("[".repeat(100_000)).contains("recursion limit"));
-        assert!(reason("- ".repeat(100_000)).contains("nested more than 64"));
+        assert!(reason("[".repeat(100_000)).contains("opening brackets"));
+        assert!(reason("[\"]\",".repeat(100_000)).contains("opening brackets"));
+        assert!(reason(format!("[{}]", "1,".repeat(300_000))).contains("commas"));
+        assert!(reason("- ".repeat(1_000)).contains("recursion limit"));
 
         let chain = |aliases: usize, levels: usize| -> String {
             let level = |n: usize| format!("a{0}: &a{0} [{1}]\n", n + 1, format!("*a{n},").repeat(aliases));
             format!("a0: &a0 {}\n{}", "x".repeat(10_000), String::from_iter((0..levels).map(level)))
         };
-        assert!(reason(chain(1, 100)).contains("nested more than 64"));
+        assert!(reason(chain(1, 200)).contains("recursion limit"));
         assert!(reason(chain(2, 40)).contains("more than 64 MiB"));
     }
 
