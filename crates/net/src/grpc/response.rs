@@ -164,7 +164,7 @@ impl Messages {
     }
 }
 
-/// A body that records the call's result when the trailers arrive or the connection fails.
+/// A body that records the call's result when the trailers arrive, the body ends or the connection fails.
 struct Tail {
     body: Incoming,
     outcome: Arc<Mutex<Option<Result<(), ResponseError>>>>,
@@ -186,7 +186,11 @@ impl Body for Tail {
                 *self.outcome.lock() = Some(Err(ResponseError::Broken(error)));
                 Poll::Ready(None)
             }
-            None => Poll::Ready(None),
+            None => {
+                // A proxy that loses its server may end the body in the middle of a message, without a reset.
+                self.outcome.lock().get_or_insert(Err(ResponseError::NoStatus));
+                Poll::Ready(None)
+            }
         }
     }
 }
