@@ -60,5 +60,5 @@ pub(super) fn read(entries: &[Node], prefix: &[u8]) -> Result<Settings, Flaw> {
 fn may_be_literal(spelling: &[u8], decoded: &[u8]) -> bool {
     let is_readable = |letter: char| !letter.is_control() || letter.is_ascii_whitespace();
     let is_text = str::from_utf8(decoded).is_ok_and(|text| text.chars().all(is_readable));
-    !is_text && !spelling.iter().any(|byte| b"+=".contains(byte))
+    !is_text && !spelling.ends_with(b"=")
 }

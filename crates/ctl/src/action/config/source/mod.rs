@@ -6,6 +6,7 @@
 mod consul;
 mod folder;
 mod json;
+mod mistakes;
 #[cfg(test)]
 mod tests;
 mod tree;
@@ -41,8 +42,8 @@ impl Source {
             let bytes = if name == "-" { saved::read_stream(io::stdin()) } else { saved::read_bytes(&path) };
             let bytes = bytes.map_err(|error| unreadable(&path, &error))?;
 
-            let is_json = path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("json"));
-            let settings = parse(&bytes, is_json, if strip.is_some() { b"" } else { prefix });
+            let extension = path.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+            let settings = parse(&bytes, &extension, if strip.is_some() { b"" } else { prefix });
             Self {
                 settings: settings
                     .map_err(|Flaw { line, reason }| format!("{}, line {line}: {reason}", shown(&path)))?,
@@ -79,9 +80,9 @@ pub(crate) fn check_json(text: &str) -> Result<(), String> {
     json::read(text).map(drop).map_err(|Flaw { line, reason }| format!("line {line}: {reason}"))
 }
 
-/// Reads a file with one parser: JSON's if it `is_json` by its name or begins as JSON, else YAML's. A second attempt
+/// Reads a file with one parser: JSON's if its `extension` says so or it begins as JSON, else YAML's. A second attempt
 /// with YAML would turn the mistakes of a JSON file into settings.
-fn parse(bytes: &[u8], is_json: bool, prefix: &[u8]) -> Result<Settings, Flaw> {
+fn parse(bytes: &[u8], extension: &str, prefix: &[u8]) -> Result<Settings, Flaw> {
     let text = saved::text(bytes).map_err(|error| Flaw::new(error.line, format!("{error}; save it as UTF-8")))?;
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
 
@@ -92,10 +93,10 @@ fn parse(bytes: &[u8], is_json: bool, prefix: &[u8]) -> Result<Settings, Flaw> {
     }
 
     let empty = || Flaw::new(1, "the file is empty, or has no settings. To delete all keys, use `del --prefix`");
-    let root = if (is_json || begins_as_json(&text)) && !text.trim().is_empty() {
+    let root = if (extension == "json" || begins_as_json(&text)) && !text.trim().is_empty() {
         json::read(&text)?
     } else {
-        yaml::read(&text)?.ok_or_else(empty)?
+        yaml::read(&text, matches!(extension, "json5" | "jsonc"))?.ok_or_else(empty)?
     };
 
     let settings = match &root.content {
@@ -113,7 +114,8 @@ fn parse(bytes: &[u8], is_json: bool, prefix: &[u8]) -> Result<Settings, Flaw> {
 /// name.
 fn begins_as_json(text: &str) -> bool {
     let rest = text.trim_start_matches(|letter: char| letter.is_whitespace() || matches!(letter, '{' | '['));
-    let has_comment = (rest.starts_with("//") || rest.starts_with("/*")) && text.contains('{');
+    let is_name = rest.split_whitespace().next().is_some_and(|word| word.ends_with(':'));
+    let has_comment = (rest.starts_with("//") || rest.starts_with("/*")) && !is_name && text.contains('{');
     has_comment || rest.starts_with('"') && !text.trim_start().starts_with('"')
 }
 

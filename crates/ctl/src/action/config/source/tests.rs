@@ -7,7 +7,7 @@ use super::*;
 use crate::action::config::export::document;
 
 fn read(bytes: impl AsRef<[u8]>) -> String {
-    match parse(bytes.as_ref(), false, b"app/") {
+    match parse(bytes.as_ref(), "", b"app/") {
         Ok(settings) => {
             Vec::from_iter(settings.iter().map(|(name, value)| format!("{}={}", escape(name), escape(value)))).join(" ")
         }
@@ -33,6 +33,10 @@ fn a_file_gives_the_same_settings_however_it_was_saved() {
         ),
         ("{host: 'db1', url: http://a/b, port: 5432,}\n", "host=db1 port=5432 url=http://a/b"),
         ("\"a\": [/*, //cdn] # paths\nb: &b\nc: *b\nd: x // y\n", "a/0=/* a/1=//cdn b= c= d=x // y"),
+        ("---\n{glob: /var/log/*.log, re: '\\d+', db:host: x}\n", r"db:host=x glob=/var/log/*.log re=\\d+"),
+        ("{\n  a: text/*,\n  b: //cdn/x,\n  c: [/*/logs, .a // 1]\n}\n", "a=text/* b=//cdn/x c/0=/*/logs c/1=.a // 1"),
+        ("# it\u{92}s \u{7f}\na: x\u{7f}\n", r"a=x\x7f"),
+        ("a: \"one\n  b: two\"\nc:\n- 'x\n  - y'\n", "a=one b: two c/0=x - y"),
     ] {
         let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
         for saved in [text, text.trim_end(), &windows, &text.replace('\n', "\r")] {
@@ -60,7 +64,16 @@ fn a_bad_file_is_refused_with_its_line() {
         ("{a: 1,\nb: 2// seconds\n}", "2: this looks like JSON5"),
         ("---\n{a: [1 /* one */]}", "2: this looks like JSON5"),
         ("{port:1}", "1: this looks like JSON5"),
-        ("{a: 'one\\ntwo'}", "1: this looks like JSON5"),
+        ("db: {\n  host: \"a\", /* main */\n  port: 1\n}", "2: this looks like JSON5"),
+        ("db: {a: 1, /*one, two*/ b: 1}", "1: this looks like JSON5"),
+        ("db: {\n  //port: [1],\n  b: 1\n}", "2: this looks like JSON5"),
+        ("hosts: [\n  \"a\", // main\n  \"b\"\n]", "2: this looks like JSON5"),
+        ("hosts: [\n  \"a\", //main\n]", "2: this looks like JSON5"),
+        ("a: \"one\nb: two\nc: 3\"", "1: a quote is not closed"),
+        ("a:\n- b: 'one\n  c: two'", "2: a quote is not closed"),
+        ("a:\n  - \"one\n  - two\"", "2: a quote is not closed"),
+        ("a: [\"one]\nb: [two\"]", "1: a quote is not closed"),
+        (r#"[{"key":"app/a","value":"a+bc"}]"#, "1: a list at the top must have values in base64"),
         ("a: 1\n// note: b is old\n", "2: this looks like JSON5"),
         ("- a\n", "1: a list at the top"),
         ("A=1\nB=2\n", "1: this is one text"),
@@ -82,6 +95,18 @@ fn a_bad_file_is_refused_with_its_line() {
         assert!(read(text).starts_with(expected), "{text:?}: {}", read(text));
     }
     assert!(read(b"a: 1\nb: \xfc\n").starts_with("2: it is neither UTF-8"));
+}
+
+#[test]
+fn only_a_file_that_is_named_json5_has_escapes_in_single_quotes() {
+    let text = br"{a: 'one\ntwo'}";
+    assert!(parse(text, "json5", b"").is_err_and(|flaw| flaw.reason.contains("JSON5")));
+    assert!(parse(text, "yaml", b"").is_ok());
+}
+
+#[test]
+fn a_name_may_begin_as_a_comment_does() {
+    assert!(read("//cdn/x: {a: 1}").ends_with("cdn/x/a=1"));
 }
 
 #[test]
@@ -113,6 +138,6 @@ fn an_export_is_read_back_byte_for_byte() {
         let settings: Settings = (0..12).map(|_| (draw(), draw().into())).collect();
 
         let text = document(&settings, b"app/", format).unwrap();
-        assert_eq!(parse(text.as_bytes(), false, b"app/").expect(&text), settings, "seed {seed}:\n{text}");
+        assert_eq!(parse(text.as_bytes(), "", b"app/").expect(&text), settings, "seed {seed}:\n{text}");
     }
 }

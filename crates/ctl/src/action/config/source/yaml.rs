@@ -1,10 +1,12 @@
 //! Reads YAML from the parser's events, since these keep the spelling of `010`, `1.10` and `no`.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use granit_parser::{Event, Parser, ScalarStyle, StrInput, StructureStyle, Tag};
+use granit_parser::{Event, Parser, ScalarStyle, Span, StrInput, StructureStyle, Tag};
 
+use super::mistakes::{has_block_comment, has_line_comment, swallows_an_entry};
 use super::tree::{Content, Fields, Flaw, Node, deeper, from_base64};
 use crate::action::config::Budget;
 
@@ -12,30 +14,48 @@ use crate::action::config::Budget;
 const MERGE: &str = "<<";
 const NOT_YAML: &str = "this looks like JSON5, which YAML would misread. Remove the comments with // or /*, put a space \
     after each colon, and put texts with these characters or a backslash in double quotes";
+/// The last 256 code points, which are for private use. They stand in for characters that the parser refuses.
+const STAND_INS: u32 = 0x10_ff00;
 
 struct Reader<'a> {
+    text: &'a str,
     parser: Parser<'a, StrInput<'a>>,
     /// The line of the last event.
     line: usize,
-    /// Whether the whole document stands in braces or brackets, so that it may be meant as JSON5.
-    resembles_json: bool,
+    /// Whether the file's name says that it is JSON5.
+    is_json5: bool,
+    has_stand_ins: bool,
+    /// The number of open lists and maps.
+    depth: usize,
+    /// The depth and the offset of the outermost open bracket or brace.
+    bracket: Option<(usize, usize)>,
+    /// The line of a `//` in brackets. It is a comment, unless a bracket closes in the same line.
+    comment_line: Option<usize>,
     anchors: HashMap<usize, Node>,
     budget: Budget,
 }
 
 /// Returns the one document of a file that is not empty.
-pub(super) fn read(text: &str) -> Result<Option<Node>, Flaw> {
-    let parser = Parser::new_from_str(text);
-    let mut reader =
-        Reader { parser, line: 1, resembles_json: false, anchors: HashMap::new(), budget: Budget::default() };
+pub(super) fn read(text: &str, is_json5: bool) -> Result<Option<Node>, Flaw> {
+    let text = with_stand_ins(text);
+    let mut reader = Reader {
+        text: &text,
+        parser: Parser::new_from_str(&text),
+        line: 1,
+        is_json5,
+        has_stand_ins: matches!(text, Cow::Owned(_)),
+        depth: 0,
+        bracket: None,
+        comment_line: None,
+        anchors: HashMap::new(),
+        budget: Budget::default(),
+    };
 
     let mut root = None;
     loop {
-        let event = reader.next()?;
-        reader.resembles_json = match event {
+        let event = match reader.next()? {
             Event::StreamEnd { .. } => return Ok(root),
-            Event::MappingStart { style, .. } | Event::SequenceStart { style, .. } => style == StructureStyle::Flow,
-            _ if event.is_node() => false,
+            event if event.is_node() => event,
             _ => continue,
         };
 
@@ -52,7 +72,45 @@ impl<'a> Reader<'a> {
         let next = self.parser.next_event().ok_or_else(|| Flaw::new(self.line, "the file ends too early"))?;
         let (event, span) = next.map_err(|error| Flaw::new(error.marker().line(), error.info()))?;
         self.line = span.start.line();
-        Ok(event)
+        self.check_for_mistakes(&event, &span).map(|()| event)
+    }
+
+    /// Follows the brackets, and refuses comments of JSON5 in them, and quotes that close too late.
+    fn check_for_mistakes(&mut self, event: &Event<'a>, span: &Span) -> Result<(), Flaw> {
+        if let Some(line) = self.comment_line.filter(|line| *line < self.line) {
+            return Err(Flaw::new(line, NOT_YAML));
+        }
+
+        let (start, end) = (span.start.byte_offset().unwrap_or(0), span.end.byte_offset().unwrap_or(0));
+        match event {
+            Event::MappingStart { style, .. } | Event::SequenceStart { style, .. } => {
+                self.bracket = self.bracket.or((*style == StructureStyle::Flow).then_some((self.depth, start)));
+                self.depth += 1;
+            }
+            Event::MappingEnd { .. } | Event::SequenceEnd { .. } => {
+                self.depth -= 1;
+                self.bracket = self.bracket.filter(|(depth, _)| *depth < self.depth);
+                self.comment_line = None;
+            }
+            Event::Scalar { value, style: ScalarStyle::Plain { .. }, .. } if self.bracket.is_some() => {
+                if has_block_comment(value) {
+                    return Err(Flaw::new(self.line, NOT_YAML));
+                }
+                self.comment_line = self.comment_line.or(has_line_comment(value).then_some(self.line));
+            }
+            Event::Scalar { style: ScalarStyle::SingleQuoted { .. } | ScalarStyle::DoubleQuoted { .. }, .. } => {
+                let (depth, outer_start) = self.bracket.unwrap_or((self.depth, start));
+                let is_indented_by_block = depth > 0 && span.end.line() > self.line;
+                if is_indented_by_block && swallows_an_entry(&self.text[..outer_start], &self.text[start..end]) {
+                    return Err(Flaw::new(
+                        self.line,
+                        "a quote is not closed. Close it, or indent the lines of its text",
+                    ));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Returns the first event of the next entry of a list or map, or `None` at its end.
@@ -68,10 +126,14 @@ impl<'a> Reader<'a> {
             Event::Scalar { style: ScalarStyle::Plain { implicit: true, .. }, anchor_id, tag, .. } => {
                 (Content::Scalar(Bytes::new()), anchor_id, tag)
             }
-            Event::Scalar { value, style, .. } if self.resembles_json && differs_in_json5(&value, style) => {
+            Event::Scalar { value, style, .. } if self.is_json5 && differs_in_json5(&value, style) => {
                 return Err(Flaw::new(line, NOT_YAML));
             }
-            Event::Scalar { value, anchor_id, tag, .. } => (Content::Scalar(value.into_owned().into()), anchor_id, tag),
+            Event::Scalar { value, anchor_id, tag, .. } => {
+                let text: String =
+                    if self.has_stand_ins { value.chars().map(original).collect() } else { value.into_owned() };
+                (Content::Scalar(text.into()), anchor_id, tag)
+            }
             Event::SequenceStart { anchor_id, tag, .. } => (self.list(deeper(depth, line)?)?, anchor_id, tag),
             Event::MappingStart { anchor_id, tag, .. } => (self.map(deeper(depth, line)?)?, anchor_id, tag),
             Event::Alias { anchor_id, .. } => {
@@ -109,9 +171,17 @@ impl<'a> Reader<'a> {
             self.count()?;
             let line = self.line;
             let is_merge = plain(&event) == Some(MERGE);
+            let is_bare_in_brackets = self.bracket.is_some() && plain(&event).is_some();
             let name = self.name(event, depth)?;
 
+            // YAML takes all of the JSON5 `{port:1}`, and the start of a comment with a comma, for a name without a value.
             let event = self.next()?;
+            let lacks_space = matches!(self.bracket, Some((0, _))) && name.contains(&b':');
+            let may_be_json5 = lacks_space || name.starts_with(b"/*") || name.starts_with(b"//");
+            if is_bare_in_brackets && may_be_json5 && plain(&event) == Some("") {
+                return Err(Flaw::new(line, NOT_YAML));
+            }
+
             let mut value = self.node(event, depth)?;
             value.line = line;
             if is_merge { merge.add(name, value)? } else { fields.add(name, value)? }
@@ -131,8 +201,9 @@ impl<'a> Reader<'a> {
             ));
         }
 
-        // YAML takes a comment like `// note: x`, and all of the JSON5 `{port:1}`, for a name.
-        if plain(&event).is_some_and(|text| text.starts_with("// ") || self.resembles_json && text.contains(':')) {
+        // YAML takes a comment like `// note: x` for a name.
+        let is_comment = |text: &str| text.starts_with("// ") || self.bracket.is_some() && has_line_comment(text);
+        if plain(&event).is_some_and(is_comment) {
             return Err(Flaw::new(self.line, NOT_YAML));
         }
 
@@ -158,6 +229,28 @@ impl<'a> Reader<'a> {
     fn count(&mut self) -> Result<(), Flaw> {
         self.budget.take(0).map_err(|reason| Flaw::new(self.line, reason))
     }
+}
+
+/// Replaces DEL, the C1 controls and two noncharacters, which text that was converted from Windows-1252 or pasted from a
+/// terminal can hold. A file that may hold a stand-in already stays as it is.
+fn with_stand_ins(text: &str) -> Cow<'_, str> {
+    let is_refused =
+        |letter: char| matches!(letter, '\u{7f}'..='\u{84}' | '\u{86}'..='\u{9f}' | '\u{fffe}' | '\u{ffff}');
+    if !text.contains(is_refused)
+        || text.contains(|letter: char| u32::from(letter) >= STAND_INS)
+        || text.contains("\\U0010")
+    {
+        return Cow::Borrowed(text);
+    }
+
+    let stand_in = |letter: char| char::from_u32(STAND_INS | u32::from(letter)).filter(|_| is_refused(letter));
+    Cow::Owned(text.chars().map(|letter| stand_in(letter).unwrap_or(letter)).collect())
+}
+
+/// Undoes [`with_stand_ins`] for one character.
+fn original(letter: char) -> char {
+    let code = u32::from(letter).checked_sub(STAND_INS).map(|code| if code >= 0xfe { code | 0xff00 } else { code });
+    code.and_then(char::from_u32).unwrap_or(letter)
 }
 
 /// Returns the text of a value that has no quotes.
