@@ -71,9 +71,21 @@ fn write(name: &str, count: usize, arguments: &[Value]) -> Result<Value, Error> 
     let (texts, options) = arguments.split_at(count.min(arguments.len()));
     let as_text: Vec<Value> = texts.iter().map(spelled).chain(options.iter().cloned()).collect();
 
-    // `'%d' | format(true)` needs the boolean itself.
     let apply = |arguments: &[Value]| BUILT_IN.empty_state().apply_filter(name, arguments);
-    apply(&as_text).or_else(|_| apply(arguments))
+    if let Ok(written) = apply(&as_text) {
+        return Ok(written);
+    }
+
+    // `'%s %d' | format(true, true)` needs the second boolean itself. So each argument is spelled only if that works.
+    let (mut mixed, mut written) = (arguments.to_vec(), apply(arguments)?);
+    for (index, text) in as_text.into_iter().enumerate() {
+        let typed = std::mem::replace(&mut mixed[index], text);
+        match apply(&mixed) {
+            Ok(better) => written = better,
+            Err(_) => mixed[index] = typed,
+        }
+    }
+    Ok(written)
 }
 
 fn test(state: &mut State<'_, '_>, kind: Use, name: &str, mut operands: Vec<Value>) -> Result<bool, Error> {

@@ -258,6 +258,7 @@ mod tests {
             ("'%s %s' | format(false, none)", "false null"),
             ("'%(on)s' | format(on=true)", "true"),
             ("'%d' | format(true)", "1"),
+            ("'%s %d' | format(true, true)", "true 1"),
             ("'on=X' | replace('X', true)", "on=true"),
             ("false | trim ~ none | e ~ true | indent(1, false)", "falsenulltrue"),
             ("[true, [none]]", "[true, [null]]"),
