@@ -50,8 +50,7 @@ fn finish(selection: Selection<Action>, program: &'static str, arguments: &[Stri
         Selection::Refuse(refusal) => {
             eprint!("{refusal}");
             // For `config diff`, the usual code means that the keys differ.
-            let is_diff = names_for(tree::root(program), program, arguments) == ["config", "diff"];
-            return if is_diff { config::TROUBLE } else { failure::SERVER };
+            return if is_config_diff(program, arguments) { config::TROUBLE } else { failure::SERVER };
         }
     };
     match result {
@@ -68,6 +67,15 @@ fn finish(selection: Selection<Action>, program: &'static str, arguments: &[Stri
             failure.code
         }
     }
+}
+
+/// Returns whether refused words were meant as `config diff`. An unknown flag takes the next word for its value, so the
+/// words may lead to no command.
+fn is_config_diff(program: &'static str, arguments: &[String]) -> bool {
+    let names = names_for(tree::root(program), program, arguments);
+    let words: Vec<&str> = arguments.iter().map(String::as_str).filter(|word| !word.starts_with('-')).collect();
+    let names = if matches!(names[..], [] | ["config"]) { &words[..] } else { &names[..] };
+    names.windows(2).any(|pair| pair == ["config", "diff"])
 }
 
 fn run(action: &Action, invocation: Invocation) -> Result<(), Failure> {

@@ -105,6 +105,7 @@ func TestDiffTellsAMistakeFromADifference(t *testing.T) {
 	s := newScene(t)
 	s.run(2, "unknown flag", "config", "diff", "app", "app.yaml", "--purne")
 	s.run(2, "invalid argument", "config", "diff", "app", "app.yaml", "--prune=maybe")
+	s.run(2, "unknown", "--purne", "config", "diff", "app", "app.yaml")
 	s.run(1, "unknown flag", "config", "apply", "app", "app.yaml", "--purne")
 }
 

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::client::{Client, KeepAlive, NO_LEASE};
-use crate::invocation::Invocation;
+use crate::invocation::{Invocation, OWN_PROGRAM};
 use quorate_cli::failure::{self, CallError, Failure};
 use quorate_cli::print::{Format, Printable, write_out};
 use quorate_go_compat::{lease_text, parse_int};
@@ -73,7 +73,7 @@ pub(crate) async fn keep_alive(mut run: Invocation) -> Result<(), Failure> {
     }
     let (renewed, mut replies) = mpsc::channel(REPLIES_MAX);
     // Apart from what prints: it would wait for a reader that stands still, and the lease would end.
-    let renewing = tokio::spawn(renew(client, lease, renewed));
+    let renewing = tokio::spawn(renew(client, lease, renewed, run.program != OWN_PROGRAM));
     while let Some(reply) = replies.recv().await {
         printer.print(Printable::LeaseKeepAlive(&reply))?;
     }
@@ -84,8 +84,14 @@ pub(crate) async fn keep_alive(mut run: Invocation) -> Result<(), Failure> {
     }
 }
 
-/// Renews a lease until it is gone.
-async fn renew(client: Client, lease: i64, renewed: mpsc::Sender<pb::LeaseKeepAliveResponse>) -> Result<(), Failure> {
+/// Renews a lease until it is gone. Before the first reply its TTL is unknown, so silence proves nothing. Only etcdctl
+/// takes it for the end of the lease, which `silence_ends_it` asks for.
+async fn renew(
+    client: Client,
+    lease: i64,
+    renewed: mpsc::Sender<pb::LeaseKeepAliveResponse>,
+    mut silence_ends_it: bool,
+) -> Result<(), Failure> {
     let mut ttl = first_renewal_limit(client.settings().dial_timeout);
     let mut ends = Instant::now() + ttl;
     let mut renewals = KeepAlive::new(client, lease);
@@ -93,7 +99,7 @@ async fn renew(client: Client, lease: i64, renewed: mpsc::Sender<pb::LeaseKeepAl
         let reply = match renewals.renew_anywhere(ttl, ends).await {
             Ok(reply) => reply,
             // Nobody renewed it for as long as it lives.
-            Err(_) if Instant::now() >= ends => return Ok(()),
+            Err(_) if silence_ends_it && Instant::now() >= ends => return Ok(()),
             Err(error) => return Err(unanswered(error)),
         };
         if reply.ttl <= 0 {
@@ -101,6 +107,7 @@ async fn renew(client: Client, lease: i64, renewed: mpsc::Sender<pb::LeaseKeepAl
         }
         ttl = Duration::from_secs(reply.ttl.unsigned_abs());
         ends = Instant::now() + ttl;
+        silence_ends_it = true;
         // A reply that nobody has read for so long is not missed.
         let _ = renewed.try_send(reply);
         tokio::time::sleep(ttl / 3).await;

@@ -15,7 +15,7 @@ use quorate_proto::mvccpb::KeyValue;
 
 use super::guard::Guard;
 use super::source::Source;
-use super::{is_configuration, stored};
+use super::{is_configuration, stored, warn};
 use crate::action::change::{Change, transaction};
 use crate::action::make_mirror::is_too_much;
 use crate::action::pages::{folder, range_of};
@@ -89,6 +89,9 @@ pub(crate) async fn diff(mut run: Invocation) -> Result<(), Failure> {
     let differs = async {
         let goal = Goal::read(&folder(&prefix), &source, &run.values)?;
         let plan = goal.plan(&mut run.client().await?.0).await?;
+        if let Some(key) = &plan.leased {
+            warn(&format!("{} is on a lease of another program, so `config apply` would refuse it.", quote(key)));
+        }
         write_out(plan.lines().as_bytes()).map(|()| !plan.changes.is_empty())
     };
 
@@ -152,7 +155,10 @@ impl Goal {
     /// Reads the keys, and compares them with the source.
     async fn plan(&self, client: &mut Client) -> Result<Plan, Failure> {
         let (keys, revision) = stored(client, &self.prefix).await?;
-        let mut plan = Plan { guard: Guard { range: self.range(), revision, ..Guard::default() }, ..Plan::default() };
+        let others = keys.iter().filter(|kv| self.prunes && is_configuration(kv)).map(|kv| kv.key.clone());
+        let borders = self.source.settings.keys().map(|name| self.key(name)).chain(others).collect();
+        let guard = Guard { range: self.range(), prunes: self.prunes, revision, borders, ..Guard::default() };
+        let mut plan = Plan { guard, ..Plan::default() };
 
         for (name, wanted) in &self.source.settings {
             if keys.binary_search_by(|kv| self.name(kv).cmp(name)).is_err() {
@@ -162,7 +168,7 @@ impl Goal {
 
         for now in keys {
             match self.source.settings.get(self.name(&now)) {
-                Some(wanted) if *wanted == now.value => plan.guard.unchanged.extend(Some(now).filter(is_configuration)),
+                Some(wanted) if *wanted == now.value && is_configuration(&now) => plan.guard.unchanged.push(now),
                 None if !self.is_prunable(&now) => {}
                 None if !self.prunes => plan.unpruned += 1,
                 wanted => {
