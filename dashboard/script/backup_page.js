@@ -129,10 +129,11 @@ function showRestorePoints() {
   const isCovered = time >= first && time <= last;
   Object.assign($("axis"), { min: first, max: last, value: Number.isNaN(time) ? last : time });
   $("axis").ariaValueText = utcMoment($("axis").valueAsNumber);
-  if (chosenTime === undefined && document.activeElement !== $("restore-time")) $("restore-time").value = utcText(time);
+  if (chosenTime === undefined) $("restore-time").value = utcText(time);
 
-  say("axis-first", `${utcMoment(first)}\nrevision ${count(present(backup.oldest).revision)}`);
-  say("axis-last", `${utcMoment(last)}\nrevision ${count(backup.uploaded?.revision)}`);
+  // The times are rounded up to a second, in which the cluster may have reached further revisions.
+  say("axis-first", `${utcMoment(first)}\nrevision ${count(present(backup.oldest).revision)} or later`);
+  say("axis-last", `${utcMoment(last)}\nrevision ${count(backup.uploaded?.revision)} or later`);
   drawTicks(span);
 
   const doubt = Number.isNaN(time)
@@ -172,6 +173,15 @@ function clearBackup(note = "") {
   showRestorePoints();
 }
 
+/**
+ * Empties the page, because an earlier state says nothing about the backup now.
+ * @param {string} cause
+ */
+function showBackupUnknown(cause) {
+  const advice = "quorate backup list URL shows the restore points without a running cluster.";
+  clearBackup(`The page cannot read the backup's state. ${cause} ${advice}`);
+}
+
 async function refreshBackup() {
   if (!isRoot) return clearBackup("Only a user with the role root may see this.");
   if (isReadingBackup) return undefined;
@@ -184,10 +194,7 @@ async function refreshBackup() {
     isReadingBackup = false;
     return showBackup(status);
   } catch (error) {
-    const advice = "quorate backup list URL shows the restore points without a running cluster.";
-    return turn === backupTurn
-      ? clearBackup(`The page cannot read the backup's state. ${reason(error)} ${advice}`)
-      : undefined;
+    return turn === backupTurn ? showBackupUnknown(reason(error)) : undefined;
   }
 }
 
@@ -195,6 +202,11 @@ $("axis").oninput = () => {
   chosenTime = $("axis").valueAsNumber;
   $("restore-time").value = utcText(chosenTime);
   showRestorePoints();
+};
+
+// The field must not change under the cursor, so entering it chooses the time that it shows.
+$("restore-time").onfocus = () => {
+  chosenTime ??= spanOf(backup)?.last;
 };
 
 $("restore-time").oninput = () => {

@@ -86,6 +86,7 @@ function showCluster() {
     showState("no connection", "bad");
     say("failure", isHomeStrange ? STRANGE_HOME : "No member answers. The page keeps trying.");
     say("warnings", "");
+    showBackupUnknown("No member answers.");
     return;
   }
 

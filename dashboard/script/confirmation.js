@@ -45,11 +45,21 @@ function showRemoval({ summary, keys, total, button }) {
   $("removal-keys").replaceChildren(...names, ...rest);
 }
 
+/**
+ * An action that was sent cannot be cancelled, so the dialog stays open until it has the answer.
+ * @param {boolean} isLocked
+ */
+function lockRemoval(isLocked) {
+  $("removal-no").disabled = isLocked;
+  // Without this attribute, a second Escape closes a dialog that has refused the first.
+  $("removal").setAttribute("closedby", isLocked ? "none" : "closerequest");
+}
+
 function closeRemoval() {
   removalTurn++;
   $("removal").close();
   $("removal-yes").disabled = true;
-  $("removal-no").disabled = false;
+  lockRemoval(false);
   for (const id of ["title", "summary", "keys", "failure"]) $(`removal-${id}`).replaceChildren();
 }
 
@@ -69,10 +79,10 @@ function confirmRemoval({ title, hint, button }, read) {
 
   /** @param {() => Promise<boolean>} act */
   const confirm = async act => {
-    // An action that was sent cannot be cancelled.
-    $("removal-yes").disabled = $("removal-no").disabled = true;
+    $("removal-yes").disabled = true;
+    lockRemoval(true);
     try {
-      const isDone = await act().finally(() => ($("removal-no").disabled = false));
+      const isDone = await act().finally(() => lockRemoval(false));
       if (turn !== removalTurn) return;
       if (isDone) closeRemoval();
       else await offer("Nothing was deleted, because another client changed these keys. Check them again.");
@@ -104,4 +114,5 @@ function confirmRemoval({ title, hint, button }, read) {
   offer();
 }
 
-$("removal-no").onclick = $("removal").oncancel = closeRemoval;
+$("removal-no").onclick = closeRemoval;
+$("removal").oncancel = event => ($("removal-no").disabled ? event.preventDefault() : closeRemoval());

@@ -16,6 +16,7 @@ function askLogin() {
   closeRemoval();
   closeDiff();
   showResult("");
+  closeEarlierDeletions();
   $("confirm").close();
   $("events-section").hidden = true;
   listing = chosen = undefined;

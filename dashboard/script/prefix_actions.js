@@ -4,21 +4,50 @@
 const EXPORT_BYTES_MAX = 64 << 20;
 /** The browser gets this long to save an export. */
 const DOWNLOAD_MS = 60_000;
+/** By default, one transaction holds this many keys. */
+const TRANSACTION_KEYS_MAX = 128;
+/** The import of a file of this size fits into one request by default, even if each name is sent twice. */
+const TRANSACTION_FILE_BYTES = 512 << 10;
+/** The page keeps the results of this many earlier deletions. */
+const EARLIER_DELETIONS_MAX = 20;
 
-/** Each new result increases this number, so that an earlier export stops. */
+/** Each new result increases this number, so that an export stops when the user cancels it or logs out. */
 let resultTurn = 0;
+/** @type {ResultKind} */
+let resultKind = "note";
+
+/** @typedef {"note" | "refusal" | "progress" | "deletion"} ResultKind */
 
 /**
- * Shows the result of an action above the list, where it stays until the user closes it.
+ * Shows the result of an action above the list. The result of a deletion stays until the user closes it, because its
+ * command is the way back.
  * @param {string} text
+ * @param {ResultKind} kind
  */
-function showResult(text, command = "", isRefusal = false) {
+function showResult(text, command = "", kind = "note") {
+  if (text && resultKind === "deletion") {
+    const note = element("p", {}, $("result-text").textContent);
+    $("earlier-list").prepend(element("div", {}, note, ...$("result-command").children));
+    $("earlier-list").children.item(EARLIER_DELETIONS_MAX)?.remove();
+    $("earlier").hidden = false;
+  }
+
   resultTurn++;
+  resultKind = kind;
   say("result-text", text);
-  $("result-text").className = isRefusal ? "refusal" : "";
+  $("result-text").className = kind === "refusal" ? "refusal" : "";
   $("result-command").replaceChildren(...(command ? [commandBox(command)] : []));
   $("result").hidden = !text;
   if (text) $("result").scrollIntoView({ block: "nearest" });
+
+  // The user must know whether the file was saved before the keys can be deleted, or another export can begin.
+  $("export-prefix").disabled = $("delete-prefix").disabled = kind === "progress";
+  say("result-close", kind === "progress" ? "Cancel export" : "Close");
+}
+
+function closeEarlierDeletions() {
+  $("earlier-list").replaceChildren();
+  $("earlier").hidden = true;
 }
 
 /** @param {Uint8Array} prefix */
@@ -39,6 +68,7 @@ async function readExport(prefix, isDropped) {
   /** @type {string[]} */
   const entries = [];
   let [bytes, leased] = [0, 0];
+  let [first, last] = ["", ""];
 
   for (let more = true; more && !isDropped();) {
     let page = await range({ ...request, revision, limit: String(PAGE_KEYS_MAX) }, parsePage);
@@ -62,9 +92,11 @@ async function readExport(prefix, isDropped) {
         throw new Refused(`The file would be larger than ${size(EXPORT_BYTES_MAX)}. Choose a longer prefix.`);
       }
       entries.push(entry);
+      last = atob(key);
+      first ||= last;
     }
   }
-  return { entries, leased, revision };
+  return { entries, bytes, leased, revision, shared: rawBytes(commonFolder(first, last)) };
 }
 
 /**
@@ -77,29 +109,73 @@ function download(name, json) {
   setTimeout(() => URL.revokeObjectURL(href), DOWNLOAD_MS);
 }
 
+/**
+ * Returns the name of an export's file. A checksum tells apart prefixes with the same words, such as a/b and a-b.
+ * @param {Uint8Array} prefix
+ * @param {Int64 | undefined} revision
+ */
+function exportName(prefix, revision) {
+  const words = shown(prefix).match(/\w+/g) ?? ["keys"];
+  const checksum = prefix.reduce((sum, byte) => (sum * 257 + byte + 1) % 0xfffffffb, 0);
+  return `${words.join("-").slice(0, 80)}-${checksum.toString(16)}-${revision}.json`;
+}
+
+/**
+ * Returns the command that imports an export, and a sentence about it. `config apply` takes a folder, and prints a
+ * rollback of that whole folder. So there is a command only if a folder within the prefix holds all keys of the file.
+ * @param {Uint8Array} prefix
+ * @param {string} name
+ * @param {Awaited<ReturnType<typeof readExport>>} exported
+ */
+function importAdvice(prefix, name, { entries, bytes, shared }) {
+  const folder = !prefix.length || prefix.at(-1) === 47 ? prefix : shared;
+  if (!startsWith(folder, prefix)) {
+    const advice =
+      " The page shows no import command, because config apply takes a whole folder, and its rollback would reach keys outside this prefix. Export a prefix that ends in a slash to get one.";
+    return { advice, command: "" };
+  }
+
+  const isLarge = entries.length > TRANSACTION_KEYS_MAX || bytes > TRANSACTION_FILE_BYTES;
+  const command = prefixCommand("config apply", folder, { words: [name], flags: isLarge ? ["--in-parts"] : [] });
+  const parts = isLarge ? ". It may need several revisions, so programs may see a part of the keys meanwhile" : "";
+  return { advice: command && ` This command imports the file${parts}:`, command };
+}
+
 /** @param {Uint8Array} prefix */
 async function exportPrefix(prefix) {
-  showResult("Reading the keys for the export.");
+  showResult("Reading the keys for the export. You can delete a prefix when it has ended.", "", "progress");
   const turn = resultTurn;
 
   try {
-    const { entries, leased, revision } = await readExport(prefix, () => turn !== resultTurn);
+    const exported = await readExport(prefix, () => turn !== resultTurn);
     if (turn !== resultTurn) return;
+    const { entries, leased, revision } = exported;
     const leftOut = leased ? ` The export leaves out ${counted(leased, "key")} on leases.` : "";
     if (!entries.length) throw new Refused(`There are no keys to export.${leftOut}`);
 
-    const words = shown(prefix).match(/\w+/g) ?? ["keys"];
-    const name = `${words.join("-").slice(0, 80)}-${revision}.json`;
+    const name = exportName(prefix, revision);
     download(name, `[\n${entries.join(",\n")}\n]\n`);
 
-    // `config apply` takes a folder, and keeps the whole names of the keys below it.
-    const folder = prefix.slice(0, prefix.lastIndexOf(47) + 1);
-    const command = prefixCommand("config apply", folder, { words: [name] });
+    const { advice, command } = importAdvice(prefix, name, exported);
     const summary = `Exported ${counted(entries.length, "key")} of revision ${revision} to ${name}.${leftOut}`;
-    showResult(command ? `${summary} This command imports the file:` : summary, command);
+    showResult(summary + advice, command);
   } catch (error) {
-    if (turn === resultTurn) showResult(`Not exported. ${reason(error)}`, "", true);
+    if (turn === resultTurn) showResult(`Not exported. ${reason(error)}`, "", "refusal");
   }
+}
+
+/**
+ * Shows the outcome of a deletion, and the command that undoes it.
+ * @param {string} outcome
+ * @param {Uint8Array} prefix
+ * @param {bigint} before This revision still has the keys.
+ */
+function showDeletion(outcome, prefix, before) {
+  const command = prefixCommand("rollback", prefix, { flags: [`--to=${before}`] });
+  const undo = command
+    ? "Until the next compaction, this command brings them back, except for keys on leases. It also undoes later changes below the prefix."
+    : `Until the next compaction, revision ${before} still has them.`;
+  showResult(`${outcome} ${undo}`, command, "deletion");
 }
 
 /**
@@ -113,17 +189,20 @@ async function deletePrefix(prefix, revision) {
     compare: [{ ...keys, target: "MOD", result: "LESS", mod_revision: String(BigInt(revision) + 1n) }],
     success: [{ request_delete_range: keys }],
     failure: [],
+  }).catch(error => {
+    // A member that gives up waiting for its cluster does not know the outcome either.
+    const isUnknown = !(error instanceof Refused) || /timed out|deadline|leader changed|stopped/.test(error.message);
+    if (isUnknown && !needsLogin) {
+      showDeletion(`The keys with the prefix ${shortened(prefix)} may have been deleted.`, prefix, BigInt(revision));
+    }
+    throw error;
   });
   const deleted = Number(responses?.[0].response_delete_range?.deleted || 0);
   if (!succeeded || !deleted) return false;
   if (needsLogin) return true;
 
   const before = BigInt(present(header.revision)) - 1n;
-  const command = prefixCommand("rollback", prefix, { flags: [`--to=${before}`] });
-  const undo = command
-    ? "Until the next compaction, this command brings them back, except for keys on leases. It also undoes later changes below the prefix."
-    : `Until the next compaction, revision ${before} still has them.`;
-  showResult(`Deleted ${counted(deleted, "key")} with the prefix ${shortened(prefix)}. ${undo}`, command);
+  showDeletion(`Deleted ${counted(deleted, "key")} with the prefix ${shortened(prefix)}.`, prefix, before);
   browse();
   return true;
 }
@@ -153,3 +232,4 @@ function askPrefixDeletion(prefix) {
 $("export-prefix").onclick = () => exportPrefix(present(listing).prefix);
 $("delete-prefix").onclick = () => askPrefixDeletion(present(listing).prefix);
 $("result-close").onclick = () => showResult("");
+$("earlier-close").onclick = closeEarlierDeletions;

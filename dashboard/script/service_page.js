@@ -8,6 +8,8 @@ const SERVICE_TABLES = ["instances", "claims"];
 let scanTurn = 0;
 /** The next scan may begin at this time. It is infinite while a scan is in progress. */
 let nextScanAt = 0;
+/** Members count and log refusals, so the page does not repeat a refused read of the failing checks by itself. */
+let isFailingDenied = false;
 
 /**
  * Says which keys the scan left out.
@@ -74,6 +76,8 @@ function showScan(scan, reports) {
  * @param {() => boolean} isDropped
  */
 async function refreshFailing(isDropped) {
+  if (isFailingDenied) return [];
+
   try {
     const { keys, isCut } = await scanKeys(typed(FAILING_PREFIX + place.under), () => true, isDropped);
     if (isDropped()) return [];
@@ -83,6 +87,7 @@ async function refreshFailing(isDropped) {
     return keys;
   } catch (error) {
     if (isDropped()) return [];
+    isFailingDenied = isDenied(error);
     fill("failing", [], `The page cannot read ${FAILING_PREFIX}${place.under}. ${reason(error)}`);
     say("failing-count", "unknown");
     $("failing-section").hidden = false;
@@ -94,6 +99,7 @@ async function refreshFailing(isDropped) {
 function clearServices(note = "") {
   scanTurn++;
   nextScanAt = 0;
+  isFailingDenied = false;
   timesLeft.clear();
 
   $("failing-section").hidden = true;

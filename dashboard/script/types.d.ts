@@ -304,11 +304,13 @@ interface Elements {
   "all-leases": HTMLAnchorElement;
   axis: HTMLInputElement;
   confirm: HTMLDialogElement;
+  "delete-prefix": HTMLButtonElement;
   diff: HTMLDialogElement;
   "diff-from": HTMLSelectElement;
   "diff-to": HTMLSelectElement;
   "editor-name": HTMLInputElement;
   "editor-value": HTMLTextAreaElement;
+  "export-prefix": HTMLButtonElement;
   find: HTMLInputElement;
   "key-access": HTMLAnchorElement;
   "lease-id": HTMLInputElement;

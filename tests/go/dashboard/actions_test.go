@@ -123,6 +123,45 @@ func TestActions(t *testing.T) {
 		p.await("#result", "Not exported", `out/\xff`)
 	})
 
+	part("an import stays within the prefix", func(t *testing.T, p *page) {
+		put(t, client, "/myapp/a", "v")
+		put(t, client, "/myapp/b", "v")
+		p.visit("#keys?prefix=/myapp")
+		p.awaitTrue("listing?.prefix.length === 6")
+		p.press("Export")
+		p.await("#result", "Exported 2 keys")
+		if command := p.command("#result"); !strings.HasPrefix(command, "quorate ctl config apply /myapp/ ") {
+			t.Errorf("the import is %s", command)
+		}
+
+		put(t, client, "/myapp2", "v")
+		p.press("Export")
+		p.await("#result", "Exported 3 keys", "no import command")
+		p.awaitTrue("!$('result-command').hasChildNodes() && exportName(utf8('a/b'), '1') !== exportName(utf8('a-b'), '1')")
+	})
+
+	part("no deletion during an export", func(t *testing.T, p *page) {
+		put(t, client, "slow/a", "v")
+		p.visit("#keys?prefix=slow/")
+		p.awaitRows("#keys", "a")
+		if !do(p, chromedp.Evaluate[bool]("$('export-prefix').click(), $('delete-prefix').click(), !$('removal').open")) {
+			t.Fatal("the page offers the deletion before the file is saved")
+		}
+		p.await("#result", "Exported 1 key")
+		p.press("Delete prefix")
+		p.press("Delete 1 key")
+		p.await("#result", "Deleted 1 key")
+		rollback := p.command("#result")
+
+		put(t, client, "slow/b", "v")
+		do(p, chromedp.Evaluate[bool]("exportPrefix(utf8('slow/')), true"))
+		p.await("#result", "Exported 1 key")
+		if kept := p.command("#earlier"); kept != rollback {
+			t.Errorf("%s instead of %s", kept, rollback)
+		}
+		p.click("#earlier-close")
+	})
+
 	for name, prefix := range map[string]string{"quotes": "-it's $(false) <b>/", "bytes": "line\n\xff'/"} {
 		part("deletion with "+name, func(t *testing.T, p *page) {
 			putMany(t, client, prefix+"%02d", 20, "v")
