@@ -3,6 +3,7 @@
 pub(crate) mod compaction;
 pub mod compaction_hashes;
 pub(crate) mod hash;
+pub(crate) mod known_counts;
 pub mod scan;
 pub mod scrub;
 pub(crate) mod state;

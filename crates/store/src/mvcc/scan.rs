@@ -12,12 +12,13 @@ pub use items::{KeptFiles, RangeItems};
 
 use crate::error::Error;
 use crate::kv::encode::TAG_RANGE_KVS;
-use crate::kv::range::KeyRange;
+use crate::kv::range::{KeyRange, RangeEnd};
 use crate::kv::tie_order;
 use crate::mvcc::state::{Core, State, decode_key_value};
 use crate::storage::key_index::Version;
 use crate::storage::revlog::{Location, SegmentSet};
 use bytes::Bytes;
+use parking_lot::RwLockReadGuard;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use std::ops::{ControlFlow, Range};
@@ -370,10 +371,61 @@ pub(crate) fn within(core: &Arc<Core>, request: &RangeRequest, work_max: u64) ->
     }
 }
 
+/// A read of one revision that releases the store's lock between its turns.
+struct Reading<'a> {
+    core: &'a Core,
+    request: &'a RangeRequest,
+    revision: i64,
+    work_max: u64,
+}
+
+/// The store's lock, as a reader holds it.
+type Locked<'a> = RwLockReadGuard<'a, State>;
+
+impl<'a> Reading<'a> {
+    /// Lets the writer in, and takes the lock again unless the read must stop.
+    fn next_turn(&self, state: Locked<'a>, gathered: &Gathered) -> Result<Locked<'a>, Stop> {
+        drop(state);
+        if gathered.held_bytes() > HELD_BYTES_MAX {
+            return Err(Error::AnswerTooLarge.into());
+        }
+        if gathered.work > self.work_max {
+            return Err(Stop::Long);
+        }
+
+        let state = self.core.state.read();
+        if self.revision < state.compact_revision {
+            return Err(if self.request.revision > 0 { Error::Compacted.into() } else { Stop::Overtaken });
+        }
+        Ok(state)
+    }
+
+    /// Counts the keys of a range. At an older revision it must visit them, or those since an earlier page.
+    fn count(&self, mut state: Locked<'a>, keys: &KeyRange, gathered: &mut Gathered) -> Result<i64, Stop> {
+        if self.revision == state.revision {
+            return Ok(state.count(keys, self.revision));
+        }
+
+        let earlier = state.known_counts.lock().around(keys, self.revision);
+        let earlier = earlier
+            .map(|(start, count)| (KeyRange { start, end: RangeEnd::Before(keys.start.clone()) }, count))
+            .filter(|(passed, _)| state.index.count_live(passed) <= state.index.count_live(keys));
+        let (mut walked, mut count, step) = earlier.map_or((keys.clone(), 0, 1), |(passed, count)| (passed, count, -1));
+
+        while let Some(start) = state.walk_turn(&walked, self.revision, &mut gathered.work, |_, _| {
+            count += step;
+            ControlFlow::Continue(())
+        }) {
+            walked.start = start;
+            state = self.next_turn(state, gathered)?;
+        }
+        Ok(count)
+    }
+}
+
 /// Serves a range request, and releases the store's lock after every few thousand keys so that writes can proceed.
 /// Gives up with `Stop::Long` when the estimated CPU time exceeds `work_max`.
 fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work_max: u64) -> Result<RangeReply, Stop> {
-    let overtaken = || if request.revision > 0 { Stop::Failed(Error::Compacted) } else { Stop::Overtaken };
     let mut state = core.state.read();
     let current = current.unwrap_or(state.revision);
     if request.revision <= 0 && current < state.compact_revision {
@@ -384,49 +436,35 @@ fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work
     }
 
     let revision = state.read_revision(request.revision, current)?;
+    let reading = Reading { core, request, revision, work_max };
     let plan = Plan::new(request);
     let mut gathered = Gathered::new(core);
     let tail = plan.tail(&state, revision);
-    let count_with_tail = tail.is_some().then(|| state.count(&plan.keys, revision));
-    let mut keys = tail.unwrap_or_else(|| plan.keys.clone());
-    // The number of keys counted so far, or `None` while the walk still gathers keys for the reply. A `count_only`
-    // request counts from the start. Other requests start counting if the range has more keys than their limit.
-    let mut counting = request.count_only.then_some(0i64);
-    loop {
-        let resume = match &mut counting {
-            Some(count) if revision == state.revision => {
-                *count = state.count(&plan.keys, revision);
-                None
-            }
-            Some(count) => state.walk_turn(&keys, revision, &mut gathered.work, |_, _| {
-                *count += 1;
-                ControlFlow::Continue(())
-            }),
-            None => plan.gather(&state, &keys, revision, &mut gathered),
-        };
-        if gathered.more && counting.is_none() {
-            // The range has more keys than the request's limit. As in etcd, the reply's `count` must include the keys
-            // beyond the limit. So walk the range again from its first key, this time only to count.
-            counting = Some(0);
-            keys = plan.keys.clone();
-            continue;
-        }
-        let Some(start) = resume else { break };
-        keys.start = start;
+    let mut count = tail.is_some().then(|| state.count(&plan.keys, revision));
 
-        drop(state);
-        if gathered.held_bytes() > HELD_BYTES_MAX {
-            return Err(Error::AnswerTooLarge.into());
+    // A snapshot may replace the state between two turns. The new state must not learn a count from the old one.
+    let known_counts = (plan.gather_max > 0).then(|| state.known_counts.clone());
+    let mut keys = tail.unwrap_or_else(|| plan.keys.clone());
+    while !request.count_only
+        && let Some(start) = plan.gather(&state, &keys, revision, &mut gathered)
+    {
+        // The index can count only until the next write.
+        if count.is_none() && plan.gather_max > 0 && revision == state.revision {
+            count = Some(state.count(&plan.keys, revision));
         }
-        if gathered.work > work_max {
-            return Err(Stop::Long);
-        }
-        state = core.state.read();
-        if revision < state.compact_revision {
-            return Err(overtaken());
-        }
+        keys.start = start;
+        state = reading.next_turn(state, &gathered)?;
     }
-    drop(state);
+
+    // As in etcd, the reply's `count` includes the keys beyond the limit.
+    if count.is_none() && (request.count_only || gathered.more) {
+        count = Some(reading.count(state, &plan.keys, &mut gathered)?);
+    } else {
+        drop(state);
+    }
+    if let Some((known_counts, count)) = known_counts.zip(count) {
+        known_counts.lock().keep(&plan.keys, revision, count);
+    }
 
     if plan.is_sorted && !request.count_only {
         let sorted_bytes = plan.sorted_bytes(&gathered);
@@ -440,5 +478,5 @@ fn in_turns(core: &Arc<Core>, request: &RangeRequest, current: Option<i64>, work
         }
         plan.sort(&mut gathered)?;
     }
-    Ok(gathered.into_reply(current, count_with_tail.or(counting)))
+    Ok(gathered.into_reply(current, count))
 }

@@ -17,6 +17,7 @@ use crate::meta::members::Membership;
 use crate::meta::quota::LEASE_BYTES;
 use crate::meta::times::Times;
 use crate::mvcc::compaction_hashes::CompactionHashes;
+use crate::mvcc::known_counts::KnownCounts;
 use crate::storage::disk::Disk;
 use crate::storage::health::Health;
 use crate::storage::key_index::{KeyIndex, Version, Versions};
@@ -74,6 +75,8 @@ pub(crate) struct State {
     /// The versions of all keys.
     pub(crate) index: KeyIndex,
     pub(crate) view: Arc<SegmentSet>,
+    /// Counts that readers have taken from `index`. They are not replicated, and a snapshot replaces them with the index.
+    pub(crate) known_counts: Arc<parking_lot::Mutex<KnownCounts>>,
     /// The newest revision; an empty store is at 1.
     pub(crate) revision: i64,
     /// The revision of the latest compaction; -1 if there was none.

@@ -222,6 +222,7 @@ fn state_of(checkpoint: &Checkpoint, log: &RevLog, index: KeyIndex, leases: Leas
     let mut state = State {
         index,
         view: log.view(),
+        known_counts: Arc::default(),
         revision: checkpoint.revision.max(FIRST_REVISION),
         compact_revision: checkpoint.compact_revision,
         leases,
