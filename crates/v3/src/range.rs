@@ -15,7 +15,7 @@ use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, put_frame_head};
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::load::{MemoryPermit, Opened};
-use quorate_net::turns;
+use quorate_net::turns::{self, LARGE_BYTES};
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_request::RepairWait;
 use quorate_request::Reply;
@@ -25,6 +25,12 @@ use quorate_store::reader::{RangeItems, RangeReply};
 
 /// A reply with at most this many bytes of records is built in one buffer.
 const WHOLE_BYTES_MAX: u64 = 256 << 10;
+
+/// A reply is also sent in pieces if fetching its records is more work than this, which is that of about 1,000 records.
+const WHOLE_WORK_MAX: u64 = 4 << 20;
+
+/// The work of fetching records for one piece. Small records reach it long before they fill [`PIECE_BYTES`].
+const PIECE_WORK: u64 = 1 << 20;
 
 /// Bytes of records that are read and passed to the connection in one step. Other calls can run between steps.
 pub(super) const PIECE_BYTES: usize = 64 << 10;
@@ -44,10 +50,17 @@ trait Records: Send + 'static {
     fn encoded_bytes(&self) -> u64;
     /// See [`RangeItems::held_bytes`].
     fn held_bytes(&self) -> usize;
+    /// See [`RangeItems::reading_work`].
+    fn reading_work(&self) -> u64;
     /// See [`RangeItems::next_encoded`].
     fn next_encoded(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<bool, Error>;
     /// After `next_encoded` has failed on a broken record, returns whether another member may be able to repair it.
     fn awaits_repair(&self) -> bool;
+
+    /// Returns whether the records are too large or too many for one step. It must be called before any is read.
+    fn need_pieces(&self) -> bool {
+        self.encoded_bytes() > WHOLE_BYTES_MAX || self.reading_work() > WHOLE_WORK_MAX
+    }
 }
 
 impl Records for RangeItems {
@@ -57,6 +70,10 @@ impl Records for RangeItems {
 
     fn held_bytes(&self) -> usize {
         Self::held_bytes(self)
+    }
+
+    fn reading_work(&self) -> u64 {
+        Self::reading_work(self)
     }
 
     fn next_encoded(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<bool, Error> {
@@ -75,6 +92,10 @@ impl Records for AnswerFields {
 
     fn held_bytes(&self) -> usize {
         Self::held_bytes(self)
+    }
+
+    fn reading_work(&self) -> u64 {
+        Self::reading_work(self)
     }
 
     fn next_encoded(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<bool, Error> {
@@ -102,11 +123,23 @@ impl<R: Records> Unsent<R> {
         Self { bytes: records.encoded_bytes(), _held: connection.waits(records.held_bytes()), records }
     }
 
-    /// Appends records until `out` holds at least `bytes_max` bytes or no record is left.
+    /// Returns the size of the next piece, judging by the average size of the records that are left.
+    fn piece_bytes(&self) -> usize {
+        let pieces = self.records.reading_work().div_ceil(PIECE_WORK).max(1);
+        self.bytes.div_ceil(pieces).min(PIECE_BYTES as u64) as usize
+    }
+
+    /// Appends records until `out` holds at least `bytes_max` bytes or no record is left. Charges the connection for
+    /// fetching them, unless they are few. The caller charges it for their bytes.
     fn take(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<(), Status> {
         let before = out.len();
         if self.bytes > 0 && before < bytes_max {
+            let work_before = self.records.reading_work();
             let outcome = self.records.next_encoded(out, bytes_max);
+            if work_before >= LARGE_BYTES {
+                turns::made(work_before - self.records.reading_work());
+            }
+
             let taken = (out.len() - before) as u64;
             self.bytes = self.bytes.checked_sub(taken).ok_or_else(miscounted)?;
             outcome?;
@@ -160,7 +193,7 @@ pub(super) async fn answer_fields(
     let files = fields.kept_files();
     let mut fields = Unsent::new(fields, connection);
 
-    if fields.bytes > WHOLE_BYTES_MAX {
+    if fields.records.need_pieces() {
         let pieces = in_pieces(header, fields, nothing, total, connection);
         return Ok(Reply::Stream(guarded(pieces, move || files.pins_deleted_files())));
     }
@@ -191,7 +224,7 @@ pub(super) fn sendable(total: u64) -> Result<usize, Status> {
 
 /// Builds the reply to a Range call.
 pub(super) fn answer(header: &ResponseHeader, reply: RangeReply, connection: &Opened) -> Result<Reply, Status> {
-    let files = (reply.items.encoded_bytes() > WHOLE_BYTES_MAX).then(|| reply.items.kept_files());
+    let files = reply.items.need_pieces().then(|| reply.items.kept_files());
     match (answer_records(header, reply.items, Tail { more: reply.more, count: reply.count }, connection)?, files) {
         (Reply::Stream(pieces), Some(files)) => Ok(Reply::Stream(guarded(pieces, move || files.pins_deleted_files()))),
         (answer, _) => Ok(answer),
@@ -207,7 +240,7 @@ fn answer_records<R: Records>(
 ) -> Result<Reply, Status> {
     let mut records = Unsent::new(records, connection);
     let total = total_bytes(header, records.bytes, tail)?;
-    if records.bytes > WHOLE_BYTES_MAX {
+    if records.records.need_pieces() {
         return Ok(Reply::Stream(in_pieces(header, records, tail, total, connection)));
     }
 
@@ -252,8 +285,10 @@ fn in_pieces<R: Records>(
         }
         turns::next(&connection).await;
 
-        out.reserve(PIECE_BYTES);
-        records.take_awaiting_repair(&mut out, PIECE_BYTES).await?;
+        let piece_bytes = records.piece_bytes();
+        out.reserve(piece_bytes);
+        let bytes_max = out.len() + piece_bytes;
+        records.take_awaiting_repair(&mut out, bytes_max).await?;
         turns::made(out.len() as u64);
 
         let done = records.bytes == 0;
@@ -286,7 +321,8 @@ fn in_messages<R: Records>(header: ResponseHeader, records: R, tail: Tail, conne
         while records.bytes > 0 && fields.len() < MESSAGE_BYTES {
             turns::next_piece(&connection, !fields.is_empty()).await;
             let before = fields.len();
-            records.take_awaiting_repair(&mut fields, (before + PIECE_BYTES).min(MESSAGE_BYTES)).await?;
+            let bytes_max = (before + records.piece_bytes()).min(MESSAGE_BYTES);
+            records.take_awaiting_repair(&mut fields, bytes_max).await?;
             turns::made((fields.len() - before) as u64);
             tokio::task::yield_now().await;
         }

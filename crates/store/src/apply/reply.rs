@@ -247,18 +247,27 @@ pub struct AnswerFields {
     /// The remaining pieces, as a stack: the piece to send next is last.
     pieces: Vec<Piece>,
     bytes: u64,
+    reading_work: u64,
 }
 
 impl AnswerFields {
     fn of(write: impl FnOnce(&mut Backwards)) -> Self {
         let mut backwards = Backwards::default();
         write(&mut backwards);
-        Self { pieces: backwards.pieces, bytes: backwards.bytes }
+
+        let mut fields = Self { pieces: backwards.pieces, bytes: backwards.bytes, reading_work: 0 };
+        fields.reading_work = fields.items().map(RangeItems::reading_work).sum();
+        fields
     }
 
     /// Returns the total number of bytes that all calls of `next_encoded` append.
     pub fn encoded_bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// See [`RangeItems::reading_work`].
+    pub fn reading_work(&self) -> u64 {
+        self.reading_work
     }
 
     /// Appends encoded fields to `out` until it holds at least `bytes_max` bytes or the response ends. Returns whether
@@ -273,7 +282,12 @@ impl AnswerFields {
                     out.extend(bytes.drain(left..).rev());
                     left > 0
                 }
-                Piece::Items(items) => items.next_encoded(out, bytes_max)?,
+                Piece::Items(items) => {
+                    let work_before = items.reading_work();
+                    let has_more = items.next_encoded(out, bytes_max);
+                    self.reading_work -= work_before - items.reading_work();
+                    has_more?
+                }
             };
             if !has_more {
                 self.pieces.pop();

@@ -45,6 +45,10 @@ impl Records for InMemory {
         0
     }
 
+    fn reading_work(&self) -> u64 {
+        self.records.len() as u64 * (4 << 10)
+    }
+
     fn awaits_repair(&self) -> bool {
         false
     }
@@ -97,6 +101,22 @@ async fn an_answer_is_what_the_generated_code_writes_whatever_its_size() {
             assert_eq!(bytes, expected, "{count} records of {value_bytes} bytes");
         }
     }
+}
+
+#[tokio::test]
+async fn a_list_of_small_values_is_charged_for_its_reads() {
+    let list = |count: usize| {
+        let records = InMemory::new((0..count).map(|number| record(number, 1)).collect());
+        answer_records(&header(), records, Tail { more: false, count: count as i64 }, &connection()).unwrap()
+    };
+
+    (0..1_000).for_each(|_| drop(list(1)));
+    assert!(!turns::are_taken(), "a single read belongs to the cost of its call");
+    assert!(matches!(list(300), Reply::Message(bytes) if (bytes.len() as u64) < LARGE_BYTES));
+    assert!(turns::are_taken(), "300 reads use up a round");
+
+    let Reply::Stream(stream) = list(5_000) else { panic!("5,000 reads take several turns") };
+    assert!((19..=22).contains(&collect(stream).await.unwrap().len()));
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use crate::error::Error;
 use crate::kv::encode::{put_varint, varint_length};
 use crate::kv::range::KeyRange;
-use crate::mvcc::state::{Core, State, decode_key_value};
+use crate::mvcc::state::{Core, READ_WORK, State, decode_key_value};
 use crate::storage::revlog::{Location, SegmentSet};
 use bytes::Bytes;
 use prost::encoding::decode_varint;
@@ -151,6 +151,16 @@ impl RangeItems {
     /// Returns the bytes of memory that the items occupy until they are sent.
     pub fn held_bytes(&self) -> usize {
         self.held_bytes
+    }
+
+    /// Returns the work of fetching the records that are not read yet, apart from the work for their bytes.
+    pub fn reading_work(&self) -> u64 {
+        let unread = |(number, part): (usize, &Part)| match part {
+            Part::Stored(_, locations) if number == self.next.part => locations.len() - self.next.place,
+            Part::Stored(_, locations) => locations.len(),
+            Part::Ready(_) => 0,
+        };
+        READ_WORK * self.parts.iter().enumerate().skip(self.next.part).map(unread).sum::<usize>() as u64
     }
 
     fn next_item(&mut self) -> Option<Result<Bytes, Error>> {
