@@ -21,11 +21,11 @@ func text(number int) string {
 	return value.String()
 }
 
-// segmentBytes returns the size of a member's segment files.
-func segmentBytes(t *testing.T, s *Server) (bytes int64) {
+// sealedBytes returns the size of a member's segment files without the newest, which still grows.
+func sealedBytes(t *testing.T, s *Server) (bytes int64) {
 	paths, err := filepath.Glob(filepath.Join(s.DataDir, "member", "store", "*", "*.seg"))
 	Must(t, err)
-	for _, path := range paths {
+	for _, path := range paths[:len(paths)-1] {
 		if file, err := os.Stat(path); err == nil {
 			bytes += file.Size()
 		}
@@ -60,7 +60,7 @@ func folderIsCompressed(t *testing.T, earlier string) {
 	}
 	Eventually(t, ReadyLimit, "the compression of two segments", func() error {
 		_, metrics := Page(t, s.ClientURL+"/metrics")
-		if bytes := segmentBytes(t, s); bytes > 6<<20 || !strings.Contains(metrics, "\nquorate_store_compression_pending_segments 0\n") {
+		if bytes := sealedBytes(t, s); bytes > 6<<20 || !strings.Contains(metrics, "\nquorate_store_compression_pending_segments 0\n") {
 			return Wanted("%d bytes", bytes)
 		}
 		return nil

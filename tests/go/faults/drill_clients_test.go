@@ -62,7 +62,7 @@ func startApplications(s *site) *applications {
 		}
 	})
 
-	// Only full files of 16 MiB are compressed.
+	// Only full files, of up to 16 MiB, are compressed.
 	for number := range 40 {
 		s.await("a large write", func() error { return a.put(fmt.Sprint("app/ballast/", number), strings.Repeat("pod spec ", 100_000)) })
 	}

@@ -8,6 +8,7 @@ use super::dead::DeadRecords;
 use super::load::{Opening, open_broken};
 use super::record::{LoadedEntry, Location, RECORD_OVERHEAD, author_bytes, encode, key_fields};
 use super::rewriting::Rewriting;
+use super::runs::begins_run;
 use super::segment::{Segment, is_segment_name, segment_id, segment_path};
 use super::syncing::Syncing;
 use super::view::SegmentSet;
@@ -20,14 +21,31 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+/// A smaller segment is sealed only when it is full, because a copy of it costs no more than a further file.
+const CUT_BYTES_MIN: u32 = 64 << 10;
+
 /// The size limits of the log.
 #[derive(Clone, Copy, Debug)]
 pub struct RevLogConfig {
-    /// A segment is sealed when the next record would take it beyond this many bytes. A longer record gets a segment of
+    /// The most bytes in a segment; most are sealed between half of this and all of it. A longer record gets a segment of
     /// its own.
     pub segment_bytes: u32,
     /// Number of appended bytes that are buffered in memory before they are written to the file.
     pub buffer_bytes: usize,
+}
+
+impl RevLogConfig {
+    /// Returns whether a record of `length` bytes begins a new segment, if the records of the active one end at `end`.
+    ///
+    /// A snapshot need not write the segments that its receiver has as a whole, so members should cut at the same records.
+    /// But compaction seals a segment at a moment that differs between members, and a rule by size alone would carry that
+    /// difference into all later segments. So from half the size on, the record itself decides, and the members soon
+    /// meet at the same one.
+    fn begins_segment(self, end: u32, revision: Revision, length: u64) -> bool {
+        let is_long_enough = end >= CUT_BYTES_MIN.max(self.segment_bytes / 2);
+        u64::from(end) + length > self.segment_bytes.into()
+            || (is_long_enough && begins_run(revision, length as usize, self.segment_bytes / 4))
+    }
 }
 
 /// The single writer of a revision log. Readers use a [`SegmentSet`].
@@ -423,7 +441,7 @@ impl RevLog {
 
         let is_full = self.active.as_ref().is_some_and(|active| {
             active.segment.record_bytes() > 0
-                && u64::from(active.segment.records_end()) + length > self.config.segment_bytes.into()
+                && self.config.begins_segment(active.segment.records_end(), revision, length)
         });
         if is_full {
             self.seal_active()?;

@@ -147,7 +147,7 @@ impl Runs {
 
 /// Returns whether a record starts a run. A hash of the revision serves as a random draw that succeeds with probability
 /// `length / run_bytes`, so runs average about `run_bytes`.
-fn begins_run(revision: Revision, length: usize, run_bytes: u32) -> bool {
+pub(super) fn begins_run(revision: Revision, length: usize, run_bytes: u32) -> bool {
     let place = (revision.main as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
         ^ (revision.sub as u64).wrapping_mul(0xc2b2_ae3d_27d4_eb4f);
     let draw = (place ^ (place >> 32)).wrapping_mul(0x517c_c1b7_2722_0a95) >> 32;
