@@ -2,6 +2,7 @@
 
 mod answers;
 mod auth;
+mod catching_up;
 mod cost;
 mod model;
 mod operator;
