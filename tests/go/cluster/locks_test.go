@@ -38,6 +38,9 @@ func TestALockCallThatEndsInAnOutageRemovesNoKey(t *testing.T) {
 		})
 	}
 
+	// The cluster's own first writes must not count among the pending ones.
+	leader.AwaitVersions()
+	pending("0")
 	for _, s := range followers {
 		s.Pause()
 	}

@@ -18,6 +18,14 @@ func TestTheLogTellsOfPeersInEtcdsWords(t *testing.T) {
 		for _, s := range c.Members {
 			s.AwaitLog("starting local member", "added remote peer", "peer became active", "established TCP streaming connection with remote peer",
 				"now serving peer/client/metrics", "successfully notified init daemon", "enabled capabilities for version")
+
+			// A member can lose only a peer to which it was connected.
+			Eventually(t, ReadyLimit, "both peers of "+s.Name, func() error {
+				if found := strings.Count(s.LogText(), "peer became active"); found < 2 {
+					return Wanted("%d", found)
+				}
+				return nil
+			})
 		}
 		leader, lost := c.Leader(), c.Followers()[0]
 		status, err := lost.Status()
