@@ -274,6 +274,8 @@ mod tests {
             ("log-outputs: [\n\tstderr\n]# c", "log-outputs=stderr"),
             ("log-outputs: [-]", "log-outputs=-"),
             (r#"{"//": "a note", "// \"b\"": "is old", "name": "a"}"#, "name=a"),
+            ("{\n// \"name\": \"old\",\n\"name\": \"a\",\n// end\n}", "name=a"),
+            ("/* name: old */\nBob's note: hi\nname: a", "name=a"),
             ("// name: old\nname: a\nx-notes: {http://a: it's}", "name=a"),
         ] {
             assert_eq!(settings(text, &mut Vec::new()), expected, "{text}");

@@ -59,8 +59,6 @@ struct Reader<'a> {
     line_ends: Vec<usize>,
     /// The line of the last key.
     line: usize,
-    /// Whether a line begins with a brace, as in JSON.
-    has_braces: bool,
     /// The memory of all values, and of their copies through aliases.
     bytes: usize,
     repeats: Vec<Repeat>,
@@ -108,7 +106,6 @@ impl<'a> Reader<'a> {
             text,
             line_ends: ends.filter(|offset| !text[*offset..].starts_with("\r\n")).collect(),
             line: 1,
-            has_braces: text.lines().any(|line| line.trim_start_matches([' ', '\t', '-']).starts_with('{')),
             bytes: 0,
             repeats: Vec::new(),
             flaw: None,
@@ -198,14 +195,14 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    /// Returns whether a key without quotes holds a comment or a quote. A quoted key such as `"//"` is meant as it is,
-    /// and outside braces, a line such as `// name: old` hides no other line.
+    /// Returns whether a key without quotes joins a comment and a setting. A quoted key such as `"//"` is meant as it is,
+    /// and a comment that fills its line, such as `// name: old`, hides no other line.
     fn is_garbled(&self, key: &str, offset: Option<usize>, value: &Value) -> bool {
         let is_suspect = key.contains(['"', '\'']) || key.contains("//") || key.contains("/*");
         is_suspect
             && match offset {
                 Some(offset) if self.text[..offset].ends_with(['"', '\'']) => false,
-                Some(_) => self.has_braces || !key.starts_with("//"),
+                Some(_) => key.split_once("*/").is_some_and(|(_, rest)| !rest.trim().is_empty()),
                 // The key has escapes, or it spans lines. In the second case it has no value.
                 None => matches!(value, Value::Null),
             }

@@ -59,6 +59,11 @@ impl Guard {
 
         let mut request = self.over_ranges(changes);
         request.compare.extend(existing(changes).chain(unchanged).take(COMPARED_MAX).map(unwritten_key));
+
+        // The gaps may leave a concurrent `apply` no room to compare so many keys.
+        if changes.len() + self.unchanged.len() + 2 * GAPS_MAX >= COMPARED_MAX {
+            request.success.extend(self.witness(changes));
+        }
         (request.compare.len() <= COMPARED_MAX).then_some(request)
     }
 
@@ -67,12 +72,15 @@ impl Guard {
         let mut request = self.over_ranges(changes);
         let room = COMPARED_MAX - request.compare.len();
         request.compare.extend(existing(changes).take(room).map(unwritten_key));
-
-        if changes.iter().all(|change| change.wanted.is_none()) {
-            let smallest = self.unchanged.iter().min_by_key(|kv| kv.value.len());
-            request.success.extend(smallest.map(|kv| put_or_delete(kv.key.clone(), Some(kv.value.clone()))));
-        }
+        request.success.extend(self.witness(changes));
         request
+    }
+
+    /// Returns the write that makes a change visible to a comparison of a range, if the change only deletes.
+    fn witness(&self, changes: &[Change]) -> Option<pb::RequestOp> {
+        let smallest = self.unchanged.iter().min_by_key(|kv| kv.value.len());
+        let only_deletes = changes.iter().all(|change| change.wanted.is_none());
+        smallest.filter(|_| only_deletes).map(|kv| put_or_delete(kv.key.clone(), Some(kv.value.clone())))
     }
 
     /// Moves on to the revision of a failed transaction, and returns `true`, if it has failed because of keys that do
