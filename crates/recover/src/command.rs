@@ -189,7 +189,11 @@ impl Recovery {
         let (request, builder) = (&self.options.request, plan.chosen.member);
         let visitor = plan.visitor();
         let claim = Inquiry { claim: self.asker.run(), ..plan.inquiry.clone() };
-        let inquest = Inquest::new(seen, request, &claim, self.visit(visitor, &claim).await?);
+        let mut inquest = Inquest::new(seen, request, &claim, self.visit(visitor, &plan.inquiry).await?);
+        // A cluster that `--fence` names is not asked, because it would go on if it could not write its answer.
+        if inquest.wait_ms() > 0 {
+            inquest = Inquest::new(seen, request, &claim, self.visit(visitor, &claim).await?);
+        }
         say_all(inquest.risks(visitor.name()));
 
         let wait = Duration::from_millis(inquest.wait_ms());

@@ -120,7 +120,8 @@ impl Desk {
     ) -> RecoveryReply {
         let mut reply = self.describe(handle, members);
         let last_index = reply.holding.as_ref().map_or(0, |holding| holding.index);
-        let applied_index = reply.holding.as_ref().map_or(0, committed);
+        // The store of a cluster with a twin may have been repaired from that twin, and then the log proves nothing.
+        let applied_index = reply.holding.as_ref().filter(|_| !handle.is_some_and(has_twin)).map_or(0, committed);
         let own_id = |holding: &Holding| fence_id(holding.history.map_or(0, |history| history.id), holding.cluster_id);
         let is_fenced = reply.holding.as_ref().is_some_and(|holding| request.fenced.contains(&own_id(holding)));
         // The log of a cluster that serves keeps growing, and the operator has accepted to lose that.
@@ -291,6 +292,11 @@ async fn invite(handle: Option<&MemberHandle>, invited: Member) -> Result<(), St
     }
 }
 
+/// Returns whether another cluster has written to this one's backup.
+fn has_twin(handle: &MemberHandle) -> bool {
+    handle.reader().backup().running().is_some_and(|(_, mark)| mark.is_superseded)
+}
+
 fn holding(handle: &MemberHandle) -> Holding {
     let (reader, status) = (handle.reader(), handle.status());
     let stats = reader.stats();
@@ -299,8 +305,7 @@ fn holding(handle: &MemberHandle) -> Holding {
         .is_quarantined()
         .then(|| "Its store is damaged. `quorate utl recover` saves what can be read.".to_owned());
     let superseded = status.is_superseded.then(|| "A recovery has replaced its cluster.".to_owned());
-    let has_twin = reader.backup().running().is_some_and(|(_, mark)| mark.is_superseded);
-    let twin = has_twin.then(|| {
+    let twin = has_twin(handle).then(|| {
         "Its backup has changes of another cluster: one of the two ran on a copy of the other's disks.".to_owned()
     });
     let notes: Vec<String> = [damage, superseded, twin].into_iter().flatten().collect();

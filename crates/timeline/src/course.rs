@@ -26,26 +26,31 @@ pub fn choose<'a>(seen: &'a [Seen], request: &Request) -> Result<Course<'a>, Ref
         serving.timeline().is_recovery && !(strangers.is_empty() && placeless(seen, serving).is_empty());
     let others = names(strangers.iter().copied(), ", ");
 
-    // The same command has made the cluster that serves.
-    let has_fenced = serving.succession().histories.iter().any(|replaced| request.fences(replaced.id));
-    let is_repeated =
-        if request.is_undo { serving.succession().is_undo } else { has_fenced && !request.fences(serving.fence_id()) };
+    let id = serving.fence_id();
+    if request.wants_change() && request.fences(id) {
+        return Ok(Course::Recover);
+    }
 
-    if request.wants_change() && !is_repeated {
-        return match serving.fence_id() {
-            id if request.fences(id) => Ok(Course::Recover),
-            id if request.is_drill => Err(Refusal::DrillOnServing { name, id }),
-            id if is_unfinished && !request.is_undo => Err(Refusal::Unfinished { id }),
-            id if id != 0 && serving.reply().is_some_and(|reply| reply.can_inquire) => {
-                Err(Refusal::NotFenced { name, id })
-            }
-            _ => Err(Refusal::Serves(name)),
-        };
+    // A repeated undo finishes the first one. Other wishes are never dropped, since they may differ from the first command's.
+    let repeats_undo = request.is_undo && serving.succession().is_undo;
+    let has_stale_id = serving.succession().histories.iter().any(|replaced| request.fences(replaced.id));
+    if request.wants_change() && !(repeats_undo && is_unfinished) {
+        return Err(if request.is_drill {
+            Refusal::DrillOnServing { name, id }
+        } else if is_unfinished && !request.is_undo {
+            Refusal::Unfinished { id }
+        } else if repeats_undo || has_stale_id && !request.is_undo {
+            Refusal::Replaced { id }
+        } else if id != 0 && serving.reply().is_some_and(|reply| reply.can_inquire) {
+            Refusal::NotFenced { name, id }
+        } else {
+            Refusal::Serves(name)
+        });
     }
 
     let may_stop = |stranger: &&Seen| !stranger.has_leader() || request.fences(stranger.fence_id());
     if !is_unfinished && strangers.is_empty() {
-        Err(if is_repeated { Refusal::Done } else { Refusal::Serves(name) })
+        Err(Refusal::Serves(name))
     } else if !is_unfinished || !strangers.iter().all(may_stop) {
         Err(Refusal::TwoClusters { serving: name, others })
     } else {
@@ -140,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_command_finishes_its_recovery_and_another_one_is_never_ignored() {
+    fn a_repeated_command_does_nothing_and_no_target_is_ignored() {
         let recovered = |states| {
             let mut seen = cluster(states);
             for reply in
@@ -157,9 +162,9 @@ mod tests {
         };
         let back = |fenced| Request { has_target: true, fenced, ..Request::default() };
 
-        assert!(matches!(choose(&recovered("l"), &back(vec![8])), Err(Refusal::Done)));
+        assert!(matches!(choose(&recovered("l"), &back(vec![8])), Err(Refusal::Replaced { id: 7 })));
         for states in ["lo", "le"] {
-            assert!(matches!(choose(&recovered(states), &back(vec![8])), Ok(Course::Gather(_))));
+            assert!(matches!(choose(&recovered(states), &back(vec![8])), Err(Refusal::Unfinished { .. })));
             assert!(matches!(choose(&recovered(states), &back(vec![7])), Ok(Course::Recover)));
             assert!(matches!(choose(&recovered(states), &back(Vec::new())), Err(Refusal::Unfinished { .. })));
         }

@@ -116,7 +116,7 @@ impl<'a> Inquest<'a> {
     }
 
     /// Whether the recovery stops a timeline at its members' peer ports. A clone of a whole cluster has the original's ids, so
-    /// that must never reach the original through the destination.
+    /// that must never fence the original through the destination.
     fn is_at_hand(&self, timeline: u64) -> bool {
         self.members_of(timeline).any(Seen::has_leader)
     }
@@ -196,10 +196,15 @@ impl<'a> Inquest<'a> {
         let notice = |(timeline, was_asked): (u64, bool)| Notice {
             timeline,
             url: destination.url.clone(),
-            is_certain: was_asked || self.request.fences(timeline),
+            is_certain: !self.is_at_hand(timeline) && (was_asked || self.request.fences(timeline)),
             id: self.inquiry.claim,
         };
-        found.chain(missing).filter(|(timeline, _)| *timeline != 0 && !self.is_at_hand(*timeline)).map(notice).collect()
+
+        // The members that do not take part may be a quorum, so they get a notice that a cluster which serves withdraws.
+        let are_all_here = self.seen.iter().all(|member| member.answer.is_ok());
+        let needs_notice =
+            |(timeline, _): &(u64, bool)| *timeline != 0 && !(are_all_here && self.is_at_hand(*timeline));
+        found.chain(missing).filter(needs_notice).map(notice).collect()
     }
 
     /// The timelines whose members back up to a destination in which the visit found nothing of them.

@@ -14,6 +14,7 @@
 
 use crate::standing::{Certainty, Evidence, Situation, Verdict, decide};
 use bytes::Bytes;
+use quorate_backup::catalog::survey;
 use quorate_backup::names::notice as notice_name;
 use quorate_backup::storage::{ObjectStorage, StorageError};
 use quorate_proto::quoratepb::Notice;
@@ -81,6 +82,7 @@ fn deliver(storage: &dyn ObjectStorage, notice: &Notice, has_waited: bool) -> Re
     let (receipt, found) = (storage.get(&receipt_name)?, storage.get(&name)?);
     let text = match (receipt.as_deref(), found.as_deref()) {
         (None, found) if notice.is_certain || found == Some(CERTAIN) => CERTAIN,
+        (None, _) if has_stopped_backup(storage, notice.timeline)? => return Ok(Delivery::Done),
         (None, _) => UNCONFIRMED,
         (Some(UNCONFIRMED), Some(UNCONFIRMED)) if has_waited => CERTAIN,
         (Some(UNCONFIRMED), Some(UNCONFIRMED)) => return Ok(Delivery::Asking),
@@ -94,6 +96,13 @@ fn deliver(storage: &dyn ObjectStorage, notice: &Notice, has_waited: bool) -> Re
     }
     storage.put(&receipt_name, Bytes::from_static(text))?;
     Ok(if text == CERTAIN { Delivery::Done } else { Delivery::Asking })
+}
+
+/// Returns whether the operator has stopped a timeline's backup, so that it could not withdraw a notice.
+fn has_stopped_backup(storage: &dyn ObjectStorage, timeline: u64) -> Result<bool, StorageError> {
+    let mut manifests = survey(storage)?.into_iter().filter_map(|run| run.manifest);
+    let newest = manifests.rfind(|manifest| manifest.history.is_some_and(|history| history.id == timeline));
+    Ok(newest.is_some_and(|manifest| manifest.has_ended))
 }
 
 /// What the operator must know about a member's last look.
@@ -114,15 +123,15 @@ pub struct Lookout {
     trouble: Option<Trouble>,
     next_ms: u64,
     is_starting: bool,
-    /// The answer that this member failed to write, until it has answered a later claim.
-    unanswered: Option<Bytes>,
+    /// Whether this member's last answer could not be written.
+    is_unheard: bool,
 }
 
 impl Lookout {
     /// `is_starting`: the process has just started, and found this backup running.
     pub fn new(owed: Vec<Notice>, is_starting: bool) -> Self {
         let owed = owed.into_iter().map(|notice| (notice, None)).collect();
-        Self { owed, trouble: None, next_ms: 0, is_starting, unanswered: None }
+        Self { owed, trouble: None, next_ms: 0, is_starting, is_unheard: false }
     }
 
     pub fn trouble(&self) -> Option<&Trouble> {
@@ -136,7 +145,7 @@ impl Lookout {
         }
         self.next_ms = now_ms + LOOK_INTERVAL_MS;
 
-        let (is_starting, is_unheard) = (std::mem::take(&mut self.is_starting), self.unanswered.is_some());
+        let (is_starting, is_unheard) = (std::mem::take(&mut self.is_starting), self.is_unheard);
         let reaction = self.react(storage, timeline, Situation { is_starting, has_leader, is_unheard });
         self.trouble = reaction.clone().err().map(Trouble::Deaf);
         self.pay(now_ms, storage);
@@ -162,15 +171,16 @@ impl Lookout {
             && let Some(claim) = storage.get(&claim_name(timeline))?
             && claim != answer(storage, timeline)?
         {
-            self.answer(storage, &answer_name(timeline), claim.clone())?;
-            self.unanswered.take_if(|failed| *failed != claim && verdict == Verdict::Serve);
+            self.answer(storage, &answer_name(timeline), claim)?;
             return Ok(Verdict::Refuse);
         }
         Ok(verdict)
     }
 
     fn answer(&mut self, storage: &dyn ObjectStorage, name: &str, text: Bytes) -> Result<(), StorageError> {
-        storage.put(name, text.clone()).inspect_err(|_| self.unanswered = self.unanswered.take().or(Some(text)))
+        let written = storage.put(name, text);
+        self.is_unheard = written.is_err();
+        written
     }
 
     /// Takes the next step with each notice that is owed.
@@ -198,6 +208,8 @@ impl Lookout {
 mod tests {
     use super::*;
     use quorate_backup::memory_storage::{Fault, MemoryStorage};
+    use quorate_backup::{manifest, names};
+    use quorate_proto::quoratepb::{BackupManifest, BackupOrder, History};
 
     const OLD: u64 = 7;
     const NEW: u64 = 8;
@@ -277,6 +289,30 @@ mod tests {
         storage.fail(Fault::None);
         heir(true).look(0, NEW, true, &storage);
         assert_eq!(serving.look(LOOK_INTERVAL_MS, OLD, true, &storage), Verdict::Refuse);
+        assert_eq!(read(&storage, OLD), Ok(None));
+    }
+
+    #[test]
+    fn an_answer_that_gets_through_late_does_not_defeat_a_later_recovery() {
+        let (storage, mut serving) = (MemoryStorage::default(), Lookout::new(Vec::new(), false));
+        claim(&storage, OLD, 1).unwrap();
+        for (look, fault) in [(0, Fault::Refused), (1, Fault::None)] {
+            storage.fail(fault);
+            serving.look(look * LOOK_INTERVAL_MS, OLD, true, &storage);
+        }
+
+        heir(true).look(0, NEW, true, &storage);
+        assert_eq!(serving.look(2 * LOOK_INTERVAL_MS, OLD, true, &storage), Verdict::Fence);
+    }
+
+    #[test]
+    fn a_timeline_whose_backup_was_stopped_is_not_asked_late() {
+        let storage = MemoryStorage::default();
+        let history = Some(History { id: OLD, ..History::default() });
+        let ended = BackupManifest { history, has_ended: true, ..BackupManifest::default() };
+        manifest::write(&storage, &names::folder(&BackupOrder { run: 1, ..BackupOrder::default() }), &ended).unwrap();
+
+        heir(false).look(0, NEW, true, &storage);
         assert_eq!(read(&storage, OLD), Ok(None));
     }
 

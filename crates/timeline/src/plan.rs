@@ -96,11 +96,13 @@ pub fn undo<'a>(seen: &'a [Seen], request: &Request, kept: Vec<Candidate<'a>>) -
     candidates.retain(|candidate| is_fenced(candidate.timeline()));
     candidates.iter_mut().for_each(|candidate| candidate.holding.is_doubtful = false);
 
-    // A member may also keep the data of an earlier recovery.
+    // A member that joined later keeps data of the parent. If all do, one of them took part without data, so theirs is older.
+    let of_parent = kept.iter().filter(|kept| kept.timeline() == kept.member.timeline().parent).count();
+    let are_late = of_parent < seen.iter().filter(|member| member.answer.is_ok()).count();
     let is_of_last_recovery = |kept: &Candidate<'_>| {
         let (own, succession, old) = (kept.member.timeline(), kept.member.succession(), kept.timeline());
         let was_given_up =
-            if succession.knows_given_up { succession.given_up.contains(&old) } else { own.parent == old };
+            succession.given_up.contains(&old) || own.parent == old && (are_late || !succession.knows_given_up);
         !is_fenced(own.id) && own.is_recovery && was_given_up
     };
     candidates.extend(kept.into_iter().filter(is_of_last_recovery));
@@ -268,7 +270,8 @@ fn succession(order: &RecoveryPlan, known: &[Run]) -> Succession {
         histories,
         displaced: order.displaced.clone(),
         notices: order.notices.clone(),
-        given_up: order.witnessed.clone(),
+        // An undo would give a drill its original's id and backup again.
+        given_up: if order.is_drill { Vec::new() } else { order.witnessed.clone() },
         is_undo: order.is_undo,
         knows_given_up: true,
     }
@@ -338,6 +341,24 @@ mod tests {
                 assert_eq!(choice(&seen, holding(7, 2, 70), Some(name)), Ok((name.to_owned(), None)));
             }
         }
+    }
+
+    #[test]
+    fn an_undo_takes_the_data_of_members_that_joined_later_but_none_from_an_earlier_recovery() {
+        let seen = ["m1", "m2"].map(|name| {
+            let history = Some(History { id: 8, parent: 7, is_recovery: true, ..History::default() });
+            let mut recovered = member(name, false, Holding { history, ..holding(8, 9, 9) });
+            recovered.answer.as_mut().unwrap().succession =
+                Some(Succession { knows_given_up: true, ..Succession::default() });
+            recovered
+        });
+        let source = Some(RecoverySource { is_kept: true, ..RecoverySource::default() });
+        let chosen = |keepers: &[Seen]| {
+            let kept =
+                keepers.iter().map(|member| Candidate { member, source: source.clone(), holding: holding(7, 2, 50) });
+            undo(&seen, &Request::default(), kept.collect()).map(|plan| plan.chosen.name().to_owned())
+        };
+        assert_eq!((chosen(&seen[1..]), chosen(&seen)), (Ok("m2".to_owned()), Err(Refusal::NothingToUndo)));
     }
 
     #[test]

@@ -77,6 +77,9 @@ pub enum Refusal {
         "no member is fenced, and none keeps data from before the last recovery. To recover from other data, use --from or --to"
     )]
     NothingToUndo,
-    #[error("that was done already, and the resulting cluster serves. Nothing was changed")]
-    Done,
+    #[error(
+        "a recovery has replaced that cluster already, and its result serves. To replace the result, too, add --fence={id:016x}. \
+         Nothing was changed"
+    )]
+    Replaced { id: u64 },
 }

@@ -56,7 +56,7 @@ pub fn decide(evidence: Evidence, situation: Situation) -> Verdict {
 
     match evidence {
         // The silence on which this notice rests was only a failed write.
-        Notice(Certain) if situation.is_unheard && situation.has_leader => Verdict::Refuse,
+        Notice(Certain) if situation.is_unheard => decide(Claim, situation),
         Marker | Peer(Certain) | Notice(Certain) => Verdict::Fence,
         // A process that was running before the report appeared has not missed a disaster.
         Peer(Unconfirmed) | Notice(Unconfirmed) if situation.is_starting => Verdict::Wait,

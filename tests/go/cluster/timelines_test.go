@@ -87,7 +87,7 @@ func TestOnlyItsIDLetsACopyStopAnIdleClusterAndThatCanBeUndone(t *testing.T) {
 	if keys, junk := a.count(serving, "key/"), a.count(serving, "junk/"); keys != 2 || junk != 0 {
 		t.Errorf("%d keys, and %d of the copy", keys, junk)
 	}
-	a.recovers("was done already", "--yes", "--undo", "--fence="+id)
+	a.recovers("has replaced that cluster already", "--yes", "--undo", "--fence="+id)
 }
 
 // A member of the last release knows no claim, but its uploader answers the knock.
@@ -215,7 +215,7 @@ func TestTermsAndRevisionsRiseThroughRecoveriesWithTheLogInsideMember(t *testing
 		_, term, revision := header(t, own)
 		a.recovers("add --fence="+id, "--yes", flag)
 		a.recovers("The cluster serves again", "--yes", flag, "--fence="+id)
-		a.recovers("was done already", "--yes", flag, "--fence="+id)
+		a.recovers("has replaced that cluster already", "--yes", flag, "--fence="+id)
 		own.CloseConn()
 		if _, newTerm, newRevision := header(t, own); newTerm <= term || newRevision <= revision {
 			t.Errorf("%s: term %d follows %d, and revision %d follows %d", flag, newTerm, term, newRevision, revision)

@@ -97,7 +97,10 @@ impl World {
 
         let visitor = self.find(index, plan.visitor().name()).expect("it has answered");
         let claim = Inquiry { claim: self.random.bits().max(1), ..plan.inquiry.clone() };
-        let inquest = Inquest::new(&seen, request, &claim, self.visit(visitor, &claim));
+        let mut inquest = Inquest::new(&seen, request, &claim, self.visit(visitor, &plan.inquiry));
+        if inquest.wait_ms() > 0 {
+            inquest = Inquest::new(&seen, request, &claim, self.visit(visitor, &claim));
+        }
         let mut witness =
             Witness::new(self, visitor, seen.iter().filter_map(Seen::reply).any(|reply| !reply.backup_url.is_empty()));
         for _ in 0..inquest.wait_ms() / 1_000 {
