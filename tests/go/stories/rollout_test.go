@@ -46,11 +46,16 @@ func TestRollout(t *testing.T) {
 	s.succeeds("head -c 900000 /dev/urandom | quorate ctl put large")
 	set("quota-backend-bytes: 800000")
 	refuses("rollout m1", "m1 would refuse writes")
+	refuses("ETCDCTL_WRITE_OUT=table ETCDCTL_USER=web:x rollout m1", "m1 would refuse writes")
 	s.succeeds("install -m 600 prod/ca.key $MACHINES/10.0.0.1/etc/only-root.key")
 	set("quorate-backup-key-file: /etc/only-root.key")
 	refuses("rollout m1", "ermission denied")
 
 	set("")
+	s.succeeds("cp prod/m1/member.yaml m1.yaml && sed -i '/^listen-peer-urls/s/:2380/:12380/' prod/m1/member.yaml")
+	refuses("rollout m1", "the listen-peer-urls of m1 would change")
+	s.succeeds("cp m1.yaml prod/m1/member.yaml")
+
 	s.succeeds("cp prod/m1/peer.crt prod/m1/server.crt")
 	refuses("rollout m1", "client TLS")
 	refuses("send m1", "client TLS")
@@ -85,6 +90,11 @@ func TestRollout(t *testing.T) {
 	s.fails("quorate_patience=1 rollout", "m1 is not healthy after its restart")
 	set("")
 	refuses("quorate_patience=1 rollout m2", "m2 was not restarted, because m1 is not healthy")
+
+	// Nothing listens at a member's new client URL, and yet the member is not down.
+	s.succeeds("cp prod/m2/member.yaml m2.yaml && sed -i s/:2379/:12379/ prod/m2/member.yaml")
+	refuses("quorate_patience=1 rollout m2", "m2 was not restarted, because m1 is not healthy")
+	s.succeeds("cp m2.yaml prod/m2/member.yaml")
 
 	// The cluster's members count, also those that the directory lacks. A member that is down may always restart.
 	s.succeeds("mv prod/m1 m1.away")

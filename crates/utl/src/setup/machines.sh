@@ -29,7 +29,7 @@ send() (
 )
 
 rollout() (
-  overwrite='' skipped='' objected=''
+  overwrite='' skipped='' objected='' leaderless=''
   while [ $# -gt 0 ]; do
     case $1 in
       --overwrite) overwrite=yes ;;
@@ -41,10 +41,12 @@ rollout() (
 
   echo "Using $quorate_directory" >&2
   quorate init "$quorate_directory" > /dev/null || exit
+  # The settings of the operator's shell must not change whom the checks ask, or how the answers look.
+  for variable in $(env | sed -n 's/^\(ETCDCTL_[A-Za-z0-9_]*\)=.*/\1/p'); do unset "$variable"; done
   # shellcheck disable=SC1091
   . "$quorate_directory/env"
   members=$(quorate_members "$@") || exit
-  statuses=$(quorate ctl endpoint status -w fields 2> /dev/null) || true
+  statuses=$(quorate_status "$ETCDCTL_ENDPOINTS")
 
   # No machine changes unless every machine has accepted its new files. The operator sees all objections before overriding them.
   while read -r name host _ <&3; do
@@ -59,11 +61,35 @@ rollout() (
 
   while read -r name host url <&3; do
     case $skipped, in *,"$name",*) continue ;; esac
-    quorate_may_stop "$name" "$url" "$skipped" || exit
+
+    # The new settings may name other client URLs than those at which the members run.
+    installed=$(quorate_installed "$host") || quorate_fail "cannot read the configuration of $name"
+    running=$(quorate_setting advertise-client-urls <<< "$installed")
+    endpoints=${running:+$running,}$ETCDCTL_ENDPOINTS no_quorum=''
+    cluster=$(quorate_cluster "$endpoints")
+    listed=$(awk -v name="$name" '$1 == name { print $3 }' <<< "$cluster")
+    if quorate_is_out "$listed,$running,$url"; then
+      grep -q '^"Leader" : [1-9]' <<< "$(quorate_status "$endpoints")" || no_quorum=yes
+    else
+      quorate_may_stop "$name" "$cluster" "$skipped" || exit
+    fi
+
     quorate_install "$name" "$host" "$(quorate_files "$name")" || quorate_fail "cannot install the files of $name"
     ssh "$host" "sudo systemctl stop quorate && sudo systemctl start --no-block quorate" || quorate_fail "cannot restart $name"
-    quorate_await "$url" || quorate_fail "$name is not healthy after its restart. Read its log, correct it, and run: rollout $name"
-    echo "$name is restarted and healthy"
+    quorate_await "$url" "$no_quorum" ||
+      quorate_fail "$name is not healthy after its restart. Read its log, correct it, and run: rollout $name"
+    if [ -n "$no_quorum" ]; then
+      echo "$name is restarted. No leader was found before, so its health is checked at the end"
+      leaderless=$leaderless,$name
+    else
+      echo "$name is restarted and healthy"
+    fi
+  done 3<<< "$members"
+
+  while read -r name _ url <&3; do
+    case $leaderless, in *,"$name",*) ;; *) continue ;; esac
+    quorate_await "$url" || quorate_fail "$name is not healthy. If other members still have wrong settings, run: rollout"
+    echo "$name is healthy"
   done 3<<< "$members"
 )
 
@@ -89,6 +115,18 @@ quorate_files() {
   find -L "$quorate_directory/$1" -maxdepth 1 -type f ! -name '.*' ! -name member.yaml | sed 's|.*/||' | sort
 }
 
+# Prints the configuration file of a machine, if it has one.
+quorate_installed() {
+  ssh "$1" "if sudo test -e $quorate_etc/quorate.yaml; then sudo cat $quorate_etc/quorate.yaml; fi"
+}
+
+# Prints the value of a key in the configuration on standard input, without quotes, spaces and comments.
+quorate_setting() {
+  awk -v key="$1" '{ sub(/(^|[ \t])#.*/, ""); gsub(/["\047\r]/, "") }
+    /^[^ \t]/ { inside = sub("^" key " *:", ""); if (inside) value = "" }
+    inside { gsub(/[ \t]/, ""); value = value $0 } END { print value }'
+}
+
 # quorate_send NAME HOST OVERWRITE
 quorate_send() (
   files=$(quorate_files "$1" | grep -E '\.crt$|^(server|peer)\.key$')
@@ -106,7 +144,7 @@ quorate_send() (
 # quorate_prepare NAME HOST STATUSES: checks a member's new files, and compares them with what runs. It changes nothing.
 quorate_prepare() (
   code=0 files=$(quorate_files "$1")
-  installed=$(ssh "$2" "if sudo test -e $quorate_etc/quorate.yaml; then sudo cat $quorate_etc/quorate.yaml; fi") || exit 1
+  installed=$(quorate_installed "$2") || exit 1
   quorate init "$quorate_directory" --compare="$1" <<< "$installed" || code=$quorate_objection
   quorate_compare "$1" "$2" "$(grep -vx quorate.yaml <<< "$files")" || code=$?
   [ "$code" = 0 ] || [ "$code" = "$quorate_objection" ] || exit 1
@@ -122,16 +160,36 @@ quorate_prepare() (
       ;;
   esac
 
+  # A member that the others cannot reach still dials them, and looks healthy until the last one has restarted.
+  for key in listen-peer-urls initial-advertise-peer-urls; do
+    quorate_changes "$1" "$key" "$installed" || continue
+    echo "Error: the $key of $1 would change, and the other members may no longer reach it. Move one member at a time, with" \
+      "\`quorate ctl member update\` and \`rollout --overwrite $1\`: see \"Change a member's address\" in operations.md" >&2
+    code=$quorate_objection
+  done
+
+  statuses=$3 running=$(quorate_setting advertise-client-urls <<< "$installed")
+  if [[ $statuses != *DBSizeInUse* && -n $running ]]; then statuses=$(quorate_status "$running"); fi
+  if [[ $statuses != *DBSizeInUse* ]] && quorate_changes "$1" quota-backend-bytes "$installed"; then
+    echo "Error: the quota-backend-bytes of $1 would change, and the size of the data is unknown, because no member reports it" >&2
+    code=$quorate_objection
+  fi
+
   # A store that is full already does not count, unless its quota falls.
   quota=$(sed -n 's/^The quota is \([0-9]*\) bytes\.$/\1/p' <<< "$said")
   used=$(awk -v quota="${quota:-0}" '/^"DBSizeInUse"/ { used = $3 }
-    /^"DBSizeQuota"/ && quota > 0 && used >= quota && ($3 > quota || $3 < 0) { print used; exit }' <<< "$3")
+    /^"DBSizeQuota"/ && quota > 0 && used >= quota && ($3 > quota || $3 < 0) { print used; exit }' <<< "$statuses")
   if [ -n "$used" ]; then
     echo "Error: $1 would refuse writes, because its quota-backend-bytes would be $quota, and the data takes $used bytes" >&2
     code=$quorate_objection
   fi
   exit "$code"
 )
+
+# quorate_changes NAME KEY INSTALLED: succeeds if the member's new file gives a key another value than the installed one.
+quorate_changes() {
+  [ "$(quorate_setting "$2" <<< "$3")" != "$(quorate_setting "$2" < "$quorate_directory/$1/quorate.yaml")" ]
+}
 
 # quorate_compare NAME HOST FILES: objects to each of these files on the machine that this directory has never held.
 quorate_compare() (
@@ -158,7 +216,7 @@ quorate_compare() (
 quorate_check() (
   new=$quorate_etc/.new config=$quorate_etc/quorate.yaml
   if grep -qx quorate.yaml <<< "$3"; then config=$new/quorate.yaml; fi
-  edits=$(while read -r file; do printf '%s\n' "-es#$quorate_etc/($file)([\"', ]|\$)#$new/\\1\\2#g"; done <<< "$3")
+  edits=$(while read -r file; do printf '%s\n' "-es#$quorate_etc/($file)([]}\"',[:space:]]|\$)#$new/\\1\\2#g"; done <<< "$3")
 
   quorate_with_files "$1" "$2" "$3" "sudo sed -E $(quorate_quote "$edits") $config | sudo install -o quorate -m 600 /dev/stdin $new/.yaml &&
     sudo setpriv --reuid=quorate --regid=\$(id -g quorate) --init-groups quorate server --check-config --config-file=$new/.yaml"
@@ -195,27 +253,48 @@ quorate_quote() {
   sed "s/'/'\\\\''/g; s/.*/'&'/" <<< "$1" | tr '\n' ' '
 }
 
-# quorate_may_stop NAME URL SKIPPED: waits until all other members of the running cluster are healthy.
-quorate_may_stop() (
-  # The restart of a member that is down takes nothing from the quorum.
-  case $(ETCDCTL_ENDPOINTS=$2 quorate ctl health 2>&1) in *'connection refused'*) exit 0 ;; esac
+# Prints the status of each member that answers at these URLs.
+quorate_status() {
+  ETCDCTL_ENDPOINTS=$1 quorate ctl endpoint status -w fields 2> /dev/null || true
+}
 
-  # The cluster may have members that this directory lacks. One that has never started has only its id.
-  others=$(quorate ctl member list --consistency=s -w simple 2> /dev/null |
-    awk -F ', ' '{ sub(/,.*/, "", $5); print ($3 == "" ? $1 : $3), "-", $5 }') || true
+# Prints the members of the cluster at these URLs, like quorate_members. One that has never started has only its id.
+quorate_cluster() {
+  ETCDCTL_ENDPOINTS=$1 quorate ctl member list --consistency=s -w simple 2> /dev/null |
+    awk -F ', ' '{ sub(/,.*/, "", $5); print ($3 == "" ? $1 : $3), "-", $5 }' || true
+}
+
+# Succeeds if the member at a URL answers, and says that it has no leader.
+quorate_has_no_leader() {
+  grep -qx '"Leader" : 0' <<< "$(quorate_status "$1")"
+}
+
+# Succeeds if a member is down or has no leader, at each of its URLs. Its restart then takes nothing from the quorum.
+quorate_is_out() (
+  while read -r url <&4; do
+    # The check of health outlasts an ordinary election.
+    if said=$(ETCDCTL_ENDPOINTS=$url quorate ctl health 2>&1); then exit 1; fi
+    [[ $said = *'connection refused'* ]] || quorate_has_no_leader "$url" || exit 1
+  done 4<<< "$(tr , '\n' <<< "$1" | grep . | sort -u)"
+)
+
+# quorate_may_stop NAME CLUSTER SKIPPED: waits until all other members are healthy, also those that this directory lacks.
+quorate_may_stop() (
   while read -r other _ url <&4; do
     case $3,$1, in *,"$other",*) continue ;; esac
     if [ -z "$url" ] || ! quorate_await "$url"; then
       quorate_fail "$1 was not restarted, because $other is not healthy. Repair or remove that member, or pass --skip=$other"
     fi
-  done 4<<< "${others:-$(quorate_members)}"
+  done 4<<< "${2:-$(quorate_members)}"
 )
 
-# Waits until the member at a URL is healthy. A full store does not count, because a higher quota needs a rollout.
+# quorate_await URL [NO_QUORUM]: waits until a member is healthy, or only until it answers if the cluster had no quorum.
+# A full store does not count, because a higher quota needs a rollout.
 quorate_await() (
   end=$((SECONDS + quorate_patience))
   until said=$(ETCDCTL_ENDPOINTS=$1 quorate ctl health 2>&1); do
     case $said in *'Active Alarm(s): NOSPACE '*) [[ $said = *CORRUPT* ]] || exit 0 ;; esac
+    if [ -n "${2-}" ] && quorate_has_no_leader "$1"; then exit 0; fi
     if [ $SECONDS -ge $end ]; then echo "$said" >&2 && exit 1; fi
     sleep 1
   done
