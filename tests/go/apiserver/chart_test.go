@@ -25,6 +25,7 @@ func TestTheChart(t *testing.T) {
 		"Members": growAndShrink, "Replicas": readReplicas, "Image": wrongImage,
 		"Disasters": disasters, "File": restoreAFile, "Released": upgradeFromTheRelease,
 		"Failed": failedUpgrades, "Folders": oldFolders, "Scaled": scaledByHand,
+		"Unfinished": unfinishedRestore, "Secrets": ownSecrets, "Started": imageThatStarts,
 	}
 
 	// They mostly wait for controllers, so all run at once, whatever the limit for parallel tests is.

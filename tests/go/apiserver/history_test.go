@@ -43,6 +43,51 @@ func (i *installation) expectSet(count int, folder string) {
 	}
 }
 
+// reportReady makes a pod without a process ready, as soon as it exists.
+func (i *installation) reportReady(name string) {
+	i.t.Helper()
+	ready := object{"status": object{"conditions": []object{{"type": "Ready", "status": "True"}}}}
+	i.until(name, func() error { return i.k.ask("PATCH", i.path("pods/"+name+"/status"), ready, nil) })
+}
+
+func unfinishedRestore(t *testing.T, i *installation) {
+	const begin = "stopped=false,restore.enabled=true,storage.folder=restored"
+	i.set(withoutProcesses + ",stopped=true")
+	i.set(begin)
+	i.set("stopped=true")
+	i.refuses("restore.enabled=false --set-string storage.folder=data", "--reuse-values", "--set=stopped=false,restore.enabled=false")
+	i.set("stopped=false,restore.enabled=false,storage.folder=data")
+	i.expectSet(3, "data")
+
+	// The second attempt succeeds, and the chart remembers that while the pod is stopped.
+	i.set("stopped=true")
+	i.awaitPods(0)
+	i.set(begin)
+	i.reportReady(podName(0))
+	i.set("stopped=true")
+	i.refuses("from restored back to data", "--reuse-values", "--set=stopped=false,restore.enabled=false,storage.folder=data")
+	i.set("stopped=false,restore.enabled=false")
+	i.expectSet(3, "restored")
+}
+
+func ownSecrets(t *testing.T, i *installation) {
+	i.set("stopped=true,tls.enabled=true")
+	i.refuses("deletes the Secret quorate-peer-tls", "--reuse-values", "--set=peerTls.secretName=peers")
+	i.confirms("deletes the Secret quorate-tls", "tls.secretName=mine,tls.requireClientCertificates=true,peerTls.secretName=peers")
+	i.refuses("replaces peerTls.secretName=peers with a certificate of the chart, and turns TLS off, and stops requiring client",
+		"--set=stopped=true")
+	i.refuses("replaces tls.secretName=mine", "--set=stopped=true,tls.enabled=true")
+	i.set("tls.secretName=renewed")
+}
+
+// A pod that is down is no reason to take back an image that other pods run.
+func imageThatStarts(t *testing.T, i *installation) {
+	i.set(withoutProcesses+","+withUsers+",stopped=true", "--no-hooks")
+	i.fails("stopped=false,image.repository=other")
+	i.reportReady(podName(2))
+	i.refuses("again: image.repository=other.", "--reuse-values", "--set=stopped=false")
+}
+
 func failedUpgrades(t *testing.T, i *installation) {
 	i.set(withoutProcesses+","+withUsers+",stopped=true", "--no-hooks")
 	i.fails("stopped=false,backup.url=/backups,image.repository=other")
@@ -84,8 +129,7 @@ func scaledByHand(t *testing.T, i *installation) {
 	const shrink = "replicas=3,removeMembers={quorate-3,quorate-4}"
 	i.set(withoutProcesses + ",replicas=5")
 	for number := 1; number < 5; number++ {
-		ready := object{"status": object{"conditions": []object{{"type": "Ready", "status": "True"}}}}
-		i.until(podName(number), func() error { return i.k.ask("PATCH", i.path("pods/"+podName(number)+"/status"), ready, nil) })
+		i.reportReady(podName(number))
 	}
 
 	// Five members have one to spare, but the three that stay do not.

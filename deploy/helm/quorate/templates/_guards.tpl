@@ -55,17 +55,41 @@ Refuses to remove a member that the operator has not named. A lower number is no
 {{- end }}
 {{- end }}
 
+{{/* The specification that the voters' StatefulSet has for its pods. */}}
+{{- define "quorate.presentPod" -}}
+{{- lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quorate.name" .) | dig "spec" "template" "spec" dict | toJson }}
+{{- end }}
+
+{{/* Takes a pod, and is not empty if it is ready. */}}
+{{- define "quorate.isReady" -}}
+{{- range dig "status" "conditions" list . }}
+  {{- if and (eq .type "Ready") (eq .status "True") }}true{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* The image and the arguments of each voter and read replica that is ready. */}}
+{{- define "quorate.readyContainers" -}}
+{{- $containers := list }}
+{{- range $set := list (include "quorate.name" .) (include "quorate.replicaName" .) }}
+  {{- range $number := until (int ((lookup "apps/v1" "StatefulSet" $.Release.Namespace $set).spec).replicas) }}
+    {{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $set $number) }}
+    {{- if include "quorate.isReady" $pod }}
+      {{- range $pod.spec.containers }}
+        {{- if eq .name "quorate" }}{{ $containers = append $containers (pick . "image" "args") }}{{ end }}
+      {{- end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- toJson $containers }}
+{{- end }}
+
 {{/* The voters' pods that should run, and are not ready. */}}
 {{- define "quorate.podsDown" -}}
 {{- $name := include "quorate.name" . }}
 {{- $down := list }}
 {{- range $number := until (int ((lookup "apps/v1" "StatefulSet" .Release.Namespace $name).spec).replicas) }}
   {{- $pod := printf "%s-%d" $name $number }}
-  {{- $isReady := false }}
-  {{- range dig "status" "conditions" list (lookup "v1" "Pod" $.Release.Namespace $pod) }}
-    {{- $isReady = or $isReady (and (eq .type "Ready") (eq .status "True")) }}
-  {{- end }}
-  {{- if not $isReady }}{{ $down = append $down $pod }}{{ end }}
+  {{- if not (include "quorate.isReady" (lookup "v1" "Pod" $.Release.Namespace $pod)) }}{{ $down = append $down $pod }}{{ end }}
 {{- end }}
 {{- toJson $down }}
 {{- end }}

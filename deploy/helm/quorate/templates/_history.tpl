@@ -58,6 +58,86 @@ This adds hasFailed, which says that Helm does not reuse the revision's values.
 {{- end }}
 {{- end }}
 
+{{/*
+The data directories in which no member has served yet, as this upgrade leaves them if it starts no cluster. Each is "new", or
+"restoring" once a restore into it has begun. A ready pod shows that the restore is finished.
+*/}}
+{{- define "quorate.unusedFolders" -}}
+{{- $unused := dig "data" "unused-folders" "{}" (lookup "v1" "ConfigMap" .Release.Namespace (include "quorate.name" .)) | fromJson }}
+{{- $folder := include "quorate.folder" . }}
+{{- if not (has $folder (include "quorate.folders" . | fromJsonArray)) }}{{ $_ := set $unused $folder "new" }}{{ end }}
+{{- if and (hasKey $unused $folder) (include "quorate.isRestoring" .) }}{{ $_ := set $unused $folder "restoring" }}{{ end }}
+{{- if $unused }}
+  {{- range $container := include "quorate.readyContainers" . | fromJsonArray }}
+    {{- range keys $unused }}
+      {{- if has (print "--data-dir=/data/" .) $container.args }}{{ $_ := unset $unused . }}{{ end }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+{{- toJson $unused }}
+{{- end }}
+
+{{/* What speaks against this upgrade's data directory. */}}
+{{- define "quorate.folderDoubts" -}}
+{{- $folder := include "quorate.folder" . }}
+{{- $folders := include "quorate.folders" . | fromJsonArray }}
+{{- $unused := include "quorate.unusedFolders" . | fromJson }}
+{{- /* An unfinished restore leaves the data where it was. */}}
+{{- $withData := "" }}
+{{- range $folders }}
+  {{- if ne (get $unused .) "restoring" }}{{ $withData = . }}{{ end }}
+{{- end }}
+{{- $kept := $withData | default (last $folders) }}
+
+{{- $doubts := list }}
+{{- if eq (get $unused $folder) "restoring" }}
+  {{- if not (or .Values.stopped (include "quorate.isRestoring" .)) }}
+    {{- $doubt := printf "The restore into the directory %s is not known to be finished, so the members could bootstrap an empty cluster. Finish the restore first, with restore.enabled=true." $folder }}
+    {{- with $withData }}
+      {{- $doubt = printf "%s To give it up, upgrade with --set stopped=true, and then with --set stopped=false,restore.enabled=false --set-string storage.folder=%s." $doubt . }}
+    {{- end }}
+    {{- $doubts = list $doubt }}
+  {{- end }}
+{{- else if and $kept (ne $folder $kept) (has $folder (append $folders "data")) }}
+  {{- /* A forgotten --reuse-values brings the default, also to a release that has no record of it. */}}
+  {{- $doubts = list (printf "This upgrade changes storage.folder from %s back to %s, which has older data or none. To keep the data, add --set-string storage.folder=%s." $kept $folder $kept) }}
+{{- end }}
+{{- toJson $doubts }}
+{{- end }}
+
+{{/* The certificates and checks that this upgrade would take away. A change from one Secret of the operator to another is no default. */}}
+{{- define "quorate.tlsDoubts" -}}
+{{- $pod := include "quorate.presentPod" . | fromJson }}
+{{- $mounted := dict }}
+{{- range $pod.volumes }}{{ $_ := set $mounted .name (dig "secret" "secretName" "" .) }}{{ end }}
+
+{{- $losses := list }}
+{{- range $volume, $setting := dict "tls" "tls" "peer-tls" "peerTls" }}
+  {{- $values := get $.Values $setting }}
+  {{- $isOn := or (eq $volume "peer-tls") $values.enabled }}
+  {{- $name := printf "%s-%s" (include "quorate.name" $) $volume }}
+  {{- $metadata := (lookup "v1" "Secret" $.Release.Namespace $name).metadata | default dict }}
+  {{- $isOurs := and (eq $.Release.Name (dig "annotations" "meta.helm.sh/release-name" "" $metadata)) (eq "quorate" (dig "labels" "app.kubernetes.io/name" "" $metadata)) }}
+  {{- $isKept := eq "keep" (dig "annotations" "helm.sh/resource-policy" "" $metadata) }}
+  {{- $present := get $mounted $volume }}
+  {{- if and $present (not $isOn) }}
+    {{- $losses = append $losses "turns TLS off" }}
+  {{- else if and $present (ne $present $name) (not $values.secretName) }}
+    {{- $losses = append $losses (printf "replaces %s.secretName=%s with a certificate of the chart" $setting $present) }}
+  {{- end }}
+  {{- if and $isOurs (not $isKept) (or (not $isOn) $values.secretName) }}
+    {{- $losses = append $losses (printf "deletes the Secret %s with the CA that the %s trust" $name (eq $volume "tls" | ternary "clients" "members")) }}
+  {{- end }}
+{{- end }}
+
+{{- $wasRequired := has "--client-cert-auth" ((dig "containers" (list dict) $pod | first).args | default list) }}
+{{- if and $wasRequired (not .Values.tls.requireClientCertificates) (not (has "--client-cert-auth" (.Values.extraArgs | default list))) }}
+  {{- $losses = append $losses "stops requiring client certificates" }}
+{{- end }}
+{{- $doubt := printf "This upgrade %s. To keep what runs, add --reuse-values or correct your values." (join ", and " $losses) }}
+{{- empty $losses | ternary list (list $doubt) | toJson }}
+{{- end }}
+
 {{/* The settings of a failed upgrade that this one would take back, with the values that they have now. */}}
 {{- define "quorate.undone" -}}
 {{- $applied := include "quorate.applied" . | fromJson }}
@@ -66,6 +146,10 @@ This adds hasFailed, which says that Helm does not reuse the revision's values.
   {{- $settings := include "quorate.settings" . | fromJson }}
   {{- /* The way back from an image that does not start must stay open. */}}
   {{- $mayBeWrongImage := include "quorate.podsDown" . | fromJsonArray }}
+  {{- $image := (include "quorate.presentPod" . | fromJson | dig "containers" (list dict) | first).image }}
+  {{- range include "quorate.readyContainers" . | fromJsonArray }}
+    {{- if eq .image $image }}{{ $mayBeWrongImage = false }}{{ end }}
+  {{- end }}
   {{- range $path := keys $settings $applied.settings | uniq | sortAlpha }}
     {{- $wanted := get $settings $path }}
     {{- $present := get $applied.settings $path }}
@@ -87,12 +171,7 @@ This adds hasFailed, which says that Helm does not reuse the revision's values.
   {{- $doubts = append $doubts (printf "Revision %d has failed, so --reuse-values does not have its values, but they are in effect. This upgrade would undo some. To keep them, set them again: %s." (int $applied.revision) (join ", " .)) }}
 {{- end }}
 
-{{- /* A forgotten --reuse-values brings the default, also to a release that has no record of it. */}}
-{{- $folders := include "quorate.folders" . | fromJsonArray }}
-{{- $folder := include "quorate.folder" . }}
-{{- if and $folders (ne $folder (last $folders)) (has $folder (append $folders "data")) }}
-  {{- $doubts = append $doubts (printf "This upgrade changes storage.folder from %s back to %s, which has older data or none. To keep the data, add --set-string storage.folder=%s." (last $folders) $folder (last $folders)) }}
-{{- end }}
+{{- $doubts = concat $doubts (include "quorate.folderDoubts" . | fromJsonArray) (include "quorate.tlsDoubts" . | fromJsonArray) }}
 
 {{- $returned := list }}
 {{- range (include "quorate.members" . | fromJson).leaving }}
@@ -102,14 +181,6 @@ This adds hasFailed, which says that Helm does not reuse the revision's values.
   {{- $doubts = append $doubts (printf "This upgrade would remove %s, but removeMembers is from an earlier upgrade, and the StatefulSet has grown since. To keep them, raise replicas or readReplicas.count, and add --set removeMembers= ." (join ", " .)) }}
 {{- end }}
 
-{{- if not .Values.tls.enabled }}
-  {{- $name := printf "%s-tls" (include "quorate.name" .) }}
-  {{- $secret := lookup "v1" "Secret" .Release.Namespace $name }}
-  {{- $isOurs := eq .Release.Name (dig "metadata" "annotations" "meta.helm.sh/release-name" "" $secret) }}
-  {{- if and $isOurs (eq "quorate" (dig "metadata" "labels" "app.kubernetes.io/name" "" $secret)) }}
-    {{- $doubts = append $doubts (printf "This upgrade turns TLS off, and deletes the Secret %s with the CA that the clients trust. To keep it, add --reuse-values or correct your values." $name) }}
-  {{- end }}
-{{- end }}
 
 {{- if and $doubts (ne (int .Values.confirmRevision) (int .Release.Revision)) }}
 {{- fail (printf "%s If you want this upgrade as it is, add --set confirmRevision=%d" (join " " $doubts) (int .Release.Revision)) }}

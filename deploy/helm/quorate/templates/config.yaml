@@ -33,6 +33,10 @@ data:
   # The volumes keep every data directory, and an upgrade must not return to an old one by mistake.
   {{- $folder := include "quorate.folder" . }}
   folders: {{ append (without (include "quorate.folders" . | fromJsonArray) $folder) $folder | toJson | quote }}
+  # Nor must it start the members in the directory of an unfinished restore.
+  {{- $unused := include "quorate.unusedFolders" . | fromJson }}
+  {{- if not (or .Values.stopped (include "quorate.isRestoring" .)) }}{{ $_ := unset $unused $folder }}{{ end }}
+  unused-folders: {{ toJson $unused | quote }}
   # Only a member without data reads the list. It stands here, so that a new number of members restarts no pod.
   initial-cluster: "
     {{- range $number := until (int $listed) }}
