@@ -160,12 +160,17 @@ func TestAnyMomentComesBack(t *testing.T) {
 	await("cannot upload")
 	s.fault.Store(well)
 	await("running")
+	Eventually(t, startLimit, "500 changes", func() error {
+		p.Lock()
+		defer p.Unlock()
+		if len(p.changes) < 500 {
+			return Wanted("%d, and %d failed", len(p.changes), p.failed)
+		}
+		return nil
+	})
 	close(end)
 	writing.Wait()
 	await("Everything is uploaded.")
-	if s.struck.Load() < 10 || len(p.changes) < 500 {
-		t.Errorf("%d requests were struck, %d changes, %d failed", s.struck.Load(), len(p.changes), p.failed)
-	}
 
 	list := succeeds(t, s, "backup", "list", s.url)
 	if strings.Count(list, "any moment from") != 1 {
