@@ -28,6 +28,8 @@ const VISIT_PAUSE: Duration = Duration::from_secs(3);
 const REPORT_PAUSE: Duration = Duration::from_secs(10);
 /// Members notice within this time that their leader is gone.
 const SETTLING: Duration = Duration::from_secs(5);
+/// A member that has found its place in the new cluster answers again within this time.
+const RESTART_WAIT: Duration = Duration::from_secs(60);
 /// How long the command waits for the new cluster to serve, and for the other members to join it.
 const START_WAIT: Duration = Duration::from_secs(600);
 const JOIN_WAIT: Duration = Duration::from_secs(120);
@@ -66,7 +68,7 @@ struct Recovery {
 impl Recovery {
     async fn run(&self) -> anyhow::Result<()> {
         let request = &self.options.request;
-        let found = self.survey_until(&[], is_settled).await;
+        let found = self.survey_until(&[], SETTLING, is_settled).await;
         let seen = request.without_lost(found.clone());
         say_all(report::members(&seen));
         if let Course::Gather(serving) = course::choose(&seen, request)? {
@@ -108,16 +110,16 @@ impl Recovery {
         // A member closes its port for a moment when it joins.
         let are_back =
             |now: &[Seen]| seen.iter().zip(now).all(|(then, now)| then.answer.is_err() || now.answer.is_ok());
-        let seen = request.without_lost(self.survey_until(&seen, are_back).await);
+        let seen = request.without_lost(self.survey_until(&seen, RESTART_WAIT, are_back).await);
         let serving = seen.iter().find(|member| member.name() == builder.name() && member.has_leader());
         let serving = serving
             .with_context(|| format!("{} has stopped again. Start it, and repeat this command", builder.name()))?;
         self.gather(&seen, serving).await
     }
 
-    /// Repeats the survey for a few seconds, until it `is_settled`.
-    async fn survey_until(&self, earlier: &[Seen], is_settled: impl Fn(&[Seen]) -> bool) -> Vec<Seen> {
-        let deadline = Instant::now() + SETTLING;
+    /// Repeats the survey until it `is_settled`, or the time is over.
+    async fn survey_until(&self, earlier: &[Seen], limit: Duration, is_settled: impl Fn(&[Seen]) -> bool) -> Vec<Seen> {
+        let deadline = Instant::now() + limit;
         loop {
             let seen = self.asker.survey(earlier).await;
             if is_settled(&seen) || Instant::now() >= deadline {
