@@ -39,7 +39,7 @@ pub fn main(arguments: &[String]) -> i32 {
     let (options, config) = match options::read(arguments) {
         Ok(Some(read)) => read,
         Ok(None) => {
-            say(HELP.trim_end());
+            print!("{HELP}");
             return 0;
         }
         Err(reason) => {
