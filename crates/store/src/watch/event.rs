@@ -10,9 +10,6 @@ use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 
-/// The bytes that an event counts in a queue beyond those of its key-value.
-pub(super) const OVERHEAD_BYTES: usize = 64;
-
 /// A change and its two encoded forms, with and without the previous value. Each form is encoded on first use and then
 /// cached.
 #[derive(Debug)]
@@ -58,11 +55,6 @@ impl EventRecord {
             return 0;
         }
         self.was_queued.store(true, Relaxed);
-        self.encoded_memory()
-    }
-
-    /// Returns roughly how many bytes the event occupies together with its encoded form.
-    pub(super) fn encoded_memory(&self) -> usize {
         2 * self.bytes() + self.previous_bytes as usize
     }
 
@@ -90,7 +82,7 @@ impl EventRecord {
 
     /// Returns roughly how many bytes the event occupies in a queue.
     pub(crate) fn bytes(&self) -> usize {
-        self.key_value.len() + OVERHEAD_BYTES
+        self.key_value.len() + 64
     }
 
     /// Returns the encoded `mvccpb.Event`, with the previous value if `previous` is set. Fails if that value cannot be

@@ -56,44 +56,6 @@ pub(super) struct Queued {
     pub(super) item: Item,
 }
 
-impl Queued {
-    /// Returns whether the item counts as history, and its bytes, given the item before or after it in the queue.
-    ///
-    /// The watchers of a stream get an event one after the other, and share its memory. So in a run of items with the same
-    /// event, only one counts the event. It is the first when the run is queued, and the last when it is taken.
-    fn charge(&self, neighbour: Option<&Self>) -> Option<(bool, usize)> {
-        let Item::Event { event, from_history } = &self.item else { return None };
-        let is_shared =
-            matches!(neighbour, Some(Self { item: Item::Event { event: other, .. }, .. }) if Arc::ptr_eq(event, other));
-        Some((*from_history, if is_shared { size_of::<Self>() } else { event.bytes() }))
-    }
-}
-
-/// The bytes of the events in a queue.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Held {
-    /// Bytes of events that were published live.
-    live: usize,
-    /// Bytes of events that were read from history.
-    history: usize,
-}
-
-impl Held {
-    /// Counts an item that is queued after `previous`.
-    fn add(&mut self, queued: &Queued, previous: Option<&Queued>) {
-        if let Some((from_history, bytes)) = queued.charge(previous) {
-            *(if from_history { &mut self.history } else { &mut self.live }) += bytes;
-        }
-    }
-
-    /// Stops counting an item that was taken before `next`.
-    fn remove(&mut self, queued: &Queued, next: Option<&Queued>) {
-        if let Some((from_history, bytes)) = queued.charge(next) {
-            *(if from_history { &mut self.history } else { &mut self.live }) -= bytes;
-        }
-    }
-}
-
 /// The result of offering an event to a watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Given {
@@ -126,7 +88,10 @@ pub(super) struct Stream {
     queue: VecDeque<Queued>,
     /// Number of discarded items that are still in `queue`.
     discarded: usize,
-    held: Held,
+    /// Bytes of queued events that were published live.
+    live_bytes: usize,
+    /// Bytes of queued events that were read from history.
+    history_bytes: usize,
     revision: CurrentRevision,
     /// The value of [`Budget::now`] (the total bytes ever queued for all streams) when this client last kept up. If
     /// that total grows far beyond this value, the client has stopped reading, and the hub drops its queue.
@@ -160,7 +125,8 @@ impl Stream {
             watchers: BTreeMap::new(),
             queue: VecDeque::new(),
             discarded: 0,
-            held: Held::default(),
+            live_bytes: 0,
+            history_bytes: 0,
             revision: CurrentRevision::default(),
             moved_at: 0,
             woken: false,
@@ -220,16 +186,18 @@ impl Stream {
         }
 
         let watchers = &self.watchers;
+        let (mut live_bytes, mut history_bytes) = (0, 0);
         self.queue.retain(|queued| {
             step();
-            watchers.get(&queued.watch_id).is_some_and(|watcher| watcher.generation == queued.generation)
+            let stays = watchers.get(&queued.watch_id).is_some_and(|watcher| watcher.generation == queued.generation);
+            match &queued.item {
+                Item::Event { event, from_history: true } if stays => history_bytes += event.bytes(),
+                Item::Event { event, from_history: false } if stays => live_bytes += event.bytes(),
+                _ => {}
+            }
+            stays
         });
-
-        (self.discarded, self.held) = (0, Held::default());
-        let mut previous = None;
-        for queued in &self.queue {
-            self.held.add(queued, previous.replace(queued));
-        }
+        (self.discarded, self.live_bytes, self.history_bytes) = (0, live_bytes, history_bytes);
     }
 
     /// Returns the number of items that wait to be sent.
@@ -252,20 +220,9 @@ impl Stream {
         self.queue.is_empty() && self.behind == 0
     }
 
-    /// Returns whether any watcher waits for its history to be read.
-    pub(super) fn waits_for_history(&self) -> bool {
-        self.behind > self.stuck + self.parked.len()
-    }
-
-    /// Returns how many more bytes of events from history the queue takes.
-    pub(super) fn room_for_history(&self) -> usize {
-        HISTORY_BYTES_MAX.saturating_sub(self.held.history)
-    }
-
-    /// Returns whether the queue has enough room for a read of history. With less than half of it free, most watchers
-    /// would be parked again before they get an event.
+    /// Returns whether the queue has room for more events from history.
     pub(super) fn has_room_for_history(&self) -> bool {
-        self.room_for_history() >= HISTORY_BYTES_MAX / 2
+        self.history_bytes < HISTORY_BYTES_MAX
     }
 
     /// Queues an event for a watcher, provided that the watcher is at `stage`. Limits are checked only at the watcher's
@@ -308,8 +265,8 @@ impl Stream {
             let (_, bytes) = revision.within(&watcher.spec.range);
             let promised = self.revision.promised_bytes + bytes;
             let is_full = match from_history {
-                true => self.held.history >= HISTORY_BYTES_MAX,
-                false => self.held.live >= self.limits.queue_bytes_max,
+                true => self.history_bytes >= HISTORY_BYTES_MAX,
+                false => self.live_bytes >= self.limits.queue_bytes_max,
             };
             let is_refused = match self.revision.promised_bytes {
                 0 => is_full,
@@ -322,6 +279,8 @@ impl Stream {
             watcher.taking = event.main;
         }
 
+        let bytes = if from_history { &mut self.history_bytes } else { &mut self.live_bytes };
+        *bytes += event.bytes();
         watcher.queued += 1;
         budget.note_queued(size_of::<Queued>() + event.note_queued());
 
@@ -333,9 +292,7 @@ impl Stream {
         }
 
         let item = Item::Event { event: event.clone(), from_history };
-        let queued = Queued { watch_id, generation: watcher.generation, item };
-        self.held.add(&queued, self.queue.back());
-        self.queue.push_back(queued);
+        self.queue.push_back(Queued { watch_id, generation: watcher.generation, item });
         Given::Taken
     }
 
@@ -364,7 +321,10 @@ impl Stream {
             }
 
             let queued = self.queue.pop_front().expect("looked at above");
-            self.held.remove(&queued, self.queue.front());
+            if let Item::Event { event, from_history } = &queued.item {
+                let held = if *from_history { &mut self.history_bytes } else { &mut self.live_bytes };
+                *held -= event.bytes();
+            }
             match self.watchers.get_mut(&queued.watch_id).filter(|watcher| watcher.generation == queued.generation) {
                 Some(watcher) => {
                     watcher.queued -= 1;
@@ -380,7 +340,11 @@ impl Stream {
         }
 
         if self.queue.is_empty() {
-            debug_assert_eq!((self.discarded, &self.held), (0, &Held::default()), "counters of an empty queue");
+            debug_assert_eq!(
+                (self.discarded, self.live_bytes, self.history_bytes),
+                (0, 0, 0),
+                "counters of an empty queue"
+            );
             self.queue.shrink_to(KEPT_ITEMS_MAX);
         }
         taken
@@ -408,7 +372,7 @@ impl Stream {
             }
         }
 
-        (self.discarded, self.held) = (0, Held::default());
+        (self.discarded, self.live_bytes, self.history_bytes) = (0, 0, 0);
         lost
     }
 

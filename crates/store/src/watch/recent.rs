@@ -1,14 +1,13 @@
 //! A small LRU cache of recently read pieces of the log.
 //!
-//! A stream's queue takes only a part of a piece at a time, so a watcher comes back for the same piece several times.
-//! And after a restart, many watchers want the same history, but their clients consume it at different speeds. With the
-//! cache, these events are still read and encoded only once.
+//! After a restart, many watchers want the same history, but their clients consume it at different speeds. With the
+//! cache, their events are still read and encoded only once.
 //!
-//! The cache is bounded. It is cleared by a snapshot, by a compaction, and when no watcher needs history any more.
+//! The cache is bounded. It is cleared when a snapshot replaces the store, and when no watcher waits for a read.
 
 use super::event::EventRecord;
 use super::history::{self, Missing, Piece};
-use crate::mvcc::state::{Core, Source};
+use crate::mvcc::state::Core;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
@@ -17,13 +16,8 @@ use std::sync::atomic::Ordering::Acquire;
 /// Limit on the bytes of records that one read of the revision log (a [`Piece`]) returns. A read exceeds it only to
 /// complete its last revision.
 const PIECE_BYTES: usize = 1 << 20;
-/// Limit on the memory of the cache, with the encoded forms of its events. It holds a piece for each of about ten watchers
-/// that are at different places in the history.
-const BYTES_MAX: usize = 32 << 20;
-/// Maximum number of pieces in the cache, which is searched linearly.
-const PIECES_MAX: usize = 64;
-/// While watchers are being served, this many pieces stay whatever their size, so that they share even huge revisions.
-const PIECES_IN_USE: usize = 4;
+/// Maximum number of [`Piece`]s of history in the cache.
+const PIECES_MAX: usize = 4;
 
 /// The result of [`Recent::read`]: a slice of a [`Piece`] of history. A cached piece may hold more revisions than the
 /// caller asked for, so `events` selects the requested ones.
@@ -46,8 +40,6 @@ struct Cached {
     /// First revision that the piece covers.
     first: i64,
     piece: Arc<Piece>,
-    /// The memory of the piece once its events are encoded.
-    bytes: usize,
 }
 
 /// An LRU cache of the results of recent reads from the revision log.
@@ -56,9 +48,6 @@ pub(super) struct Recent {
     /// The number of snapshots that the store had installed ([`Core::installs`]) when the cached history was read. If
     /// that number changes, a snapshot has replaced the store, and `read` clears the cache.
     installs: u64,
-    /// The compact revision when the cached history was read. An encoded event may hold a previous value, which must not
-    /// be served once it is compacted.
-    compact_revision: i64,
     /// The pieces, least recently used first.
     pieces: VecDeque<Cached>,
 }
@@ -69,43 +58,31 @@ impl Recent {
         self.pieces = VecDeque::new();
     }
 
-    /// Drops the least recently used pieces until the cache is within its limits, or has only `pieces_min` pieces.
-    pub(super) fn trim(&mut self, pieces_min: usize) {
-        let mut bytes: usize = self.pieces.iter().map(|cached| cached.bytes).sum();
-        while self.pieces.len() > pieces_min
-            && (bytes > BYTES_MAX || self.pieces.len() > PIECES_MAX)
-            && let Some(oldest) = self.pieces.pop_front()
-        {
-            bytes -= oldest.bytes;
-        }
-    }
-
     /// Returns the changes from revision `from` to `to`, inclusive. The result may end earlier, because one read of the
     /// log is limited in size. `Part::next` tells where to continue.
     pub(super) fn read(&mut self, core: &Core, from: i64, to: i64) -> Result<Part, Missing> {
         let installs = core.installs.load(Acquire);
-        let (newest, compact_revision) = Source::Shared(core).with(|state| (state.revision, state.compact_revision));
-        if (self.installs, self.compact_revision) != (installs, compact_revision) {
-            (self.installs, self.compact_revision) = (installs, compact_revision);
+        if std::mem::replace(&mut self.installs, installs) != installs {
             self.clear();
         }
 
         let position = self.pieces.iter().position(|cached| cached.first <= from && from < cached.piece.next);
         let piece = match position.and_then(|position| self.pieces.remove(position)) {
-            Some(cached) => {
-                let piece = cached.piece.clone();
-                self.pieces.push_back(cached);
+            Some(Cached { first, piece }) => {
+                self.pieces.push_back(Cached { first, piece: piece.clone() });
                 history::check(core, from)?;
                 piece
             }
             None => {
                 let piece = Arc::new(history::of_all(core, from, to, PIECE_BYTES)?);
-                // Just after a snapshot, `to` may lie beyond the store. Such a piece would hide the changes that come next.
-                if piece.next <= newest + 1 {
-                    let bytes =
-                        piece.events.iter().map(|event| size_of::<EventRecord>() + event.encoded_memory()).sum();
-                    self.pieces.push_back(Cached { first: from, piece: piece.clone(), bytes });
-                    self.trim(PIECES_IN_USE);
+                // Cache the piece only if a limit on bytes or records stopped the read before `to`. A piece that
+                // reaches `to` usually ends at the newest revision. It would be of little use to later reads, because
+                // they also need the revisions that are written after it.
+                if piece.next <= to {
+                    self.pieces.push_back(Cached { first: from, piece: piece.clone() });
+                }
+                if self.pieces.len() > PIECES_MAX {
+                    self.pieces.pop_front();
                 }
                 piece
             }

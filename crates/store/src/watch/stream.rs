@@ -280,7 +280,8 @@ impl Registry {
         // read history itself. A pending progress request is answered only when the queue is empty and no watcher is
         // behind.
         let Some(stream) = self.streams.get_mut(&stream_id) else { return taking };
-        taking.must_work = self.history_reader.is_none() && stream.waits_for_history();
+        let waits_for_history = stream.behind > stream.stuck + stream.parked.len();
+        taking.must_work = self.history_reader.is_none() && waits_for_history;
         if stream.has_more() || taking.must_work {
             stream.wake_once(&mut self.woken);
         } else if stream.progress_asked && stream.behind == 0 {

@@ -160,9 +160,7 @@ impl Records {
     pub(super) fn from_revision(segments: &[Arc<Segment>], from: i64) -> Self {
         let part = |segment: &Arc<Segment>| {
             let offsets = segment.records_from(from)?;
-            let mut part = Part::new(segment, offsets.start, offsets.end.into(), Vec::new());
-            part.blocks.read_less_ahead();
-            Some(part)
+            Some(Part::new(segment, offsets.start, offsets.end.into(), Vec::new()))
         };
         Self { parts: segments.iter().filter_map(part).collect(), from }
     }
