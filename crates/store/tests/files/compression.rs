@@ -230,7 +230,8 @@ fn recovery_keeps_what_a_lost_block_or_a_cut_leaves() {
         (without(0..4_096), 600..=600),
         (without(end - 4_096..end), 600..=600),
         (without(middle..middle + 4_096), 570..=599),
-        (contents[..middle].to_vec(), 300..=400),
+        // The segment holds between half a MiB and a whole one, and half of that is lost.
+        (contents[..middle].to_vec(), 300..=480),
     ] {
         sound.disk.overwrite(path, &damaged);
         let (_, pairs) = sound.recover();
