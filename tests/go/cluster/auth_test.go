@@ -405,9 +405,7 @@ func TestLogInsAreBounded(t *testing.T) {
 // recently.
 func TestTenThousandClientsOfOneUser(t *testing.T) {
 	t.Parallel()
-	// A round of calls must be much shorter than the TTL, which a busy machine allows only with fewer clients.
-	const ttl = 30 * time.Second
-	clients := ByTier(1_000, 10_000)
+	const clients, ttl = 10_000, 30 * time.Second
 	s := Single(t, Programs(t).Server, "--bcrypt-cost", "10", "--auth-token-ttl", fmt.Sprint(int(ttl/time.Second)))
 	users(t, s)
 	connections := make([]*grpc.ClientConn, 50)

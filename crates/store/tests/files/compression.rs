@@ -231,7 +231,7 @@ fn recovery_keeps_what_a_lost_block_or_a_cut_leaves() {
         (without(end - 4_096..end), 600..=600),
         (without(middle..middle + 4_096), 570..=599),
         // The segment holds between half a MiB and a whole one, and half of that is lost.
-        (contents[..middle].to_vec(), 300..=480),
+        (contents[..middle].to_vec(), 380..=470),
     ] {
         sound.disk.overwrite(path, &damaged);
         let (_, pairs) = sound.recover();
