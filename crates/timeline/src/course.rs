@@ -4,7 +4,7 @@ use crate::refusal::Refusal;
 use crate::request::Request;
 use crate::survey::{Seen, names, placeless, strangers};
 
-/// What the command does.
+/// The next step of the command.
 #[derive(Clone, Copy, Debug)]
 pub enum Course<'a> {
     /// It begins a new timeline, if [`ensure_lost`] agrees.

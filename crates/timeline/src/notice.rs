@@ -105,7 +105,7 @@ fn has_stopped_backup(storage: &dyn ObjectStorage, timeline: u64) -> Result<bool
     Ok(newest.is_some_and(|manifest| manifest.has_ended))
 }
 
-/// What the operator must know about a member's last look.
+/// A problem that a member has found at its last look, and that the operator must know about.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Trouble {
     /// The member cannot read or answer the claims for its own timeline.

@@ -56,7 +56,7 @@ pub struct Plan<'a> {
     pub chosen: Candidate<'a>,
     /// The order for that member, before the inquiry.
     order: RecoveryPlan,
-    /// Whom to ask before. A drill replaces nobody, so it asks nowhere.
+    /// The timelines and destinations to ask first. A drill replaces nobody, so its inquiry is empty.
     pub inquiry: Inquiry,
     /// The names of the new voters.
     pub voters: BTreeSet<&'a str>,

@@ -1,4 +1,4 @@
-//! What the operator has asked `quorate recover` to do.
+//! The request of the operator who runs `quorate recover`.
 
 use crate::survey::Seen;
 
