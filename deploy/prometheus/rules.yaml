@@ -34,7 +34,7 @@ groups:
           summary: '{{ $labels.job }}: half of the voters or more do not serve'
           description: >-
             The cluster takes no writes. Start the members that are down. If most of them are gone for good, run
-            `quorate recover`, with --drill if this is a copy (docs/disasters.md).
+            `quorate recover`, with --drill if this is a copy (docs/disaster-recovery.md).
 
       - alert: QuorateNoLeader
         expr: >-
@@ -82,7 +82,7 @@ groups:
           description: >-
             The member keeps its data, which may hold writes that the recovered cluster lacks. Point its clients at the
             recovered cluster. To let it join that cluster, run `quorate recover` again. If the recovery was a
-            mistake, such as a copy that was made without --drill, run `quorate recover --undo` (docs/disasters.md).
+            mistake, such as a copy that was made without --drill, run `quorate recover --undo` (docs/disaster-recovery.md).
 
       - alert: QuorateMemberMissing
         expr: >-

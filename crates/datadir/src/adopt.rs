@@ -78,7 +78,7 @@ impl<'a> Adoption<'a> {
              Quorate cannot form one cluster. Either remove the others with `etcdctl member remove` while etcd runs, and start again. \
              Or stop etcd everywhere, run `quorate utl import {name} --data-dir NEW` on one machine (with --name, --initial-cluster \
              and so on, as for a restore), and start with --data-dir NEW. Then add the other members with empty folders \
-             (docs/moving.md)"
+             (docs/migration.md)"
         );
         Ok(())
     }

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Semaphore;
 
-const ADVICE: &str = "If most members or their data are gone for good, run `quorate recover` (docs/disasters.md)";
+const ADVICE: &str = "If most members or their data are gone for good, run `quorate recover` (docs/disaster-recovery.md)";
 
 /// A job that its command has not asked about for so long gives way to the next one.
 const ABANDONED: Duration = Duration::from_secs(15);

@@ -25,7 +25,7 @@ pub(super) fn client_warning(revision_bump: u64) -> String {
     let revisions = if revision_bump == 0 { "watchers can miss changes, revisions repeat, and " } else { "" };
     format!(
         "Warning: if the old cluster had later writes and its clients still run, {revisions}a lock can get two holders. Restart those \
-         clients, or use `quorate recover`, which protects them. For a copy, use `quorate recover --drill` (docs/disasters.md)."
+         clients, or use `quorate recover`, which protects them. For a copy, use `quorate recover --drill` (docs/disaster-recovery.md)."
     )
 }
 

@@ -214,7 +214,7 @@ func goBack(t *testing.T, s *Server, wal string) {
 	if !s.Logs(filepath.Join(s.DataDir, name)) || !s.Logs("put the kept files back") {
 		t.Error("the log names no way back")
 	}
-	manual, err := os.ReadFile("../../../docs/moving.md")
+	manual, err := os.ReadFile("../../../docs/migration.md")
 	Must(t, err)
 	commands := regexp.MustCompile("(?s)cd /var/lib/etcd; [^`]*").FindString(string(manual))
 	if wal != "" {

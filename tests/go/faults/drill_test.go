@@ -192,7 +192,7 @@ func (a *applications) recoverCluster() {
 	}
 }
 
-// loseMostVolumes empties two or three voters and perhaps a replica, and follows docs/disasters.md.
+// loseMostVolumes empties two or three voters and perhaps a replica, and follows docs/disaster-recovery.md.
 func (a *applications) loseMostVolumes() {
 	for _, number := range a.random.Perm(len(a.voters))[:2+a.random.IntN(2)] {
 		a.loseVolume(a.voters[number])

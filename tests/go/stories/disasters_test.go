@@ -55,11 +55,11 @@ func (s site) findFenceID() {
 	s.succeeds("id=$(ssh 10.0.0.1 quorate recover --to=$then 2>&1 | sed -n 's/.*--fence=\\([0-9a-f]*\\).*/\\1/p')")
 }
 
-// Each section of disasters.md runs as typed, after its disaster.
+// Each section of disaster-recovery.md runs as typed, after its disaster.
 func TestDisasters(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
-	section := func(heading string) { s.followSection("disasters.md", heading) }
+	section := func(heading string) { s.followSection("disaster-recovery.md", heading) }
 
 	s.write("first")
 	if said := s.run("ssh 10.0.0.1 quorate recover --yes; echo $?"); !strings.HasSuffix(said, "needs no recovery. Nothing was changed\n1\n\n") {

@@ -304,7 +304,7 @@ func TestManual(t *testing.T) {
 		text, err := os.ReadFile(page)
 		Must(t, err)
 		// TestInstalledCluster, TestDisasters and TestSites have the machines that their pages need.
-		hasOwnTest := slices.Contains([]string{"install.md", "disasters.md", "sites.md"}, filepath.Base(page))
+		hasOwnTest := slices.Contains([]string{"install.md", "disaster-recovery.md", "sites.md"}, filepath.Base(page))
 		if !strings.Contains(string(text), "\n```console\n") || hasOwnTest {
 			continue
 		}

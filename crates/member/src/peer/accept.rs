@@ -305,7 +305,7 @@ const OTHER_SEED: &str = "seed mismatch: the two members were restored or import
 /// To a member of another founding, restore or recovery. Its ids may be the same, and Raft or a repair would overwrite its data.
 const OTHER_HISTORY: &str = "history mismatch: the data of the two members comes from different foundings, restores or recoveries, \
                              and both keep theirs. `quorate recover --dry-run` shows what each member has. To make a copy for \
-                             staging, use `quorate recover --drill` (docs/disasters.md)";
+                             staging, use `quorate recover --drill` (docs/disaster-recovery.md)";
 
 /// The sender's history. Older releases name none.
 fn history_of(headers: &http::HeaderMap) -> HistoryId {

@@ -163,7 +163,7 @@ async fn backup_objection(place: &str, cluster_id: u64, token_hash: u64) -> Opti
     match backup_holds(place, is_own).await {
         Ok(false) => None,
         Ok(true) => Some(format!(
-            "the backup in {place} holds this cluster's data. Run `quorate recover` to bring it back (docs/disasters.md). \
+            "the backup in {place} holds this cluster's data. Run `quorate recover` to bring it back (docs/disaster-recovery.md). \
              {DRILL_ADVICE}. To begin empty, name another place in --quorate-backup-to"
         )),
         Err(error) => {

@@ -414,7 +414,7 @@ fn force_new_cluster(
                 "commit-index" = recovered.hard_state.commit,
                 "forced a new cluster of this member alone; the others' folders must not be started again. If they had later \
                  writes, clients that kept running can miss changes, and a lock can get two holders: restart those clients. \
-                 `quorate recover` protects them, and `quorate recover --drill` makes a harmless copy (docs/disasters.md)"
+                 `quorate recover` protects them, and `quorate recover --drill` makes a harmless copy (docs/disaster-recovery.md)"
             );
         }
     }

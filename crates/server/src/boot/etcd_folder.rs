@@ -62,7 +62,7 @@ pub(super) fn finish(folders: &Folders) -> anyhow::Result<()> {
 
     let advice = format!(
         "to go back with all later writes, save a snapshot and restore it with etcdutl. To go back without them, stop this member, and \
-         put the kept files back; their log is in {}. \"Return to etcd\" in docs/moving.md has the commands",
+         put the kept files back; their log is in {}. \"Return to etcd\" in docs/migration.md has the commands",
         kept.wal_folder().display()
     );
     let message = if has_imported {

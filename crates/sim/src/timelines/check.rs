@@ -1,4 +1,4 @@
-//! The guarantees of docs/disasters.md. The checkers know the truth about all zones, which no member does.
+//! The guarantees of docs/disaster-recovery.md. The checkers know the truth about all zones, which no member does.
 
 use super::World;
 use super::destination::Access;
