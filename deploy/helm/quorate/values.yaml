@@ -17,7 +17,7 @@ stopped: false
 # Lets an upgrade restart a pod although the quorum needs it. Do not keep it in your values.
 restartWithoutSpare: false
 # Confirms an upgrade that the chart has refused because its values may be old. The refusal gives the number, which is valid once.
-confirmRevision: 0
+confirmRevision: ""
 
 # Members without a vote, behind the Service NAME-replicas. They share all other settings with the voters.
 readReplicas:

@@ -26,6 +26,7 @@ func TestTheChart(t *testing.T) {
 		"Disasters": disasters, "File": restoreAFile, "Released": upgradeFromTheRelease,
 		"Failed": failedUpgrades, "Folders": oldFolders, "Scaled": scaledByHand,
 		"Unfinished": unfinishedRestore, "Secrets": ownSecrets, "Started": imageThatStarts,
+		"Unused": unusedFolders, "Reinstalled": reinstalled, "Orphans": deletedSet,
 	}
 
 	// They mostly wait for controllers, so all run at once, whatever the limit for parallel tests is.
@@ -57,7 +58,7 @@ func growAndShrink(t *testing.T, i *installation) {
 		t.Errorf("a prefix that was taken away: %s", said)
 	}
 
-	i.refuses("deletes the Secret quorate-tls", "--set=replicas=5")
+	i.refuses("turns TLS off", "--set=replicas=5")
 	i.refuses("would remove quorate-3, quorate-4", "--set=tls.enabled=true")
 	i.refuses("would remove quorate-3, quorate-4", "--reuse-values", "--set=replicas=3,removeMembers=quorate-4")
 	if notes := i.set("replicas=3,removeMembers={quorate-3,quorate-4}"); !strings.Contains(notes, "data-quorate-3 data-quorate-4") {
@@ -298,13 +299,7 @@ func upgradeFromTheRelease(t *testing.T, i *installation) {
 	for number := range 2 {
 		Must(t, i.k.ask("PATCH", i.path("persistentvolumeclaims/data-"+podName(number)), larger, nil))
 	}
-	Must(t, i.k.ask("DELETE", i.setPath(release), object{"propagationPolicy": "Orphan"}, nil))
-	i.until("the deletion of the StatefulSet", func() error {
-		if err := i.k.ask("GET", i.setPath(release), nil, nil); err == nil || !strings.Contains(err.Error(), "404") {
-			return Wanted("%v", err)
-		}
-		return nil
-	})
+	i.orphanPods()
 	i.refuses("would remove quorate-1", "--reuse-values", "--set=storage.size=20Gi,replicas=1")
 	i.set("storage.size=20Gi,replicas=3")
 	i.awaitMembers(3, 0)

@@ -103,8 +103,20 @@ func (i *installation) until(what string, condition func() error) {
 func (i *installation) helm(flags ...string) (string, error) {
 	i.t.Helper()
 	// The API server validates the objects, too, and needs far less CPU time for it.
-	command := exec.Command("helm", "upgrade", "--install", release, i.chart, "--namespace", i.namespace, "--disable-openapi-validation")
-	command.Args = append(append(command.Args, "--history-max=2"), flags...)
+	return i.runHelm(append([]string{"upgrade", "--install", release, i.chart, "--disable-openapi-validation", "--history-max=2"}, flags...)...)
+}
+
+func (i *installation) uninstall() {
+	i.t.Helper()
+	if said, err := i.runHelm("uninstall", release); err != nil {
+		i.t.Fatalf("%v: %s", err, said)
+	}
+}
+
+// runHelm lets the pods make progress while a command of Helm runs.
+func (i *installation) runHelm(words ...string) (string, error) {
+	i.t.Helper()
+	command := exec.Command("helm", append(words, "--namespace", i.namespace)...)
 	command.Env = append(os.Environ(), "HOME="+i.folder, "KUBECONFIG="+i.kubeconfig, "GOGC=off")
 	said := &Log{}
 	command.Stdout, command.Stderr = said, said
@@ -254,6 +266,18 @@ func (i *installation) crash(name string) {
 func (i *installation) delete(object string) {
 	i.t.Helper()
 	Must(i.t, i.k.ask("DELETE", i.path(object), nil, nil))
+}
+
+// orphanPods deletes the voters' StatefulSet, and leaves its pods running.
+func (i *installation) orphanPods() {
+	i.t.Helper()
+	Must(i.t, i.k.ask("DELETE", i.setPath(release), object{"propagationPolicy": "Orphan"}, nil))
+	i.until("the deletion of the StatefulSet", func() error {
+		if err := i.k.ask("GET", i.setPath(release), nil, nil); err == nil || !strings.Contains(err.Error(), "404") {
+			return Wanted("%v", err)
+		}
+		return nil
+	})
 }
 
 // loseVolumes takes the data of some members at the same moment. Their StatefulSet then makes new pods and claims.

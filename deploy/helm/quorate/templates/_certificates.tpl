@@ -28,6 +28,20 @@ metadata:
 data: {{- toYaml $data | nindent 2 }}
 {{- end }}
 
+{{/*
+Keeps a Secret of the chart in the release although the values do not use it. Helm would delete it, and a CA cannot be made again.
+An operator who has set the resource policy `keep` has taken the Secret over. Takes root and name.
+*/}}
+{{- define "quorate.unusedCertificate" -}}
+{{- $secret := lookup "v1" "Secret" .root.Release.Namespace .name }}
+{{- $annotations := dig "metadata" "annotations" dict $secret }}
+{{- $isOurs := and (eq .root.Release.Name (get $annotations "meta.helm.sh/release-name")) (eq "quorate" (dig "metadata" "labels" "app.kubernetes.io/name" "" $secret)) }}
+{{- if and $isOurs $secret.data (ne "keep" (get $annotations "helm.sh/resource-policy")) }}
+---
+{{ include "quorate.certificate" . }}
+{{- end }}
+{{- end }}
+
 {{/* The bytes of a certificate in a Secret. They hold its names as plain text. */}}
 {{- define "quorate.certificateText" -}}
 {{ regexReplaceAll "-----.*-----|\\s" (b64dec .) "" | b64dec }}

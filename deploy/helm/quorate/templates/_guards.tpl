@@ -55,9 +55,12 @@ Refuses to remove a member that the operator has not named. A lower number is no
 {{- end }}
 {{- end }}
 
-{{/* The specification that the voters' StatefulSet has for its pods. */}}
+{{/* The pod specification of the voters' StatefulSet, or that of the first pod while the StatefulSet is deleted. */}}
 {{- define "quorate.presentPod" -}}
-{{- lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quorate.name" .) | dig "spec" "template" "spec" dict | toJson }}
+{{- $name := include "quorate.name" . }}
+{{- $pod := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "template" dict }}
+{{- if not (or $pod .Release.IsInstall) }}{{ $pod = lookup "v1" "Pod" .Release.Namespace (print $name "-0") }}{{ end }}
+{{- $pod.spec | default dict | toJson }}
 {{- end }}
 
 {{/* Takes a pod, and is not empty if it is ready. */}}

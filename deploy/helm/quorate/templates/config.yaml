@@ -26,17 +26,12 @@ kind: ConfigMap
 metadata:
   name: {{ $name }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
+  annotations:
+    quorate/applied: {{ include "quorate.record" . | quote }}
 data:
   # The next upgrade reads these numbers, because the StatefulSets may be stopped or deleted by then.
   voters: {{ int .Values.replicas | quote }}
   read-replicas: {{ include "quorate.replicaCount" . | quote }}
-  # The volumes keep every data directory, and an upgrade must not return to an old one by mistake.
-  {{- $folder := include "quorate.folder" . }}
-  folders: {{ append (without (include "quorate.folders" . | fromJsonArray) $folder) $folder | toJson | quote }}
-  # Nor must it start the members in the directory of an unfinished restore.
-  {{- $unused := include "quorate.unusedFolders" . | fromJson }}
-  {{- if not (or .Values.stopped (include "quorate.isRestoring" .)) }}{{ $_ := unset $unused $folder }}{{ end }}
-  unused-folders: {{ toJson $unused | quote }}
   # Only a member without data reads the list. It stands here, so that a new number of members restarts no pod.
   initial-cluster: "
     {{- range $number := until (int $listed) }}
@@ -55,10 +50,23 @@ data:
   {{- end }}
   users.json: {{ toJson $users | quote }}
   {{- end }}
+---
+# The volumes keep every data directory, also after `helm uninstall`, so this list has to stay, too.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-data-directories
+  labels: {{- include "quorate.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/resource-policy: keep
+data:
+  folders: {{ include "quorate.nextFolders" . | quote }}
 {{- $members := list (printf "*.%s" $domain) (printf "*.%s.%v" $domain .Values.clusterDomain) }}
 {{- if not .Values.peerTls.secretName }}
 ---
 {{ include "quorate.certificate" (dict "root" . "name" (printf "%s-peer-tls" $name) "hosts" $members) }}
+{{- else }}
+{{- include "quorate.unusedCertificate" (dict "root" . "name" (printf "%s-peer-tls" $name)) }}
 {{- end }}
 {{- if and .Values.tls.enabled (not .Values.tls.secretName) }}
 {{- $hosts := append $members "localhost" }}
@@ -69,4 +77,6 @@ data:
 {{- end }}
 ---
 {{ include "quorate.certificate" (dict "root" . "name" (printf "%s-tls" $name) "hosts" $hosts "renewal" .Values.tls.renewal) }}
+{{- else }}
+{{- include "quorate.unusedCertificate" (dict "root" . "name" (printf "%s-tls" $name)) }}
 {{- end }}

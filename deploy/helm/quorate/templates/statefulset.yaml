@@ -1,18 +1,18 @@
 {{- include "quorate.restoreIntegers" . }}
-{{- include "quorate.guardOldValues" . }}
 {{- $name := include "quorate.name" . }}
 {{- $checksum := include "quorate.member" . | sha256sum }}
 {{- $present := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $count := empty .Values.stopped | ternary (include "quorate.isRestoring" . | empty | ternary (int .Values.replicas) 1) 0 }}
-{{- if $present }}
 {{- $changes := ne $checksum (dig "metadata" "annotations" "quorate/pods" "" $present) }}
 {{- $upgrade := dict "root" . "present" $present "changes" $changes "down" (include "quorate.podsDown" . | fromJsonArray) }}
-{{- include "quorate.guardVolumes" $upgrade }}
-{{- if and $count $present.spec.replicas }}
-{{- include "quorate.guardData" $upgrade }}
+{{- $keepsRunning := and $count ($present.spec).replicas }}
+{{- /* The refusals that the operator cannot override come first. */}}
+{{- if $present }}{{ include "quorate.guardVolumes" $upgrade }}{{ end }}
+{{- if $keepsRunning }}{{ include "quorate.guardData" $upgrade }}{{ end }}
+{{- include "quorate.guardOldValues" . }}
+{{- if $keepsRunning }}
 {{- include "quorate.guardQuorum" $upgrade }}
 {{- include "quorate.restartHook" $upgrade }}
-{{- end }}
 {{- end }}
 ---
 apiVersion: apps/v1

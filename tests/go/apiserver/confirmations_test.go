@@ -1,6 +1,8 @@
 package apiserver
 
 import (
+	"fmt"
+	"reflect"
 	"regexp"
 	"strings"
 	"testing"
@@ -17,15 +19,26 @@ func (i *installation) fails(settings string) {
 	i.refuses("post-upgrade hooks failed", "--reuse-values", "--set", settings, "--timeout=1s")
 }
 
-// confirms expects a refusal, and repeats the upgrade with the confirmation that it shows.
-func (i *installation) confirms(reason, settings string, flags ...string) string {
+// confirmation expects a refusal, and returns the setting that confirms the upgrade.
+func (i *installation) confirmation(reason, settings string, flags ...string) string {
 	i.t.Helper()
 	said, err := i.helm(append(flags, "--reuse-values", "--set", settings)...)
-	confirmation := regexp.MustCompile(`confirmRevision=\d+`).FindString(said)
+	confirmation := regexp.MustCompile(`confirmRevision=\S+`).FindString(said)
 	if err == nil || !strings.Contains(said, reason) || confirmation == "" {
 		i.t.Fatalf("%s is not refused with %q: %v: %s", settings, reason, err, said)
 	}
-	return i.set(settings+","+confirmation, flags...)
+	return confirmation
+}
+
+// confirms expects a refusal, and repeats the upgrade with the confirmation that it shows.
+func (i *installation) confirms(reason, settings string, flags ...string) string {
+	i.t.Helper()
+	return i.set(settings+","+i.confirmation(reason, settings, flags...), flags...)
+}
+
+// changesFolder is the start of the refusal to leave a data directory.
+func changesFolder(from, to string) string {
+	return fmt.Sprintf("from %q, where the members last ran, to %q", from, to)
 }
 
 // expectSet checks the number of voters' pods and their data directory.
@@ -65,19 +78,76 @@ func unfinishedRestore(t *testing.T, i *installation) {
 	i.set(begin)
 	i.reportReady(podName(0))
 	i.set("stopped=true")
-	i.refuses("from restored back to data", "--reuse-values", "--set=stopped=false,restore.enabled=false,storage.folder=data")
+	i.refuses(changesFolder("restored", "data"), "--reuse-values", "--set=stopped=false,restore.enabled=false,storage.folder=data")
 	i.set("stopped=false,restore.enabled=false")
 	i.expectSet(3, "restored")
 }
 
 func ownSecrets(t *testing.T, i *installation) {
 	i.set("stopped=true,tls.enabled=true")
-	i.refuses("deletes the Secret quorate-peer-tls", "--reuse-values", "--set=peerTls.secretName=peers")
-	i.confirms("deletes the Secret quorate-tls", "tls.secretName=mine,tls.requireClientCertificates=true,peerTls.secretName=peers")
+	secrets := func() []map[string]string {
+		return []map[string]string{i.data("secrets", release+"-tls"), i.data("secrets", release+"-peer-tls")}
+	}
+	before := secrets()
+	i.set("tls.secretName=mine,tls.requireClientCertificates=true,peerTls.secretName=peers")
 	i.refuses("replaces peerTls.secretName=peers with a certificate of the chart, and turns TLS off, and stops requiring client",
 		"--set=stopped=true")
 	i.refuses("replaces tls.secretName=mine", "--set=stopped=true,tls.enabled=true")
 	i.set("tls.secretName=renewed")
+
+	// The chart's CAs are still there when the operator returns to them.
+	i.confirms("replaces tls.secretName=renewed", "tls.secretName=,tls.requireClientCertificates=false,peerTls.secretName=")
+	if !reflect.DeepEqual(secrets(), before) {
+		t.Error("the chart has made new certificates")
+	}
+}
+
+// A directory that was only named does not hold the data.
+func unusedFolders(t *testing.T, i *installation) {
+	i.set(withoutProcesses + ",stopped=true,storage.folder=first")
+	i.set("storage.folder=typo")
+	i.refuses("--set-string storage.folder=first", "--reuse-values", "--set=stopped=false")
+	i.refuses(changesFolder("first", ""), "--reuse-values", "--set=stopped=false,storage.folder=")
+	i.refuses("could bootstrap an empty cluster", "--reuse-values", "--set=stopped=false,backup.url=/new")
+	i.set("stopped=false,storage.folder=first")
+	i.expectSet(3, "first")
+
+	// The operator may want an empty cluster.
+	i.set("stopped=true")
+	i.confirms("could bootstrap an empty cluster", "stopped=false,storage.folder=empty")
+	i.expectSet(3, "empty")
+}
+
+// A new installation finds the volumes of the last one, and perhaps its saved values.
+func reinstalled(t *testing.T, i *installation) {
+	const first = withoutProcesses + ",replicas=1,storage.folder=first,tls.enabled=true,tls.secretName=mine"
+	const claim = "persistentvolumeclaims/data-quorate-0"
+	i.set(first)
+	i.until("the claim", func() error { return i.k.ask("GET", i.path(claim), nil, nil) })
+	saved := i.confirmation("turns TLS off", "stopped=true,tls.enabled=false")
+	i.refuses("replaces tls.secretName=mine", "--reuse-values", "--set=stopped=true,tls.secretName=,"+saved)
+
+	i.uninstall()
+	i.refuses(changesFolder("first", "data"), "--set="+withoutProcesses)
+	i.set(first + ",stopped=true," + saved)
+	i.refuses("turns TLS off", "--reuse-values", "--set=tls.enabled=false")
+
+	// Without the volumes, there is no data to lose.
+	i.uninstall()
+	i.delete(claim)
+	i.set(withoutProcesses)
+	i.expectSet(3, "data")
+}
+
+// The steps that grow the volumes delete the StatefulSet, which must not turn off the guards.
+func deletedSet(t *testing.T, i *installation) {
+	i.set(withoutProcesses+","+withUsers+",tls.enabled=true,tls.secretName=mine", "--no-hooks")
+	i.fails("monitoring.labels.a=b")
+	i.until("the first pod", func() error { return i.k.ask("GET", i.path("pods/"+podName(0)), nil, nil) })
+	i.orphanPods()
+	i.refuses("again: monitoring.labels.a=b.", "--reuse-values", "--set=storage.size=20Gi", "--no-hooks")
+	i.refuses("turns TLS off", "--set=storage.size=20Gi")
+	i.set("storage.size=20Gi,monitoring.labels.a=b", "--no-hooks")
 }
 
 // A pod that is down is no reason to take back an image that other pods run.
@@ -115,13 +185,14 @@ func oldFolders(t *testing.T, i *installation) {
 	i.set("monitoring.labels.a=b")
 	i.expectSet(0, "2.026123e+07")
 
-	i.set("storage.folder=20261231")
-	i.set("monitoring.labels.a=c")
+	i.confirms(changesFolder("2.026123e+07", "20261231"), "storage.folder=20261231,stopped=false")
+	i.set("stopped=true")
 	i.expectSet(0, "20261231")
 
-	i.refuses("from 20261231 back to data", "--set="+withoutProcesses)
-	i.set("storage.folder=third")
-	i.confirms("from third back to 20261231", "storage.folder=20261231,stopped=false")
+	i.refuses(changesFolder("20261231", "data"), "--set="+withoutProcesses)
+	i.confirms(changesFolder("20261231", "third"), "storage.folder=third,stopped=false")
+	i.set("stopped=true")
+	i.confirms("has older data", "storage.folder=20261231,stopped=false")
 	i.expectSet(3, "20261231")
 }
 

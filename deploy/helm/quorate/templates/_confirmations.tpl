@@ -9,7 +9,9 @@ Its `before` has the settings that --reuse-values takes if that revision fails. 
 This adds hasFailed, which says that Helm does not reuse the revision's values.
 */}}
 {{- define "quorate.applied" -}}
-{{- $present := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quorate.name" .) }}
+{{- $name := include "quorate.name" . }}
+{{- /* The ConfigMap has a copy, because the operator deletes the StatefulSet to grow the volumes. */}}
+{{- $present := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | default (lookup "v1" "ConfigMap" .Release.Namespace $name) }}
 {{- $applied := dig "metadata" "annotations" "quorate/applied" "{}" $present | fromJson }}
 {{- if $applied }}
   {{- range $revision := untilStep (int $applied.revision) (int .Release.Revision) 1 }}
@@ -36,75 +38,6 @@ This adds hasFailed, which says that Helm does not reuse the revision's values.
 {{- toJson $record }}
 {{- end }}
 
-{{/* The data directories that the release has had. The last one is the present one. */}}
-{{- define "quorate.folders" -}}
-{{- $name := include "quorate.name" . }}
-{{- $folders := dig "data" "folders" "[]" (lookup "v1" "ConfigMap" .Release.Namespace $name) | fromJsonArray }}
-{{- range dig "spec" "template" "spec" "containers" list (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
-  {{- range .args }}
-    {{- $folder := trimPrefix "--data-dir=/data/" . }}
-    {{- if ne $folder . }}{{ $folders = append (without $folders $folder) $folder }}{{ end }}
-  {{- end }}
-{{- end }}
-{{- toJson $folders }}
-{{- end }}
-
-{{/* The data directory. Chart 0.4.0 may have named it after a float, such as 2.0261231e+07, and then the data is there. */}}
-{{- define "quorate.folder" -}}
-{{- $wanted := .Values.storage.folder }}
-{{- $present := include "quorate.folders" . | fromJsonArray | last | toString }}
-{{- if and (kindIs "int64" $wanted) (eq $present (float64 $wanted | toString)) }}{{ $present }}
-{{- else if not (kindIs "invalid" $wanted) }}{{ $wanted }}
-{{- end }}
-{{- end }}
-
-{{/*
-The data directories in which no member has served yet, as this upgrade leaves them if it starts no cluster. Each is "new", or
-"restoring" once a restore into it has begun. A ready pod shows that the restore is finished.
-*/}}
-{{- define "quorate.unusedFolders" -}}
-{{- $unused := dig "data" "unused-folders" "{}" (lookup "v1" "ConfigMap" .Release.Namespace (include "quorate.name" .)) | fromJson }}
-{{- $folder := include "quorate.folder" . }}
-{{- if not (has $folder (include "quorate.folders" . | fromJsonArray)) }}{{ $_ := set $unused $folder "new" }}{{ end }}
-{{- if and (hasKey $unused $folder) (include "quorate.isRestoring" .) }}{{ $_ := set $unused $folder "restoring" }}{{ end }}
-{{- if $unused }}
-  {{- range $container := include "quorate.readyContainers" . | fromJsonArray }}
-    {{- range keys $unused }}
-      {{- if has (print "--data-dir=/data/" .) $container.args }}{{ $_ := unset $unused . }}{{ end }}
-    {{- end }}
-  {{- end }}
-{{- end }}
-{{- toJson $unused }}
-{{- end }}
-
-{{/* What speaks against this upgrade's data directory. */}}
-{{- define "quorate.folderDoubts" -}}
-{{- $folder := include "quorate.folder" . }}
-{{- $folders := include "quorate.folders" . | fromJsonArray }}
-{{- $unused := include "quorate.unusedFolders" . | fromJson }}
-{{- /* An unfinished restore leaves the data where it was. */}}
-{{- $withData := "" }}
-{{- range $folders }}
-  {{- if ne (get $unused .) "restoring" }}{{ $withData = . }}{{ end }}
-{{- end }}
-{{- $kept := $withData | default (last $folders) }}
-
-{{- $doubts := list }}
-{{- if eq (get $unused $folder) "restoring" }}
-  {{- if not (or .Values.stopped (include "quorate.isRestoring" .)) }}
-    {{- $doubt := printf "The restore into the directory %s is not known to be finished, so the members could bootstrap an empty cluster. Finish the restore first, with restore.enabled=true." $folder }}
-    {{- with $withData }}
-      {{- $doubt = printf "%s To give it up, upgrade with --set stopped=true, and then with --set stopped=false,restore.enabled=false --set-string storage.folder=%s." $doubt . }}
-    {{- end }}
-    {{- $doubts = list $doubt }}
-  {{- end }}
-{{- else if and $kept (ne $folder $kept) (has $folder (append $folders "data")) }}
-  {{- /* A forgotten --reuse-values brings the default, also to a release that has no record of it. */}}
-  {{- $doubts = list (printf "This upgrade changes storage.folder from %s back to %s, which has older data or none. To keep the data, add --set-string storage.folder=%s." $kept $folder $kept) }}
-{{- end }}
-{{- toJson $doubts }}
-{{- end }}
-
 {{/* The certificates and checks that this upgrade would take away. A change from one Secret of the operator to another is no default. */}}
 {{- define "quorate.tlsDoubts" -}}
 {{- $pod := include "quorate.presentPod" . | fromJson }}
@@ -116,17 +49,11 @@ The data directories in which no member has served yet, as this upgrade leaves t
   {{- $values := get $.Values $setting }}
   {{- $isOn := or (eq $volume "peer-tls") $values.enabled }}
   {{- $name := printf "%s-%s" (include "quorate.name" $) $volume }}
-  {{- $metadata := (lookup "v1" "Secret" $.Release.Namespace $name).metadata | default dict }}
-  {{- $isOurs := and (eq $.Release.Name (dig "annotations" "meta.helm.sh/release-name" "" $metadata)) (eq "quorate" (dig "labels" "app.kubernetes.io/name" "" $metadata)) }}
-  {{- $isKept := eq "keep" (dig "annotations" "helm.sh/resource-policy" "" $metadata) }}
   {{- $present := get $mounted $volume }}
   {{- if and $present (not $isOn) }}
     {{- $losses = append $losses "turns TLS off" }}
   {{- else if and $present (ne $present $name) (not $values.secretName) }}
     {{- $losses = append $losses (printf "replaces %s.secretName=%s with a certificate of the chart" $setting $present) }}
-  {{- end }}
-  {{- if and $isOurs (not $isKept) (or (not $isOn) $values.secretName) }}
-    {{- $losses = append $losses (printf "deletes the Secret %s with the CA that the %s trust" $name (eq $volume "tls" | ternary "clients" "members")) }}
   {{- end }}
 {{- end }}
 
@@ -162,7 +89,10 @@ The data directories in which no member has served yet, as this upgrade leaves t
 {{- toJson $undone }}
 {{- end }}
 
-{{/* Refuses what old values would do, and names all of it at once. The confirmation has a revision, so reusing it orders nothing. */}}
+{{/*
+Refuses what outdated values would do, and lists all reasons at once. The confirmation stays in the values, so it has a digest of
+those reasons and of this installation. It is then not valid for another change, another revision or another installation.
+*/}}
 {{- define "quorate.guardOldValues" -}}
 {{- $applied := include "quorate.applied" . | fromJson }}
 {{- $doubts := list }}
@@ -181,8 +111,13 @@ The data directories in which no member has served yet, as this upgrade leaves t
   {{- $doubts = append $doubts (printf "This upgrade would remove %s, but removeMembers is from an earlier upgrade, and the StatefulSet has grown since. To keep them, raise replicas or readReplicas.count, and add --set removeMembers= ." (join ", " .)) }}
 {{- end }}
 
-
-{{- if and $doubts (ne (int .Values.confirmRevision) (int .Release.Revision)) }}
-{{- fail (printf "%s If you want this upgrade as it is, add --set confirmRevision=%d" (join " " $doubts) (int .Release.Revision)) }}
+{{- if $doubts }}
+  {{- $installation := ((lookup "v1" "ConfigMap" .Release.Namespace (include "quorate.name" .)).metadata).uid }}
+  {{- $folderVersion := ((include "quorate.folderRecord" . | fromJson).metadata).resourceVersion }}
+  {{- $digest := list $doubts $installation $folderVersion | toJson | sha256sum | trunc 8 }}
+  {{- $confirmation := printf "%d-%s" (int .Release.Revision) $digest }}
+  {{- if ne (toString .Values.confirmRevision) $confirmation }}
+  {{- fail (printf "%s If you intend this change, add --set confirmRevision=%s" (join " " $doubts) $confirmation) }}
+  {{- end }}
 {{- end }}
 {{- end }}
