@@ -1,4 +1,4 @@
-// This file reads users and roles, and works out which of them may read or write a key.
+// This file reads users and roles, and determines which users have permission to read or write a key.
 
 /** Each user and each role needs a request, so the page reads at most this many of each. */
 const ACCOUNTS_MAX = 1000;

@@ -1,6 +1,6 @@
-// This file shows the page of users and roles. The page only reads.
+// This file shows the Users page, which lists the users, roles and permissions (RBAC). The page is read-only.
 //
-// It uses `lastUser` from login.js, a later file.
+// It uses `lastUser` from login.js, which comes later in the joined script.
 
 const ACCESS_TABLES = ["key-users", "users", "roles"];
 /** A role's row shows at most this many permissions. */
@@ -32,7 +32,7 @@ function scopeOf(permission) {
   }
 
   const [start, end] = [permission.key, permission.range_end].map(key => bytesText(shown(bytesOf(key))));
-  return permission.range_end === "AA==" ? ["all keys from ", start] : ["the keys from ", start, " to before ", end];
+  return permission.range_end === "AA==" ? ["all keys from ", start] : ["the keys from ", start, " up to but excluding ", end];
 }
 
 /** @param {Permission} permission */
@@ -45,7 +45,7 @@ const permissionText = permission => [
 const namesCell = (names, ifNone) => (names.length ? [names.map(plain).join(", "), "names"] : [ifNone, "soft"]);
 
 /**
- * Answers the question of who can read and write the key of the current place.
+ * Shows which users can read and write the key that the page's URL names.
  * @param {Access} known
  */
 function showKeyUsers(known) {
@@ -64,7 +64,7 @@ function showKeyUsers(known) {
   fill(
     "key-users",
     rows,
-    known.isOwn ? "Your roles give no permission for this key." : "No user has a permission for this key.",
+    known.isOwn ? "Your roles grant no permission for this key." : "No user has a permission for this key.",
   );
   $("key-users-box").hidden = !place.access;
 
@@ -72,7 +72,7 @@ function showKeyUsers(known) {
   let answer = `${known.isCut ? "At least " : ""}${counted(writers, "user")} can write this key.`;
   if (known.isOwn) answer = `You ${writers ? "can" : "cannot"} write this key.`;
   if (!known.isEnabled)
-    answer = "Every client can write this key. With authentication on, these permissions would apply:";
+    answer = "Every client can write this key. If you enable authentication, these permissions will apply:";
   say("access-answer", place.access ? answer : "");
 }
 
@@ -81,11 +81,11 @@ function showAccess(known) {
   const { users, roles, isEnabled, isOwn, isCut } = known;
   const warnings = [
     !isEnabled &&
-      "Authentication is off, so every client can read and write all keys. Turn it on with: quorate ctl auth enable",
-    isCut && `The page reads only the first ${count(ACCOUNTS_MAX)} users and roles, so its answers may lack some.`,
+      "Authentication is disabled, so every client can read and write all keys. To enable it, run: quorate ctl auth enable",
+    isCut && `The dashboard reads only the first ${count(ACCOUNTS_MAX)} users and roles, so the results may be incomplete.`,
   ];
   say("access-gaps", warnings.filter(Boolean).join("\n"));
-  say("access-note", isOwn ? "Only a user with the role root may see other users and their roles." : "");
+  say("access-note", isOwn ? "Only a user with the root role can see other users and their roles." : "");
 
   fill(
     "users",

@@ -1,6 +1,7 @@
-// This file shows the page of the continuous backup: its state, its restore points, and the commands that restore one.
+// This file shows the Backup page: the state of the continuous backup, its restore points, and the commands for
+// point-in-time recovery.
 //
-// The page only reads. A restore is a command, because it must also work when no member serves this page.
+// The page is read-only. A restore runs from the command line, because it must also work when no member is serving.
 
 /** The time axis has about one label for this many pixels. */
 const TICK_PIXELS = 120;
@@ -26,7 +27,7 @@ let isReadingBackup = false;
 const utcText = unixSeconds => `${new Date(unixSeconds * 1000).toISOString().slice(0, 19)}Z`;
 
 /** @param {number} unixSeconds */
-const utcMoment = unixSeconds => utcText(unixSeconds).replace("T", " ").slice(0, -1);
+const utcLabel = unixSeconds => utcText(unixSeconds).replace("T", " ").slice(0, -1);
 
 /** @param {number} seconds */
 const keptText = seconds =>
@@ -47,7 +48,7 @@ function spanOf(status) {
  */
 function backupStateOf({ url, running, problem, warnings }) {
   if (!running) return [url ? "stopped" : "off", "warn"];
-  if (problem) return ["not safe", "bad"];
+  if (problem) return ["failing", "bad"];
   return ["running", warnings.length ? "warn" : "good"];
 }
 
@@ -58,13 +59,13 @@ function showBackupFacts(status) {
   /** @type {[string, Content][]} */
   const facts = [["State", element("span", { className: `pill ${tone}` }, state)]];
 
-  if (url) facts.push(["Destination", element("code", {}, plain(url))]);
+  if (url) facts.push(["Backup destination", element("code", {}, plain(url))]);
   if (uploaded) facts.push(["Last upload", `revision ${count(uploaded.revision)}`]);
   if (running) {
     facts.push(
-      ["Not uploaded", waiting_s ? `the last ${duration(waiting_s)}` : status.problem ? "unknown" : "nothing"],
-      ["Uploader", uploader === "0" ? "none yet" : nameOf(uploader)],
-      ["Last check", checked_unix_s ? `${utcMoment(checked_unix_s)} UTC` : "none yet"],
+      ["Upload lag", waiting_s ? duration(waiting_s) : status.problem ? "unknown" : "none"],
+      ["Uploading member", uploader === "0" ? "none yet" : nameOf(uploader)],
+      ["Last check", checked_unix_s ? `${utcLabel(checked_unix_s)} UTC` : "none yet"],
       ["Encryption", encrypted ? "on" : "off"],
     );
   }
@@ -72,10 +73,11 @@ function showBackupFacts(status) {
 
   const periods = [
     kept.all_s && `every second for ${keptText(kept.all_s)}`,
-    kept.hourly_s && `each hour for ${keptText(kept.hourly_s)}`,
-    kept.daily_s && `each day for ${keptText(kept.daily_s)}`,
-  ].filter(Boolean);
-  say("backup-kept", running && periods.length ? `The backup keeps ${periods.join(", ")}. ` : "");
+    kept.hourly_s && `every hour for ${keptText(kept.hourly_s)}`,
+    kept.daily_s && `every day for ${keptText(kept.daily_s)}`,
+  ].filter(period => typeof period === "string");
+  const retention = `The backup keeps a restore point ${new Intl.ListFormat("en").format(periods)}. `;
+  say("backup-kept", running && periods.length ? retention : "");
 }
 
 /**
@@ -128,17 +130,17 @@ function showRestorePoints() {
   const time = chosenTime ?? last;
   const isCovered = time >= first && time <= last;
   Object.assign($("axis"), { min: first, max: last, value: Number.isNaN(time) ? last : time });
-  $("axis").ariaValueText = utcMoment($("axis").valueAsNumber);
+  $("axis").ariaValueText = utcLabel($("axis").valueAsNumber);
   if (chosenTime === undefined) $("restore-time").value = utcText(time);
 
   // The times are rounded up to a second, in which the cluster may have reached further revisions.
-  say("axis-first", `${utcMoment(first)}\nrevision ${count(present(backup.oldest).revision)} or later`);
-  say("axis-last", `${utcMoment(last)}\nrevision ${count(backup.uploaded?.revision)} or later`);
+  say("axis-first", `${utcLabel(first)}\nrevision ${count(present(backup.oldest).revision)} or later`);
+  say("axis-last", `${utcLabel(last)}\nrevision ${count(backup.uploaded?.revision)} or later`);
   drawTicks(span);
 
   const doubt = Number.isNaN(time)
-    ? `Type a time in UTC, such as ${utcText(last)}.`
-    : "The members have not confirmed a restore point at this time. Choose a time on the axis.";
+    ? `Enter a time in UTC, such as ${utcText(last)}.`
+    : "The members have not confirmed a restore point for this time. Select a time on the axis.";
   say("restore-doubt", isCovered ? "" : doubt);
   $("restore").hidden = !isCovered;
   if (isCovered) showRestoreCommands(backup, utcText(time));
@@ -149,14 +151,14 @@ function showBackup(status) {
   const { url, problem, warnings } = status;
   backup = status;
   showBackupFacts(status);
-  say("backup-problem", problem && `The backup is not safe: ${plain(problem)}.`);
+  say("backup-problem", problem && `The backup is failing: ${plain(problem)}.`);
   say("backup-warnings", warnings.map(warning => `Warning: ${plain(warning)}.`).join("\n"));
 
-  let hint = "The members confirm no restore point at present. This command lists those that the destination holds:";
-  if (status.oldest) hint = "This command lists all restore points at the destination:";
-  if (!url) hint = "This cluster has no continuous backup, so it has no restore points. This command starts one:";
+  let hint = "No restore point is currently confirmed. This command lists the restore points at the backup destination:";
+  if (status.oldest) hint = "This command lists all restore points:";
+  if (!url) hint = "This cluster has no continuous backup, so it has no restore points. This command starts a backup:";
   say("backup-hint", hint);
-  const command = url ? `quorate backup list ${shellWord(utf8(url))}` : "quorate ctl backup start s3://BUCKET/FOLDER";
+  const command = url ? `quorate backup list ${shellWord(utf8(url))}` : "quorate ctl backup start s3://BUCKET/PREFIX";
   renew($("backup-command"), [commandBox(command)]);
   showRestorePoints();
 }
@@ -178,12 +180,12 @@ function clearBackup(note = "") {
  * @param {string} cause
  */
 function showBackupUnknown(cause) {
-  const advice = "quorate backup list URL shows the restore points without a running cluster.";
-  clearBackup(`The page cannot read the backup's state. ${cause} ${advice}`);
+  const advice = 'To list the restore points without a running cluster, run "quorate backup list URL".';
+  clearBackup(`The dashboard cannot read the state of the backup. ${cause} ${advice}`);
 }
 
 async function refreshBackup() {
-  if (!isRoot) return clearBackup("Only a user with the role root may see this.");
+  if (!isRoot) return clearBackup("Only a user with the root role can see the backup.");
   if (isReadingBackup) return undefined;
   isReadingBackup = true;
   const turn = backupTurn;
@@ -215,7 +217,7 @@ $("restore-time").oninput = () => {
     .replace(" ", "T")
     .replace(/(Z| UTC)?$/, "Z");
   const time = Date.parse(text) / 1000;
-  // The way back to text refuses the loose forms and the impossible dates that browsers accept.
+  // Converting the time back to text rejects the loose formats and the impossible dates that browsers accept.
   chosenTime = !Number.isNaN(time) && utcText(time) === text ? time : NaN;
   showRestorePoints();
 };

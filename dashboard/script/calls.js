@@ -1,6 +1,6 @@
 // This file calls the JSON gateway with the user's token, and explains failures to the user.
 //
-// It uses `askLogin` from login.js, a later file, because any call may find that the user must log in.
+// It uses `askLogin` from login.js, which comes later in the joined script, because any call can require the user to log in.
 
 /** A call was refused, and the message says why. */
 class Refused extends Error {}
@@ -11,7 +11,7 @@ class Refused extends Error {}
  */
 
 const STRANGE_HOME =
-  "The server at this page's address restarted or was replaced, and the page cannot confirm that it belongs to the same cluster. Reload the page to use that server.";
+  "The server at this page's address has restarted or was replaced, and the dashboard cannot confirm that it belongs to the same cluster. Reload the page to use that server.";
 
 let token = "";
 let needsLogin = false;
@@ -70,7 +70,7 @@ async function ask(base, path, body, parse = response => response.json()) {
 async function askHome(path, body) {
   await check("").catch(error => {
     throw new Refused(
-      `Not sent. ${error instanceof Stranger ? STRANGE_HOME : "The member at this page's address does not answer. Open the dashboard of another member."}`,
+      `The request was not sent. ${error instanceof Stranger ? STRANGE_HOME : "The member at this page's address is not responding. Open the dashboard of another member."}`,
     );
   });
 
@@ -113,8 +113,8 @@ async function call(path, body, parse) {
  * @param {unknown} error
  */
 function reason(error) {
-  if (isDenied(error)) return "Permission denied. The roles of this user do not allow this.";
-  if (error instanceof Stranger) return "The page cannot confirm that the server that answers belongs to this cluster.";
-  if (isTimeout(error)) return "The cluster does not answer in time.";
-  return error instanceof Refused ? error.message.replace(/^etcdserver: /, "") : "No member answers.";
+  if (isDenied(error)) return "Permission denied. Your roles do not grant the required permission.";
+  if (error instanceof Stranger) return "The dashboard cannot confirm that the responding server belongs to this cluster.";
+  if (isTimeout(error)) return "The request timed out.";
+  return error instanceof Refused ? error.message.replace(/^etcdserver: /, "") : "No member is responding.";
 }

@@ -1,12 +1,12 @@
-// This file draws the charts of the cluster page from the members' samples.
+// This file draws the charts on the Cluster page from the samples of the members' metrics.
 
 /** @typedef {keyof Measurements} Column */
 
 /** @type {{ name: Column, title: string, second?: Column, kind: Quantity }[]} */
 const CHARTS = [
   { name: "requests", title: "Requests per second (red: failed)", second: "failed", kind: "rate" },
-  { name: "latency", title: "Latency of requests, p99", kind: "seconds" },
-  { name: "sync", title: "Sync of the log, p99", kind: "seconds" },
+  { name: "latency", title: "Request latency, p99", kind: "seconds" },
+  { name: "sync", title: "WAL fsync latency, p99", kind: "seconds" },
   { name: "bytes", title: "Data in use", kind: "bytes" },
 ];
 
@@ -150,7 +150,7 @@ function drawCharts() {
       line.forEach((value, at) => {
         const time = Math.min(now, start + (at + 0.5) * step);
         if (value === undefined || time < now - seconds) return;
-        // Two steps without a measurement leave a gap. A lone point is a line to itself.
+        // Two steps without a measurement leave a gap. A single point is drawn as a line of zero length.
         path += `${at - drawnUntil > 2 ? `M${x(time).toFixed(1)} ${y(value).toFixed(1)}` : ""}L${x(time).toFixed(1)} ${y(value).toFixed(1)}`;
         drawnUntil = at;
       });

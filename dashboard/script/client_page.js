@@ -1,4 +1,4 @@
-// This file refreshes the clients page, and measures the space below a prefix.
+// This file refreshes the Clients page, and measures the storage that the keys under a prefix use.
 
 const CLIENT_TABLES = ["heaviest", "limits", "connections", "notable"];
 
@@ -19,7 +19,7 @@ function clearClients(note = "") {
 }
 
 async function refreshClients() {
-  if (!isRoot) return clearClients("Only a user with the role root may see this.");
+  if (!isRoot) return clearClients("Only a user with the root role can see the clients.");
 
   const choices = [place.by, place.sort, place.last].join();
   if (choices === clientsAsked || ![...members.values()].some(seen => seen.status)) return undefined;
@@ -32,16 +32,16 @@ async function refreshClients() {
   clientsAsked = "";
 
   for (const show of [showHeaviest, showLimits, showConnections, showNotable]) show(replies);
-  if (!$("usage").textContent) fill("usage", [], "Measuring visits every key below the prefix, so it runs only when you ask.");
+  if (!$("usage").textContent) fill("usage", [], "A measurement scans every key under the prefix, so it runs only when you click Measure.");
   return say("clients-gaps", missing.join("\n"));
 }
 
 /**
  * @param {PrefixUsage} entry
- * @param {boolean} isFolder
- * @param {string} otherwise This is the text for an entry that is no folder.
+ * @param {boolean} isDirectory
+ * @param {string} otherwise This is the text for an entry that is not a directory.
  */
-function usageRow({ prefix, keys, bytes, old_versions, old_bytes }, isFolder, otherwise) {
+function usageRow({ prefix, keys, bytes, old_versions, old_bytes }, isDirectory, otherwise) {
   const link = element("a", { className: "bytes", href: "#clients" }, shown(bytesOf(prefix)));
   link.onclick = event => {
     event.preventDefault();
@@ -50,19 +50,19 @@ function usageRow({ prefix, keys, bytes, old_versions, old_bytes }, isFolder, ot
   };
 
   const figures = [count(keys), size(Number(bytes)), count(old_versions), size(Number(old_bytes))].map(figureCell);
-  return row(isFolder ? link : otherwise, ...figures, remedyCell(isFolder ? [{ scope: "PREFIX", name: prefix }] : []));
+  return row(isDirectory ? link : otherwise, ...figures, remedyCell(isDirectory ? [{ scope: "PREFIX", name: prefix }] : []));
 }
 
 $("measure").onsubmit = async event => {
   event.preventDefault();
   const text = $("measured").value;
-  fill("usage", [], "Measuring.");
+  fill("usage", [], "Measuring…");
 
   try {
     const { entries = [], total } = await call("/v3/quorate/usage", { prefix: base64(typed(text)) });
     if (needsLogin || text !== $("measured").value) return;
 
-    const rows = entries.slice(0, CLIENT_ROWS_MAX).map(entry => usageRow(entry, entry.prefix !== total.prefix, "keys in no further folder"));
+    const rows = entries.slice(0, CLIENT_ROWS_MAX).map(entry => usageRow(entry, entry.prefix !== total.prefix, "keys directly under the prefix"));
     fill("usage", [...rows, usageRow(total, false, "total")], "");
   } catch (error) {
     if (!needsLogin) fill("usage", [], reason(error));

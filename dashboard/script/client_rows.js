@@ -1,4 +1,4 @@
-// This file builds the rows of the clients page from the replies of all members.
+// This file builds the table rows of the Clients page from the replies of all members.
 
 /** Each table has at most this many rows. */
 const CLIENT_ROWS_MAX = 50;
@@ -81,10 +81,10 @@ function showHeaviest(replies) {
     const share = `${Math.round((100 * measure(figures)) / (measure(total) || 1))}%`;
     return row(first, ...[share, count(figures[0]), size(figures[1]), size(figures[2]), count(figures[3])].map(figureCell), last);
   });
-  fill("heaviest", rows, "no calls");
+  fill("heaviest", rows, "no requests");
 
   const seconds = Math.max(0, ...replies.map(({ top }) => Number(top?.milliseconds || 0))) / 1000;
-  say("heaviest-total", `of ${counted(total[0], "call")} in ${duration(seconds)}`);
+  say("heaviest-total", `among ${counted(total[0], "request")} in ${duration(seconds)}`);
 }
 
 /** @param {ActivityReply[]} replies */
@@ -108,9 +108,9 @@ function showConnections(replies) {
 
   const closed = all.filter(({ client }) => client.closed_unix_s).sort((one, other) => Number(other.client.closed_unix_s) - Number(one.client.closed_unix_s));
   const closedRows = closed.slice(0, CLIENT_ROWS_MAX / 5).map(({ member, client }) => {
-    const end = `closed after ${counted(Number(client.total?.calls || 0), "call")}: ${client.close_reason}`;
+    const end = `closed after ${counted(Number(client.total?.calls || 0), "request")}: ${client.close_reason}`;
     const cells = [clientCell(client.address, client.user, client.library, end), plain(member.member_name), "", "", "", "", "", ""];
-    return row(...cells, `closed at ${moment(client.closed_unix_s)}`, "");
+    return row(...cells, `closed at ${timeText(client.closed_unix_s)}`, "");
   });
 
   fill("connections", [...openRows, ...closedRows], "no connections");
@@ -132,14 +132,14 @@ function showLimits(replies) {
 
     // Each member counts its own delays, but all members count the same refused writes.
     const [text, use, allHits] = {
-      REQUESTS: [`${count(most)} requests/s at each member`, "", hits.reduce((sum, part) => sum + part)],
+      REQUESTS: [`${count(most)} requests/s on each member`, "", hits.reduce((sum, part) => sum + part)],
       BLOCK: ["blocked", "", hits.reduce((sum, part) => sum + part)],
       KEYS: [`${count(most)} keys`, count(used), Math.max(...hits)],
       BYTES: [size(Number(most)), size(Number(used)), Math.max(...hits)],
     }[kind].map(String);
 
     const remove = actionButton("Remove", targetText(limit), () => askRemoval({ scope, name }));
-    const until = until_unix_s ? moment(until_unix_s) : "no end";
+    const until = until_unix_s ? timeText(until_unix_s) : "never";
     return row(bytesText(targetText(limit)), text + (dry_run ? " (dry run)" : ""), figureCell(use), figureCell(count(allHits)), until, [remove, "actions"]);
   });
   fill("limits", rows, "no limits");
@@ -152,7 +152,7 @@ function showNotable(replies) {
     const label = element("span", { className: `pill ${kind === "REFUSED" ? "bad" : "warn"}` }, kind.toLowerCase());
     const took = microseconds ? amount("seconds", Number(microseconds) / 1e6) : "";
     const repeated = Number(times) > 1 ? ` (${count(times)} times)` : "";
-    return row([label, ` ${plain(method)} `, bytesText(shown(bytesOf(key))), ""], clientCell(address, user), moment(unix_s), figureCell(took), plain(cause) + repeated);
+    return row([label, ` ${plain(method)} `, bytesText(shown(bytesOf(key))), ""], clientCell(address, user), timeText(unix_s), figureCell(took), plain(cause) + repeated);
   });
-  fill("notable", rows, "no such calls");
+  fill("notable", rows, "no slow, large or refused requests");
 }

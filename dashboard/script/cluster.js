@@ -1,4 +1,4 @@
-// This file polls the cluster and shows its state, facts, alarms and warnings. Each poll also refreshes the open view.
+// This file polls the cluster and shows its state, main figures, alarms and warnings. Each poll also refreshes the open view.
 
 /** A poll waits this long for slow members before it shows the others. */
 const LOOK_WAIT_MS = 1500;
@@ -6,27 +6,27 @@ const LOOK_WAIT_MS = 1500;
 /** @type {Record<string, string>} */
 const GONE = {
   unreachable: "is unreachable",
-  "does not answer": "does not answer",
-  "not confirmed": "is not confirmed: the server at its URL is cut off, is catching up or belongs to another cluster",
+  "not responding": "is not responding",
+  "not confirmed": "is not confirmed: the server at its URL is disconnected, is catching up or belongs to another cluster",
 };
 
 /** @type {Record<string, string>} */
 const ALARMS = {
-  NOSPACE: "The storage quota is used up. The cluster refuses writes until space is free and the alarm is disarmed.",
-  CORRUPT: "The member's data differs from the data of other members.",
+  NOSPACE: "The storage quota is exceeded. The cluster refuses writes until you free some space and disarm the alarm.",
+  CORRUPT: "The member's data differs from the data of the other members.",
 };
 
 /** These metrics are 1 while a member's peer port is less protected than its client port. */
 const EXPOSURES = {
   quorate_peer_authority_shared:
-    "One authority signs for clients and members, so a client whose certificate names a member's host can act as a member. Set --peer-cert-allowed-cn to the members' common names, or give the members an authority of their own.",
+    "The same certificate authority (CA) signs client and peer certificates, so a client whose certificate names a member's host can act as a member. Set --peer-cert-allowed-cn to the members' common names, or use a separate CA for peer certificates.",
   quorate_peer_port_open:
-    "Clients need a certificate but members do not, so any program that reaches the peer port can act as a member. Use https peer URLs with --peer-trusted-ca-file.",
+    "Clients must present a certificate but peers need none, so any program that can reach the peer port can act as a member. Use https peer URLs with --peer-trusted-ca-file.",
 };
 
-const NO_LEADER = "The cluster has no leader. It refuses writes, and keys on this page may be out of date.";
+const NO_LEADER = "The cluster has no leader. It refuses writes, and the keys on this page may be stale.";
 const CUT_OFF =
-  "Only replicas answer, and they have no leader. The voters may still serve: open a voter's dashboard. Keys on this page may be out of date.";
+  "Only replicas are responding, and they have no leader. The voting members may still be serving, so open the dashboard of a voting member. The keys on this page may be stale.";
 
 /** @typedef {Seen & { status: StatusReply, last: Look }} Answering */
 
@@ -48,7 +48,7 @@ function alarmsOf(known) {
     .flatMap(({ status }) => status.errors || [])
     .flatMap(text => [...text.matchAll(/memberID:(\d+)\s+alarm:(\w+)/g)]);
   return [
-    ...new Set(found.map(([, id, alarm]) => `Alarm ${alarm} at member ${nameOf(id)}. ${ALARMS[alarm] || ""}`.trim())),
+    ...new Set(found.map(([, id, alarm]) => `Member ${nameOf(id)} has a ${alarm} alarm. ${ALARMS[alarm] || ""}`.trim())),
   ];
 }
 
@@ -84,9 +84,9 @@ function showCluster() {
   drawCharts();
   if (!known.length) {
     showState("no connection", "bad");
-    say("failure", isHomeStrange ? STRANGE_HOME : "No member answers. The page keeps trying.");
+    say("failure", isHomeStrange ? STRANGE_HOME : "No member is responding. The dashboard keeps retrying.");
     say("warnings", "");
-    showBackupUnknown("No member answers.");
+    showBackupUnknown("No member is responding.");
     return;
   }
 
@@ -108,10 +108,10 @@ function showCluster() {
   const warnings = away.map(({ member, failure = "" }) => {
     const served =
       member.ID === homeId && answering !== homeId
-        ? ` It served this page. The page reads from member ${nameOf(answering)} instead. To change keys, open that member's dashboard.`
+        ? ` It served this page, so the dashboard now reads from member ${nameOf(answering)}. To change keys, open that member's dashboard.`
         : "";
     const kind = member.isReplica ? "Replica" : "Member";
-    return `${kind} ${nameOf(member.ID)} ${GONE[failure] || `refuses this page: ${failure}`}.${served}`;
+    return `${kind} ${nameOf(member.ID)} ${GONE[failure] || `refuses the dashboard's requests: ${failure}`}.${served}`;
   });
   const unlinked = home ? known.filter(seen => seen.member.ID !== home.member.ID && !isLinked(seen)) : [];
   for (const { member } of unlinked) {
@@ -119,8 +119,8 @@ function showCluster() {
   }
   const late = leader ? known.filter(seen => isReplica(seen) && (!knowsLeader(seen) || isLagging(seen))) : [];
   for (const seen of late) {
-    const problem = knowsLeader(seen) ? `lags by ${lagText(lagOf(seen) ?? 0)}` : "is cut off from the leader";
-    warnings.push(`Replica ${nameOf(seen.member.ID)} ${problem}. Its serializable reads and watches are out of date.`);
+    const problem = knowsLeader(seen) ? `lags by ${lagText(lagOf(seen) ?? 0)}` : "is disconnected from the leader";
+    warnings.push(`Replica ${nameOf(seen.member.ID)} ${problem}. Its serializable reads and watches are stale.`);
   }
   const hindered = leader && !alarms.length ? known.filter(seen => seen.status.errors?.length && !late.includes(seen)) : [];
   for (const { member, status } of hindered) {
@@ -130,16 +130,16 @@ function showCluster() {
   for (const seen of known) {
     const share = inUse(seen) / quotaOf(seen);
     if (share >= QUOTA_WARNING && share < Infinity) {
-      warnings.push(`Member ${seen.member.name} uses ${Math.floor(share * 100)}% of its storage quota.`);
+      warnings.push(`Member ${seen.member.name} is using ${Math.floor(share * 100)}% of its storage quota.`);
     }
   }
   for (const [metric, text] of Object.entries(EXPOSURES)) {
     const names = known.filter(({ last }) => last.metrics.sums[metric]).map(({ member }) => nameOf(member.ID));
-    if (names.length) warnings.push(`At ${names.join(", ")}: ${text} See "Who may act as a member" in docs/security.md.`);
+    if (names.length) warnings.push(`Security warning for ${names.join(", ")}: ${text} See "Who may act as a member" in docs/security.md.`);
   }
   say("warnings", warnings.join("\n"));
 
-  // Replicas are counted apart, because their failures cost no vote. A replica's missing connections count against it.
+  // Replicas are counted separately, because they do not affect the quorum. A replica's missing connections count against it.
   const unreached = home && isReplica(home) && unlinked.length ? [...away, home] : [...away, ...unlinked];
   const troubled = new Set([...unreached, ...late, ...hindered].filter(isReplica));
   /** @param {Seen[]} some */
@@ -149,11 +149,11 @@ function showCluster() {
   say("failure", leader ? "" : isCutOff ? CUT_OFF : NO_LEADER);
   if (!leader) showState(isCutOff ? "cut off" : "no leader", "bad");
   else if (alarms.length) showState("alarm", "bad");
-  else if (voters(unreached)) showState(`${voters(unreached)} ${ofVoters} not reachable`, "warn");
+  else if (voters(unreached)) showState(`${voters(unreached)} ${ofVoters} unreachable`, "warn");
   else if (voters(hindered)) showState(`${voters(hindered)} ${ofVoters} cannot write`, "warn");
-  else if (troubled.size) showState(`${counted(troubled.size, "replica")} not healthy`, "warn");
-  else if (unreached.length || hindered.length) showState("learner not healthy", "warn");
-  else if (isHomeStrange) showState("reload needed", "warn");
+  else if (troubled.size) showState(`${counted(troubled.size, "replica")} unhealthy`, "warn");
+  else if (unreached.length || hindered.length) showState("learner unhealthy", "warn");
+  else if (isHomeStrange) showState("reload required", "warn");
   else if (all.some(seen => !seen.status && !isLinked(seen))) showState("connecting", "warn");
   else showState("healthy", "good");
 

@@ -1,9 +1,8 @@
-// This file holds the few definitions that files of all kinds use.
+// This file holds the definitions that all other files share.
 //
-// crates/server/src/http/dashboard.rs joins the files of this folder into one classic script, so they share one scope.
-// This file comes first,
-// and its directive therefore applies to all of them. A file uses only earlier files, unless its opening comment says
-// otherwise. types.d.ts declares the gateway's replies and is not part of the page.
+// crates/server/src/http/dashboard.rs joins the files of this directory into one classic script, so they share one
+// scope. This file comes first, so its "use strict" directive applies to all of them. A file uses only earlier files,
+// unless its opening comment says otherwise. types.d.ts declares the gateway's replies and is not part of the page.
 "use strict";
 
 /** The page asks the members for their state at this interval. */

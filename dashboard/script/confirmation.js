@@ -1,6 +1,6 @@
-// This file has the dialog that shows which keys an action deletes, and asks for the user's confirmation.
+// This file implements the dialog that lists the keys that an action will delete, and asks the user to confirm.
 //
-// It uses `askLogin` from login.js, a later file, because a change may find that the login has expired.
+// It uses `askLogin` from login.js, which comes later in the joined script, because the user's token can expire.
 
 /** The dialog names at most this many keys. */
 const NAMED_KEYS_MAX = 8;
@@ -29,7 +29,7 @@ function changeFailure(error) {
   if (isLoginRefusal(error)) askLogin();
   return error instanceof Refused
     ? reason(error)
-    : "No answer. The change may have happened: check that before you repeat it.";
+    : "The member did not respond. The change may have been applied, so check the result before you try again.";
 }
 
 /** @param {Removal} removal */
@@ -73,7 +73,7 @@ function confirmRemoval({ title, hint, button }, read) {
   const turn = removalTurn;
   $("removal-title").replaceChildren(...title);
   say("removal-hint", hint);
-  showRemoval({ summary: "Reading keys.", keys: [], total: 0, button });
+  showRemoval({ summary: "Reading keys…", keys: [], total: 0, button });
   $("removal").showModal();
   $("removal-no").focus();
 
@@ -85,7 +85,7 @@ function confirmRemoval({ title, hint, button }, read) {
       const isDone = await act().finally(() => lockRemoval(false));
       if (turn !== removalTurn) return;
       if (isDone) closeRemoval();
-      else await offer("Nothing was deleted, because another client changed these keys. Check them again.");
+      else await offer("Nothing was deleted, because another client changed these keys. Review them and confirm again.");
     } catch (error) {
       const text = changeFailure(error);
       if (turn === removalTurn) say("removal-failure", text);

@@ -1,4 +1,4 @@
-// This file shows the state of the backup and the recent events on the cluster's page.
+// This file shows the state of the backup and the recent events on the Cluster page.
 
 /**
  * Returns the state of the continuous backup in a member's metrics.
@@ -20,7 +20,7 @@ async function showEvents() {
   $("events-section").hidden = !reply || needsLogin;
   if (!reply || needsLogin) return;
 
-  const rows = (reply.events || []).toReversed().map(({ unix_s, text }) => row(moment(unix_s), plain(text)));
+  const rows = (reply.events || []).toReversed().map(({ unix_s, text }) => row(timeText(unix_s), plain(text)));
   fill("events", rows, "no events");
-  say("events-source", `as member ${plain(reply.member_name)} saw them`);
+  say("events-source", `reported by member ${plain(reply.member_name)}`);
 }

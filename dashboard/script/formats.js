@@ -85,7 +85,7 @@ const clock = date => date.toLocaleTimeString("en-GB");
  * Returns a time of day, with its date unless that is today.
  * @param {Int64 | undefined} unixSeconds
  */
-function moment(unixSeconds) {
+function timeText(unixSeconds) {
   const date = new Date(Number(unixSeconds) * 1000);
   const isToday = date.toDateString() === new Date().toDateString();
   return isToday ? clock(date) : `${date.toLocaleDateString("sv-SE")} ${clock(date)}`;
@@ -103,7 +103,7 @@ const plain = name => shown(utf8(name || ""));
  */
 const cut = bytes =>
   shownValue(bytes.slice(0, VALUE_BYTES_MAX)) +
-  (bytes.length > VALUE_BYTES_MAX ? ` … ${size(bytes.length)} in all` : "");
+  (bytes.length > VALUE_BYTES_MAX ? ` … ${size(bytes.length)} in total` : "");
 
 /**
  * Returns the start of a name, address or proposal as text.

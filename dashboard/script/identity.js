@@ -1,9 +1,9 @@
-// This file chooses the addresses at which the page asks members, and checks that they lead to this cluster.
+// This file chooses the addresses at which the dashboard calls the members, and checks that they lead to this cluster.
 //
 // An advertised URL may lead the browser to another cluster, and a tunnel may be moved while the page is open. IDs do
-// not tell clusters apart, because equal peer URLs give equal IDs. So the page recognises processes by their metrics,
-// which need no token. The first process at the page's own address defines the cluster. Every other process must agree
-// with a known one.
+// not tell clusters apart, because equal peer URLs give equal IDs. The dashboard therefore identifies server processes
+// by their metrics, which it can read without a token. The first process at the page's own address defines the cluster.
+// The dashboard accepts another process only if its term, log position and data match those of a known process.
 //
 // A "base" is the start of a request's URL: "" for the page's own address, or the origin of a client URL.
 

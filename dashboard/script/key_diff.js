@@ -1,4 +1,4 @@
-// This file has the dialog that shows the difference between two versions of a key.
+// This file implements the dialog that shows the difference between two versions of a key.
 
 /** The dialog shows this many unchanged lines around a change. */
 const CONTEXT_LINES = 3;
@@ -83,7 +83,7 @@ function showDiff(versions) {
 
   say(
     "diff-summary",
-    removed || added ? `${counted(removed, "line")} removed, ${count(added)} added` : "The values are equal.",
+    removed || added ? `${counted(removed, "line")} removed, ${count(added)} added` : "The values are identical.",
   );
   $("diff-lines").hidden = !removed && !added;
   $("diff-lines").replaceChildren(...diffRows(lines));
@@ -101,7 +101,7 @@ function openDiff(key, versions, from) {
     element(
       "option",
       {},
-      [`Revision ${revision}`, deleted && "deleted", unix_s && moment(unix_s)].filter(Boolean).join(", "),
+      [`Revision ${revision}`, deleted && "deleted", unix_s && timeText(unix_s)].filter(Boolean).join(", "),
     );
   for (const field of [$("diff-from"), $("diff-to")]) {
     field.replaceChildren(...versions.map(option));

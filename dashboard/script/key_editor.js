@@ -1,4 +1,4 @@
-// This file creates, edits and deletes single keys, in transactions that compare the key's revision.
+// This file creates, edits and deletes single keys. Each change is a transaction that compares the key's revision.
 
 /** @typedef {Partial<TxnReply> & { failure?: string }} ChangeResult */
 
@@ -78,10 +78,10 @@ $("editor").onsubmit = async event => {
     endEdit();
     browse();
     if (wasNew && shown(key) !== place.key) go({ key: shown(key) });
-    else openKey("Saved.");
+    else openKey("The key was saved.");
     $("key-title").focus();
   } else if (wasNew) {
-    showKey("This key exists already. Choose it in the list to edit it.", true);
+    showKey("This key already exists. Select it in the list to edit it.", true);
   } else {
     conflict(present(answer.responses)[0].response_range?.kvs?.[0]);
   }
@@ -113,7 +113,8 @@ $("confirm-yes").onclick = async () => {
   $("key-title").focus();
   if (answer.failure) showKey(answer.failure, true);
   else {
-    openKey(answer.succeeded ? "Deleted." : "Not deleted: another client changed this key. Look at its value first.");
+    const refusal = "The key was not deleted, because another client changed it. Review its new value first.";
+    openKey(answer.succeeded ? "The key was deleted." : refusal);
   }
 };
 

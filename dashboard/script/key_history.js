@@ -1,11 +1,11 @@
-// This file shows the versions of the chosen key with their authors, also if the key was deleted.
+// This file shows the history of the selected key with the author of each version, even if the key was deleted.
 
 const VERSIONS_MAX = 50;
 
 /** @param {KeyVersion} version */
 function authorOf({ unix_s, user, address, ended_lease, expired }) {
   const parts = [
-    unix_s && moment(unix_s),
+    unix_s && timeText(unix_s),
     ended_lease && `lease ${leaseText(ended_lease)} ${expired ? "expired" : "was revoked"}`,
     user && `by ${plain(user)}`,
     address && `from ${address}`,

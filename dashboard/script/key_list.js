@@ -1,4 +1,4 @@
-// This file shows the list of keys and folders on the keys page.
+// This file shows the list of keys and directories on the Keys page. A directory is a prefix that ends in a slash.
 
 /**
  * @typedef {object} Listing
@@ -37,7 +37,7 @@ async function showMore() {
   $("keys").append(...rows);
   Object.assign(mine, { next: after, shown: mine.shown + found.length });
 
-  const rest = place.find ? "The search has not reached the last key." : `The first ${count(mine.shown)} names are shown.`;
+  const rest = place.find ? "The search has not covered all keys yet." : `The first ${count(mine.shown)} names are shown.`;
   say("keys-note", after ? rest : "");
   $("more").hidden = !after;
   markChosen();
@@ -78,7 +78,7 @@ async function browse(takesFocus = false) {
 
   $("prefix").value = place.prefix;
   $("find").value = place.find;
-  $("keys-below").textContent = isV3 ? "Keys below" : "Time left";
+  $("keys-below").textContent = isV3 ? "Key count" : "Time left";
   for (const id of ["watch-prefix", "new-key", "search"]) $(id).hidden = !isV3;
   $("more").hidden = $("prefix-actions").hidden = true;
   $("keys").setAttribute("aria-busy", "true");
@@ -90,7 +90,7 @@ async function browse(takesFocus = false) {
       await showMore();
       if (turn !== browseTurn) return;
       for (const row of old) row.remove();
-      if (!listing.shown && !listing.next) fill("keys", [], place.find ? "no name contains this text" : "no keys");
+      if (!listing.shown && !listing.next) fill("keys", [], place.find ? "no key name contains this text" : "no keys");
 
       // A search lists only some of the keys that these buttons act on. No button deletes all keys of the store.
       $("prefix-actions").hidden = !listing.shown || Boolean(place.find);

@@ -1,4 +1,4 @@
-// This file shows the chosen key on the keys page: its value, its earlier versions and any unsaved text.
+// This file shows the selected key on the Keys page: its value, its history and any unsaved text.
 
 /**
  * @typedef {object} Chosen
@@ -45,7 +45,7 @@ async function openKey(note = "") {
   chosen = { name, key: name && place.api === "v3" ? typed(name) : undefined, seenAt: Infinity };
   $("history").replaceChildren();
   $("older").hidden = true;
-  if (!name) return showKey(isNew ? "" : "Choose a key.");
+  if (!name) return showKey(isNew ? "" : "Select a key to see its value.");
 
   try {
     if (place.api === "v2") {
@@ -54,7 +54,7 @@ async function openKey(note = "") {
       Object.assign(chosen, { value: utf8(node.value || "") });
       showKey("");
       $("key-facts").textContent =
-        `Changed at index ${node.modifiedIndex}, created at index ${node.createdIndex}${node.ttl ? `, ${node.ttl} s left` : ""}. The page only reads v2 keys.`;
+        `Modified at index ${node.modifiedIndex}, created at index ${node.createdIndex}${node.ttl ? `, ${node.ttl} s left` : ""}. The dashboard cannot edit v2 keys.`;
       return undefined;
     }
 
@@ -113,7 +113,7 @@ function showKey(note, isRefusal = false) {
   $("editor-name").disabled = !isNew;
   if ($("editor-value").value !== edit.text) $("editor-value").value = edit.text;
   $("editor-hint").textContent = edit.isEscaped
-    ? "This value has bytes that are no plain text. Each \\xNN stands for one byte."
+    ? "This value contains bytes that are not printable text. Each \\xNN stands for one byte."
     : kv?.lease
       ? "The key keeps its lease."
       : "";
@@ -150,10 +150,10 @@ function beginEdit(value) {
  */
 function restoreValue(value) {
   const edit = edits.get(present(chosen).name);
-  if (edit && edit.text !== edit.begun) return showKey("Save or cancel your text first.", true);
+  if (edit && edit.text !== edit.begun) return showKey("Save or cancel your changes first.", true);
 
   beginEdit(value);
-  showKey("This is the earlier value. Save writes it as a new version.");
+  showKey("The editor contains the earlier value. Click Save to write it as a new version.");
   return $("save").focus();
 }
 
@@ -196,8 +196,8 @@ function conflict(kv) {
   showHistory(++keyTurn, present(mine.key));
   showKey(
     kv
-      ? "Another client changed this key. Its value is below, followed by your text. Save replaces it."
-      : "Another client deleted this key. Save creates it again, without a lease.",
+      ? "Another client changed this key. The current value is shown above your text. Click Save to overwrite it."
+      : "Another client deleted this key. Click Save to create it again, without a lease.",
     true,
   );
 }

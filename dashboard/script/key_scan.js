@@ -1,4 +1,4 @@
-// This file reads the keys below a prefix at one revision, with a bounded number of requests and bytes.
+// This file reads the keys under a prefix at one revision, with a bounded number of requests and bytes.
 //
 // A keys-only reply has no leases, so the scan reads values too. A request can limit the number of keys but not their
 // size, so the scan stops reading a reply that is too long.
@@ -6,7 +6,7 @@
 const SCAN_REQUESTS_MAX = 12;
 const PAGE_KEYS_MAX = 1000;
 const PAGE_BYTES_MAX = 256 << 10;
-/** After this many pages without a wanted key in one top folder, the scan skips the rest of that folder. */
+/** After this many pages without a wanted key in one top directory, the scan skips the rest of that directory. */
 const BARREN_PAGES_MAX = 3;
 
 /**
@@ -27,7 +27,7 @@ const BARREN_PAGES_MAX = 3;
  * @property {ByteString} prefix
  * @property {Stored[]} keys The keys are in ascending order.
  * @property {ByteString[]} gaps Unread keys may follow each of these keys.
- * @property {ByteString[]} skipped The scan read only the start of these folders.
+ * @property {ByteString[]} skipped The scan read only the start of these directories.
  * @property {ByteString[]} large The scan has these keys without their values and leases.
  * @property {boolean} isCut The scan stopped before the end of the prefix.
  * @property {number} requests
@@ -43,7 +43,7 @@ const rawBytes = text => Uint8Array.from(text, c => c.charCodeAt(0));
  * Returns the key up to and including its last slash, or "" if it has none.
  * @param {ByteString} key
  */
-const folderOf = key => key.slice(0, key.lastIndexOf("/") + 1);
+const directoryOf = key => key.slice(0, key.lastIndexOf("/") + 1);
 
 /**
  * Parses the reply to a range request. Of a reply that is too long, it returns the complete keys at the start.
@@ -67,19 +67,19 @@ async function parsePage(response) {
 }
 
 /**
- * Returns the longest folder that contains both keys.
+ * Returns the longest directory that contains both keys.
  * @param {ByteString} one
  * @param {ByteString} other
  */
-function commonFolder(one, other) {
+function commonDirectory(one, other) {
   let length = 0;
   while (length < one.length && one[length] === other[length]) length++;
-  return folderOf(one.slice(0, length));
+  return directoryOf(one.slice(0, length));
 }
 
 /**
- * Reads the keys below a prefix. If a full page has no wanted key, the scan skips the rest of that page's folder, so
- * that a large folder such as Kubernetes' /registry/ does not hide the keys after it.
+ * Reads the keys below a prefix. If a full page has no wanted key, the scan skips the rest of that page's directory, so
+ * that a large directory such as Kubernetes' /registry/ does not hide the keys after it.
  * @param {Uint8Array} prefix
  * @param {(stored: Stored) => boolean} isWanted
  * @param {() => boolean} isDropped The scan ends early if the caller does not need its result.
@@ -122,16 +122,16 @@ async function scanKeys(prefix, isWanted, isDropped) {
     start = `${last}\0`;
     if (!isFull || keys.some(isWanted)) continue;
 
-    // A slash right after the prefix belongs to the top folder's name, as in /registry/.
+    // A slash right after the prefix belongs to the top directory's name, as in /registry/.
     const top = last.slice(0, last.indexOf("/", scan.prefix.length + 1) + 1);
     const barren = (barrenPages.get(top) || 0) + 1;
     barrenPages.set(top, barren);
-    const folder = barren < BARREN_PAGES_MAX ? commonFolder(keys[0].key, last) : top;
-    if (!top || !folder.startsWith(top)) continue;
+    const directory = barren < BARREN_PAGES_MAX ? commonDirectory(keys[0].key, last) : top;
+    if (!top || !directory.startsWith(top)) continue;
 
     scan.gaps.push(last);
-    scan.skipped = [...scan.skipped.filter(inner => !inner.startsWith(folder)), folder];
-    start = atob(base64(prefixEnd(rawBytes(folder))));
+    scan.skipped = [...scan.skipped.filter(inner => !inner.startsWith(directory)), directory];
+    start = atob(base64(prefixEnd(rawBytes(directory))));
   }
 
   scan.gaps.push(scan.keys.at(-1)?.key ?? "");
@@ -139,8 +139,8 @@ async function scanKeys(prefix, isWanted, isDropped) {
 }
 
 /**
- * Returns whether the scan has all keys of a folder. The scan must have at least one key of that folder.
+ * Returns whether the scan has all keys of a directory. The scan must have at least one key of that directory.
  * @param {Scan} scan
- * @param {ByteString} folder
+ * @param {ByteString} directory
  */
-const hasAllOf = (scan, folder) => folder.startsWith(scan.prefix) && !scan.gaps.some(key => key.startsWith(folder));
+const hasAllOf = (scan, directory) => directory.startsWith(scan.prefix) && !scan.gaps.some(key => key.startsWith(directory));

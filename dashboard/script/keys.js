@@ -2,7 +2,7 @@
 
 const CHILDREN_MAX = 200;
 
-/** @typedef {{ name: Uint8Array, keys: number }} Entry `keys` is the number of keys in a folder, and 0 for a key. */
+/** @typedef {{ name: Uint8Array, keys: number }} Entry `keys` is the number of keys in a directory, and 0 for a key. */
 
 let isLeaderless = false;
 
@@ -18,7 +18,7 @@ const range = (body, parse) => call("/v3/kv/range", { ...body, serializable: isL
  * @param {unknown} error
  */
 const listingFailure = error =>
-  `${reason(error)}${isDenied(error) ? " Type a prefix that this user may read." : ""}`;
+  `${reason(error)}${isDenied(error) ? " Enter a prefix that you have permission to read." : ""}`;
 
 /**
  * Reads the newest version of a key.
@@ -68,7 +68,7 @@ async function nodeOfV2(path) {
   const answer = await response.json().catch(() => ({ message: "This member does not serve the v2 API." }));
   if (!response.ok) {
     throw new Refused(
-      response.status === 401 ? "The page cannot log in to the v2 API. Read these keys with etcdctl." : answer.message,
+      response.status === 401 ? "The dashboard cannot log in to the v2 API. Read these keys with etcdctl." : answer.message,
     );
   }
   return answer.node;

@@ -1,6 +1,6 @@
-// This file shows the time left of the leases in a table.
+// This file shows the remaining TTL of each lease in a table.
 //
-// Each lease needs a request, so the page asks only for the rows from the first visible one on.
+// Each lease needs a request, so the dashboard updates only a limited number of rows, starting at the first visible one.
 
 const TIMED_ROWS_MAX = 40;
 
@@ -31,7 +31,7 @@ const timeCell = lease => [
 async function timeLeft(ID) {
   try {
     const { TTL = "0", grantedTTL = "0" } = await call("/v3/lease/timetolive", { ID, keys: false });
-    return TTL.startsWith("-") ? "ended" : `${TTL} of ${grantedTTL} s`;
+    return TTL.startsWith("-") ? "expired" : `${TTL} of ${grantedTTL} s`;
   } catch {
     return "unknown";
   }

@@ -1,4 +1,4 @@
-// This file shows the leases page, and revokes a lease.
+// This file shows the Leases page, and revokes leases.
 
 const LEASES_MAX = 50;
 /** A lease's row names at most this many keys. */
@@ -22,7 +22,7 @@ const leaseLink = id =>
  */
 function leaseIdOf(text) {
   const [, sign, digits] = /^(-?)([0-9a-f]{1,16})$/i.exec(text) ?? [];
-  if (!digits) throw new Refused("A lease's ID has up to 16 hexadecimal digits.");
+  if (!digits) throw new Refused("A lease ID consists of up to 16 hexadecimal digits.");
   return String(BigInt.asIntN(64, BigInt(`0x${digits}`) * (sign ? -1n : 1n)));
 }
 
@@ -37,7 +37,7 @@ async function revokeLease(ID, seen) {
   if (hasEnded(lease) || !(lease.keys || []).every(key => seen.has(key))) return false;
 
   await askHome("/v3/lease/revoke", { ID });
-  if (!needsLogin) say("lease-result", `Lease ${leaseText(ID)} is revoked.`);
+  if (!needsLogin) say("lease-result", `Lease ${leaseText(ID)} was revoked.`);
   showLeases();
   return true;
 }
@@ -46,14 +46,14 @@ async function revokeLease(ID, seen) {
 function askRevocation(ID) {
   const title = ["Revoke lease ", element("code", {}, leaseText(ID)), "?"];
   const hint =
-    "Its client loses the locks and registrations of this lease at once, and may go on working until it notices. This cannot be undone.";
+    "The client immediately loses the locks and service registrations that use this lease, and it may keep working until it notices. You cannot undo this.";
   const button = "Revoke lease";
   say("lease-result", "");
 
   confirmRemoval({ title, hint, button }, async () => {
     const lease = await readLease(ID);
     const { keys = [] } = lease;
-    if (hasEnded(lease)) return { summary: "This lease has ended.", keys, total: 0, button };
+    if (hasEnded(lease)) return { summary: "This lease has expired or was revoked.", keys, total: 0, button };
 
     const summary = keys.length ? `This deletes ${counted(keys.length, "key")}:` : "This lease has no keys.";
     return { summary, keys, total: keys.length, button, act: () => revokeLease(ID, new Set(keys)) };
@@ -65,7 +65,7 @@ function leaseRow(lease) {
   const { ID, refusal, grantedTTL, TTL, keys = [] } = lease;
   const id = element("code", {}, leaseText(ID));
   if (refusal || hasEnded(lease))
-    return row(id, "", "", [refusal ?? "This lease has ended, or never existed.", "soft"], "");
+    return row(id, "", "", [refusal ?? "This lease has expired, was revoked or never existed.", "soft"], "");
 
   const names = keys.slice(0, LEASE_KEYS_MAX).map(key => shown(bytesOf(key)));
   const links = names.map(name =>
@@ -99,7 +99,7 @@ async function showLeases() {
     fill("leases", asked.map(leaseRow), "no leases");
   } catch (error) {
     if (isDropped()) return;
-    const advice = isDenied(error) ? " Type the ID of a lease, or follow its link from a key." : "";
+    const advice = isDenied(error) ? " Enter a lease ID, or follow the lease link of a key." : "";
     say("lease-count", "");
     fill("leases", [], reason(error) + advice);
   }

@@ -1,4 +1,4 @@
-// This file recognises locks and elections among the keys of a scan, and decides which clients hold them.
+// This file finds the locks and elections among the scanned keys, and determines which clients hold them.
 //
 // A claim is a key that is named after its own lease, in hexadecimal. The rules are those of crates/client:
 //
@@ -9,7 +9,7 @@
 //   semaphore        NAME/holders/LEASE   fewer older keys are below NAME/holders/ than NAME/limit says
 //   double barrier   NAME/waiters/LEASE   never
 //
-// Clients wait for every older key in these folders, not only for claims. Keys alone cannot tell a plain lock whose
+// Clients wait for every older key in these directories, not only for claims. Keys alone cannot tell a plain lock whose
 // name ends in /read, /write, /holders or /waiters from the other kinds, so the page shows it as the other kind.
 
 /** @typedef {"lock" | "election" | "read-write lock" | "semaphore" | "double barrier"} QueueKind */
@@ -17,7 +17,7 @@
 /**
  * @typedef {object} Queue
  * @property {QueueKind} kind
- * @property {ByteString} folder All keys of the queue are in this folder.
+ * @property {ByteString} directory All keys of the queue are in this directory.
  * @property {Stored[]} claims The oldest claim comes first.
  */
 
@@ -30,7 +30,7 @@
  */
 
 /** @type {Map<string, QueueKind>} */
-const KINDS_BY_FOLDER = new Map([
+const KINDS_BY_DIRECTORY = new Map([
   ["read/", "read-write lock"],
   ["write/", "read-write lock"],
   ["holders/", "semaphore"],
@@ -60,14 +60,14 @@ function queuesOf(scan) {
 
   for (const claim of scan.keys.filter(isClaim)) {
     // Only a candidate of an election has a value.
-    const own = folderOf(claim.key);
-    const parent = folderOf(own.slice(0, -1));
-    const special = parent && !claim.value ? KINDS_BY_FOLDER.get(own.slice(parent.length)) : undefined;
-    const folder = special ? parent : own;
+    const own = directoryOf(claim.key);
+    const parent = directoryOf(own.slice(0, -1));
+    const special = parent && !claim.value ? KINDS_BY_DIRECTORY.get(own.slice(parent.length)) : undefined;
+    const directory = special ? parent : own;
     const kind = special || "lock";
 
-    const id = `${kind} ${folder}`;
-    const queue = queues.get(id) || { kind, folder, claims: [] };
+    const id = `${kind} ${directory}`;
+    const queue = queues.get(id) || { kind, directory, claims: [] };
     queue.claims.push(claim);
     if (claim.value) queue.kind = "election";
     queues.set(id, queue);
@@ -78,7 +78,7 @@ function queuesOf(scan) {
 }
 
 /** @type {(queue: Queue, claim: Stored) => boolean} */
-const isReader = ({ kind, folder }, { key }) => kind === "read-write lock" && key.startsWith(`${folder}read/`);
+const isReader = ({ kind, directory }, { key }) => kind === "read-write lock" && key.startsWith(`${directory}read/`);
 
 /**
  * Decides which claims of a queue hold it.
@@ -87,16 +87,16 @@ const isReader = ({ kind, folder }, { key }) => kind === "read-write lock" && ke
  * @returns {Verdict}
  */
 function verdictOf(scan, queue) {
-  const { kind, folder, claims } = queue;
+  const { kind, directory, claims } = queue;
   if (kind === "double barrier") return {};
-  if (!hasAllOf(scan, folder)) return { doubt: "The page did not read all keys below this name." };
+  if (!hasAllOf(scan, directory)) return { doubt: "The dashboard did not read all keys under this name." };
 
-  const keys = scan.keys.filter(({ key }) => key.startsWith(folder)).sort(byCreation);
+  const keys = scan.keys.filter(({ key }) => key.startsWith(directory)).sort(byCreation);
   /** @param {string} name */
-  const keysIn = name => keys.filter(({ key }) => key.startsWith(folder + name));
+  const keysIn = name => keys.filter(({ key }) => key.startsWith(directory + name));
 
-  const limit = kind === "semaphore" ? Number(keys.find(({ key }) => key === `${folder}limit`)?.value) : 1;
-  if (!Number.isInteger(limit) || limit < 1) return { doubt: "The key with the semaphore's limit has no number." };
+  const limit = kind === "semaphore" ? Number(keys.find(({ key }) => key === `${directory}limit`)?.value) : 1;
+  if (!Number.isInteger(limit) || limit < 1) return { doubt: "The semaphore's limit key does not contain a valid number." };
 
   // A claim holds if fewer than `limit` of the keys that it waits for are older.
   const writers = keysIn("write/");

@@ -58,7 +58,7 @@ function askLogin() {
 
   $("logout").hidden = true;
   $("login").hidden = false;
-  showState("login needed", "warn");
+  showState("login required", "warn");
   route();
   $("login-name").focus();
 }
@@ -73,7 +73,7 @@ $("login-form").onsubmit = async event => {
   try {
     token = (await askHome("/v3/auth/authenticate", { name, password })).token;
     // Without its roles the user can still type a prefix.
-    await learnRights(name).catch(() => {});
+    await readOwnPermissions(name).catch(() => {});
     needsLogin = false;
 
     // After an expired login, the same user finds unsaved texts again.

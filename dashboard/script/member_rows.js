@@ -1,4 +1,4 @@
-// This file builds the rows of the table of members on the cluster page.
+// This file builds the rows of the member table on the Cluster page.
 
 /** The page warns when a member uses this share of its storage quota. */
 const QUOTA_WARNING = 0.8;
@@ -30,7 +30,7 @@ function stateOf(seen, leader) {
   const { member, status, failure } = seen;
   if (!member.name && !status) return ["not started", "warn"];
   if (seen.isElsewhere) {
-    return [failure === "unreachable" ? "runs; no page at its URLs" : "runs; URLs not confirmed", "good"];
+    return [failure === "unreachable" ? "running; URLs unreachable" : "running; URLs not confirmed", "good"];
   }
   if (!status) return failure ? [failure, "bad"] : ["connecting", "warn"];
   if (member.isReplica) return ["replica", knowsLeader(seen) && !isLagging(seen) ? "good" : "warn"];
@@ -53,7 +53,7 @@ function dataCell(seen) {
     high: quota * 0.95,
     optimum: 0,
     value: used,
-    "aria-label": "Share of the quota",
+    "aria-label": "Storage quota usage",
   });
   return [`${size(used)} of ${size(quota)}`, meter, ""];
 }
@@ -103,7 +103,7 @@ function memberRow(seen, leader) {
       "number",
     ],
     [sums?.process_start_time_seconds ? duration(Date.now() / 1000 - sums.process_start_time_seconds) : "-", "number"],
-    [last?.metrics.version || "-", small(`API of etcd ${status.version}`), ""],
+    [last?.metrics.version || "-", small(`etcd API ${status.version}`), ""],
     id,
   );
   if (member.ID === leader) made.className = "lead";

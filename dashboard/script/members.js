@@ -38,7 +38,7 @@ async function loadHistory(seen, base) {
 /**
  * Looks at one member. A member that hangs keeps its last state until the look times out, and delays no other member.
  *
- * The members answer at different moments, so under load their indexes differ although none of them lags. A member is
+ * The members answer at different times, so under load their indexes differ although none of them lags. A member is
  * behind only if it lacks entries that another member had applied before this look began.
  * @param {Seen} seen
  * @param {number} reached This is the highest applied index of the earlier looks at all members.
@@ -75,8 +75,8 @@ async function lookAt(seen, reached) {
       failing.add(base);
 
       if (error instanceof Stranger && base === (seen.base ?? base)) failure = "not confirmed";
-      if (isTimeout(error)) failure = "does not answer";
-      if (error instanceof Refused) failure = isLoginRefusal(error) ? "login needed" : error.message;
+      if (isTimeout(error)) failure = "not responding";
+      if (error instanceof Refused) failure = isLoginRefusal(error) ? "login required" : error.message;
       // A member that refuses or hangs does so at its other URLs, too.
       if (error instanceof Refused || (isTimeout(error) && base === seen.base)) break;
     }

@@ -1,4 +1,4 @@
-// This file parses a member's /metrics and computes rates and percentiles from two readings.
+// This file parses a member's /metrics and computes rates and percentiles from two scrapes.
 
 /**
  * @typedef {object} Metrics

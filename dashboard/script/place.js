@@ -1,4 +1,4 @@
-// This file keeps the user's place in the fragment of the page's address, so that reload, Back and links work.
+// This file keeps the navigation state (the "place") in the URL fragment, so that reloading, Back and links work.
 
 /**
  * @typedef {object} Place
@@ -39,7 +39,7 @@ const RANGES = { 5: "5 min", 15: "15 min", 60: "1 h" };
 
 /** These tables map the choices of the ranking on the clients page to their labels. */
 const BYS = { clients: "Clients", users: "Users", addresses: "Addresses", prefixes: "Prefixes", keys: "Keys" };
-const SORTS = { calls: "Calls", bytes: "Bytes", work: "Work" };
+const SORTS = { calls: "Requests", bytes: "Bytes", work: "Work" };
 const LASTS = { minute: "Minute", hour: "Hour", day: "Day" };
 
 /** @type {Place} */

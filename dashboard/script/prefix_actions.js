@@ -1,4 +1,4 @@
-// This file exports and deletes all keys with the prefix that the keys page lists.
+// This file exports or deletes all keys under the prefix that the Keys page lists.
 
 /** An export is at most as large as a file that `quorate ctl config apply` reads. */
 const EXPORT_BYTES_MAX = 64 << 20;
@@ -20,7 +20,7 @@ let resultKind = "note";
 
 /**
  * Shows the result of an action above the list. The result of a deletion stays until the user closes it, because its
- * command is the way back.
+ * command undoes the deletion.
  * @param {string} text
  * @param {ResultKind} kind
  */
@@ -84,7 +84,7 @@ async function readExport(prefix, isDropped) {
 
       const name = decoded(bytesOf(key));
       if (name === undefined) {
-        throw new Refused(`JSON cannot hold the name ${shortened(bytesOf(key))}. Use quorate ctl config export.`);
+        throw new Refused(`The key ${shortened(bytesOf(key))} is not valid UTF-8. Use "quorate ctl config export".`);
       }
       const entry = `  ${JSON.stringify({ key: name, flags: 0, value })}`;
       bytes += utf8(`${entry},\n`).length;
@@ -96,7 +96,7 @@ async function readExport(prefix, isDropped) {
       first ||= last;
     }
   }
-  return { entries, bytes, leased, revision, shared: rawBytes(commonFolder(first, last)) };
+  return { entries, bytes, leased, revision, shared: rawBytes(commonDirectory(first, last)) };
 }
 
 /**
@@ -121,46 +121,46 @@ function exportName(prefix, revision) {
 }
 
 /**
- * Returns the command that imports an export, and a sentence about it. `config apply` takes a folder, and prints a
- * rollback of that whole folder. So there is a command only if a folder within the prefix holds all keys of the file.
+ * Returns the command that imports an export, and a sentence about it. `config apply` takes a directory, and prints a
+ * rollback of that whole directory. So there is a command only if a directory within the prefix holds all keys of the file.
  * @param {Uint8Array} prefix
  * @param {string} name
  * @param {Awaited<ReturnType<typeof readExport>>} exported
  */
 function importAdvice(prefix, name, { entries, bytes, shared }) {
-  const folder = !prefix.length || prefix.at(-1) === 47 ? prefix : shared;
-  if (!startsWith(folder, prefix)) {
+  const directory = !prefix.length || prefix.at(-1) === 47 ? prefix : shared;
+  if (!startsWith(directory, prefix)) {
     const advice =
-      " The page shows no import command, because config apply takes a whole folder, and its rollback would reach keys outside this prefix. Export a prefix that ends in a slash to get one.";
+      " There is no import command for this file, because config apply works on a whole directory of keys, and its rollback would affect keys outside this prefix. To get an import command, export a prefix that ends in a slash.";
     return { advice, command: "" };
   }
 
   const isLarge = entries.length > TRANSACTION_KEYS_MAX || bytes > TRANSACTION_FILE_BYTES;
-  const command = prefixCommand("config apply", folder, { words: [name], flags: isLarge ? ["--in-parts"] : [] });
-  const parts = isLarge ? ". It may need several revisions, so programs may see a part of the keys meanwhile" : "";
+  const command = prefixCommand("config apply", directory, { words: [name], flags: isLarge ? ["--in-parts"] : [] });
+  const parts = isLarge ? ". It may need several transactions, so clients may briefly see only some of the keys" : "";
   return { advice: command && ` This command imports the file${parts}:`, command };
 }
 
 /** @param {Uint8Array} prefix */
 async function exportPrefix(prefix) {
-  showResult("Reading the keys for the export. You can delete a prefix when it has ended.", "", "progress");
+  showResult("The export is reading the keys. You cannot delete a prefix until it has finished.", "", "progress");
   const turn = resultTurn;
 
   try {
     const exported = await readExport(prefix, () => turn !== resultTurn);
     if (turn !== resultTurn) return;
     const { entries, leased, revision } = exported;
-    const leftOut = leased ? ` The export leaves out ${counted(leased, "key")} on leases.` : "";
+    const leftOut = leased ? ` The export omits ${counted(leased, "key")} with a lease.` : "";
     if (!entries.length) throw new Refused(`There are no keys to export.${leftOut}`);
 
     const name = exportName(prefix, revision);
     download(name, `[\n${entries.join(",\n")}\n]\n`);
 
     const { advice, command } = importAdvice(prefix, name, exported);
-    const summary = `Exported ${counted(entries.length, "key")} of revision ${revision} to ${name}.${leftOut}`;
+    const summary = `Exported ${counted(entries.length, "key")} at revision ${revision} to ${name}.${leftOut}`;
     showResult(summary + advice, command);
   } catch (error) {
-    if (turn === resultTurn) showResult(`Not exported. ${reason(error)}`, "", "refusal");
+    if (turn === resultTurn) showResult(`The export failed. ${reason(error)}`, "", "refusal");
   }
 }
 
@@ -173,8 +173,8 @@ async function exportPrefix(prefix) {
 function showDeletion(outcome, prefix, before) {
   const command = prefixCommand("rollback", prefix, { flags: [`--to=${before}`] });
   const undo = command
-    ? "Until the next compaction, this command brings them back, except for keys on leases. It also undoes later changes below the prefix."
-    : `Until the next compaction, revision ${before} still has them.`;
+    ? "Until the next compaction, this command restores the deleted keys, except for keys with a lease. It also undoes later changes under the prefix."
+    : `Until the next compaction, you can still read the deleted keys at revision ${before}.`;
   showResult(`${outcome} ${undo}`, command, "deletion");
 }
 
@@ -211,7 +211,7 @@ async function deletePrefix(prefix, revision) {
 function askPrefixDeletion(prefix) {
   const title = ["Delete all keys that begin with ", element("code", {}, shown(prefix)), "?"];
   const hint =
-    "Clients see the deletion at once. You can roll it back until the next compaction, except for keys on leases.";
+    "Clients see the deletion immediately. You can roll it back until the next compaction, except for keys with a lease.";
 
   confirmRemoval({ title, hint, button: "Delete" }, async () => {
     const reply = await range({ ...rangeOf(prefix), keys_only: true, limit: String(NAMED_KEYS_MAX) });

@@ -1,6 +1,6 @@
-// This file has the dialog that sets a limit or disconnects clients, and the call that removes limits.
+// This file implements the dialog that sets and removes rate limits and quotas, and that disconnects or blocks clients.
 //
-// It uses `refreshClients` from client_page.js, a later file.
+// It uses `refreshClients` from client_page.js, which comes later in the joined script.
 
 /** These are the times that the dialog offers, in seconds. */
 const REMEDY_TIMES = { 600: "10 minutes", 3600: "1 hour", 86400: "1 day" };
@@ -24,11 +24,11 @@ async function askAll(path, body) {
 
   const asked = [...members.values()].map(async ({ member, base, status }) => {
     try {
-      if (base === undefined || !status) throw new Refused("The page cannot reach it.");
+      if (base === undefined || !status) throw new Refused("The dashboard cannot reach that member.");
       await check(base);
       replies.push(await ask(base, path, body));
     } catch (error) {
-      if (member.name) missing.push(`The clients of member ${plain(member.name)} are left out. ${reason(error)}`);
+      if (member.name) missing.push(`The clients of member ${plain(member.name)} are not included. ${reason(error)}`);
     }
   });
   await Promise.all(asked);
@@ -37,14 +37,16 @@ async function askAll(path, body) {
 
 /**
  * Opens the dialog. Its button runs `act`, which returns the text of the result.
- * @param {{ title: string, hint: string, button: string, endless: string }} texts `endless` labels the choice of no time.
+ * @param {{ title: string, hint: string, button: string, time?: string, endless?: string }} texts `time` labels the list
+ *   of durations, and `endless` labels its last entry, which sets no duration.
  * @param {Target[]} targets
  * @param {(target: Target) => string[]} fieldsFor This returns the fields that apply to a target.
  * @param {(target: Target, seconds: string) => Promise<string>} act
  */
-function openRemedy({ title, hint, button, endless }, targets, fieldsFor, act) {
+function openRemedy({ title, hint, button, time = "", endless = "" }, targets, fieldsFor, act) {
   say("remedy-title", title);
   say("remedy-hint", hint);
+  say("remedy-time-name", time);
   say("remedy-yes", button);
   say("remedy-failure", "");
   $("remedy-form").reset();
@@ -79,11 +81,13 @@ function openRemedy({ title, hint, button, endless }, targets, fieldsFor, act) {
 
 /** @param {Target[]} targets */
 function askLimit(targets) {
-  const hint = "A rate delays calls. A limit on keys or bytes refuses writes that would exceed it. Empty fields change nothing.";
+  const hint =
+    "A rate limit delays requests. A quota refuses writes that would exceed it. An empty field leaves that limit unchanged.";
+  const texts = { title: "Set a rate limit or quota", hint, button: "Set limit", time: "Duration", endless: "until removed" };
   /** @param {Target} target */
   const fieldsFor = ({ scope }) => (scope === "PREFIX" ? ["requests", "keys", "size", "dry"] : ["requests", "dry"]);
 
-  openRemedy({ title: "Set a limit", hint, button: "Set limit", endless: "no end" }, targets, fieldsFor, async (target, seconds) => {
+  openRemedy(texts, targets, fieldsFor, async (target, seconds) => {
     /** @type {[Limit["kind"], string, number][]} */
     const fields = [
       ["REQUESTS", $("remedy-requests").value, 1],
@@ -93,10 +97,10 @@ function askLimit(targets) {
     const set = fields
       .filter(([kind, text]) => text && (kind === "REQUESTS" || target.scope === "PREFIX"))
       .map(([kind, text, unit]) => ({ ...target, kind, amount: String(Math.round(Number(text) * unit)), dry_run: $("remedy-dry").checked }));
-    if (!set.length) throw new Refused("Give at least one figure.");
+    if (!set.length) throw new Refused("Enter at least one limit.");
 
     await askHome("/v3/quorate/limit", { set, seconds });
-    return `The limit on ${targetText(target)} is set.`;
+    return `The limit on ${targetText(target)} was set.`;
   });
 }
 
@@ -105,8 +109,10 @@ function askLimit(targets) {
  * @param {Int64} [id] Without a block, only this connection is closed.
  */
 function askDisconnect(targets, id) {
-  const hint = "Clients connect again at once. A block refuses all their calls except administration, and never applies to root.";
-  const texts = { title: "Disconnect", hint, button: "Disconnect", endless: id ? "no block: close this connection only" : "no block" };
+  const hint =
+    "Clients reconnect immediately. If you also block them, the cluster refuses all their requests except administrative ones. A block never applies to root.";
+  const endless = id ? "do not block; close only this connection" : "do not block";
+  const texts = { title: "Disconnect", hint, button: "Disconnect", time: "Block for", endless };
 
   openRemedy(texts, targets, () => [], async (target, seconds) => {
     const isBlocked = seconds !== "0";
@@ -119,17 +125,18 @@ function askDisconnect(targets, id) {
     const closed = replies.reduce((sum, reply) => sum + Number(reply.closed || 0), 0);
     return [`Closed ${counted(closed, "connection")}.`, ...(isBlocked ? [`${targetText(target)} is blocked.`] : []), ...missing].join(" ");
   });
-  // A block ends the leases of all of a user's clients, so the operator has to choose it.
+  // A block lets the leases of all of a user's clients expire, so the operator has to choose it.
   $("remedy-time").value = "0";
 }
 
 /** @param {Target} target */
 function askRemoval(target) {
-  const texts = { title: `Remove all limits of ${targetText(target)}?`, hint: "This also ends its block.", button: "Remove limits", endless: "" };
+  const hint = "This removes the rate limits and quotas of this target, and also lifts any block.";
+  const texts = { title: `Remove all limits on ${targetText(target)}?`, hint, button: "Remove limits" };
 
   openRemedy(texts, [], () => [], async () => {
     await askHome("/v3/quorate/limit", { remove: [target] });
-    return `The limits of ${targetText(target)} are removed.`;
+    return `The limits on ${targetText(target)} were removed.`;
   });
 }
 

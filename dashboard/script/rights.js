@@ -1,4 +1,4 @@
-// This file finds out what the user may read, so that the page asks for nothing else.
+// This file reads the permissions of the logged-in user, so that the dashboard requests only what that user may read.
 
 /** The page links at most this many of the user's prefixes. */
 const OWN_PREFIXES_MAX = 20;
@@ -24,7 +24,7 @@ function placeOfPermission({ key, range_end }) {
  * Reads the roles of a user who has logged in. Unless the page's address names a prefix, it goes to the user's first one.
  * @param {string} name
  */
-async function learnRights(name) {
+async function readOwnPermissions(name) {
   const { roles = [] } = await call("/v3/auth/user/get", { name });
   isRoot = roles.includes("root");
   if (isRoot) return;
@@ -37,7 +37,7 @@ async function learnRights(name) {
   const links = places
     .slice(0, OWN_PREFIXES_MAX)
     .map(own => element("a", { className: "bytes", href: linkTo({ view: "keys", api: "v3", ...own }) }, own.prefix));
-  $("own-prefixes").replaceChildren("This user may read", ...links);
+  $("own-prefixes").replaceChildren("You have permission to read", ...links);
 
   const first = places.find(({ key }) => !key) ?? places[0];
   if (!place.prefix && !place.key) history.replaceState(null, "", linkTo({ ...first, under: place.under || first.prefix }));

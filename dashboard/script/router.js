@@ -1,4 +1,4 @@
-// This file shows the view that the page's address names.
+// This file shows the view that the URL fragment names.
 
 /**
  * Shows a group of links, each of which sets one field of the place.

@@ -1,6 +1,6 @@
 // This file tells the user when a box hides some of its content, because phones and many desktops show no scroll bar.
 //
-// The hint is a button below the box. It lets the box grow to the height of its content.
+// The hint is a button below the box. Clicking it expands the box to the height of its content.
 
 /**
  * Returns the text of a box's hint, or "" if the box is scrolled to its end.

@@ -1,4 +1,4 @@
-// This file shows and refreshes the page of services and locks. The page only reads.
+// This file shows and refreshes the "Services and locks" page. The page is read-only.
 
 /** The next refresh waits this long for each request of the last scan, so that large stores are read less often. */
 const REST_PER_REQUEST_MS = 400;
@@ -21,18 +21,18 @@ function showGaps({ keys, skipped, large, isCut }) {
   if (isCut) {
     const last = keys.at(-1);
     lines.push([
-      `The lists are cut. The page read ${counted(keys.length, "key")}`,
+      `The lists are incomplete. The dashboard read ${counted(keys.length, "key")}`,
       ...(last ? [", up to ", keyLink(last.key)] : []),
-      ". Type a longer prefix to see other keys.",
+      ". Enter a longer prefix to see other keys.",
     ]);
   }
   if (skipped.length) {
-    const links = skipped.flatMap(folder => [" ", folderLink(folder, folder)]);
-    lines.push(["The page skipped the rest of these large folders. Choose a folder to search it:", ...links]);
+    const links = skipped.flatMap(directory => [" ", directoryLink(directory, directory)]);
+    lines.push(["The dashboard skipped the remaining keys under these large prefixes. Select one to scan it:", ...links]);
   }
   if (large.length) {
     const links = large.flatMap(key => [" ", keyLink(key)]);
-    lines.push([`The page did not read ${counted(large.length, "large value")}:`, ...links]);
+    lines.push([`The dashboard did not read ${counted(large.length, "large value")}:`, ...links]);
   }
 
   const parts = lines.flatMap((line, at) => (at ? ["\n", ...line] : line));
@@ -46,7 +46,7 @@ function showGaps({ keys, skipped, large, isCut }) {
  */
 function showScan(scan, reports) {
   const isPartial = scan.gaps.length > 0 || scan.large.length > 0;
-  const where = isPartial ? " among the keys that the page read" : scan.prefix ? " with this prefix" : "";
+  const where = isPartial ? " among the keys that the dashboard read" : scan.prefix ? " with this prefix" : "";
 
   const services = servicesOf(scan, reports);
   const instances = groupedRows(
@@ -72,7 +72,7 @@ function showScan(scan, reports) {
 
 /**
  * Shows the instances below the prefix that fail their checks, and returns their reports. A user may lack the
- * right to read only these.
+ * permission to read these reports, and still be allowed to read the services.
  * @param {() => boolean} isDropped
  */
 async function refreshFailing(isDropped) {
@@ -88,7 +88,7 @@ async function refreshFailing(isDropped) {
   } catch (error) {
     if (isDropped()) return [];
     isFailingDenied = isDenied(error);
-    fill("failing", [], `The page cannot read ${FAILING_PREFIX}${place.under}. ${reason(error)}`);
+    fill("failing", [], `The dashboard cannot read ${FAILING_PREFIX}${place.under}. ${reason(error)}`);
     say("failing-count", "unknown");
     $("failing-section").hidden = false;
     return [];
@@ -138,7 +138,7 @@ async function refreshServices() {
 /** Shows the page for the prefix of the current place. */
 function openServices() {
   $("under").value = place.under;
-  clearServices("Reading keys.");
+  clearServices("Reading keys…");
   refreshServices();
 }
 

@@ -1,15 +1,15 @@
-// This file builds the rows of the tables on the page of services and locks.
+// This file builds the table rows of the "Services and locks" page.
 
 const ROWS_MAX = 300;
 /** If a table has too many rows, each service or lock that it shows keeps at least this many. */
 const GROUP_ROWS_MIN = 3;
 
 /**
- * Returns a link that narrows the page to a folder.
- * @param {ByteString} folder
+ * Returns a link that narrows the page to a directory.
+ * @param {ByteString} directory
  */
-const folderLink = (folder, text = folder.slice(0, -1) || folder) =>
-  element("a", { className: "bytes", href: linkTo({ under: shown(rawBytes(folder)) }) }, shortened(rawBytes(text)));
+const directoryLink = (directory, text = directory.slice(0, -1) || directory) =>
+  element("a", { className: "bytes", href: linkTo({ under: shown(rawBytes(directory)) }) }, shortened(rawBytes(text)));
 
 /**
  * Returns a link to a key on the keys page.
@@ -82,18 +82,18 @@ function failingRow({ key, value }) {
  * @param {Service} service
  * @param {number} most
  */
-function serviceRows(scan, { folder, instances, failing }, most) {
+function serviceRows(scan, { directory, instances, failing }, most) {
   if (!instances.length) {
     // Working instances may be among the keys that the scan left out.
-    const isDown = folder.startsWith(scan.prefix) && !scan.gaps.length && !scan.large.length;
-    const text = isDown ? "all instances fail" : "no working instance found";
+    const isDown = directory.startsWith(scan.prefix) && !scan.gaps.length && !scan.large.length;
+    const text = isDown ? "all instances failing" : "no healthy instance found";
     const state = element("span", { className: `pill ${isDown ? "bad" : "warn"}` }, text);
-    return [row([folderLink(folder), small(`${count(failing)} failing`), "group"], state, "", "", "")];
+    return [row([directoryLink(directory), small(`${count(failing)} failing`), "group"], state, "", "", "")];
   }
 
-  const number = `${hasAllOf(scan, folder) ? "" : "at least "}${counted(instances.length, "instance")}`;
+  const number = `${hasAllOf(scan, directory) ? "" : "at least "}${counted(instances.length, "instance")}`;
   const name = [
-    folderLink(folder),
+    directoryLink(directory),
     small(number + cutNote(instances.length, most)),
     ...(failing ? [element("small", { className: "slow" }, `${count(failing)} more failing`)] : []),
     "group",
@@ -104,7 +104,7 @@ function serviceRows(scan, { folder, instances, failing }, most) {
     .map(({ key, value, address, lease }, at) =>
       row(
         at ? "" : name,
-        keyLink(key, key.slice(folder.length)),
+        keyLink(key, key.slice(directory.length)),
         addressCell(address, fieldsOf(value)),
         lease ? leaseLink(lease) : "",
         timeCell(lease),
@@ -124,9 +124,9 @@ function claimState(queue, { holds, doubt }, claim) {
   if (!holds) return "participant";
 
   const isShared = isReader(queue, claim);
-  if (queue.kind === "election") return holds(claim) ? pill("leader", "leader") : "waits";
-  if (queue.kind !== "read-write lock") return holds(claim) ? pill("holder", "good") : "waits";
-  return holds(claim) ? pill(isShared ? "reader" : "writer", "good") : `waits to ${isShared ? "read" : "write"}`;
+  if (queue.kind === "election") return holds(claim) ? pill("leader", "leader") : "waiting";
+  if (queue.kind !== "read-write lock") return holds(claim) ? pill("holder", "good") : "waiting";
+  return holds(claim) ? pill(isShared ? "reader" : "writer", "good") : `waiting to ${isShared ? "read" : "write"}`;
 }
 
 /**
@@ -135,15 +135,15 @@ function claimState(queue, { holds, doubt }, claim) {
  * @param {number} most
  */
 function queueRows(scan, queue, most) {
-  const { kind, folder, claims } = queue;
+  const { kind, directory, claims } = queue;
   const verdict = verdictOf(scan, queue);
   const { holds, doubt, blocker, limit } = verdict;
 
-  const number = `${hasAllOf(scan, folder) ? "" : "at least "}${counted(claims.length, "client")}`;
+  const number = `${hasAllOf(scan, directory) ? "" : "at least "}${counted(claims.length, "client")}`;
   /** @param {...Content} parts */
   const warning = (...parts) => element("small", { className: "slow" }, ...parts);
   const name = [
-    folderLink(folder),
+    directoryLink(directory),
     small(`${kind}${limit ? ` (limit ${count(limit)})` : ""}, ${number}${cutNote(claims.length, most)}`),
     ...(doubt ? [warning(doubt)] : []),
     ...(blocker ? [warning("Blocked by the older key ", keyLink(blocker.key))] : []),

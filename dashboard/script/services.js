@@ -1,4 +1,4 @@
-// This file recognises the instances of services among the keys of a scan.
+// This file finds the registered service instances among the scanned keys.
 
 /** CoreDNS keeps its records below this prefix by default. */
 const COREDNS_PREFIX = "/skydns/";
@@ -10,7 +10,7 @@ const ENDPOINT_FIELDS = ["Op", "Addr", "Metadata", "Tags"];
 
 /**
  * @typedef {object} Service
- * @property {ByteString} folder
+ * @property {ByteString} directory
  * @property {(Stored & { address: string })[]} instances
  * @property {number} failing This many further instances fail their checks. Their keys are absent meanwhile.
  */
@@ -70,7 +70,7 @@ const isRegistered = ({ key, value, lease }) =>
   Object.keys(fieldsOf(value)).every(name => ENDPOINT_FIELDS.includes(name));
 
 /**
- * Returns the services of a scan in the order of their names. A folder is a service if it has a registered or a failing
+ * Returns the services of a scan in the order of their names. A directory is a service if it has a registered or a failing
  * instance. Then all addresses in it are instances, as they are for clients.
  * @param {Scan} scan
  * @param {Stored[]} reports These are the reports of failing checks.
@@ -80,9 +80,9 @@ function servicesOf(scan, reports) {
   const services = new Map();
   /** @param {ByteString} key */
   const serviceOf = key => {
-    const folder = folderOf(key);
-    if (!services.has(folder)) services.set(folder, { folder, instances: [], failing: 0 });
-    return present(services.get(folder));
+    const directory = directoryOf(key);
+    if (!services.has(directory)) services.set(directory, { directory, instances: [], failing: 0 });
+    return present(services.get(directory));
   };
 
   for (const stored of scan.keys) {
@@ -92,6 +92,6 @@ function servicesOf(scan, reports) {
   for (const { key } of reports) serviceOf(key.slice(FAILING_PREFIX.length)).failing++;
 
   return [...services.values()]
-    .filter(({ folder, instances, failing }) => folder && (failing || instances.some(isRegistered)))
-    .sort((one, other) => (one.folder < other.folder ? -1 : 1));
+    .filter(({ directory, instances, failing }) => directory && (failing || instances.some(isRegistered)))
+    .sort((one, other) => (one.directory < other.directory ? -1 : 1));
 }

@@ -1,4 +1,4 @@
-// This file declares the types of the data that the script gets from outside: the members' replies and the elements of
+// This file declares the types of the data that the script receives from outside: the members' replies and the elements of
 // page.html. Only the type checker reads it. It lists only the fields that the script uses.
 //
 // The gateway omits a field that has its default value, so such a field is optional here.

@@ -1,4 +1,4 @@
-// This file watches a key or a prefix and lists its changes on the keys page.
+// This file watches a key or a prefix and lists its changes on the Keys page.
 
 const CHANGES_MAX = 200;
 const RETRY_MS = 1000;
@@ -15,7 +15,7 @@ const RETRY_MS = 1000;
 /** @type {Watch | undefined} */
 let watch;
 
-function stopWatch(note = "Stopped.") {
+function stopWatch(note = "The watch was stopped.") {
   if (!watch) return;
 
   watch.connection?.abort();
@@ -38,10 +38,10 @@ function closeWatch() {
 function takeChanges(mine, { header, events = [], canceled, cancel_reason, compact_revision }) {
   const time = clock(new Date());
   if (canceled) {
-    if (!compact_revision) throw new Refused(cancel_reason || "The cluster ended this watch.");
+    if (!compact_revision) throw new Refused(cancel_reason || "The cluster cancelled this watch.");
     mine.next = compact_revision;
     $("changes").prepend(
-      row(time, [compact_revision, "number"], "", "Earlier changes were compacted while the page was not connected."),
+      row(time, [compact_revision, "number"], "", "Earlier changes were compacted while the dashboard was disconnected."),
     );
     return;
   }
@@ -96,7 +96,7 @@ async function readChanges(mine) {
       checkHeader(result.header);
       takeChanges(mine, result);
       if (result.canceled) return;
-      say("watch-note", `Watching. The newest ${CHANGES_MAX} changes are kept.`);
+      say("watch-note", `Watching for changes. The list keeps the latest ${CHANGES_MAX}.`);
     }
   }
 }
@@ -117,10 +117,10 @@ async function startWatch(name, isPrefix) {
   $("watch").hidden = false;
   $("watch-stop").textContent = "Stop";
   $("watch-title").replaceChildren(
-    isPrefix && !isAll ? "Changes below " : "Changes of ",
+    isPrefix && !isAll ? "Changes under " : "Changes to ",
     element("code", { id: "watch-name" }, isAll ? "all keys" : name),
   );
-  say("watch-note", "Connecting.");
+  say("watch-note", "Connecting…");
   $("watch").scrollIntoView({ block: "nearest" });
   $("watch-stop").focus({ preventScroll: true });
 
@@ -135,7 +135,7 @@ async function startWatch(name, isPrefix) {
     if (watch !== mine) return;
 
     // The next connection continues after the last change that arrived.
-    say("watch-note", "The connection ended. The page connects again.");
+    say("watch-note", "The connection was lost. The dashboard is reconnecting.");
     await delay(RETRY_MS);
   }
 }

@@ -28,11 +28,11 @@ func (p *page) command(box string) string {
 	return do(p, chromedp.Evaluate[string](fmt.Sprintf("document.querySelector(%q).textContent", box+" code")))
 }
 
-// shell runs a command in a folder as a user does whose shell knows the member, and returns its output.
-func shell(t *testing.T, s *Server, folder, command string) string {
+// shell runs a command in a directory as a user does whose shell knows the member, and returns its output.
+func shell(t *testing.T, s *Server, directory, command string) string {
 	t.Helper()
 	run := exec.CommandContext(within(t), "bash", "-c", command)
-	run.Dir = folder
+	run.Dir = directory
 	run.Env = append(os.Environ(), "PATH="+filepath.Dir(Programs(t).Control)+":"+os.Getenv("PATH"), "ETCDCTL_ENDPOINTS="+s.ClientURL)
 	output, err := run.CombinedOutput()
 	if err != nil {
@@ -82,7 +82,7 @@ func TestActions(t *testing.T) {
 		shows(2, 1, `-{"a":1,"b":2}`, `+{"a":1, "b":2}`)
 		shows(4, 3, "1,997 unchanged lines", "same", "same", "same", "-one", "kept", "-two", "+<b>", "+three")
 		shows(1, 1, "1 unchanged line")
-		p.await("#diff-summary", "The values are equal")
+		p.await("#diff-summary", "The values are identical")
 		p.press("Close")
 	})
 
@@ -103,16 +103,16 @@ func TestActions(t *testing.T) {
 		p.visit("#keys?prefix=out/")
 		p.await("#keys", "many/")
 		p.press("Export")
-		p.await("#result", "Exported 1,104 keys", "leaves out 1 key on leases")
+		p.await("#result", "Exported 1,104 keys", "omits 1 key with a lease")
 		p.awaitTrue("Boolean(window.saved)")
-		folder := t.TempDir()
-		Must(t, os.WriteFile(filepath.Join(folder, do(p, chromedp.Evaluate[string]("savedAs"))), []byte(do(p, chromedp.Evaluate[string]("saved"))), 0o600))
+		directory := t.TempDir()
+		Must(t, os.WriteFile(filepath.Join(directory, do(p, chromedp.Evaluate[string]("savedAs"))), []byte(do(p, chromedp.Evaluate[string]("saved"))), 0o600))
 
 		for _, prefix := range []string{"out/b", "out/e", "out/la", "out/many/109", "out/ü"} {
 			_, err := client.Delete(within(t), prefix, clientv3.WithPrefix())
 			Must(t, err)
 		}
-		shell(t, s, folder, p.command("#result"))
+		shell(t, s, directory, p.command("#result"))
 		wanted["out/leased"] = "v"
 		if got := keysBelow(t, client, "out/"); !maps.Equal(got, wanted) {
 			t.Errorf("the import gave %d keys, which differ from the %d of the export", len(got), len(wanted))
@@ -120,7 +120,7 @@ func TestActions(t *testing.T) {
 
 		put(t, client, "out/\xff", "v")
 		p.press("Export")
-		p.await("#result", "Not exported", `out/\xff`)
+		p.await("#result", "The export failed", `out/\xff`)
 	})
 
 	part("an import stays within the prefix", func(t *testing.T, p *page) {
@@ -230,8 +230,8 @@ func TestActions(t *testing.T) {
 		}
 
 		p.press("Revoke lease")
-		p.await("#lease-result", "0000000000000abc is revoked")
-		p.await("#leases", "has ended")
+		p.await("#lease-result", "0000000000000abc was revoked")
+		p.await("#leases", "has expired, was revoked")
 		if left := keysBelow(t, client, "held/"); !maps.Equal(left, map[string]string{"held/other": "v"}) {
 			t.Errorf("left: %q", left)
 		}

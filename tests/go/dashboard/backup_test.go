@@ -22,11 +22,11 @@ func TestTheBackup(t *testing.T) {
 	p.await("#backup-facts", "State off")
 	p.await("#backup-command", "quorate ctl backup start")
 
-	folder := filepath.Join(t.TempDir(), "it's here")
-	Must(t, os.Mkdir(folder, 0o700))
-	shell(t, s, "", fmt.Sprintf("quorate ctl backup start %q --keep=36h", folder))
-	p.await("#backup-facts", "State running", folder, "Uploader m0")
-	p.await("#backup-kept", "every second for 1 d 12 h", "each hour for 30 days")
+	directory := filepath.Join(t.TempDir(), "it's here")
+	Must(t, os.Mkdir(directory, 0o700))
+	shell(t, s, "", fmt.Sprintf("quorate ctl backup start %q --keep=36h", directory))
+	p.await("#backup-facts", "State running", directory, "Uploading member m0")
+	p.await("#backup-kept", "every second for 1 d 12 h", "every hour for 30 days")
 
 	// The second write must come after the first restore point.
 	p.awaitTrue("Boolean(backup.oldest) && Date.now() / 1000 > backup.oldest.unix_s + 1")
@@ -54,7 +54,7 @@ func TestTheBackup(t *testing.T) {
 	if status := shell(t, s, "", "quorate ctl backup status"); !strings.Contains(status, "any moment since "+time) {
 		t.Errorf("the axis begins at %s, but:\n%s", time, status)
 	}
-	quoted := "'" + strings.ReplaceAll(folder, "'", `'\''`) + "'"
+	quoted := "'" + strings.ReplaceAll(directory, "'", `'\''`) + "'"
 	for box, wanted := range map[string]string{
 		"#restore-cluster": "quorate recover --to=" + time,
 		"#restore-drill":   "quorate recover --drill --from=" + quoted + " --to=" + time,
@@ -64,21 +64,21 @@ func TestTheBackup(t *testing.T) {
 		}
 	}
 
-	for text, doubt := range map[string]string{"2020-01-01 00:00:00": "have not confirmed", "2020-02-30T00:00:00Z": "Type a time"} {
+	for text, doubt := range map[string]string{"2020-01-01 00:00:00": "have not confirmed", "2020-02-30T00:00:00Z": "Enter a time"} {
 		p.write("#restore-time", text)
 		p.await("#restore-doubt", doubt)
 		p.awaitTrue("$('restore').hidden")
 	}
-	p.press("Newest")
+	p.press("Latest")
 	p.await("#restore-cluster", "quorate recover")
 
-	Must(t, os.Rename(folder, folder+".away"))
+	Must(t, os.Rename(directory, directory+".away"))
 	put(t, client, "app/a", "not uploaded")
-	p.await("#backup-problem", "not safe", "cannot upload")
+	p.await("#backup-problem", "is failing", "cannot upload")
 	p.awaitTrue("$('axis-box').hidden && $('restore').hidden")
 	p.photograph("backup-failing")
-	Must(t, os.Rename(folder+".away", folder))
-	p.await("#backup-facts", "State running", "Not uploaded nothing")
+	Must(t, os.Rename(directory+".away", directory))
+	p.await("#backup-facts", "State running", "Upload lag none")
 	shell(t, s, "", "quorate ctl backup stop")
 	p.await("#backup-facts", "State stopped")
 	if list := shell(t, s, "", p.command("#backup-command")); !strings.Contains(list, "any moment from "+time) {

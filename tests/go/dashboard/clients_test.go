@@ -19,34 +19,34 @@ func (p *page) click(selector string) {
 func TestAClientIsFoundLimitedAndDisconnected(t *testing.T) {
 	c := StartCluster(t, Programs(t).Server, 3)
 	client := Client(t, c.Members[2])
-	folder := `<img src=x>/`
+	directory := `<img src=x>/`
 	for number := range 60 {
-		put(t, client, fmt.Sprint(folder, number), "v")
+		put(t, client, fmt.Sprint(directory, number), "v")
 	}
-	client.Get(within(t), folder, clientv3.WithRev(1_000))
+	client.Get(within(t), directory, clientv3.WithRev(1_000))
 
 	p := open(t, c.Members[0], "")
 	p.await("#facts", "Backup off")
 	p.await("#events", "Member m0 started")
 	p.press("Clients")
 	p.await("#connections", "grpc-go", "m2")
-	p.await("#notable", "refused Range "+folder, "future revision")
+	p.await("#notable", "refused Range "+directory, "future revision")
 	p.press("Measure")
-	p.await("#usage", folder+" 60")
+	p.await("#usage", directory+" 60")
 	p.press("Prefixes")
-	p.await("#heaviest", folder)
+	p.await("#heaviest", directory)
 
 	p.click("#heaviest button")
 	p.submit("#remedy-form", map[string]string{"#remedy-keys": "60"})
-	p.await("#limits", "prefix:"+folder, "60 keys")
-	if _, err := client.Put(within(t), folder+"more", "v"); err == nil {
+	p.await("#limits", "prefix:"+directory, "60 keys")
+	if _, err := client.Put(within(t), directory+"more", "v"); err == nil {
 		t.Error("the limit is not in force")
 	}
 	p.photograph("clients")
 	p.press("Remove")
 	p.press("Remove limits")
 	p.await("#limits", "no limits")
-	put(t, client, folder+"more", "v")
+	put(t, client, directory+"more", "v")
 
 	p.awaitTrue("(row => (row?.querySelector('button:last-child').click(), !!row))([...$('connections').rows].find(row => /grpc-go.*m2/s.test(row.innerText)))")
 	p.submit("#remedy-form", map[string]string{})
@@ -95,7 +95,7 @@ func TestKeysAreSearchedReadAndBroughtBack(t *testing.T) {
 	p.await("#history", "deleted", "from 127.", "precious")
 	p.press("Restore")
 	p.press("Save")
-	p.await("#key-note", "Saved")
+	p.await("#key-note", "was saved")
 	if value := valueOf(t, client, "gone"); value != "precious\xff" {
 		t.Errorf("restored: %q", value)
 	}

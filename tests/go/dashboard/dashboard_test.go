@@ -140,7 +140,7 @@ func (p *page) submit(form string, fields map[string]string) {
 	do(p, chromedp.Evaluate[bool](script+fmt.Sprintf("document.querySelector(%q).requestSubmit(); true", form)))
 }
 
-// photograph keeps a picture of the page for whoever names a folder in DASHBOARD_PICTURES.
+// photograph saves a screenshot of the page if DASHBOARD_PICTURES names a directory.
 func (p *page) photograph(name string) {
 	p.t.Helper()
 	if os.Getenv("DASHBOARD_PICTURES") != "" {
@@ -224,13 +224,13 @@ func TestACluster(t *testing.T) {
 	p.await("#value", "limit-2")
 	p.await("#history-note", "compacted")
 	do(p, chromedp.Evaluate[bool]("history.back(), true"))
-	p.await("#key-note", "Choose a key")
+	p.await("#key-note", "Select a key")
 	p.await("#keys", "limit")
 	p.press("Cluster")
 
 	follower := c.Followers()[0]
 	follower.Kill()
-	p.await("#state", "1 of 3 not reachable")
+	p.await("#state", "1 of 3 unreachable")
 	p.await("#members", "unreachable")
 	p.await("#warnings", follower.Name)
 	p.photograph("member-down")
@@ -239,13 +239,13 @@ func TestACluster(t *testing.T) {
 	p.await("#state", "healthy")
 	follower.Pause()
 	t.Cleanup(func() { follower.Signal(syscall.SIGCONT) })
-	p.await("#members", "does not answer")
-	p.await("#state", "1 of 3 not reachable")
+	p.await("#members", "not responding")
+	p.await("#state", "1 of 3 unreachable")
 	follower.Signal(syscall.SIGCONT)
 	p.await("#state", "healthy")
 	leader.Pause()
 	t.Cleanup(func() { leader.Signal(syscall.SIGCONT) })
-	p.await("#warnings", leader.Name+" does not answer", "served this page")
+	p.await("#warnings", leader.Name+" is not responding", "served this page")
 	leader.Signal(syscall.SIGCONT)
 	p.await("#state", "healthy")
 
@@ -254,7 +254,7 @@ func TestACluster(t *testing.T) {
 	p.await("#watch-note", "Watching")
 	leader.Kill()
 	p.await("#warnings", leader.Name+" is unreachable", "served this page")
-	p.await("#state", "1 of 3 not reachable")
+	p.await("#state", "1 of 3 unreachable")
 	put(t, Client(t, follower), "app/config/limit", "limit-3")
 	p.await("#changes", "limit-3")
 	p.press("limit")
@@ -277,7 +277,7 @@ func TestACluster(t *testing.T) {
 		member.Signal(syscall.SIGKILL)
 	}
 	p.await("#state", "no connection")
-	p.await("#failure", "No member answers")
+	p.await("#failure", "No member is responding")
 	c.StartAll() // and nobody is healthy, because of the alarm
 	p.await("#state", "alarm")
 }
@@ -332,7 +332,7 @@ func TestEditing(t *testing.T) {
 	p.press("Edit")
 	p.write("#editor-value", "three\nfour")
 	p.press("Save")
-	p.await("#key-note", "Saved")
+	p.await("#key-note", "was saved")
 	p.await("#changes", "app/a", "three four")
 	reply, err := client.Get(within(t), "app/a")
 	Must(t, err)
@@ -365,14 +365,14 @@ func TestEditing(t *testing.T) {
 	p.press("Delete")
 	put(t, client, "app/a", "changed behind the question")
 	confirm()
-	p.await("#key-note", "Not deleted")
+	p.await("#key-note", "was not deleted")
 	p.await("#value", "changed behind the question")
 	p.press("Delete")
 	confirm()
-	p.await("#key-note", "Deleted")
+	p.await("#key-note", "The key was deleted")
 	p.await("#changes", "deleted")
 	p.press("Stop")
-	p.await("#watch-note", "Stopped")
+	p.await("#watch-note", "was stopped")
 
 	p.press("bytes")
 	p.await("#value", `\x00a\xff`)
@@ -416,10 +416,10 @@ func TestPagesOfTheirOwn(t *testing.T) {
 	})
 	p := open(t, c.Leader(), "")
 	p.await("#state", "healthy")
-	p.await("#members", "m0", "m1", "m2", "leader", "no page at its URLs")
+	p.await("#members", "m0", "m1", "m2", "leader", "running; URLs unreachable")
 	follower := c.Followers()[0]
 	follower.Kill()
-	p.await("#state", "1 of 3 not reachable")
+	p.await("#state", "1 of 3 unreachable")
 }
 
 // TestV2Keys walks through the tree of the v2 API.
@@ -508,7 +508,7 @@ func TestAuthAndTLS(t *testing.T) {
 	Must(t, err)
 
 	p := open(t, s, "#keys")
-	p.await("#state", "login needed")
+	p.await("#state", "login required")
 	if shown := p.text("#members") + p.text("#leases") + p.text("#keys"); shown != "" {
 		t.Errorf("shown before the login: %q", shown)
 	}
@@ -523,7 +523,7 @@ func TestAuthAndTLS(t *testing.T) {
 	p.await("#state", "healthy")
 	p.await("#crumbs", "mine/")
 	p.press("Clients")
-	p.await("#heaviest", "Only a user with the role root")
+	p.await("#heaviest", "Only a user with the root role")
 	p.press("Keys")
 	p.press("all")
 	p.await("#keys", "Permission denied")
@@ -538,7 +538,7 @@ func TestAuthAndTLS(t *testing.T) {
 	do(p, chromedp.Evaluate[bool]("document.querySelector('#confirm-yes').click(), true"))
 	p.await("#key-note", "Permission denied")
 	p.press("Log out")
-	p.await("#state", "login needed")
+	p.await("#state", "login required")
 	if left := p.text("#keys") + p.text("#value") + p.text("#history") + p.text("#members"); left != "" {
 		t.Errorf("left behind after the logout: %q", left)
 	}

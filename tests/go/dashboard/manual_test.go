@@ -58,7 +58,7 @@ echo all is set up; wait`)
 		chromedp.UserDataDir(profile), chromedp.Env("HOME="+home), chromedp.Flag("ignore-certificate-errors", false))
 	t.Cleanup(func() { chromedp.Cancel(context.WithoutCancel(p.ctx)) })
 
-	p.await("#state", "login needed")
+	p.await("#state", "login required")
 	p.submit("#login-form", map[string]string{"#login-name": "alice", "#login-password": "wonder"})
 	p.await("#user", "alice")
 	p.await("#state", "healthy")

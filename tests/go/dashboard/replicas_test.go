@@ -32,15 +32,15 @@ func TestReplicas(t *testing.T) {
 	p.photograph("replicas")
 
 	second.Kill()
-	p.await("#state", "1 replica not healthy")
+	p.await("#state", "1 replica unhealthy")
 	p.await("#warnings", "Replica r1 is unreachable")
 	p.await("#members tr:nth-child(3)", "unreachable replica")
 	p.photograph("replica-down")
 
-	// A replica cannot tell a lost quorum from a broken line.
+	// A replica cannot tell a lost quorum from a broken network link.
 	voter.Kill()
 	p.await("#state", "cut off")
-	p.await("#failure", "Only replicas answer")
+	p.await("#failure", "Only replicas are responding")
 	p.await("#members tr:nth-child(2)", "replica no leader")
 	p.photograph("replica-cut-off")
 }
@@ -75,7 +75,7 @@ func TestALaggingReplica(t *testing.T) {
 	t.Cleanup(front.Close)
 
 	p := openAt(t, front.URL+"/dashboard")
-	p.await("#state", "1 replica not healthy")
+	p.await("#state", "1 replica unhealthy")
 	p.await("#warnings", "Replica r0 lags by 1 min")
 	p.await("#members tr:nth-child(2)", "replica", "lag 1 min")
 }

@@ -122,7 +122,7 @@ func TestServicesAndLocks(t *testing.T) {
 
 		p.narrowTo("shop/")
 		p.awaitRows("#instances",
-			"shop/mail 1 failing all instances fail",
+			"shop/mail 1 failing all instances failing",
 			"shop/web 1 instance 1 more failing a 10.0.0.7:80 tags: canary, v2 zone=<b> no lease",
 			"shop/zone 2 instances leased 10.0.0.1:53 7fffffffffffffff TIME",
 			"static 10.0.0.2:53 no lease")
@@ -138,7 +138,7 @@ func TestServicesAndLocks(t *testing.T) {
 		p.awaitTrue("document.querySelector('#failing-section').hidden")
 	})
 
-	part("handover", func(t *testing.T, p *page) {
+	part("the next leader of an election", func(t *testing.T, p *page) {
 		session, err := concurrency.NewSession(client, concurrency.WithLease(grant(t, client, 0xabc)))
 		Must(t, err)
 		defer session.Orphan()
@@ -153,17 +153,17 @@ func TestServicesAndLocks(t *testing.T) {
 		p.narrowTo("turns/")
 		p.awaitRows("#claims",
 			fmt.Sprintf("turns/boss election, 3 clients leader anna %d 0000000000000abc TIME", election.Rev()),
-			"waits bert 7fffffffffffffff TIME",
-			"waits carl 7ffffffffffffffe TIME",
-			lock, "waits -000000000000005 TIME")
+			"waiting bert 7fffffffffffffff TIME",
+			"waiting carl 7ffffffffffffffe TIME",
+			lock, "waiting -000000000000005 TIME")
 		p.photograph("locks")
 
 		// The page finds the next leader by itself.
 		Must(t, election.Resign(within(t)))
 		p.awaitRows("#claims",
 			fmt.Sprintf("turns/boss election, 2 clients leader bert %d 7fffffffffffffff TIME", next),
-			"waits carl 7ffffffffffffffe TIME",
-			lock, "waits -000000000000005 TIME")
+			"waiting carl 7ffffffffffffffe TIME",
+			lock, "waiting -000000000000005 TIME")
 	})
 
 	part("other kinds", func(t *testing.T, p *page) {
@@ -182,19 +182,19 @@ func TestServicesAndLocks(t *testing.T) {
 		p.narrowTo("kinds/")
 		p.awaitRows("#claims",
 			"kinds/barrier double barrier, 1 client participant 7fffffffffffffff TIME",
-			"kinds/blocked lock, 1 client Blocked by the older key kinds/blocked/state waits 7fffffffffffffff TIME",
+			"kinds/blocked lock, 1 client Blocked by the older key kinds/blocked/state waiting 7fffffffffffffff TIME",
 			fmt.Sprintf("kinds/rw read-write lock, 4 clients reader %d 7fffffffffffffff TIME", read),
 			fmt.Sprintf("reader %d 7ffffffffffffffe TIME", read+1),
-			"waits to write 7ffffffffffffffd TIME",
-			"waits to read 0000000000000007 TIME",
+			"waiting to write 7ffffffffffffffd TIME",
+			"waiting to read 0000000000000007 TIME",
 			fmt.Sprintf("kinds/slots semaphore (limit 2), 3 clients holder %d 7fffffffffffffff TIME", permit),
 			fmt.Sprintf("holder %d 7ffffffffffffffe TIME", permit+1),
-			"waits 7ffffffffffffffd TIME")
+			"waiting 7ffffffffffffffd TIME")
 
 		// This prefix hides the readers for which the writer waits.
 		p.narrowTo("kinds/rw/write/")
 		p.awaitRows("#claims",
-			"kinds/rw read-write lock, at least 1 client The page did not read all keys below this name. unknown 7ffffffffffffffd TIME")
+			"kinds/rw read-write lock, at least 1 client The dashboard did not read all keys under this name. unknown 7ffffffffffffffd TIME")
 	})
 
 	part("hostile names", func(t *testing.T, p *page) {
@@ -215,7 +215,7 @@ func TestServicesAndLocks(t *testing.T) {
 		p.awaitTrue("document.title === 'Quorate' && !document.images.length")
 	})
 
-	part("large folders and values", func(t *testing.T, p *page) {
+	part("large directories and values", func(t *testing.T, p *page) {
 		claim(t, client, "large/a", first, "")
 		putMany(t, client, "large/a/data/%04d", 2100, "v")
 		put(t, client, "large/b/blob", strings.Repeat("v", 1<<20))
@@ -236,11 +236,11 @@ func TestServicesAndLocks(t *testing.T) {
 		putMany(t, client, "cut/b/7ffffffffffffffe/%03d", 500, padded, clientv3.WithLease(second))
 
 		p.narrowTo("cut/")
-		p.await("#scan-gaps", "The lists are cut", "up to cut/b/7ffffffffffffffe/")
+		p.await("#scan-gaps", "The lists are incomplete", "up to cut/b/7ffffffffffffffe/")
 		p.await("#instances", "at least", "the first 300 shown")
 		p.awaitRows("#claims",
 			fmt.Sprintf("cut/a lock, 1 client holder %d 7fffffffffffffff TIME", token),
-			"cut/b lock, at least 1 client The page did not read all keys below this name. unknown 7ffffffffffffffd TIME")
+			"cut/b lock, at least 1 client The dashboard did not read all keys under this name. unknown 7ffffffffffffffd TIME")
 		p.photograph("cut")
 	})
 
@@ -259,16 +259,16 @@ func TestServicesAndLocks(t *testing.T) {
 		enableAuth(t, s)
 
 		p.narrowTo("")
-		p.await("#state", "login needed")
+		p.await("#state", "login required")
 		p.submit("#login-form", map[string]string{"#login-name": "anna", "#login-password": "anna-password"})
-		p.await("#instances", "Permission denied", "Type a prefix")
+		p.await("#instances", "Permission denied", "Enter a prefix")
 		p.await("#claims", "Permission denied")
 		p.narrowTo("mine/")
 		p.awaitRows("#instances", "mine/web 1 instance host-7 10.0.0.7:80 7fffffffffffffff TIME")
 		p.awaitRows("#claims", fmt.Sprintf("mine/lock lock, 1 client holder %d 7fffffffffffffff TIME", token))
 
 		p.press("Log out")
-		p.await("#state", "login needed")
+		p.await("#state", "login required")
 		p.awaitTrue("!/mine/.test(document.querySelector('main').textContent + document.querySelector('#under').value + location.hash)")
 	})
 }

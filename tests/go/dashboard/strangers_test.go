@@ -124,7 +124,7 @@ func enableAuth(t *testing.T, s *Server) {
 
 func (p *page) logIn() {
 	p.t.Helper()
-	p.await("#state", "login needed")
+	p.await("#state", "login required")
 	p.submit("#login-form", map[string]string{"#login-name": "root", "#login-password": "root-password"})
 }
 
@@ -169,11 +169,11 @@ func TestAnAdvertisedURLLeadsElsewhere(t *testing.T) {
 			p.press("config")
 			p.await("#value", "ours")
 			p.create("maintenance")
-			p.await("#key-note", "Not sent", "another member")
+			p.await("#key-note", "was not sent", "another member")
 			p.photograph("not-sent")
 			p.press("Log out")
 			p.logIn()
-			p.await("#login-failure", "Not sent")
+			p.await("#login-failure", "was not sent")
 		})
 	}
 }
@@ -219,14 +219,14 @@ func TestATwinTakesThePagesAddress(t *testing.T) {
 			tunnel.leadTo(twin)
 			defer tunnel.sawOnly("/metrics")
 			p.create("maintenance")
-			p.await("#key-note", "Not sent", "Reload")
+			p.await("#key-note", "was not sent", "Reload")
 			p.press("Resume")
 			p.await("#state", "no connection")
 			p.await("#failure", "Reload")
 			p.photograph("replaced")
 			p.press("Log out")
 			p.logIn()
-			p.await("#login-failure", "Not sent")
+			p.await("#login-failure", "was not sent")
 		})
 	}
 }
@@ -322,7 +322,7 @@ func TestURLsThatMeanNothing(t *testing.T) {
 			defer direct.sawOnly()
 			p := openAt(t, front.URL+"/dashboard")
 			p.await("#state", "healthy")
-			p.await("#members", "no page at its URLs")
+			p.await("#members", "running; URLs unreachable")
 		})
 	}
 }

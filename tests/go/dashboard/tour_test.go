@@ -40,8 +40,8 @@ func furnish(t *testing.T, client *clientv3.Client) {
 	addUser(t, client, "registry", "services/", "services0", mayReadWrite)
 }
 
-// trade reads and writes keys at all members for a while, at a rate that rises and falls.
-func trade(t *testing.T, c *Cluster, length time.Duration) {
+// trade reads and writes keys at all members, at a rate that rises and falls, until the caller stops it.
+func trade(t *testing.T, c *Cluster) (stop func()) {
 	var clients []*clientv3.Client
 	for _, member := range c.Members {
 		clients = append(clients, Client(t, member))
@@ -58,14 +58,14 @@ func trade(t *testing.T, c *Cluster, length time.Duration) {
 			time.Sleep(time.Duration(50+15*math.Sin(time.Since(began).Minutes()*3)) * time.Millisecond)
 		}
 	}()
-	time.Sleep(length)
+	return stop
 }
 
 // TestATour visits every page at two widths, as root and as a user with one prefix. No page scrolls sideways, and no
 // box hides rows without a hint.
 //
 // With DASHBOARD_PICTURES it keeps a picture of each page, and those of the manual, whose names begin with "dashboard".
-// DASHBOARD_SECONDS fills the charts for that long first, and DASHBOARD_BACKUP names an empty folder for the backup.
+// DASHBOARD_SECONDS fills the charts for that long first, and DASHBOARD_BACKUP names an empty directory for the backup.
 func TestATour(t *testing.T) {
 	c := StartCluster(t, Programs(t).Server, 3, "--bcrypt-cost=4")
 	home := c.Members[0]
@@ -74,8 +74,10 @@ func TestATour(t *testing.T) {
 
 	// The browser idles while the members measure, because its work would show in their latencies.
 	p := openAt(t, "about:blank")
+	stopTrade := func() {}
 	if seconds := Setting(t, "DASHBOARD_SECONDS", 0); seconds > 0 {
-		trade(t, c, time.Duration(seconds)*time.Second)
+		stopTrade = trade(t, c)
+		time.Sleep(time.Duration(seconds) * time.Second)
 	}
 	do(p, chromedp.Navigate(home.ClientURL+"/dashboard#cluster?range=5"))
 
@@ -99,12 +101,14 @@ func TestATour(t *testing.T) {
 	p.await("#history", "Compare")
 	portray("dashboard-keys", "#key")
 
+	// The load has no user, so authentication would refuse all of its requests.
+	stopTrade()
 	enableAuth(t, home)
 	pages := []struct{ name, place, asRoot, asShop string }{
 		{"cluster", "#cluster", "Recent events", "leader"},
 		{"keys", "#keys?prefix=config/shop/&key=config/shop/database", "Compare", "Compare"},
 		{"leases", "#leases", "services/web/host-5", "Permission denied"},
-		{"services", "#services?under=services/", "all instances fail", "Permission denied"},
+		{"services", "#services?under=services/", "all instances failing", "Permission denied"},
 		{"clients", "#clients", "Disconnect", "Only a user"},
 		{"users", "#users?access=config/shop/database", "2 users can write", "You cannot write"},
 		{"backup", "#backup", "quorate recover", "Only a user"},

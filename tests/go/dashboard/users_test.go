@@ -25,7 +25,7 @@ func addUser(t *testing.T, client *clientv3.Client, name, key, end string, kind 
 
 func (p *page) logInAs(name string) {
 	p.t.Helper()
-	p.await("#state", "login needed")
+	p.await("#state", "login required")
 	p.submit("#login-form", map[string]string{"#login-name": name, "#login-password": name + "-password"})
 	p.await("#user", name)
 }
@@ -51,7 +51,7 @@ func TestUsersAndRoles(t *testing.T) {
 
 	p := open(t, s, "#keys?key=app/db")
 	p.press("Who can write this key?")
-	p.await("#access-gaps", "Authentication is off")
+	p.await("#access-gaps", "Authentication is disabled")
 	p.await("#access-answer", "Every client can write")
 
 	_, err := client.UserGrantRole(within(t), "carl", "emil")
@@ -70,7 +70,7 @@ func TestUsersAndRoles(t *testing.T) {
 		"carl yes no carl: write the key app/db",
 		root,
 		"<b>ert no yes <b>ert: read the prefix app/")
-	p.await("#roles", "dora read and write the keys from app/a to before app/db dora", "emil read all keys from b carl, emil")
+	p.await("#roles", "dora read and write the keys from app/a up to but excluding app/db dora", "emil read all keys from b carl, emil")
 	p.submit("#access-form", map[string]string{"#access-key": "app0"})
 	p.awaitRows("#key-users", root)
 	p.submit("#access-form", map[string]string{"#access-key": `\xff`})
@@ -81,7 +81,7 @@ func TestUsersAndRoles(t *testing.T) {
 	p.awaitTrue(`!/carl|app\//.test(document.querySelector("main").textContent + location.hash)`)
 
 	p.logInAs("<b>ert")
-	p.await("#backup-hint", "Only a user with the role root")
+	p.await("#backup-hint", "Only a user with the root role")
 	do(p, chromedp.Evaluate[bool]("fetch('/dashboard/backup', { headers: authorization() }).then(reply => window.answered = reply.status), true"))
 	p.awaitTrue("window.answered === 403")
 	p.visit("#users?access=app/db")
@@ -101,7 +101,7 @@ func TestUsersAndRoles(t *testing.T) {
 	p.press("Log out")
 
 	p.logInAs("anna")
-	p.await("#leases", "Permission denied", "Type the ID")
+	p.await("#leases", "Permission denied", "Enter a lease ID")
 	p.visit("#users?access=app/db")
 	p.await("#access-answer", "You can write this key")
 	p.visit("#keys?prefix=app/old/&key=app/db")
@@ -111,5 +111,5 @@ func TestUsersAndRoles(t *testing.T) {
 	p.press("0000000000000001")
 	p.press("Revoke")
 	p.press("Revoke lease")
-	p.await("#lease-result", "is revoked")
+	p.await("#lease-result", "was revoked")
 }
