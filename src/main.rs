@@ -82,13 +82,13 @@ fn called_as() -> String {
 }
 
 fn write_manual(arguments: &[String]) -> i32 {
-    const USAGE: &str = "quorate man FOLDER writes the manual's pages, for example to /usr/local/share/man/man1";
-    let folder = match arguments {
+    const USAGE: &str = "quorate man DIRECTORY writes the manual's pages, for example to /usr/local/share/man/man1";
+    let directory = match arguments {
         [word] if matches!(word.as_str(), "--help" | "-h") => {
             println!("{USAGE}");
             return 0;
         }
-        [folder] if !folder.starts_with('-') => folder,
+        [directory] if !directory.starts_with('-') => directory,
         _ => {
             eprintln!("{USAGE}");
             return 2;
@@ -108,9 +108,9 @@ fn write_manual(arguments: &[String]) -> i32 {
         "Brings back a cluster that has lost its quorum",
         quorate_recover::HELP,
     ));
-    match quorate_cli::write_manual(Path::new(folder), &pages) {
+    match quorate_cli::write_manual(Path::new(directory), &pages) {
         Ok(()) => {
-            println!("{} manual pages written to {folder}", pages.len());
+            println!("{} manual pages written to {directory}", pages.len());
             0
         }
         Err(reason) => {

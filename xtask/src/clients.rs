@@ -1,6 +1,6 @@
 //! Prepares and runs the published clients of other languages than Go and Rust: Python, Node, Java.
 //!
-//! Everything that is fetched or built lands in `target/clients`; the folders under `tests` stay as they are. Each suite
+//! Everything that is fetched or built lands in `target/clients`; the directories under `tests` stay as they are. Each suite
 //! is given both servers (QUORATE_BIN, PEER_BIN) and reports its tests in a form that `run` counts. A tool that is
 //! missing fails the run with what to install.
 
@@ -43,7 +43,7 @@ pub(crate) fn prepare(languages: &[&str]) -> Result<Vec<Suite>> {
 }
 
 fn python() -> Result<Vec<Suite>> {
-    let folder = target_dir().join("clients/python");
+    let directory = target_dir().join("clients/python");
     let sources = root().join("tests/python");
     let advice = format!(
         "the Python clients need Python 3.{PYTHON_MINOR_MIN} or newer with venv: Debian's packages python3 and python3-venv"
@@ -51,10 +51,10 @@ fn python() -> Result<Vec<Suite>> {
     let version = answer("python3", &["-c", "import sys; print(*sys.version_info[:2])"], &advice)?;
     let minor = version.strip_prefix("3 ").and_then(|minor| minor.parse::<u32>().ok());
     ensure!(minor.is_some_and(|minor| minor >= PYTHON_MINOR_MIN), "python3 is {version:?}; {advice}");
-    let interpreter = folder.join("bin/python");
-    prepared(&folder, &[sources.join("requirements.txt")], || {
+    let interpreter = directory.join("bin/python");
+    prepared(&directory, &[sources.join("requirements.txt")], || {
         println!("fetching the Python clients");
-        let made = Command::new("python3").args(["-m", "venv", "--clear"]).arg(&folder).status();
+        let made = Command::new("python3").args(["-m", "venv", "--clear"]).arg(&directory).status();
         ensure!(made.is_ok_and(|status| status.success()), "python3 -m venv failed; {advice}");
         let install = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--require-hashes", "-r"];
         required(Command::new(&interpreter).args(install).arg(sources.join("requirements.txt")))
@@ -69,7 +69,7 @@ fn python() -> Result<Vec<Suite>> {
 }
 
 fn node() -> Result<Suite> {
-    let folder = target_dir().join("clients/node");
+    let directory = target_dir().join("clients/node");
     let sources = root().join("tests/node");
     let advice =
         format!("the Node client needs Node {NODE_MAJOR_MIN} or newer and npm: Debian's packages nodejs and npm");
@@ -77,18 +77,18 @@ fn node() -> Result<Suite> {
     let major = version.strip_prefix('v').and_then(|rest| rest.split('.').next()?.parse::<u32>().ok());
     ensure!(major.is_some_and(|major| major >= NODE_MAJOR_MIN), "node is {version:?}; {advice}");
     let pins = ["package.json", "package-lock.json"];
-    prepared(&folder, &pins.map(|name| sources.join(name)), || {
+    prepared(&directory, &pins.map(|name| sources.join(name)), || {
         println!("fetching the Node client");
         answer("npm", &["--version"], &advice)?;
         for name in pins {
-            std::fs::copy(sources.join(name), folder.join(name)).with_context(|| format!("copying {name}"))?;
+            std::fs::copy(sources.join(name), directory.join(name)).with_context(|| format!("copying {name}"))?;
         }
         let install = ["ci", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"];
-        required(Command::new("npm").args(install).current_dir(&folder))
+        required(Command::new("npm").args(install).current_dir(&directory))
     })?;
     let mut command = Command::new("node");
     command.args(["--test", "--test-reporter=tap", "etcd3.test.js", "node-etcd.test.js"]).current_dir(&sources);
-    with_servers(&mut command).env("NODE_PATH", folder.join("node_modules"));
+    with_servers(&mut command).env("NODE_PATH", directory.join("node_modules"));
     Ok(("node".to_owned(), command))
 }
 
@@ -101,13 +101,13 @@ fn java() -> Result<Suite> {
     let major = version.strip_prefix("javac ").and_then(|rest| rest.split(['.', '-']).next()?.parse::<u32>().ok());
     ensure!(major.is_some_and(|major| major >= JAVA_MAJOR_MIN), "javac is {version:?}; {advice}");
     answer("mvn", &["--version"], &advice)?;
-    let folder = target_dir().join("clients/java");
+    let directory = target_dir().join("clients/java");
     let mut command = Command::new("mvn");
     command.args([
         "--batch-mode",
         "--no-transfer-progress",
         "-Dstyle.color=never",
-        &format!("-Dbuild.folder={}", folder.display()),
+        &format!("-Dbuild.folder={}", directory.display()),
         "test",
     ]);
     let sources = root().join("tests/java");
@@ -117,9 +117,9 @@ fn java() -> Result<Suite> {
 
 /// The proxy that cuts a Java node off, built from its Go module.
 fn toxiproxy(module: &Path) -> Result<PathBuf> {
-    let folder = target_dir().join("clients/toxiproxy");
-    let program = folder.join("toxiproxy");
-    prepared(&folder, &["go.mod", "go.sum"].map(|name| module.join(name)), || {
+    let directory = target_dir().join("clients/toxiproxy");
+    let program = directory.join("toxiproxy");
+    prepared(&directory, &["go.mod", "go.sum"].map(|name| module.join(name)), || {
         println!("building toxiproxy with go");
         let mut build = Command::new("go");
         build.args(["build", "-o"]).arg(&program).arg("github.com/Shopify/toxiproxy/v2/cmd/server");
@@ -137,17 +137,17 @@ fn with_servers(command: &mut Command) -> &mut Command {
     ])
 }
 
-/// Runs `prepare` unless it was run in this folder for files of this content.
-fn prepared(folder: &Path, pins: &[PathBuf], prepare: impl FnOnce() -> Result<()>) -> Result<()> {
+/// Runs `prepare` unless it was run in this directory for files of this content.
+fn prepared(directory: &Path, pins: &[PathBuf], prepare: impl FnOnce() -> Result<()>) -> Result<()> {
     let mut wanted = Vec::new();
     for path in pins {
         wanted.extend(std::fs::read(path).with_context(|| format!("reading {}", path.display()))?);
     }
-    let stamp = folder.join("prepared-for");
+    let stamp = directory.join("prepared-for");
     if std::fs::read(&stamp).is_ok_and(|present| present == wanted) {
         return Ok(());
     }
-    std::fs::create_dir_all(folder).with_context(|| format!("creating {}", folder.display()))?;
+    std::fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
     prepare()?;
     std::fs::write(&stamp, wanted).with_context(|| format!("writing {}", stamp.display()))
 }

@@ -87,15 +87,15 @@ fn build(command: &mut Command) -> Result<Vec<Suite>> {
 fn suite_of(message: &str) -> Option<Suite> {
     let artifact: Value = serde_json::from_str(message).ok()?;
     let program = artifact["executable"].as_str().filter(|_| artifact["profile"]["test"] == true)?;
-    let folder = Path::new(artifact["manifest_path"].as_str()?).parent()?;
+    let directory = Path::new(artifact["manifest_path"].as_str()?).parent()?;
 
-    let mut name = folder.file_name()?.to_string_lossy().into_owned();
+    let mut name = directory.file_name()?.to_string_lossy().into_owned();
     if artifact["target"]["kind"][0] == "test" {
         name = format!("{name}/{}", artifact["target"]["name"].as_str()?);
     }
 
     let mut command = Command::new(program);
-    command.current_dir(folder).env("CARGO_MANIFEST_DIR", folder);
+    command.current_dir(directory).env("CARGO_MANIFEST_DIR", directory);
     Some((name, command))
 }
 

@@ -48,7 +48,7 @@ const KUBERNETES: &str = "kubernetes";
 pub(crate) const QUICK_COMPILATION: &str = "-gcflags=k8s.io/...=-N -l";
 
 /// Where a suite is.
-fn folder(suite: &str) -> PathBuf {
+fn directory(suite: &str) -> PathBuf {
     let tests = run::root().join("tests");
     if suite == KUBERNETES { tests.join(suite) } else { tests.join("go").join(suite) }
 }
@@ -65,7 +65,7 @@ pub(crate) fn suite(name: &str) -> Command {
     let mut command = Command::new(bin.join(format!("{name}.test")));
     command
         .args(["-test.v", "-test.timeout=30m", &format!("-test.parallel={}", tests_at_a_time(name))])
-        .current_dir(folder(name))
+        .current_dir(directory(name))
         .envs([
             ("QUORATE_BIN", bin.join("etcd")),
             ("QUORATE_CTL", bin.join("etcdctl")),
@@ -102,7 +102,7 @@ pub(crate) fn build(suites: &[&str]) -> Result<()> {
             build
                 .args(["test", "-vet=off", QUICK_COMPILATION, "-c", "-o"])
                 .arg(test_bin().join(format!("{suite}.test")));
-            run::required(build.current_dir(folder(suite)))
+            run::required(build.current_dir(directory(suite)))
         })
     })
 }
@@ -169,7 +169,7 @@ pub(crate) fn old_etcd() -> Result<PathBuf> {
 
 /// Whether there is a Go that can build all this.
 pub(crate) fn is_there() -> bool {
-    // Asked in the module's folder: there an older go fetches the toolchain that go.mod names, and answers as that.
+    // Asked in the module's directory: there an older go fetches the toolchain that go.mod names, and answers as that.
     let asked = Command::new("go").args(["env", "GOVERSION"]).current_dir(run::root().join("tests/go")).output();
     let version = asked.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned()).unwrap_or_default();
     let minor = version.strip_prefix("go1.").and_then(|rest| rest.split('.').next()?.parse::<u32>().ok());
@@ -199,18 +199,19 @@ const OLD_PROGRAMS: [OldProgram; 2] = [
 impl OldProgram {
     fn provide(&self, bin: &Path) -> Result<()> {
         let Self { name, package, .. } = self;
-        let folder = bin.join(package);
-        std::fs::create_dir_all(&folder).with_context(|| format!("creating {}", folder.display()))?;
+        let directory = bin.join(package);
+        std::fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
         let candidates = std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())
-            .map(|folder| folder.join(name))
-            .chain([folder.join("usr/bin").join(name)])
+            .map(|directory| directory.join(name))
+            .chain([directory.join("usr/bin").join(name)])
             .collect::<Vec<_>>();
         let found = || candidates.iter().find(|path| self.is_at(path));
         if found().is_none() {
             eprintln!("unpacking Debian's {package}");
             let unpack =
                 format!("apt-get download -q {package} && dpkg-deb -x {package}_*.deb . && rm {package}_*.deb");
-            let unpacked = Command::new("sh").args(["-c", &unpack]).current_dir(&folder).stdout(Stdio::null()).status();
+            let unpacked =
+                Command::new("sh").args(["-c", &unpack]).current_dir(&directory).stdout(Stdio::null()).status();
             ensure!(
                 unpacked.is_ok_and(|status| status.success()) && found().is_some(),
                 "the tests need the {name} 3.4 that distributions ship: install Debian's or Ubuntu's package {package}"

@@ -52,7 +52,7 @@ impl Total {
 
 /// The repository's root.
 pub(crate) fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is a folder of the root").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is a directory of the root").to_owned()
 }
 
 /// Whether this is the release check, which adds what is too slow for every change. The tests read the same variable.

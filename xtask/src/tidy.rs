@@ -29,7 +29,7 @@ const EDGES: [(&str, &[&str]); 35] = [
     ("quorate-node", &["quorate-proto", "quorate-store"]),
     // etcd's backend file is made of the store, and read into one.
     ("quorate-etcd-files", &["quorate-go-compat", "quorate-proto", "quorate-store"]),
-    // A data folder is a store, a log and their places; both the server and the offline tools need it.
+    // A data directory is a store, a log and their places; both the server and the offline tools need it.
     (
         "quorate-datadir",
         &[
@@ -412,17 +412,17 @@ fn lengths(files: &[(String, String)], exceptions: &str) -> Vec<Problem> {
     found
 }
 
-/// The files and folders that a `#[cfg(test)] mod name;` makes tests, whatever their name.
+/// The files and directories that a `#[cfg(test)] mod name;` makes tests, whatever their name.
 fn test_modules(files: &[(String, String)]) -> Vec<String> {
     let mut modules = Vec::new();
     for (path, text) in files.iter().filter(|(path, _)| path.ends_with(".rs")) {
-        let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
-        let folder = match name {
-            "lib.rs" | "main.rs" | "mod.rs" => folder.to_owned(),
-            _ => format!("{folder}/{}", name.trim_end_matches(".rs")),
+        let (directory, name) = path.rsplit_once('/').unwrap_or(("", path));
+        let directory = match name {
+            "lib.rs" | "main.rs" | "mod.rs" => directory.to_owned(),
+            _ => format!("{directory}/{}", name.trim_end_matches(".rs")),
         };
         for module in source::test_modules(&source::code(text)) {
-            modules.push(format!("{folder}/{module}"));
+            modules.push(format!("{directory}/{module}"));
         }
     }
     modules

@@ -116,7 +116,9 @@ const PARTS: [(&str, &[Tool]); 20] = [
 
 fn is_command(name: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]).any(|folder| folder.join(name).is_file())
+    std::env::split_paths(&path)
+        .chain(["/usr/sbin".into(), "/sbin".into()])
+        .any(|directory| directory.join(name).is_file())
 }
 
 fn answers(program: &str, arguments: &[&str], answer: &str) -> bool {

@@ -2,16 +2,16 @@
 //!
 //! Invariant: a copy shows the store at a single log index, although the store keeps changing during the upload.
 
-use crate::names::{BaseName, Name, folder};
+use crate::names::{BaseName, Name, directory};
 use crate::piece::{PieceError, Press, kind_of, put_message, take_message};
 use crate::storage::{ObjectStorage, StorageError};
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::quoratepb::backup_piece::Kind;
-use quorate_proto::quoratepb::{BackupOrder, BackupPiece, BackupRecord, Checkpoint};
+use quorate_proto::quoratepb::{BackupPiece, BackupRecord, BackupSeries, Checkpoint};
 use quorate_store::error::DiskError;
 use quorate_store::kv::revision::Revision;
-use quorate_store::storage::export::Moment;
+use quorate_store::storage::export::PointInTime;
 use thiserror::Error;
 
 /// About so many bytes go into a piece before it is compressed.
@@ -28,20 +28,20 @@ pub enum BaseError {
     Disk(#[from] DiskError),
 }
 
-/// Uploads a copy of the store, and returns the object's length. `moment` must have been taken no later than the second
+/// Uploads a copy of the store, and returns the object's length. `point_in_time` must have been taken no later than the second
 /// `unix_s`.
 pub fn write(
     storage: &dyn ObjectStorage,
-    order: &BackupOrder,
+    series: &BackupSeries,
     cluster_id: u64,
-    moment: &Moment,
+    point_in_time: &PointInTime,
     unix_s: i64,
     press: &mut Press,
 ) -> Result<u64, BaseError> {
-    let checkpoint = moment.checkpoint();
+    let checkpoint = point_in_time.checkpoint();
     let (index, revision, digest) = (checkpoint.applied_index, checkpoint.revision, checkpoint.digest);
-    let mut upload = storage.begin(&Name::Base(BaseName { index, revision, unix_s }).path(&folder(order)))?;
-    let (run, first, last) = (order.run, index, index);
+    let mut upload = storage.begin(&Name::Base(BaseName { index, revision, unix_s }).path(&directory(series)))?;
+    let (run, first, last) = (series.run, index, index);
     let head = BackupPiece { run, first, last, revision, digest, unix_s, cluster_id, ..BackupPiece::default() };
 
     let (mut number, mut bytes) = (0, 0);
@@ -54,7 +54,7 @@ pub fn write(
     let encoded = Checkpoint { segments: Vec::new(), ..checkpoint.clone() }.encode_to_vec();
     encoded.chunks(PIECE_BYTES).try_for_each(|part| put(Kind::Checkpoint, part))?;
     let mut list = Vec::new();
-    for record in moment.records()? {
+    for record in point_in_time.records()? {
         let record = record?;
         let Revision { main, sub } = record.revision;
         put_message(

@@ -14,15 +14,15 @@ use std::collections::BTreeMap;
 /// The objects of one order.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Run {
-    /// The name of the order's folder.
-    pub folder: String,
+    /// The name of the order's directory.
+    pub directory: String,
     /// The order's manifest. `None` if it is lost, or if release 0.2.0 wrote the order.
     pub manifest: Option<BackupManifest>,
     /// The copies that may be used, ascending.
     pub bases: Vec<BaseName>,
     /// The parts of the log that may be used, ascending.
     pub logs: Vec<LogName>,
-    /// Everything in its folder, by name.
+    /// Everything in its directory, by name.
     pub objects: BTreeMap<String, Listed>,
 }
 
@@ -48,15 +48,18 @@ impl Stretch {
     }
 }
 
-/// Groups a listing by order, oldest first. Reads no manifests, and ignores objects outside the folders of orders.
+/// Groups a listing by order, oldest first. Reads no manifests, and ignores objects outside the directories of orders.
 pub fn runs(listed: Vec<Listed>) -> Vec<Run> {
     let mut runs: BTreeMap<String, Run> = BTreeMap::new();
     for object in listed {
-        let Some((folder, _)) = object.name.split_once('/').filter(|(folder, _)| run_of(folder).is_some()) else {
+        let Some((directory, _)) = object.name.split_once('/').filter(|(directory, _)| run_of(directory).is_some())
+        else {
             continue;
         };
         let name = Name::read(&object.name).map(|(_, name)| name);
-        let run = runs.entry(folder.to_owned()).or_insert_with(|| Run { folder: folder.to_owned(), ..Run::default() });
+        let run = runs
+            .entry(directory.to_owned())
+            .or_insert_with(|| Run { directory: directory.to_owned(), ..Run::default() });
         match name {
             Some(Name::Base(base)) => run.bases.push(base),
             Some(Name::Log(log)) => run.logs.push(log),
@@ -65,9 +68,9 @@ pub fn runs(listed: Vec<Listed>) -> Vec<Run> {
         run.objects.insert(object.name.clone(), object);
     }
 
-    let has_manifest = |run: &Run| run.objects.contains_key(&names::manifest(&run.folder));
-    let is_order = |run: &Run| !run.bases.is_empty() || !run.logs.is_empty() || has_manifest(run);
-    let mut runs: Vec<Run> = runs.into_values().filter(is_order).collect();
+    let has_manifest = |run: &Run| run.objects.contains_key(&names::manifest(&run.directory));
+    let is_series = |run: &Run| !run.bases.is_empty() || !run.logs.is_empty() || has_manifest(run);
+    let mut runs: Vec<Run> = runs.into_values().filter(is_series).collect();
     for run in &mut runs {
         run.bases.sort_unstable();
         run.logs.sort_unstable();
@@ -79,10 +82,10 @@ pub fn runs(listed: Vec<Listed>) -> Vec<Run> {
 pub fn survey(storage: &dyn ObjectStorage) -> Result<Vec<Run>, StorageError> {
     let mut runs = runs(storage.list("")?);
     for run in &mut runs {
-        let (listed_end, manifest) = (run.end(), manifest::read(storage, &run.folder)?);
+        let (listed_end, manifest) = (run.end(), manifest::read(storage, &run.directory)?);
         // The members may have uploaded more since the listing.
         if manifest.as_ref().is_some_and(|manifest| manifest.index > listed_end) {
-            *run = list(storage, &run.folder)?;
+            *run = list(storage, &run.directory)?;
         }
         run.manifest = manifest;
     }
@@ -90,15 +93,15 @@ pub fn survey(storage: &dyn ObjectStorage) -> Result<Vec<Run>, StorageError> {
 }
 
 /// The objects of one order, without its manifest.
-pub fn list(storage: &dyn ObjectStorage, folder: &str) -> Result<Run, StorageError> {
-    let found = runs(storage.list(folder)?).into_iter().find(|run| run.folder == folder);
-    Ok(found.unwrap_or_else(|| Run { folder: folder.to_owned(), ..Run::default() }))
+pub fn list(storage: &dyn ObjectStorage, directory: &str) -> Result<Run, StorageError> {
+    let found = runs(storage.list(directory)?).into_iter().find(|run| run.directory == directory);
+    Ok(found.unwrap_or_else(|| Run { directory: directory.to_owned(), ..Run::default() }))
 }
 
 impl Run {
     /// Returns the id of the order's lineage. An order without a manifest is a lineage of its own.
     pub fn lineage(&self) -> u64 {
-        self.manifest.as_ref().map_or_else(|| run_of(&self.folder).unwrap_or(0), |manifest| manifest.lineage)
+        self.manifest.as_ref().map_or_else(|| run_of(&self.directory).unwrap_or(0), |manifest| manifest.lineage)
     }
 
     /// Whether its cluster was restored or recovered from a lineage.
@@ -113,7 +116,7 @@ impl Run {
 
     /// Returns the listed object with this name. Panics if the order has no such object.
     pub fn object(&self, name: Name) -> &Listed {
-        &self.objects[&name.path(&self.folder)]
+        &self.objects[&name.path(&self.directory)]
     }
 
     /// The objects that may be used: the copies, then the log.
@@ -124,8 +127,8 @@ impl Run {
     /// Returns a copy of the order in which only the objects that pass `may_be_used` are usable.
     pub fn only(&self, may_be_used: impl Fn(&str) -> bool) -> Self {
         let mut run = self.clone();
-        run.bases.retain(|&base| may_be_used(&Name::Base(base).path(&self.folder)));
-        run.logs.retain(|&log| may_be_used(&Name::Log(log).path(&self.folder)));
+        run.bases.retain(|&base| may_be_used(&Name::Base(base).path(&self.directory)));
+        run.logs.retain(|&log| may_be_used(&Name::Log(log).path(&self.directory)));
         run
     }
 
@@ -192,7 +195,7 @@ impl Run {
 pub(crate) mod tests {
     use super::*;
 
-    pub(crate) const FOLDER: &str = "2026-11-21T14-30-01.000-00000000000000ab";
+    pub(crate) const DIRECTORY: &str = "2026-11-21T14-30-01.000-00000000000000ab";
 
     pub(crate) fn base(index: u64) -> Name {
         Name::Base(BaseName { index, revision: index as i64, unix_s: index as i64 * 10 })
@@ -202,8 +205,8 @@ pub(crate) mod tests {
         Name::Log(LogName { first, last, revision: last as i64, unix_s: last as i64 * 10 })
     }
 
-    pub(crate) fn run_in(folder: &str, names: &[Name]) -> Run {
-        let names = names.iter().map(|name| name.path(folder)).chain(["somebody's/notes".to_owned()]);
+    pub(crate) fn run_in(directory: &str, names: &[Name]) -> Run {
+        let names = names.iter().map(|name| name.path(directory)).chain(["somebody's/notes".to_owned()]);
         runs(names.map(|name| Listed { name, bytes: 100, version: String::new() }).collect()).remove(0)
     }
 
@@ -215,7 +218,7 @@ pub(crate) mod tests {
     fn a_moment_needs_a_copy_and_all_of_the_log_between() {
         // Overlapping parts, a gap from 31 to 39, and a copy behind it.
         let names = [base(10), log(11, 15), log(14, 20), log(11, 18), log(21, 30), log(40, 50), base(45), log(51, 60)];
-        let run = run_in(FOLDER, &names);
+        let run = run_in(DIRECTORY, &names);
         assert_eq!(spans(&run), [(10, 30, 301), (45, 60, 601)]);
         let chain = |index| run.behind(index).iter().map(|log| (log.first, log.last)).collect::<Vec<_>>();
         assert_eq!((chain(10), chain(45)), (vec![(11, 18), (14, 20), (21, 30)], vec![(40, 50), (51, 60)]));
@@ -224,17 +227,17 @@ pub(crate) mod tests {
     #[test]
     fn a_late_upload_of_old_entries_covers_no_time() {
         let late = Name::Log(LogName { first: 21, last: 30, revision: 0, unix_s: 9_000 });
-        let stretches = run_in(FOLDER, &[base(10), log(11, 20), late]).stretches();
+        let stretches = run_in(DIRECTORY, &[base(10), log(11, 20), late]).stretches();
         assert!(matches!(stretches[..], [Stretch { last: 30, revision: 20, is_open: true, until_s: 201, .. }]));
     }
 
     #[test]
     fn the_manifest_tells_of_idle_time_and_of_what_is_lost() {
-        let mut run = run_in(FOLDER, &[base(10), log(11, 20), log(21, 30)]);
+        let mut run = run_in(DIRECTORY, &[base(10), log(11, 20), log(21, 30)]);
         run.manifest = Some(BackupManifest { index: 30, covered_unix_s: 5_000, ..BackupManifest::default() });
         assert_eq!(spans(&run), [(10, 30, 5_000)]);
 
-        run.manifest.as_mut().unwrap().damaged.push(log(21, 30).path(FOLDER));
+        run.manifest.as_mut().unwrap().damaged.push(log(21, 30).path(DIRECTORY));
         assert_eq!((spans(&run.sound()), run.end()), (vec![(10, 20, 201)], 30));
     }
 }

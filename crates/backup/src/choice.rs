@@ -7,7 +7,7 @@ use crate::horizon::{self, Horizon};
 use crate::manifest::SILENCE_S_MAX;
 use crate::names::{BaseName, Name};
 pub use crate::target::Target;
-use quorate_go_compat::Moment;
+use quorate_go_compat::Timestamp;
 use quorate_store::meta::times::after;
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ pub struct Selector {
     /// The moment.
     pub target: Target,
     /// The beginning of an order's name; empty: any.
-    pub order: String,
+    pub series: String,
     /// The current time, s since 1970.
     pub now_s: i64,
     /// Objects that a plan must avoid, because an earlier attempt failed on them.
@@ -56,10 +56,12 @@ impl Plan {
     fn is_overtaken(&self, runs: &[&Run]) -> bool {
         let Target::Revision(wanted) = self.target else { return false };
         let has_begun_below = |run: &&Run| {
-            let history = run.manifest.as_ref().and_then(|manifest| manifest.history);
+            let timeline = run.manifest.as_ref().and_then(|manifest| manifest.timeline);
             let is_between = |base: &BaseName| self.stretch.revision < base.revision && base.revision <= wanted;
-            let is_next = run.folder > self.run.folder && run.lineage() != self.run.lineage();
-            is_next && history.is_some_and(|history| history.is_recovery) && run.bases.first().is_some_and(is_between)
+            let is_next = run.directory > self.run.directory && run.lineage() != self.run.lineage();
+            is_next
+                && timeline.is_some_and(|timeline| timeline.is_recovery)
+                && run.bases.first().is_some_and(is_between)
         };
         runs.iter().any(has_begun_below)
     }
@@ -68,15 +70,16 @@ impl Plan {
 impl Selector {
     /// Creates a selector that searches all orders.
     pub fn new(target: Target, now_s: i64) -> Self {
-        Self { target, order: String::new(), now_s, excluded: BTreeSet::new() }
+        Self { target, series: String::new(), now_s, excluded: BTreeSet::new() }
     }
 
     /// Plans a restore from the newest order that has the moment. The error is a message for the user.
     pub fn plan(&self, runs: &[Run]) -> Result<Plan, String> {
-        let runs: Vec<&Run> = runs.iter().filter(|run| run.folder.starts_with(&self.order)).collect();
+        let runs: Vec<&Run> = runs.iter().filter(|run| run.directory.starts_with(&self.series)).collect();
         let Some(&newest) = runs.last() else {
-            let of_order = if self.order.is_empty() { String::new() } else { format!(" in an order {}", self.order) };
-            return Err(format!("there is no whole copy of a store{of_order}"));
+            let of_series =
+                if self.series.is_empty() { String::new() } else { format!(" in an order {}", self.series) };
+            return Err(format!("there is no whole copy of a store{of_series}"));
         };
 
         // A later order has later changes, so the end is never that of an earlier one.
@@ -99,14 +102,16 @@ impl Selector {
         let began_empty = newest.manifest.as_ref().is_some_and(|manifest| manifest.began_empty);
         let is_unrelated = self.target == Target::End && began_empty && runs.iter().any(|run| run.lineage() != lineage);
         if is_twice || is_unrelated || has_rival(&runs, lineage, self.now_s) {
-            let choices: String =
-                runs.iter().map(|run| format!("\n  --order={}  {}{}", run.folder, owner(run), end_of(run))).collect();
+            let choices: String = runs
+                .iter()
+                .map(|run| format!("\n  --order={}  {}{}", run.directory, owner(run), end_of(run)))
+                .collect();
             return Err(format!("several clusters have backed up to this place. Choose:{choices}"));
         }
 
         let plan = found.ok_or_else(|| self.explain(&runs))?;
         let other = runs.iter().rfind(|run| run.lineage() != lineage && run.manifest.is_some());
-        let others = other.map(|run| format!("The place also holds order {}, {}.", run.folder, owner(run)));
+        let others = other.map(|run| format!("The place also holds order {}, {}.", run.directory, owner(run)));
         Ok(Plan { others, ..plan })
     }
 
@@ -118,7 +123,7 @@ impl Selector {
     fn horizon_in(&self, run: &Run, runs: &[&Run]) -> Option<Horizon> {
         let Target::Time(wanted) = self.target else { return None };
         let lineage = runs.iter().copied().filter(|other| other.lineage() == run.lineage());
-        horizon::find(lineage, wanted).filter(|horizon| horizon.folder == run.folder)
+        horizon::find(lineage, wanted).filter(|horizon| horizon.directory == run.directory)
     }
 
     fn plan_in(&self, whole: &Run, horizon: Option<Horizon>) -> Option<Plan> {
@@ -179,9 +184,9 @@ impl Selector {
             Target::Time(wanted) => stretch.until_s < wanted,
         };
         let earlier = stretches.iter().rfind(is_earlier);
-        let earlier = earlier.map(|stretch| (stretch.revision, moment(stretch.revision, stretch.until_s)));
+        let earlier = earlier.map(|stretch| (stretch.revision, restore_point(stretch.revision, stretch.until_s)));
         let later = stretches.iter().find(|stretch| !is_earlier(stretch));
-        let later = later.map(|stretch| moment(stretch.from.revision, stretch.since_s()));
+        let later = later.map(|stretch| restore_point(stretch.from.revision, stretch.since_s()));
 
         match (earlier, later) {
             (None, None) => "there is no whole copy of a store".to_owned(),
@@ -210,7 +215,7 @@ fn covers(run: &Run, stretch: &Stretch, horizon: &Horizon, wanted_s: i64) -> boo
 pub fn has_rival(runs: &[&Run], lineage: u64, now_s: i64) -> bool {
     // A restored cluster knocks at the earlier orders of its kin, so those that are silent have ended.
     let was_asked = |run: &Run| {
-        let later = runs.iter().filter(|other| other.folder > run.folder && other.lineage() != run.lineage());
+        let later = runs.iter().filter(|other| other.directory > run.directory && other.lineage() != run.lineage());
         later.filter_map(|other| other.manifest.as_ref()).any(|manifest| run.is_kin_to(&manifest.ancestors))
     };
     let span = |runs: &mut dyn Iterator<Item = &&Run>| {
@@ -222,7 +227,7 @@ pub fn has_rival(runs: &[&Run], lineage: u64, now_s: i64) -> bool {
     let others: BTreeSet<u64> = runs.iter().map(|run| run.lineage()).filter(|&other| other != lineage).collect();
     let overlaps = others.into_iter().map(span_of).any(|other| first < other.1 && other.0 < last);
 
-    // A cluster on a copy of a data folder inherits the lineage. It shows by an order that outlives the beginning of the next.
+    // A cluster on a copy of a data directory inherits the lineage. It shows by an order that outlives the beginning of the next.
     let own: Vec<&Run> = runs.iter().copied().filter(|run| run.lineage() == lineage).collect();
     let has_forked = own.windows(2).any(|pair| {
         let outlives = |covered_s: i64| covered_s - HAND_OVER_S_MAX > span(&mut pair[1..].iter()).0;
@@ -254,23 +259,23 @@ pub fn owner(run: &Run) -> String {
 
 fn end_of(run: &Run) -> String {
     let last = run.sound().stretches().pop();
-    last.map_or_else(String::new, |stretch| format!(", up to {}", moment(stretch.revision, stretch.until_s)))
+    last.map_or_else(String::new, |stretch| format!(", up to {}", restore_point(stretch.revision, stretch.until_s)))
 }
 
 /// Formats a time in the form that `--to` accepts.
 pub fn time(unix_s: i64) -> String {
-    Moment::of_unix_s(unix_s).to_seconds()
+    Timestamp::of_unix_s(unix_s).to_seconds()
 }
 
-fn moment(revision: i64, unix_s: i64) -> String {
+fn restore_point(revision: i64, unix_s: i64) -> String {
     format!("revision {revision} at {}", time(unix_s))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::tests::{FOLDER, base, log, run_in};
-    use quorate_proto::quoratepb::{BackupManifest, History};
+    use crate::catalog::tests::{DIRECTORY, base, log, run_in};
+    use quorate_proto::quoratepb::{BackupManifest, Timeline};
 
     const LATER: &str = "2026-11-22T14-30-01.000-00000000000000cd";
 
@@ -285,7 +290,7 @@ mod tests {
 
     #[test]
     fn a_moment_in_a_gap_is_refused() {
-        let runs = [run_in(FOLDER, &[base(10), log(11, 30), log(40, 50), base(45), log(51, 60)])];
+        let runs = [run_in(DIRECTORY, &[base(10), log(11, 30), log(40, 50), base(45), log(51, 60)])];
         for (target, index) in [(Target::End, 45), (Target::Revision(45), 45), (Target::Time(451), 45)] {
             assert_eq!(base_for(&runs, target), Ok(index));
         }
@@ -300,8 +305,8 @@ mod tests {
 
     #[test]
     fn the_end_is_refused_if_anything_before_it_is_lost() {
-        let whole = told(run_in(FOLDER, &[base(10), log(11, 20), base(20), log(21, 30), log(31, 40)]), 1, 400);
-        let without = |name: Name| [whole.only(|path| path != name.path(FOLDER))];
+        let whole = told(run_in(DIRECTORY, &[base(10), log(11, 20), base(20), log(21, 30), log(31, 40)]), 1, 400);
+        let without = |name: Name| [whole.only(|path| path != name.path(DIRECTORY))];
         assert_eq!(base_for(&without(base(20)), Target::End), Ok(10));
         for (lost, left) in [(log(21, 30), "--to=20"), (log(31, 40), "--to=30")] {
             assert!(base_for(&without(lost), Target::End).unwrap_err().contains(left));
@@ -313,7 +318,7 @@ mod tests {
 
     #[test]
     fn a_time_after_the_end_is_doubted_or_refused() {
-        let mut runs = [told(run_in(FOLDER, &[base(10), log(11, 20)]), 1, 900)];
+        let mut runs = [told(run_in(DIRECTORY, &[base(10), log(11, 20)]), 1, 900)];
         let is_doubted = |runs: &[Run], unix_s| {
             Selector::new(Target::Time(unix_s), 0).plan(runs).map(|plan| plan.doubt.is_some()).ok()
         };
@@ -328,7 +333,7 @@ mod tests {
 
     #[test]
     fn the_end_follows_a_child_and_asks_about_a_cluster_that_began_empty() {
-        let parent = |covered_unix_s| told(run_in(FOLDER, &[base(10)]), 1, covered_unix_s);
+        let parent = |covered_unix_s| told(run_in(DIRECTORY, &[base(10)]), 1, covered_unix_s);
         let second = |change: fn(&mut BackupManifest)| {
             let mut run = told(run_in(LATER, &[base(50)]), 2, 505);
             change(run.manifest.as_mut().unwrap());
@@ -345,16 +350,16 @@ mod tests {
 
     #[test]
     fn recoveries_that_follow_each_other_need_no_choice() {
-        let recovered = |folder, lineage, index, covered_unix_s| {
-            let mut run = told(run_in(folder, &[base(index)]), lineage, covered_unix_s);
+        let recovered = |directory, lineage, index, covered_unix_s| {
+            let mut run = told(run_in(directory, &[base(index)]), lineage, covered_unix_s);
             let manifest = run.manifest.as_mut().unwrap();
-            (manifest.ancestors, manifest.history) =
-                (vec![1], Some(History { is_recovery: true, ..History::default() }));
+            (manifest.ancestors, manifest.timeline) =
+                (vec![1], Some(Timeline { is_recovery: true, ..Timeline::default() }));
             run
         };
         // The last member has uploaded without a quorum, so the name does not tell the last revision.
         let open_end = Name::Log(crate::names::LogName { first: 11, last: 12, revision: 0, unix_s: 490 });
-        let parent = told(run_in(FOLDER, &[base(10), open_end]), 1, 490);
+        let parent = told(run_in(DIRECTORY, &[base(10), open_end]), 1, 490);
         let third = "2026-11-23T14-30-01.000-00000000000000ef";
         let runs = |covered_s| [parent.clone(), recovered(LATER, 2, 50, covered_s), recovered(third, 3, 60, 605)];
         let index = |runs: &[Run], target| Selector::new(target, 610).plan(runs).map(|plan| plan.base.index);
@@ -366,7 +371,7 @@ mod tests {
 
     #[test]
     fn an_order_that_ended_is_no_rival_of_the_next_even_if_the_clock_went_back() {
-        let mut first = told(run_in(FOLDER, &[base(10)]), 1, 600);
+        let mut first = told(run_in(DIRECTORY, &[base(10)]), 1, 600);
         first.manifest.as_mut().unwrap().has_ended = true;
         assert_eq!(base_for(&[first, told(run_in(LATER, &[base(50)]), 1, 9_000)], Target::End), Ok(50));
     }
@@ -381,29 +386,30 @@ mod tests {
             let plan = Selector::new(Target::Time(unix_s), 10_000).plan(runs).ok()?;
             Some((plan.base.index, plan.horizon?.index, plan.doubt.is_some()))
         };
-        let order =
-            |more: &[Name], covered_s| told(run_in(FOLDER, &[&[base(10), log(11, 20)], more].concat()), 1, covered_s);
+        let series = |more: &[Name], covered_s| {
+            told(run_in(DIRECTORY, &[&[base(10), log(11, 20)], more].concat()), 1, covered_s)
+        };
 
         assert_eq!(
-            plan(&[order(&[log(21, 30), log(31, 40), stamped(base(40), 7)], 300)], 250),
+            plan(&[series(&[log(21, 30), log(31, 40), stamped(base(40), 7)], 300)], 250),
             Some((10, 20, false)),
             "a copy"
         );
-        assert_eq!(plan(&[order(&[stamped(log(21, 30), 7)], 7)], 250), Some((10, 20, true)), "the last upload");
-        assert_eq!(plan(&[order(&[log(21, 30), stamped(log(31, 40), 240)], 300)], 250), Some((10, 20, true)), "twice");
+        assert_eq!(plan(&[series(&[stamped(log(21, 30), 7)], 7)], 250), Some((10, 20, true)), "the last upload");
+        assert_eq!(plan(&[series(&[log(21, 30), stamped(log(31, 40), 240)], 300)], 250), Some((10, 20, true)), "twice");
         let behind = told(run_in(LATER, &[stamped(base(50), 7)]), 1, 9_000);
-        let mut ended = order(&[log(21, 30)], 300);
+        let mut ended = series(&[log(21, 30)], 300);
         ended.manifest.as_mut().unwrap().has_ended = true;
         assert_eq!(plan(&[ended, behind], 250), Some((10, 20, false)), "an order");
 
-        let blip = [order(&[stamped(log(21, 30), 90_000), log(31, 40)], 400)];
+        let blip = [series(&[stamped(log(21, 30), 90_000), log(31, 40)], 400)];
         assert_eq!([410, 8_000].map(|unix_s| plan(&blip, unix_s)), [Some((10, 40, true)), None]);
     }
 
     #[test]
     fn a_second_cluster_is_taken_only_if_it_follows_the_first() {
         let second = told(run_in(LATER, &[base(50)]), 2, 9_000);
-        let first = |covered_unix_s| told(run_in(FOLDER, &[base(10)]), 1, covered_unix_s);
+        let first = |covered_unix_s| told(run_in(DIRECTORY, &[base(10)]), 1, covered_unix_s);
 
         let plan = Selector::new(Target::End, 10_000).plan(&[first(400), second.clone()]).unwrap();
         assert!(plan.base.index == 50 && plan.others.is_some());
@@ -416,7 +422,7 @@ mod tests {
 
         let both = [first(600), second.clone()];
         assert!(base_for(&both, Target::End).unwrap_err().contains("several clusters"));
-        let chosen = Selector { order: FOLDER.to_owned(), ..Selector::new(Target::End, 10_000) };
+        let chosen = Selector { series: DIRECTORY.to_owned(), ..Selector::new(Target::End, 10_000) };
         assert_eq!(chosen.plan(&both).unwrap().base.index, 10);
 
         let forked = [first(600), told(run_in(LATER, &[base(50)]), 1, 9_000)];

@@ -2,7 +2,7 @@
 
 use crate::choice::time;
 
-use quorate_proto::quoratepb::{BackupMark, BackupOrder, BackupReport};
+use quorate_proto::quoratepb::{BackupMark, BackupReport, BackupSeries};
 use quorate_store::meta::backup::BackupView;
 use quorate_store::meta::times::SKEW_S_MAX;
 
@@ -15,8 +15,8 @@ const LOSS_TOLD_S: i64 = 24 * 3_600;
 
 /// What `status` says while the first copy is on its way.
 const NO_COPY: &str = "nothing can be restored until a copy of the store is uploaded and read back; wait for that";
-const SUPERSEDED: &str = "another cluster writes to this backup, so this one uploads nothing. One of the two runs on a copy of \
-    the other's data folder. `quorate ctl backup start` begins a separate backup, and `stop` ends this one";
+const TAKEN_OVER: &str = "another cluster writes to this backup, so this one uploads nothing. One of the two runs on a copy of \
+    the other's data directory. `quorate ctl backup start` begins a separate backup, and `stop` ends this one";
 
 /// The state of a running backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,8 +32,8 @@ pub struct Health {
 impl Health {
     /// Evaluates the backup at `now_s`. `name_of` returns a member's name, or `None` if the member was removed.
     pub fn of(view: &BackupView, now_s: i64, name_of: impl Fn(u64) -> Option<String>) -> Self {
-        let Some((order, mark)) = view.running() else { return Self::default() };
-        let covered_s = latest_past([mark.covered_unix_s, mark.unix_s, order.unix_s], now_s);
+        let Some((series, mark)) = view.running() else { return Self::default() };
+        let covered_s = latest_past([mark.covered_unix_s, mark.unix_s, series.unix_s], now_s);
         let waiting_s = if view.is_covered_by(mark) { 0 } else { (now_s - covered_s).max(0) };
 
         let is_current = |report: &&BackupReport| {
@@ -56,12 +56,12 @@ impl Health {
         }
 
         let uploader = name_of(mark.member).unwrap_or_else(|| format!("{:x}", mark.member));
-        let problem = if mark.is_superseded {
-            Some(SUPERSEDED.to_owned())
+        let problem = if mark.is_taken_over {
+            Some(TAKEN_OVER.to_owned())
         } else if !mark.problem.is_empty() {
             Some(format!("member {uploader} cannot upload: {}; the members keep the log and try again", mark.problem))
         } else {
-            apart.into_iter().next().map(|(_, text)| text).or_else(|| delay(view, order, mark, now_s, waiting_s))
+            apart.into_iter().next().map(|(_, text)| text).or_else(|| delay(view, series, mark, now_s, waiting_s))
         };
         Self { problem, warnings, waiting_s }
     }
@@ -74,9 +74,9 @@ fn latest_past(stamps: impl IntoIterator<Item = i64>, now_s: i64) -> i64 {
 }
 
 /// What is late, although no member reports a failure.
-fn delay(view: &BackupView, order: &BackupOrder, mark: &BackupMark, now_s: i64, waiting_s: i64) -> Option<String> {
+fn delay(view: &BackupView, series: &BackupSeries, mark: &BackupMark, now_s: i64, waiting_s: i64) -> Option<String> {
     const ADVICE: &str = "check the members' logs, their connection to the storage, and that they have a leader";
-    let checked_s = latest_past([mark.checked_unix_s, order.unix_s], now_s);
+    let checked_s = latest_past([mark.checked_unix_s, series.unix_s], now_s);
     // An uploader of release 0.2.0 checks nothing.
     if view.has_tokens && now_s - checked_s > CHECKED_S_MAX {
         Some(format!("no member has checked the storage since {}: {ADVICE}", time(checked_s)))
@@ -98,8 +98,8 @@ mod tests {
         let mut reports = Vec::new();
         change(&mut mark, &mut reports);
 
-        let order = Some(BackupOrder { run: 5, ..BackupOrder::default() });
-        let state = BackupState { order, mark: Some(mark), reports, trial: None };
+        let series = Some(BackupSeries { run: 5, ..BackupSeries::default() });
+        let state = BackupState { series, mark: Some(mark), reports, trial: None };
         Health::of(&BackupView { state, has_tokens: true, ..BackupView::default() }, 1_000, |id| Some(format!("m{id}")))
     }
 

@@ -15,8 +15,8 @@ pub(crate) const NEAR_S_MAX: i64 = 300;
 /// The log position in a lineage up to which every entry is earlier than the requested time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Horizon {
-    /// The folder of the order that contains the position.
-    pub(crate) folder: String,
+    /// The directory of the order that contains the position.
+    pub(crate) directory: String,
     /// Index of the last entry that is known to be earlier.
     pub(crate) index: u64,
     /// Index after which the clocks pass the time a second time; `u64::MAX` if they do not.
@@ -59,7 +59,7 @@ pub(crate) fn find<'a>(runs: impl Iterator<Item = &'a Run>, wanted_s: i64) -> Op
             } else if is_rising && !has_passed {
                 floor_s = if is_complete { floor_s.max(stamp_s) } else { floor_s };
                 found = Some(Horizon {
-                    folder: run.folder.clone(),
+                    directory: run.directory.clone(),
                     index,
                     last_index: u64::MAX,
                     floor_s,
@@ -74,7 +74,7 @@ pub(crate) fn find<'a>(runs: impl Iterator<Item = &'a Run>, wanted_s: i64) -> Op
 
         if let Some(last_index) = last_index {
             let limit = |found: Horizon| Horizon { last_index, is_set_back: found.is_set_back || !has_passed, ..found };
-            return found.map(|found| if found.folder == run.folder { limit(found) } else { found });
+            return found.map(|found| if found.directory == run.directory { limit(found) } else { found });
         }
     }
     found

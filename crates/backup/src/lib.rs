@@ -6,7 +6,7 @@
 //!
 //! The modules share these words:
 //!
-//! - An **order** is the cluster's instruction to back up to a URL. Its objects lie in one folder, and its **run** is
+//! - An **order** is the cluster's instruction to back up to a URL. Its objects lie in one directory, and its **run** is
 //!   its id.
 //! - A **lineage** is all orders of one history of a cluster.
 //! - A **base** is a full copy of the store.

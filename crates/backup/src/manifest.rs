@@ -16,22 +16,22 @@ pub(crate) const PAUSE_S_MAX: i64 = 300;
 /// A cluster whose manifest is no older than this may still be uploading, s.
 pub const SILENCE_S_MAX: i64 = PAUSE_S_MAX + 60;
 
-/// Reads the manifest in an order's folder; `None`: it is missing or damaged.
-pub fn read(storage: &dyn ObjectStorage, folder: &str) -> Result<Option<BackupManifest>, StorageError> {
-    let Some(bytes) = storage.get(&names::manifest(folder))? else { return Ok(None) };
+/// Reads the manifest in an order's directory; `None`: it is missing or damaged.
+pub fn read(storage: &dyn ObjectStorage, directory: &str) -> Result<Option<BackupManifest>, StorageError> {
+    let Some(bytes) = storage.get(&names::manifest(directory))? else { return Ok(None) };
     let mut pieces = Pieces::new(None);
     pieces.add(&bytes);
 
     let Ok(Some((head, body))) = pieces.next_piece() else { return Ok(None) };
-    let is_its_own = head.kind == Kind::Manifest as i32 && Some(head.run) == run_of(folder);
+    let is_its_own = head.kind == Kind::Manifest as i32 && Some(head.run) == run_of(directory);
     Ok(BackupManifest::decode(body).ok().filter(|_| is_its_own))
 }
 
 /// Writes the manifest of an order.
-pub fn write(storage: &dyn ObjectStorage, folder: &str, manifest: &BackupManifest) -> Result<(), StorageError> {
-    let (kind, run) = (Kind::Manifest as i32, run_of(folder).unwrap_or(0));
+pub fn write(storage: &dyn ObjectStorage, directory: &str, manifest: &BackupManifest) -> Result<(), StorageError> {
+    let (kind, run) = (Kind::Manifest as i32, run_of(directory).unwrap_or(0));
     let head = BackupPiece { kind, run, cluster_id: manifest.cluster_id, ..BackupPiece::default() };
     // Without a key, nothing is drawn.
     let mut press = Press { key: None, random: StdRng::seed_from_u64(0) };
-    storage.put(&names::manifest(folder), press.make(head, &manifest.encode_to_vec()))
+    storage.put(&names::manifest(directory), press.make(head, &manifest.encode_to_vec()))
 }

@@ -95,10 +95,10 @@ impl ObjectStorage for MemoryStorage {
         Ok(self.contents(name))
     }
 
-    fn list(&self, folder: &str) -> Result<Vec<Listed>, StorageError> {
+    fn list(&self, directory: &str) -> Result<Vec<Listed>, StorageError> {
         let mut state = self.state();
         state.requests += 1;
-        let listed = state.objects.iter().filter(|(name, _)| name.starts_with(folder));
+        let listed = state.objects.iter().filter(|(name, _)| name.starts_with(directory));
         Ok(listed
             .map(|(name, bytes)| Listed {
                 name: name.clone(),

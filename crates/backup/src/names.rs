@@ -12,10 +12,10 @@
 //! Numbers have twenty digits, so that names sort as numbers do. Times are seconds since 1970, rounded down, and taken
 //! after the newest change inside.
 
-use quorate_go_compat::Moment;
-use quorate_proto::quoratepb::BackupOrder;
+use quorate_go_compat::Timestamp;
+use quorate_proto::quoratepb::BackupSeries;
 
-/// The folder of the notices for replaced histories.
+/// The directory of the notices for replaced histories.
 pub const NOTICES: &str = "replaced";
 const BASE: &str = "base";
 const LOG: &str = "log";
@@ -54,57 +54,57 @@ pub enum Name {
     Log(LogName),
 }
 
-/// The folder of an order.
-pub fn folder(order: &BackupOrder) -> String {
-    format!("{}-{:016x}", Moment::of_unix_s(order.unix_s).for_file_name(), order.run)
+/// The directory of an order.
+pub fn directory(series: &BackupSeries) -> String {
+    format!("{}-{:016x}", Timestamp::of_unix_s(series.unix_s).for_file_name(), series.run)
 }
 
 /// Returns the lineage of an order. An order of release 0.2.0 has none recorded, and begins its own.
-pub fn lineage(order: &BackupOrder) -> u64 {
-    if order.lineage == 0 { order.run } else { order.lineage }
+pub fn lineage(series: &BackupSeries) -> u64 {
+    if series.lineage == 0 { series.run } else { series.lineage }
 }
 
 /// The name of an order's manifest.
-pub fn manifest(folder: &str) -> String {
-    format!("{folder}/manifest")
+pub fn manifest(directory: &str) -> String {
+    format!("{directory}/manifest")
 }
 
 /// The name of the object that asks an order's uploader for a sign of life.
-pub(crate) fn knock(folder: &str) -> String {
-    format!("{folder}/trial/knock")
+pub(crate) fn knock(directory: &str) -> String {
+    format!("{directory}/trial/knock")
 }
 
 /// The name of the notice that a recovery has replaced a history.
-pub fn notice(history: u64) -> String {
-    format!("{NOTICES}/{history:016x}")
+pub fn notice(timeline: u64) -> String {
+    format!("{NOTICES}/{timeline:016x}")
 }
 
-/// Parses the run out of a folder's name. Returns `None` if the folder is not that of an order.
-pub fn run_of(folder: &str) -> Option<u64> {
-    let (begun, run) = folder.rsplit_once('-')?;
-    let is_run = run.len() == 16 && Moment::is_for_file_name(begun);
+/// Parses the run out of a directory's name. Returns `None` if the directory is not that of an order.
+pub fn run_of(directory: &str) -> Option<u64> {
+    let (begun, run) = directory.rsplit_once('-')?;
+    let is_run = run.len() == 16 && Timestamp::is_for_file_name(begun);
     is_run.then(|| u64::from_str_radix(run, 16).ok())?
 }
 
 impl Name {
-    /// The object's whole name in the folder of an order.
-    pub fn path(self, folder: &str) -> String {
+    /// The object's whole name in the directory of an order.
+    pub fn path(self, directory: &str) -> String {
         match self {
             Self::Base(BaseName { index, revision, unix_s }) => {
-                format!("{folder}/{BASE}/{index:020}-{revision:020}-{unix_s:020}")
+                format!("{directory}/{BASE}/{index:020}-{revision:020}-{unix_s:020}")
             }
             Self::Log(LogName { first, last, revision, unix_s }) => {
-                format!("{folder}/{LOG}/{first:020}-{last:020}-{revision:020}-{unix_s:020}")
+                format!("{directory}/{LOG}/{first:020}-{last:020}-{revision:020}-{unix_s:020}")
             }
         }
     }
 
-    /// Parses a path into the order's folder and the object's name. Returns `None` unless it names a base or a log
+    /// Parses a path into the order's directory and the object's name. Returns `None` unless it names a base or a log
     /// object.
     pub fn read(path: &str) -> Option<(&str, Self)> {
         let mut parts = path.splitn(3, '/');
-        let (folder, kind, name) = (parts.next()?, parts.next()?, parts.next()?);
-        run_of(folder)?;
+        let (directory, kind, name) = (parts.next()?, parts.next()?, parts.next()?);
+        run_of(directory)?;
         let numbers: Vec<u64> = name.split('-').map(number).collect::<Option<_>>()?;
         let signed = |number: u64| i64::try_from(number).ok();
         let name = match (kind, &numbers[..]) {
@@ -116,7 +116,7 @@ impl Name {
             }
             _ => return None,
         };
-        Some((folder, name))
+        Some((directory, name))
     }
 }
 
@@ -131,16 +131,16 @@ mod tests {
 
     #[test]
     fn names_are_read_as_they_were_written_and_others_are_left_alone() {
-        let order = BackupOrder { run: 0xab, unix_s: 1_795_271_401, ..BackupOrder::default() };
-        let folder = folder(&order);
-        assert_eq!((folder.as_str(), run_of(&folder)), ("2026-11-21T14-30-01.000-00000000000000ab", Some(0xab)));
+        let series = BackupSeries { run: 0xab, unix_s: 1_795_271_401, ..BackupSeries::default() };
+        let directory = directory(&series);
+        assert_eq!((directory.as_str(), run_of(&directory)), ("2026-11-21T14-30-01.000-00000000000000ab", Some(0xab)));
         let base = Name::Base(BaseName { index: 7, revision: 3, unix_s: 9 });
         let log = Name::Log(LogName { first: 8, last: u64::MAX, revision: 0, unix_s: 10 });
         for name in [base, log] {
-            let path = name.path(&folder);
-            assert_eq!(Name::read(&path), Some((folder.as_str(), name)), "{path}");
+            let path = name.path(&directory);
+            assert_eq!(Name::read(&path), Some((directory.as_str(), name)), "{path}");
         }
-        let path = log.path(&folder);
+        let path = log.path(&directory);
         for other in ["", "a/b/c", "notes.txt", &path[1..], &path[..path.len() - 1], &path.replace("log", "LOG")] {
             assert_eq!(Name::read(other), None, "{other}");
         }

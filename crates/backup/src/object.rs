@@ -33,8 +33,8 @@ pub(crate) struct ObjectReader {
 impl ObjectReader {
     /// Creates a reader. Panics unless `path` names a base or a log object.
     pub(crate) fn new(path: &str, key: Option<Key>) -> Self {
-        let (folder, name) = Name::read(path).expect("only objects of a backup are read");
-        let run = run_of(folder).expect("the name was read");
+        let (directory, name) = Name::read(path).expect("only objects of a backup are read");
+        let run = run_of(directory).expect("the name was read");
         Self { run, name, pieces: Pieces::new(key), previous: None, has_gap: false }
     }
 
@@ -47,7 +47,7 @@ impl ObjectReader {
     pub(crate) fn next_piece(&mut self) -> Result<Option<(BackupPiece, Bytes)>, PieceError> {
         let Some((head, body)) = self.pieces.next_piece()? else { return Ok(None) };
         if head.run != self.run {
-            return Err(PieceError::Damaged("it lies in the folder of another order"));
+            return Err(PieceError::Damaged("it lies in the directory of another order"));
         }
 
         let (kind, previous) = (kind_of(&head)?, self.previous.as_ref());

@@ -18,7 +18,7 @@ use quorate_store::error::DiskError;
 use quorate_store::kv::revision::Revision;
 use quorate_store::storage::disk::Disk;
 use quorate_store::storage::revlog::Record;
-use quorate_store::store::seed::StoreSeed;
+use quorate_store::store::builder::StoreBuilder;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use std::sync::Arc;
 use thiserror::Error;
@@ -132,7 +132,7 @@ impl<'a> Source<'a> {
         Ok(pieces.into_iter().flat_map(|(_, entries)| entries).find(|entry| entry.index == index))
     }
 
-    /// Restores the store into the empty folder `home`.
+    /// Restores the store into the empty directory `home`.
     pub fn restore(
         &self,
         disk: Arc<dyn Disk>,
@@ -140,20 +140,20 @@ impl<'a> Source<'a> {
         config: StoreConfig,
         progress: &mut Progress<'_>,
     ) -> Result<(Store, Reached), ReadError> {
-        let mut seed = StoreSeed::begin(disk.clone(), home, config.revlog)?;
-        let checkpoint = self.seed(&mut seed, progress)?;
-        seed.finish(checkpoint)?;
+        let mut builder = StoreBuilder::begin(disk.clone(), home, config.revlog)?;
+        let checkpoint = self.load_into(&mut builder, progress)?;
+        builder.finish(checkpoint)?;
         let mut store = Store::open(disk, home, config, Bootstrap::default())?;
         let reached = self.replay(&mut store, progress)?;
         Ok((store, reached))
     }
 
-    /// Appends the copy's records to `seed`, and returns the copy's checkpoint.
-    pub fn seed(&self, seed: &mut StoreSeed, progress: &mut Progress<'_>) -> Result<Checkpoint, ReadError> {
+    /// Appends the copy's records to `builder`, and returns the copy's checkpoint.
+    pub fn load_into(&self, builder: &mut StoreBuilder, progress: &mut Progress<'_>) -> Result<Checkpoint, ReadError> {
         let mut reading = Reading::default();
         self.read(&[self.base()], &mut 0, progress, |head, body| {
             for BackupRecord { main, sub, deletion, key_value, author } in reading.take(head, body)? {
-                seed.append_record(&Record { revision: Revision { main, sub }, deletion, key_value, author })?;
+                builder.append_record(&Record { revision: Revision { main, sub }, deletion, key_value, author })?;
             }
             Ok(())
         })?;
@@ -192,8 +192,8 @@ impl<'a> Source<'a> {
     fn list_again(&self) -> Result<Run, StorageError> {
         let planned = &self.plan.run;
         let usable: std::collections::BTreeSet<String> =
-            planned.names().map(|name| name.path(&planned.folder)).collect();
-        let listed = catalog::list(self.storage, &planned.folder)?;
+            planned.names().map(|name| name.path(&planned.directory)).collect();
+        let listed = catalog::list(self.storage, &planned.directory)?;
         Ok(listed.only(|path| usable.contains(path) || !planned.objects.contains_key(path)))
     }
 

@@ -7,7 +7,7 @@ use crate::catalog::{Run, survey};
 use crate::manifest::SILENCE_S_MAX;
 use crate::names::{self, BaseName, LogName, Name};
 use crate::storage::{ObjectStorage, StorageError};
-use quorate_proto::quoratepb::{BackupOrder, BackupRetention, TimeSpan};
+use quorate_proto::quoratepb::{BackupRetention, BackupSeries, TimeSpan};
 use std::collections::{BTreeMap, BTreeSet};
 
 const HOUR_S: i64 = 3600;
@@ -31,7 +31,7 @@ pub struct Pruned {
 #[derive(Clone, Debug, Default)]
 pub struct Pruning {
     /// The running order.
-    pub order: BackupOrder,
+    pub series: BackupSeries,
     /// The time of day, s since 1970.
     pub now_s: i64,
     /// The spans that do not count towards the age of objects, oldest first.
@@ -43,27 +43,29 @@ pub struct Pruning {
 impl Pruning {
     /// Removes the expired objects of the running order, and of the orders before it.
     pub fn run(&self, storage: &dyn ObjectStorage) -> Result<Pruned, StorageError> {
-        let (order, folder) = (&self.order, names::folder(&self.order));
+        let (series, directory) = (&self.series, names::directory(&self.series));
         let mut runs = survey(storage)?;
         runs.retain(|run| {
-            run.folder == folder || run.lineage() == names::lineage(order) || order.ancestors.contains(&run.lineage())
+            run.directory == directory
+                || run.lineage() == names::lineage(series)
+                || series.ancestors.contains(&run.lineage())
         });
-        if let Some(run) = runs.iter_mut().find(|run| run.folder == folder) {
+        if let Some(run) = runs.iter_mut().find(|run| run.directory == directory) {
             run.manifest.get_or_insert_default().damaged.extend(self.doubted.iter().cloned());
         }
 
         // Until the running order has a copy, the last moment of an earlier one is the newest that there is.
-        let last_whole = runs.iter().rfind(|run| run.folder <= folder && !run.sound().bases.is_empty());
+        let last_whole = runs.iter().rfind(|run| run.directory <= directory && !run.sound().bases.is_empty());
         let mut pruned = Pruned::default();
         for run in &runs {
-            let is_own = run.folder == folder;
-            let keeps_end = is_own || last_whole.is_some_and(|last| last.folder == run.folder);
-            let may_prune = is_own || has_ended_before(run, order, self.now_s);
+            let is_own = run.directory == directory;
+            let keeps_end = is_own || last_whole.is_some_and(|last| last.directory == run.directory);
+            let may_prune = is_own || has_ended_before(run, series, self.now_s);
             let gone =
                 if may_prune { superfluous(run, keeps_end, &self.retention_for(run), self.now_s) } else { Vec::new() };
 
             let key_id = run.manifest.as_ref().map_or(0, |manifest| manifest.key_id);
-            if key_id != 0 && !gone.contains(&names::manifest(&run.folder)) && !pruned.key_ids.contains(&key_id) {
+            if key_id != 0 && !gone.contains(&names::manifest(&run.directory)) && !pruned.key_ids.contains(&key_id) {
                 pruned.key_ids.push(key_id);
             }
             match storage.remove(&gone) {
@@ -77,8 +79,8 @@ impl Pruning {
     /// The operator's times, lengthened by the unwatched spans within them. An ancestor is kept for at least its own
     /// times.
     fn retention_for(&self, run: &Run) -> BackupRetention {
-        let own = self.order.retention.unwrap_or(DEFAULT);
-        let of_ancestor = run.manifest.as_ref().filter(|manifest| self.order.ancestors.contains(&manifest.lineage));
+        let own = self.series.retention.unwrap_or(DEFAULT);
+        let of_ancestor = run.manifest.as_ref().filter(|manifest| self.series.ancestors.contains(&manifest.lineage));
         let least = of_ancestor.and_then(|manifest| manifest.retention).unwrap_or_default();
 
         let lengthened = |keep_s: i64| {
@@ -96,8 +98,8 @@ impl Pruning {
 }
 
 /// Whether another order is over. An order that goes on belongs to a cluster that was copied or restored while it ran.
-fn has_ended_before(run: &Run, order: &BackupOrder, now_s: i64) -> bool {
-    let is_silent = |covered_s| covered_s <= order.unix_s && now_s > order.unix_s + SILENCE_S_MAX;
+fn has_ended_before(run: &Run, series: &BackupSeries, now_s: i64) -> bool {
+    let is_silent = |covered_s| covered_s <= series.unix_s && now_s > series.unix_s + SILENCE_S_MAX;
     run.manifest.as_ref().is_some_and(|manifest| manifest.has_ended || is_silent(manifest.covered_unix_s))
 }
 
@@ -120,11 +122,11 @@ pub fn superfluous(run: &Run, is_running: bool, retention: &BackupRetention, now
 
     let old_bases = run.bases.iter().filter(|base| !bases.contains(base)).map(|&base| Name::Base(base));
     let old_logs = run.logs.iter().filter(|log| !logs.contains(log)).map(|&log| Name::Log(log));
-    let mut gone: Vec<String> = old_bases.chain(old_logs).map(|name| name.path(&run.folder)).collect();
+    let mut gone: Vec<String> = old_bases.chain(old_logs).map(|name| name.path(&run.directory)).collect();
     gone.extend(run.objects.keys().filter(|path| is_abandoned(&sound, path, is_running)).cloned());
     if !is_running && bases.is_empty() && logs.is_empty() && run.manifest.is_some() {
-        gone.extend(Some(names::knock(&run.folder)).filter(|knock| run.objects.contains_key(knock)));
-        gone.push(names::manifest(&run.folder));
+        gone.extend(Some(names::knock(&run.directory)).filter(|knock| run.objects.contains_key(knock)));
+        gone.push(names::manifest(&run.directory));
     }
     gone
 }
@@ -155,7 +157,7 @@ fn needed(
     }
 
     for (period_s, since) in [(HOUR_S, now_s.saturating_sub(hourly_s)), (DAY_S, now_s.saturating_sub(daily_s))] {
-        for (base, chain) in last_moments(run, period_s, since, all_since) {
+        for (base, chain) in last_restore_points(run, period_s, since, all_since) {
             bases.insert(base);
             logs.extend(chain);
         }
@@ -163,7 +165,7 @@ fn needed(
     (bases, logs)
 }
 
-/// Whether a file is the half of an object that nobody will finish. In a folder, an object is written under its name
+/// Whether a file is the half of an object that nobody will finish. In a directory, an object is written under its name
 /// with `#N`.
 fn is_abandoned(run: &Run, path: &str, is_running: bool) -> bool {
     let Some((_, name)) = path.rsplit_once('#').and_then(|(whole, _)| Name::read(whole)) else { return false };
@@ -175,11 +177,11 @@ fn is_abandoned(run: &Run, path: &str, is_running: bool) -> bool {
 }
 
 /// What the last moment of each period needs that ends between two times.
-fn last_moments(run: &Run, period_s: i64, since: i64, until: i64) -> Vec<(BaseName, Vec<LogName>)> {
-    let moments = run.bases.iter().map(|base| (base.unix_s, base.index));
-    let moments = moments.chain(run.logs.iter().map(|log| (log.unix_s, log.last)));
+fn last_restore_points(run: &Run, period_s: i64, since: i64, until: i64) -> Vec<(BaseName, Vec<LogName>)> {
+    let restore_points = run.bases.iter().map(|base| (base.unix_s, base.index));
+    let restore_points = restore_points.chain(run.logs.iter().map(|log| (log.unix_s, log.last)));
     let mut last: BTreeMap<i64, u64> = BTreeMap::new();
-    for (unix_s, index) in moments.filter(|&(unix_s, _)| unix_s > since && unix_s <= until) {
+    for (unix_s, index) in restore_points.filter(|&(unix_s, _)| unix_s > since && unix_s <= until) {
         let newest = last.entry(unix_s.div_euclid(period_s)).or_default();
         *newest = index.max(*newest);
     }
@@ -194,12 +196,12 @@ fn last_moments(run: &Run, period_s: i64, since: i64, until: i64) -> Vec<(BaseNa
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::tests::{FOLDER, base, log, run_in};
+    use crate::catalog::tests::{DIRECTORY, base, log, run_in};
     use crate::storage::Listed;
     use quorate_proto::quoratepb::BackupManifest;
 
     /// A change a minute for 20 days, in objects of ten minutes, and a copy of the store every seven hours.
-    fn history() -> Vec<Name> {
+    fn timeline() -> Vec<Name> {
         let minutes = 20 * 24 * 60;
         let log = |first: u64| {
             let last = first + 9;
@@ -211,16 +213,16 @@ mod tests {
 
     #[test]
     fn what_is_kept_can_be_restored_and_little_else_is_left() {
-        let mut left = history();
+        let mut left = timeline();
         let before = left.len();
         let retention = BackupRetention { all_s: 2 * DAY_S, hourly_s: 4 * DAY_S, daily_s: 10 * DAY_S };
         for _ in 0..2 {
-            let gone = BTreeSet::from_iter(superfluous(&run_in(FOLDER, &left), true, &retention, 20 * DAY_S));
-            left.retain(|name| !gone.contains(&name.path(FOLDER)));
+            let gone = BTreeSet::from_iter(superfluous(&run_in(DIRECTORY, &left), true, &retention, 20 * DAY_S));
+            left.retain(|name| !gone.contains(&name.path(DIRECTORY)));
         }
         assert!(left.len() < before * 2 / 5, "{} of {before} are left", left.len());
 
-        let run = run_in(FOLDER, &left);
+        let run = run_in(DIRECTORY, &left);
         let newest = |minute: i64| {
             let base = run.bases.iter().rfind(|base| base.unix_s <= minute * 60)?;
             let reached = run.behind(base.index).into_iter().rfind(|log| log.unix_s <= minute * 60);
@@ -253,7 +255,7 @@ mod tests {
             Name::Base(BaseName { index: 5, revision: 5, unix_s: 100 }),
             Name::Log(LogName { first: 6, last: 9, revision: 9, unix_s: 200 }),
         ];
-        let gone = |is_running, now_s| superfluous(&run_in(FOLDER, &names), is_running, &DEFAULT, now_s).len();
+        let gone = |is_running, now_s| superfluous(&run_in(DIRECTORY, &names), is_running, &DEFAULT, now_s).len();
         assert_eq!(
             [300, 200 + 8 * DAY_S, 200 + 300 * DAY_S, 200 + 366 * DAY_S].map(|now| gone(false, now)),
             [0, 0, 0, 2]
@@ -264,10 +266,10 @@ mod tests {
     #[test]
     fn a_damaged_copy_makes_no_older_one_superfluous() {
         let none = BackupRetention::default();
-        let mut run = run_in(FOLDER, &[base(10), log(11, 20), base(20)]);
+        let mut run = run_in(DIRECTORY, &[base(10), log(11, 20), base(20)]);
         assert_eq!(superfluous(&run, true, &none, DAY_S).len(), 2);
 
-        run.manifest = Some(BackupManifest { damaged: vec![base(20).path(FOLDER)], ..BackupManifest::default() });
+        run.manifest = Some(BackupManifest { damaged: vec![base(20).path(DIRECTORY)], ..BackupManifest::default() });
         assert_eq!(superfluous(&run, true, &none, DAY_S), [""; 0]);
     }
 
@@ -275,9 +277,9 @@ mod tests {
     fn damage_only_adds_to_what_is_kept() {
         let names = [base(10), log(11, 20), base(20), log(21, 30), base(30), log(31, 40), base(40)];
         for (all_s, damaged) in [0, 150, 250, 1_000].into_iter().flat_map(|all_s| names.map(|name| (all_s, name))) {
-            let (retention, mut run) = (BackupRetention { all_s, ..Default::default() }, run_in(FOLDER, &names));
+            let (retention, mut run) = (BackupRetention { all_s, ..Default::default() }, run_in(DIRECTORY, &names));
             let gone = superfluous(&run, true, &retention, 400);
-            run.manifest = Some(BackupManifest { damaged: vec![damaged.path(FOLDER)], ..BackupManifest::default() });
+            run.manifest = Some(BackupManifest { damaged: vec![damaged.path(DIRECTORY)], ..BackupManifest::default() });
             assert!(
                 superfluous(&run, true, &retention, 400).iter().all(|name| gone.contains(name)),
                 "{all_s} {damaged:?}"
@@ -287,8 +289,8 @@ mod tests {
 
     #[test]
     fn half_a_copy_goes_once_there_is_a_newer_one() {
-        let mut run = run_in(FOLDER, &[base(10)]);
-        let halves = [base(9), base(11)].map(|name| format!("{}#1", name.path(FOLDER)));
+        let mut run = run_in(DIRECTORY, &[base(10)]);
+        let halves = [base(9), base(11)].map(|name| format!("{}#1", name.path(DIRECTORY)));
         for name in halves.clone() {
             run.objects.insert(name.clone(), Listed { name, bytes: 1, version: String::new() });
         }

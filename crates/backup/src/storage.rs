@@ -1,4 +1,4 @@
-//! The interface to the place that stores a backup: a folder, a bucket, or memory.
+//! The interface to the place that stores a backup: a directory, a bucket, or memory.
 //!
 //! Every implementation must make an object appear atomically, and must allow it to be overwritten.
 
@@ -52,9 +52,9 @@ pub trait ObjectStorage: Send + Sync {
     /// Reads a whole object of at most [`SMALL_BYTES_MAX`]; `None`: it is not there.
     fn get(&self, name: &str) -> Result<Option<Bytes>, StorageError>;
 
-    /// The objects below a folder (empty: all), in the order of their names. Files that a killed writer left are among
+    /// The objects below a directory (empty: all), in the order of their names. Files that a killed writer left are among
     /// them.
-    fn list(&self, folder: &str) -> Result<Vec<Listed>, StorageError>;
+    fn list(&self, directory: &str) -> Result<Vec<Listed>, StorageError>;
 
     /// Reads parts, in order. The following ones may be fetched while one is used.
     fn read<'a>(&'a self, parts: Vec<Part>) -> Box<dyn Iterator<Item = Result<Bytes, StorageError>> + 'a>;

@@ -7,7 +7,7 @@ use quorate_proto::quoratepb::BackupTrial;
 
 /// The object that the asking member leaves for the others.
 fn beacon(trial: &BackupTrial) -> String {
-    format!("{}/trial/{:016x}", trial.folder, trial.id)
+    format!("{}/trial/{:016x}", trial.directory, trial.id)
 }
 
 fn contents(name: &str) -> Bytes {
@@ -26,17 +26,19 @@ pub fn begin(storage: &dyn ObjectStorage, trial: &BackupTrial) -> Result<(), Sto
 /// Runs the test for one member.
 pub fn take_part(storage: &dyn ObjectStorage, trial: &BackupTrial, member: u64) -> Result<(), StorageError> {
     if storage.get(&beacon(trial))? != Some(contents(&beacon(trial))) {
-        return failed("it does not find what another member wrote there: all members need the same folder or bucket");
+        return failed(
+            "it does not find what another member wrote there: all members need the same directory or bucket",
+        );
     }
 
-    test_writes(storage, &trial.folder, &format!("{:016x}-{member:x}", trial.id))
+    test_writes(storage, &trial.directory, &format!("{:016x}-{member:x}", trial.id))
 }
 
 /// Writes, lists, reads and removes an object with this name among the trials of an order.
-pub(crate) fn test_writes(storage: &dyn ObjectStorage, folder: &str, name: &str) -> Result<(), StorageError> {
-    let name = format!("{folder}/trial/{name}");
+pub(crate) fn test_writes(storage: &dyn ObjectStorage, directory: &str, name: &str) -> Result<(), StorageError> {
+    let name = format!("{directory}/trial/{name}");
     storage.put(&name, contents(&name))?;
-    let listed = storage.list(&format!("{folder}/trial"));
+    let listed = storage.list(&format!("{directory}/trial"));
     let read = storage.get(&name);
     storage.remove(std::slice::from_ref(&name))?;
 

@@ -70,18 +70,18 @@ pub fn main(program: &str, arguments: &[String]) -> i32 {
     }
 }
 
-/// A folder that goes with its owner.
-struct Folder(PathBuf);
+/// A directory that goes with its owner.
+struct Directory(PathBuf);
 
-impl Folder {
+impl Directory {
     fn new() -> anyhow::Result<Self> {
         let path = std::env::temp_dir().join(format!("quorate-demo-{}", std::process::id()));
-        std::fs::create_dir(&path).with_context(|| format!("cannot make the folder {}", path.display()))?;
+        std::fs::create_dir(&path).with_context(|| format!("cannot make the directory {}", path.display()))?;
         Ok(Self(path))
     }
 }
 
-impl Drop for Folder {
+impl Drop for Directory {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.0) {
             eprintln!("{} stays: {error}", self.0.display());
@@ -118,10 +118,10 @@ struct Member {
 }
 
 impl Member {
-    fn start(&mut self, folder: &Path, cluster: &[Seat]) -> anyhow::Result<()> {
-        let log = File::options().create(true).append(true).open(folder.join(format!("{}.log", self.seat.name)))?;
+    fn start(&mut self, directory: &Path, cluster: &[Seat]) -> anyhow::Result<()> {
+        let log = File::options().create(true).append(true).open(directory.join(format!("{}.log", self.seat.name)))?;
         let mut command = own_command()?;
-        command.arg("server").args(self.seat.flags(cluster, folder)).stdout(Stdio::null()).stderr(log);
+        command.arg("server").args(self.seat.flags(cluster, directory)).stdout(Stdio::null()).stderr(log);
         self.process = Some(command.spawn().context("cannot start a member")?);
         Ok(())
     }
@@ -187,11 +187,11 @@ fn process_id(member: &Member) -> u32 {
 
 async fn run(program: &str, has_samples: bool) -> anyhow::Result<()> {
     let mut interrupt = Interrupt::listen_for_all().map_err(|failure| anyhow!(failure.message))?;
-    let folder = Folder::new()?;
+    let directory = Directory::new()?;
     let mut members = members()?;
     let mut clients = Vec::new();
     let outcome = tokio::select! {
-        outcome = demonstrate(program, &folder.0, &mut members, has_samples.then_some(&mut clients)) => outcome,
+        outcome = demonstrate(program, &directory.0, &mut members, has_samples.then_some(&mut clients)) => outcome,
         () = interrupt.wait() => Ok(()),
     };
 
@@ -212,13 +212,13 @@ async fn run(program: &str, has_samples: bool) -> anyhow::Result<()> {
 /// Goes on until it is dropped. With `clients`, it loads the samples and leaves their processes there.
 async fn demonstrate(
     program: &str,
-    folder: &Path,
+    directory: &Path,
     members: &mut [Member],
     clients: Option<&mut Vec<Child>>,
 ) -> anyhow::Result<()> {
     let cluster: Vec<Seat> = members.iter().map(|member| member.seat.clone()).collect();
     for member in &mut *members {
-        member.start(folder, &cluster)?;
+        member.start(directory, &cluster)?;
     }
     for member in &mut *members {
         member.await_ready().await?;
@@ -254,7 +254,7 @@ async fn demonstrate(
             }
             () = returns => {
                 for member in members.iter_mut().filter(|member| member.process.is_none() && member.returns <= Instant::now()) {
-                    member.start(folder, &cluster)?;
+                    member.start(directory, &cluster)?;
                     say(&format!("{} is back as process {}.\n", member.seat.name, process_id(member)))?;
                 }
             }

@@ -44,14 +44,14 @@ impl Seat {
         format!("127.0.0.1:{}", self.client_port)
     }
 
-    /// The member's command line, with etcd's flags. Its data is in `folder`, under its name.
-    pub fn flags(&self, cluster: &[Self], folder: &Path) -> Vec<OsString> {
+    /// The member's command line, with etcd's flags. Its data is in `directory`, under its name.
+    pub fn flags(&self, cluster: &[Self], directory: &Path) -> Vec<OsString> {
         let url = |port: u16| format!("http://127.0.0.1:{port}");
         let cluster: Vec<String> =
             cluster.iter().map(|seat| format!("{}={}", seat.name, url(seat.peer_port))).collect();
         let flags = [
             ("--name", self.name.clone().into()),
-            ("--data-dir", folder.join(&self.name).into()),
+            ("--data-dir", directory.join(&self.name).into()),
             ("--listen-client-urls", url(self.client_port).into()),
             ("--advertise-client-urls", url(self.client_port).into()),
             ("--listen-peer-urls", url(self.peer_port).into()),

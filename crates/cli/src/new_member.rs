@@ -1,10 +1,10 @@
-//! The flags that describe a member whose data folder is made, and their values.
+//! The flags that describe a member whose data directory is made, and their values.
 //!
-//! Invariant: `--wal-dir` names the folder that a member is started with.
+//! Invariant: `--wal-dir` names the directory that a member is started with.
 
 use quorate_datadir::build::Built;
 use quorate_datadir::initial_cluster::NewCluster;
-use quorate_datadir::layout::Folders;
+use quorate_datadir::layout::DataDirectories;
 use quorate_go_compat::flags::{Flag, Kind, Values};
 use quorate_go_compat::word;
 use std::path::PathBuf;
@@ -32,35 +32,36 @@ pub fn path(word: &str) -> PathBuf {
     PathBuf::from(word::os_string(word))
 }
 
-/// The folders of `--data-dir` (or `default`) and `--wal-dir`.
-pub fn folders(values: &Values, default: &str) -> Folders {
+/// The directories of `--data-dir` (or `default`) and `--wal-dir`.
+pub fn directories(values: &Values, default: &str) -> DataDirectories {
     let data = match values.text("data-dir") {
         "" => default,
         text => text,
     };
     let wal = values.text("wal-dir");
-    Folders { data: path(data), wal: (!wal.is_empty()).then(|| path(wal)) }
+    DataDirectories { data: path(data), wal: (!wal.is_empty()).then(|| path(wal)) }
 }
 
 /// The flags that start a member there.
-pub fn folders_text(folders: &Folders) -> String {
-    let wal = folders.wal.as_ref().map(|folder| format!(" --wal-dir {}", folder.display())).unwrap_or_default();
-    format!("--data-dir {}{wal}", folders.data.display())
+pub fn directories_text(directories: &DataDirectories) -> String {
+    let wal =
+        directories.wal.as_ref().map(|directory| format!(" --wal-dir {}", directory.display())).unwrap_or_default();
+    format!("--data-dir {}{wal}", directories.data.display())
 }
 
-/// Returns the instruction for starting a member on the new folder, with the restore's flags that still apply.
-pub fn next_step(values: &Values, folders: &Folders) -> String {
+/// Returns the instruction for starting a member on the new directory, with the restore's flags that still apply.
+pub fn next_step(values: &Values, directories: &DataDirectories) -> String {
     let given = ["initial-cluster", "initial-advertise-peer-urls"].iter().filter(|name| values.is_given(name));
     let flags: String = given.map(|name| format!(" --{name} {}", values.text(name))).collect();
-    format!("Start it with: quorate server --name {} {}{flags}", values.text("name"), folders_text(folders))
+    format!("Start it with: quorate server --name {} {}{flags}", values.text("name"), directories_text(directories))
 }
 
-/// A line with the seed of an imported folder, if other members must have the same; else nothing.
-pub fn seed_note(cluster: &NewCluster, built: &Built) -> String {
+/// A line with the seed of an imported directory, if other members must have the same; else nothing.
+pub fn fingerprint_note(cluster: &NewCluster, built: &Built) -> String {
     if cluster.members.len() < 2 {
         return String::new();
     }
-    format!("Its seed is {:016x}. Members with different seeds refuse each other.\n", built.checkpoint.seed)
+    format!("Its seed is {:016x}. Members with different seeds refuse each other.\n", built.checkpoint.fingerprint)
 }
 
 /// The cluster that the flags of a restore describe.

@@ -1,6 +1,6 @@
 //! A temporary store that is restored from a continuous backup, in order to verify, read or export it.
 //!
-//! Its folder is removed when it is dropped. `utl` restores a member's permanent folder.
+//! Its directory is removed when it is dropped. `utl` restores a member's permanent directory.
 
 use crate::new_member::path;
 use crate::point::{Point, now_s, since_1970};
@@ -65,9 +65,9 @@ pub fn key(values: &Values) -> anyhow::Result<Option<Key>> {
     Key::of(&contents).map(Some).map_err(|reason| anyhow::anyhow!("{file}: {reason}"))
 }
 
-/// Opens a backup, and finds what a moment is restored from. `order`: the beginning of an order's name; empty: any.
-pub fn find(url: &str, order: &str, target: Target, key: Option<Key>) -> anyhow::Result<RestorePoint> {
-    let selector = Selector { order: order.to_owned(), ..Selector::new(target, now_s()) };
+/// Opens a backup, and finds what a moment is restored from. `series`: the beginning of an order's name; empty: any.
+pub fn find(url: &str, series: &str, target: Target, key: Option<Key>) -> anyhow::Result<RestorePoint> {
+    let selector = Selector { series: series.to_owned(), ..Selector::new(target, now_s()) };
     RestorePoint::find(Box::new(open(url, Purpose::Read)?), selector, key)
 }
 
@@ -79,15 +79,15 @@ pub fn print_notes(outcome: &Outcome) {
 /// Written at once of a file, bytes.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// A restored store in a temporary folder.
+/// A restored store in a temporary directory.
 pub struct Restored {
     store: Store,
-    _folder: Folder,
+    _directory: Directory,
 }
 
-struct Folder(PathBuf);
+struct Directory(PathBuf);
 
-impl Drop for Folder {
+impl Drop for Directory {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
@@ -96,9 +96,9 @@ impl Drop for Folder {
 impl Restored {
     /// Restores a moment for one of `ctl`'s commands.
     pub async fn at(target: Target, values: &Values) -> anyhow::Result<(Self, Outcome)> {
-        let (url, order, key) =
+        let (url, series, key) =
             (values.text("backup").to_owned(), values.text("backup-order").to_owned(), key(values)?);
-        let restored = tokio::task::spawn_blocking(move || Self::of(&mut find(&url, &order, target, key)?)).await?;
+        let restored = tokio::task::spawn_blocking(move || Self::of(&mut find(&url, &series, target, key)?)).await?;
         restored.map_err(|error| anyhow::anyhow!("{}", format!("{error:#}").replace("--order=", "--backup-order=")))
     }
 
@@ -112,10 +112,10 @@ impl Restored {
 
     fn fill(source: &Source<'_>, progress: &mut dyn FnMut(u64)) -> anyhow::Result<(Self, Reached)> {
         let name = format!("quorate-backup-{}-{:08x}", std::process::id(), rand::random::<u32>());
-        let folder = Folder(std::env::temp_dir().join(name));
-        let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(&folder.0, Durability::Unsynced));
+        let directory = Directory(std::env::temp_dir().join(name));
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(&directory.0, Durability::Unsynced));
         let (store, reached) = source.restore(disk, STORE, StoreConfig { revlog: REVISION_LOG }, progress)?;
-        Ok((Self { store, _folder: folder }, reached))
+        Ok((Self { store, _directory: directory }, reached))
     }
 
     pub fn store(&self) -> &Store {
@@ -140,7 +140,7 @@ impl Restored {
 
     fn write(&self, path: &Path) -> anyhow::Result<()> {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-        let mut export = Export::new(&self.store.moment())?;
+        let mut export = Export::new(&self.store.point_in_time())?;
         while let Some(piece) = export.next(PIECE_BYTES)? {
             file.write_all(&piece)?;
         }

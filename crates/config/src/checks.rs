@@ -11,7 +11,7 @@ use super::parts::{
 };
 use super::security::{self, Listening};
 use super::{audit, dns};
-use quorate_datadir::layout::Folders;
+use quorate_datadir::layout::DataDirectories;
 use quorate_go_compat::urls::{self, Address};
 use quorate_request::audit::AuditSettings;
 use quorate_request::auth::options::{self, TokenOptions};
@@ -25,7 +25,7 @@ pub struct Config {
     /// Who this member is, and how it founds or joins its cluster.
     pub cluster: ClusterSettings,
     /// `--data-dir`, resolved, and `--wal-dir`.
-    pub folders: Folders,
+    pub directories: DataDirectories,
     /// The pace of elections and checkpoints.
     pub consensus: ConsensusSettings,
     /// The bounds of requests and of the store.
@@ -100,10 +100,10 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
         Listening { client: &for_clients, peer: &listen_peer_urls, metrics: &operability.listen_metrics_urls };
     let (client_tls, peer_tls) = security::resolve(&given, &data_dir, &listening, &mut notes)?;
 
-    let folders = Folders { data: data_dir, wal: given.optional("wal-dir") };
+    let directories = DataDirectories { data: data_dir, wal: given.optional("wal-dir") };
     let initial_cluster = match parse_cluster(&initial_cluster_text) {
         // Units and scripts outlive the clusters that they began.
-        Err(reason) if folders.has_store() => {
+        Err(reason) if directories.has_store() => {
             notes.push(Note::warning("ignored: this member's data says who the members are", reason));
             BTreeMap::new()
         }
@@ -139,7 +139,7 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
             max_learners: usize::try_from(given.number("max-learners")).unwrap_or(0),
             force_new_cluster: given.switch("force-new-cluster"),
         },
-        folders,
+        directories,
         consensus,
         limits,
         clients: ClientSettings {

@@ -110,9 +110,9 @@ fn generated(
             hosts.push(address.host.clone());
         }
     }
-    let folder = std::path::absolute(data_dir.join("fixtures").join(side.name))
+    let directory = std::path::absolute(data_dir.join("fixtures").join(side.name))
         .map_err(|error| format!("{}: {error}", data_dir.display()))?;
-    let generated = GeneratedCertificate { folder, hosts, validity_years };
+    let generated = GeneratedCertificate { directory, hosts, validity_years };
     Ok(TlsSettings { generated: Some(generated), ..common.clone() })
 }
 

@@ -107,8 +107,8 @@ const fn flag(
 #[rustfmt::skip]
 pub static FLAGS: &[Flag] = &[
     flag(Section::Member, "name", Kind::Text, "default", Support::Served, "Name of this member; the same in --initial-cluster."),
-    flag(Section::Member, "data-dir", Kind::Text, "", Support::Served, "Folder of everything this member keeps; empty: NAME.etcd in the working folder."),
-    flag(Section::Member, "wal-dir", Kind::Text, "", Support::Served, "Folder of the log alone, for example on a disk of its own; empty: inside the data folder."),
+    flag(Section::Member, "data-dir", Kind::Text, "", Support::Served, "The member's data directory; empty: NAME.etcd in the working directory."),
+    flag(Section::Member, "wal-dir", Kind::Text, "", Support::Served, "Directory of the log alone, for example on its own disk; empty: inside the data directory."),
     flag(Section::Member, "snapshot-count", Kind::Uint, "10000", Support::Served, "Applied log entries after which a checkpoint is taken (at least 1000; also after 32 MiB)."),
     flag(Section::Member, "heartbeat-interval", Kind::Uint, "100", Support::Served, "Milliseconds between a leader's heartbeats."),
     flag(Section::Member, "election-timeout", Kind::Uint, "1000", Support::Served, "Milliseconds without a leader before an election; at least five heartbeats."),
@@ -130,7 +130,7 @@ pub static FLAGS: &[Flag] = &[
     flag(Section::Member, "quorate-max-connections", Kind::Uint, "65536", Support::Served, "Clients that may be connected at once, 65536 at the most; further ones wait."),
     flag(Section::Member, "quorate-client-memory-bytes", Kind::Uint, "0", Support::Served, "Memory budget for the calls, watchers and unread answers of clients; 0: a quarter of the cgroup's memory limit, 1 GiB at the most."),
     flag(Section::Member, "quorate-client-threads", Kind::Uint, "0", Support::Served, "Threads that serve clients, 64 at the most; 0: half as many as there are processors, 8 at the most."),
-    flag(Section::Member, "quorate-backup-to", Kind::Text, "", Support::Served, "Where every change is backed up to: s3://BUCKET/FOLDER, gs://, az:// or the path of an empty folder. One member's setting holds for all."),
+    flag(Section::Member, "quorate-backup-to", Kind::Text, "", Support::Served, "Where every change is backed up to: s3://BUCKET/PREFIX, gs://, az:// or an empty directory. One member's setting holds for all."),
     flag(Section::Member, "quorate-backup-key-file", Kind::Text, "", Support::Served, "File with a random secret, the same on all members, with which backups are encrypted."),
     flag(Section::Member, "quorate-backup-hold-bytes", Kind::Uint, "8589934592", Support::Served, "Bytes of the log that are kept while it cannot be backed up, but never more than half of what the disk has free."),
     flag(Section::Member, "grpc-keepalive-min-time", Kind::Duration, "5s", Support::Served, "Shortest interval between a client's pings."),

@@ -63,7 +63,7 @@ fn who_listens_on_all_addresses_advertises_one_that_others_can_reach() {
 fn another_port_makes_another_member() {
     let config = config(&["--port-offset=10"], &[]);
     assert_eq!(
-        (config.cluster.name.as_str(), config.folders.data.as_path()),
+        (config.cluster.name.as_str(), config.directories.data.as_path()),
         ("default-10", Path::new("default-10.etcd"))
     );
     assert_eq!(config.clients.advertise_urls, ["http://localhost:2389"]);
@@ -74,7 +74,7 @@ fn another_port_makes_another_member() {
 #[test]
 fn without_flags_it_is_etcds_default_member() {
     let config = config(&[], &[]);
-    assert_eq!((config.cluster.name.as_str(), config.folders.data.to_str()), ("default", Some("default.etcd")));
+    assert_eq!((config.cluster.name.as_str(), config.directories.data.to_str()), ("default", Some("default.etcd")));
     assert_eq!(config.clients.listen_urls[0].to_string(), "http://localhost:2379");
     assert_eq!(config.peers.listen_urls[0].to_string(), "http://localhost:2380");
     assert_eq!(config.cluster.initial_cluster["default"], ["http://localhost:2380"]);
@@ -309,7 +309,7 @@ fn certificates_reach_the_settings() {
     assert_eq!(client.version_max, Some(TlsVersion::Tls12));
     let peer = &config.peers.tls;
     let generated = peer.generated.as_ref().expect("self-made");
-    assert!(generated.folder.is_absolute() && generated.folder.ends_with("default.etcd/fixtures/peer"));
+    assert!(generated.directory.is_absolute() && generated.directory.ends_with("default.etcd/fixtures/peer"));
     assert_eq!((generated.hosts.as_slice(), generated.validity_years), (&["127.0.0.1".to_owned()][..], 3));
     assert_eq!((peer.allowed_common_names.len(), &peer.cipher_suites), (0, &client.cipher_suites));
     let warnings: Vec<(&str, &str)> = config
@@ -343,7 +343,7 @@ fn variables_stand_in_for_flags() {
     );
     assert_eq!(config.log.level, "warn");
     assert_eq!((config.cluster.name.as_str(), config.consensus.snapshot_count), ("flag", 7));
-    assert_eq!(config.folders.data.to_str(), Some("flag.etcd"));
+    assert_eq!(config.directories.data.to_str(), Some("flag.etcd"));
     assert!(config.notes.iter().any(|note| note.is_warning && note.subject == "ETCD_VERIFY"));
     let bad = read(&[], &[("ETCD_SNAPSHOT_COUNT", "abc")]).expect_err("bad");
     assert_eq!(bad, settings("invalid value \"abc\" for ETCD_SNAPSHOT_COUNT: parse error"));
@@ -384,7 +384,7 @@ fn a_file_beats_flags_and_variables() {
          client-cert-auth: false\npeer-transport-security:\n  auto-tls: false\nenable-v9: true\n",
     );
     let config = config(&["--config-file", file.path(), "--name=flag"], &[("ETCD_SNAPSHOT_COUNT", "7")]);
-    assert_eq!((config.cluster.name.as_str(), config.folders.data.to_str()), ("filed", Some("filed.etcd")));
+    assert_eq!((config.cluster.name.as_str(), config.directories.data.to_str()), ("filed", Some("filed.etcd")));
     assert_eq!((config.consensus.heartbeat_interval_ms, config.consensus.election_timeout_ms), (50, 500));
     assert_eq!((config.consensus.snapshot_count, config.limits.quota_bytes), (10_000, 0));
     assert_eq!((config.limits.progress_interval, config.peers.listen_urls.len()), (Duration::from_secs(600), 2));

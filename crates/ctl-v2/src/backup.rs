@@ -1,12 +1,12 @@
-//! `backup`: a copy of a member's data folder, as the start of a cluster of its own. The member may run.
+//! `backup`: a copy of a member's data directory, as the start of a cluster of its own. The member may run.
 //!
-//! The copy gets a new cluster ID, so it can run beside the original. `quorate_datadir` reads and builds the folders.
+//! The copy gets a new cluster ID, so it can run beside the original. `quorate_datadir` reads and builds the directories.
 
 use super::Exit;
 use super::context::Context;
 use quorate_datadir::build::ensure_vacant;
 use quorate_datadir::initial_cluster::NewCluster;
-use quorate_datadir::layout::Folders;
+use quorate_datadir::layout::DataDirectories;
 use quorate_datadir::recover::survey_in_use;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -16,14 +16,14 @@ const NAME_DEFAULT: &str = "default";
 
 /// `--with-v3` changes nothing: both APIs' keys are in one store.
 pub(super) async fn backup(context: Context) -> Result<(), Exit> {
-    let folder = |flag| Some(context.given.text(flag)).filter(|text| !text.is_empty()).map(PathBuf::from);
-    let needed = |flag| folder(flag).ok_or_else(|| Exit::usage(format!("backup: --{flag} is required")));
-    let source = Folders { data: needed("data-dir")?, wal: folder("wal-dir") };
-    let target = Folders { data: needed("backup-dir")?, wal: folder("backup-wal-dir") };
+    let directory = |flag| Some(context.given.text(flag)).filter(|text| !text.is_empty()).map(PathBuf::from);
+    let needed = |flag| directory(flag).ok_or_else(|| Exit::usage(format!("backup: --{flag} is required")));
+    let source = DataDirectories { data: needed("data-dir")?, wal: directory("wal-dir") };
+    let target = DataDirectories { data: needed("backup-dir")?, wal: directory("backup-wal-dir") };
     copy(&source, &target).map_err(|error| Exit::usage(format!("backup: {error:#}")))
 }
 
-fn copy(source: &Folders, target: &Folders) -> anyhow::Result<()> {
+fn copy(source: &DataDirectories, target: &DataDirectories) -> anyhow::Result<()> {
     ensure_vacant(target)?;
     let member = survey_in_use(source)?;
     let (name, urls) = member.member();
@@ -35,7 +35,7 @@ fn copy(source: &Folders, target: &Folders) -> anyhow::Result<()> {
 }
 
 /// Another one for each backup: identities are made of it.
-fn token(folder: &Path) -> String {
+fn token(directory: &Path) -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    format!("backup of {} at {} ns", folder.display(), now.as_nanos())
+    format!("backup of {} at {} ns", directory.display(), now.as_nanos())
 }

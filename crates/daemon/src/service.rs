@@ -21,7 +21,7 @@ pub fn notify_status(text: &str) {
 pub fn reason(error: &anyhow::Error) -> String {
     let word = |cause: &(dyn std::error::Error + 'static)| match cause.downcast_ref::<std::io::Error>() {
         Some(failed) if failed.kind() == std::io::ErrorKind::ReadOnlyFilesystem && is_service() => {
-            format!("{} (add the folder to the service's ReadWritePaths=)", io_text::reason(failed))
+            format!("{} (add the directory to the service's ReadWritePaths=)", io_text::reason(failed))
         }
         Some(failed) => io_text::reason(failed),
         None => cause.to_string(),

@@ -1,16 +1,16 @@
-//! Builds a new member's data folder, for a restore, an import or a recovery.
+//! Builds a new member's data directory, for a restore, an import or a recovery.
 //!
 //! The steps are: write the records, apply further log entries, set the new cluster's members and history, and begin
 //! the write-ahead log. Invariants:
 //!
-//! - A failed build removes its folder. A killed build leaves a marker file, which keeps a member from starting there.
-//! - A build never changes a folder that another process has finished or is still building.
+//! - A failed build removes its directory. A killed build leaves a marker file, which keeps a member from starting there.
+//! - A build never changes a directory that another process has finished or is still building.
 
-use crate::disk::{Durability, RealDisk, create_mark, create_new_folder_durably};
+use crate::disk::{Durability, RealDisk, create_mark, create_new_directory_durably};
 use crate::fingerprint::fingerprint;
 use crate::initial_cluster::NewCluster;
-use crate::layout::{Folders, REVISION_LOG, STORE, is_vacant, wal_config};
-use crate::lock::lock_folder;
+use crate::layout::{DataDirectories, REVISION_LOG, STORE, is_vacant, wal_config};
+use crate::lock::lock_directory;
 use anyhow::{Context, bail};
 use quorate_etcd_files::wal::WalEntry;
 use quorate_node::api::{HardState, Persist, SnapshotPoint};
@@ -19,10 +19,10 @@ use quorate_proto::etcdserverpb::{AlarmMember, AlarmType, Member};
 use quorate_proto::quoratepb::{Checkpoint, ConfState, LeaseRecord};
 use quorate_store::auth::AuthError;
 use quorate_store::error::Error;
-use quorate_store::meta::history::{self, Beginning};
 use quorate_store::meta::members::{Membership, is_plain_learner};
+use quorate_store::meta::timeline::{self, Beginning};
 use quorate_store::storage::disk::Disk;
-use quorate_store::store::seed::{StoreSeed, amend};
+use quorate_store::store::builder::{StoreBuilder, amend};
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -56,14 +56,14 @@ pub struct Built {
     pub latest_revision: i64,
 }
 
-/// Fails with etcdutl's message if the folders are occupied. The remains of an interrupted restore or import do not
+/// Fails with etcdutl's message if the directories are occupied. The remains of an interrupted restore or import do not
 /// count.
-pub fn ensure_vacant(folders: &Folders) -> anyhow::Result<()> {
-    let is_unfinished = folders.is_unfinished();
-    if !is_unfinished && !folders.holds_at_most(|_| false) {
-        bail!(occupied(&folders.data));
+pub fn ensure_vacant(directories: &DataDirectories) -> anyhow::Result<()> {
+    let is_unfinished = directories.is_unfinished();
+    if !is_unfinished && !directories.holds_at_most(|_| false) {
+        bail!(occupied(&directories.data));
     }
-    match &folders.wal {
+    match &directories.wal {
         Some(wal) if wal.exists() && !(is_unfinished && is_vacant(wal)) => bail!(wal_exists(wal)),
         _ => Ok(()),
     }
@@ -77,17 +77,17 @@ fn wal_exists(wal: &Path) -> String {
     format!("wal-dir {:?} exists", wal.display().to_string())
 }
 
-/// Builds a data folder. `seed` appends the records, and returns the checkpoint and the plan for the remaining steps.
+/// Builds a data directory. `builder` appends the records, and returns the checkpoint and the plan for the remaining steps.
 pub fn build<'a>(
-    folders: &Folders,
+    directories: &DataDirectories,
     cluster: &NewCluster,
-    seed: impl FnOnce(&mut StoreSeed) -> anyhow::Result<(Checkpoint, Plan<'a>)>,
+    builder: impl FnOnce(&mut StoreBuilder) -> anyhow::Result<(Checkpoint, Plan<'a>)>,
 ) -> anyhow::Result<Built> {
-    ensure_vacant(folders)?;
-    let claimed = Claimed::take(folders)?;
-    let made = while_unfinished(folders, || {
-        let made = make(folders, cluster, seed)?;
-        folders.mark_for_scripts().map(|()| made)
+    ensure_vacant(directories)?;
+    let claimed = Claimed::take(directories)?;
+    let made = while_unfinished(directories, || {
+        let made = make(directories, cluster, builder)?;
+        directories.mark_for_scripts().map(|()| made)
     });
     if made.is_err() {
         // Nothing of it may pass for a member.
@@ -96,31 +96,31 @@ pub fn build<'a>(
     made
 }
 
-/// Folders that this process alone may fill, for as long as this lives.
-struct Claimed<'folders> {
-    folders: &'folders Folders,
-    /// The data folder is the user's, who made it.
+/// Directories that this process alone may fill, for as long as this lives.
+struct Claimed<'directories> {
+    directories: &'directories DataDirectories,
+    /// The data directory is the user's, who made it.
     had_data: bool,
     _lock: File,
 }
 
-impl<'folders> Claimed<'folders> {
+impl<'directories> Claimed<'directories> {
     /// Takes a place that was vacant a moment ago. If several processes want it, the first one gets it, and the others
     /// change nothing.
-    fn take(folders: &'folders Folders) -> anyhow::Result<Self> {
-        let (had_data, was_unfinished) = (folders.data.is_dir(), folders.is_unfinished());
-        let lock = lock_folder(&folders.member(), Durability::Synced)?;
-        if !folders.is_unfinished() {
-            bail!(occupied(&folders.data));
+    fn take(directories: &'directories DataDirectories) -> anyhow::Result<Self> {
+        let (had_data, was_unfinished) = (directories.data.is_dir(), directories.is_unfinished());
+        let lock = lock_directory(&directories.member(), Durability::Synced)?;
+        if !directories.is_unfinished() {
+            bail!(occupied(&directories.data));
         }
 
         // The process that began here is gone, since it held the lock.
-        let claimed = Self { folders, had_data, _lock: lock };
-        claimed.clear_member().with_context(|| format!("cannot empty {}", folders.member().display()))?;
+        let claimed = Self { directories, had_data, _lock: lock };
+        claimed.clear_member().with_context(|| format!("cannot empty {}", directories.member().display()))?;
 
-        if let Some(wal) = &folders.wal
+        if let Some(wal) = &directories.wal
             && !(was_unfinished && wal.is_dir() && is_vacant(wal))
-            && let Err(error) = create_new_folder_durably(wal, Durability::Synced)
+            && let Err(error) = create_new_directory_durably(wal, Durability::Synced)
         {
             claimed.remove_member();
             match error.kind() {
@@ -131,43 +131,43 @@ impl<'folders> Claimed<'folders> {
         Ok(claimed)
     }
 
-    /// Leaves both places as vacant as they were. The mark that the folder is not whole goes behind the data, and the
+    /// Leaves both places as vacant as they were. The mark that the directory is not whole goes behind the data, and the
     /// lock goes last: this process may be killed, and another one may want the place.
     fn remove(&self) {
-        let _ = fs::remove_dir_all(self.folders.wal_folder());
+        let _ = fs::remove_dir_all(self.directories.wal_directory());
         let _ = self.clear_member();
         self.remove_member();
     }
 
-    /// Removes everything from the member's folder but the lock, and the mark last.
+    /// Removes everything from the member's directory but the lock, and the mark last.
     fn clear_member(&self) -> io::Result<()> {
         let unless_absent = |removed: io::Result<()>| match removed {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,
         };
-        unless_absent(fs::remove_dir_all(Folders::new(&self.folders.data).wal_folder()))?;
-        unless_absent(fs::remove_dir_all(self.folders.member().join(STORE)))?;
-        unless_absent(fs::remove_file(self.folders.download()))?;
-        self.folders.unmark_for_scripts();
-        unless_absent(fs::remove_file(self.folders.unfinished()))
+        unless_absent(fs::remove_dir_all(DataDirectories::new(&self.directories.data).wal_directory()))?;
+        unless_absent(fs::remove_dir_all(self.directories.member().join(STORE)))?;
+        unless_absent(fs::remove_file(self.directories.download()))?;
+        self.directories.unmark_for_scripts();
+        unless_absent(fs::remove_file(self.directories.unfinished()))
     }
 
     fn remove_member(&self) {
-        let _ = fs::remove_dir_all(self.folders.member());
+        let _ = fs::remove_dir_all(self.directories.member());
         if !self.had_data {
-            let _ = fs::remove_dir(&self.folders.data);
+            let _ = fs::remove_dir(&self.directories.data);
         }
     }
 }
 
 fn make<'a>(
-    folders: &Folders,
+    directories: &DataDirectories,
     cluster: &NewCluster,
-    seed: impl FnOnce(&mut StoreSeed) -> anyhow::Result<(Checkpoint, Plan<'a>)>,
+    builder: impl FnOnce(&mut StoreBuilder) -> anyhow::Result<(Checkpoint, Plan<'a>)>,
 ) -> anyhow::Result<Built> {
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(folders.member(), Durability::Synced));
-    let mut seeding = StoreSeed::begin(disk.clone(), STORE, REVISION_LOG)?;
-    let (checkpoint, plan) = seed(&mut seeding)?;
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(directories.member(), Durability::Synced));
+    let mut seeding = StoreBuilder::begin(disk.clone(), STORE, REVISION_LOG)?;
+    let (checkpoint, plan) = builder(&mut seeding)?;
     let leases = seeding.finish(checkpoint)?.leases;
     if let Some(on_top) = plan.on_top {
         let mut store = Store::open(disk.clone(), STORE, StoreConfig { revlog: REVISION_LOG }, Bootstrap::default())?;
@@ -199,11 +199,11 @@ fn make<'a>(
         if let Some((index, term)) = plan.position {
             (checkpoint.applied_index, checkpoint.applied_term) = (index, term);
         }
-        begun = history::begin(checkpoint, &Beginning { parent_term, ..plan.beginning });
+        begun = timeline::begin(checkpoint, &Beginning { parent_term, ..plan.beginning });
         checkpoint
-            .history
+            .timeline
             .iter_mut()
-            .for_each(|history| history.first_term = history.first_term.max(checkpoint.applied_term));
+            .for_each(|timeline| timeline.first_term = timeline.first_term.max(checkpoint.applied_term));
         if plan.ends_damage {
             for alarms in [&mut checkpoint.alarms, &mut checkpoint.own_alarms] {
                 alarms.retain(|raised| raised.alarm != AlarmType::Corrupt as i32);
@@ -211,13 +211,13 @@ fn make<'a>(
         }
         keep_remaining_times(checkpoint, &leases);
         adopt_space_alarms(checkpoint);
-        checkpoint.seed = fingerprint(checkpoint);
+        checkpoint.fingerprint = fingerprint(checkpoint);
     })?;
     begun?;
     assert!(checkpoint.revision >= latest_revision, "a new history never lowers the revision");
-    debug_assert_eq!(checkpoint.seed, fingerprint(&checkpoint), "the seed covers the final state of the store");
+    debug_assert_eq!(checkpoint.fingerprint, fingerprint(&checkpoint), "the seed covers the final state of the store");
 
-    begin_log(folders, cluster, &checkpoint, conf_state)?;
+    begin_log(directories, cluster, &checkpoint, conf_state)?;
     Ok(Built { checkpoint, latest_revision })
 }
 
@@ -237,13 +237,13 @@ fn adopt_space_alarms(checkpoint: &mut Checkpoint) {
     checkpoint.own_alarms = checkpoint.alarms.iter().filter(is_own).copied().collect();
 }
 
-/// Says in the folder that it is not whole, durably, until `work` has succeeded: whoever makes it may be killed at any
+/// Says in the directory that it is not whole, durably, until `work` has succeeded: whoever makes it may be killed at any
 /// moment, and a store without a log would pass for a new member's.
-fn while_unfinished<T>(folders: &Folders, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
-    let path = folders.unfinished();
-    let folder = create_mark(&path).with_context(|| format!("cannot write {}", path.display()))?;
+fn while_unfinished<T>(directories: &DataDirectories, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let path = directories.unfinished();
+    let directory = create_mark(&path).with_context(|| format!("cannot write {}", path.display()))?;
     let made = work()?;
-    let removed = fs::remove_file(&path).and_then(|()| folder.sync_all());
+    let removed = fs::remove_file(&path).and_then(|()| directory.sync_all());
     removed.with_context(|| format!("cannot remove {}", path.display()))?;
     Ok(made)
 }
@@ -270,24 +270,24 @@ fn is_denial<T>(reply: &Result<T, Error>) -> bool {
 }
 
 fn begin_log(
-    folders: &Folders,
+    directories: &DataDirectories,
     cluster: &NewCluster,
     checkpoint: &Checkpoint,
     conf_state: ConfState,
 ) -> anyhow::Result<()> {
-    let (root, folder) = folders.wal_parts();
+    let (root, directory) = directories.wal_parts();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(root, Durability::Synced));
     let identity = Identity { cluster_id: cluster.cluster_id, member_id: cluster.member_id };
-    let (mut wal, _) = Wal::open(disk, &folder, wal_config(), identity)?;
+    let (mut wal, _) = Wal::open(disk, &directory, wal_config(), identity)?;
     let (index, term) = (checkpoint.applied_index, checkpoint.applied_term);
     assert!(
-        checkpoint.history.is_some_and(|history| history.first_term >= term),
+        checkpoint.timeline.is_some_and(|timeline| timeline.first_term >= term),
         "the member starts in a term that is not below that of its last entry"
     );
     wal.append(&[Persist {
         number: 1,
         hard_state: Some(HardState {
-            term: checkpoint.history.map_or(term, |history| history.first_term),
+            term: checkpoint.timeline.map_or(term, |timeline| timeline.first_term),
             vote: 0,
             commit: index,
         }),
@@ -305,106 +305,113 @@ mod tests {
     use std::path::PathBuf;
 
     fn scene(name: &str) -> (PathBuf, NewCluster) {
-        let folder = std::env::temp_dir().join(format!("quorate-build-{name}-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&folder);
+        let directory = std::env::temp_dir().join(format!("quorate-build-{name}-{}", std::process::id()));
+        let _ = fs::remove_dir_all(&directory);
         let url = "http://127.0.0.1:1";
-        (folder, NewCluster::parse(&format!("m0={url}"), "token", "m0", url).expect("a cluster"))
+        (directory, NewCluster::parse(&format!("m0={url}"), "token", "m0", url).expect("a cluster"))
     }
 
-    fn one_key(seed: &mut StoreSeed) -> anyhow::Result<(Checkpoint, Plan<'static>)> {
+    fn one_key(builder: &mut StoreBuilder) -> anyhow::Result<(Checkpoint, Plan<'static>)> {
         let key_value =
             KeyValue { key: "k".into(), create_revision: 2, mod_revision: 2, version: 1, ..KeyValue::default() };
-        seed.append(Revision { main: 2, sub: 0 }, false, &prost::Message::encode_to_vec(&key_value))?;
+        builder.append(Revision { main: 2, sub: 0 }, false, &prost::Message::encode_to_vec(&key_value))?;
         Ok((Checkpoint { applied_index: 1, applied_term: 1, ..Checkpoint::default() }, Plan::default()))
     }
 
-    /// A store without a log looks like that of a new member. A file marks a folder that is still being made, so that a
+    /// A store without a log looks like that of a new member. A file marks a directory that is still being made, so that a
     /// member does not start empty after a restore was killed.
     #[test]
-    fn what_a_kill_leaves_of_a_folder_is_no_members() {
-        let (folder, cluster) = scene("kill");
-        let folders = Folders::new(&folder);
-        assert!(folders.ensure_usable().is_ok(), "there is nothing");
-        build(&folders, &cluster, |seed| {
-            let reason = folders.ensure_usable().expect_err("it is not whole").to_string();
+    fn what_a_kill_leaves_of_a_directory_is_no_members() {
+        let (directory, cluster) = scene("kill");
+        let directories = DataDirectories::new(&directory);
+        assert!(directories.ensure_usable().is_ok(), "there is nothing");
+        build(&directories, &cluster, |builder| {
+            let reason = directories.ensure_usable().expect_err("it is not whole").to_string();
             assert!(reason.contains("interrupted"), "{reason}");
-            one_key(seed)
+            one_key(builder)
         })
         .expect("built");
-        assert!(folders.ensure_usable().is_ok() && folders.has_store());
-        fs::remove_dir_all(&folder).expect("removed");
+        assert!(directories.ensure_usable().is_ok() && directories.has_store());
+        fs::remove_dir_all(&directory).expect("removed");
     }
 
     /// Two restores that began at the same time both saw a vacant place. The later one looks again once it has the
     /// lock, and must not remove what the first one made.
     #[test]
     fn of_two_that_want_a_place_the_first_gets_it() {
-        let (folder, cluster) = scene("two");
-        let folders = Folders { data: folder.join("data"), wal: Some(folder.join("wal")) };
-        let refusal = |folders: &Folders| Claimed::take(folders).err().expect("it is taken").to_string();
-        let other_data = Folders { data: folder.join("other"), ..folders.clone() };
-        build(&folders, &cluster, |seed| {
-            assert!(refusal(&folders).contains("another process uses"));
-            assert!(refusal(&other_data).contains("exists"), "the log's folder is taken, too");
-            one_key(seed)
+        let (directory, cluster) = scene("two");
+        let directories = DataDirectories { data: directory.join("data"), wal: Some(directory.join("wal")) };
+        let refusal =
+            |directories: &DataDirectories| Claimed::take(directories).err().expect("it is taken").to_string();
+        let other_data = DataDirectories { data: directory.join("other"), ..directories.clone() };
+        build(&directories, &cluster, |builder| {
+            assert!(refusal(&directories).contains("another process uses"));
+            assert!(refusal(&other_data).contains("exists"), "the log's directory is taken, too");
+            one_key(builder)
         })
         .expect("built");
-        assert!(refusal(&folders).contains("not empty"));
-        assert!(folders.has_store() && folders.has_log() && !other_data.data.exists());
-        fs::remove_dir_all(&folder).expect("removed");
+        assert!(refusal(&directories).contains("not empty"));
+        assert!(directories.has_store() && directories.has_log() && !other_data.data.exists());
+        fs::remove_dir_all(&directory).expect("removed");
     }
 
     /// A kill may come before the mark, during the download or while the store is written.
     #[test]
     fn what_a_kill_leaves_is_taken_over() {
-        let (folder, cluster) = scene("again");
+        let (directory, cluster) = scene("again");
         let cases = [&["lock"][..], &["lock", "unfinished", "download"], &["unfinished", "store/CURRENT", "wal/old"]];
         for (left, wal) in cases.into_iter().flat_map(|left| [(left, "wal"), (left, "data/wal")]) {
-            let folders = Folders { data: folder.join("data"), wal: Some(folder.join(wal)) };
-            fs::create_dir_all(folder.join(wal)).expect("a folder");
-            for path in left.iter().map(|name| folders.member().join(name)) {
-                fs::create_dir_all(path.parent().expect("in the member's folder")).expect("a folder");
+            let directories = DataDirectories { data: directory.join("data"), wal: Some(directory.join(wal)) };
+            fs::create_dir_all(directory.join(wal)).expect("a directory");
+            for path in left.iter().map(|name| directories.member().join(name)) {
+                fs::create_dir_all(path.parent().expect("in the member's directory")).expect("a directory");
                 fs::write(path, "old").expect("a file");
             }
-            build(&folders, &cluster, one_key).expect("taken over");
-            assert!(folders.ensure_usable().is_ok() && folders.has_log() && !folders.download().exists(), "{left:?}");
-            assert!(build(&folders, &cluster, one_key).is_err(), "a finished folder stays");
+            build(&directories, &cluster, one_key).expect("taken over");
+            assert!(
+                directories.ensure_usable().is_ok() && directories.has_log() && !directories.download().exists(),
+                "{left:?}"
+            );
+            assert!(build(&directories, &cluster, one_key).is_err(), "a finished directory stays");
 
             // A log that is there may be another member's.
-            fs::write(folders.unfinished(), "").expect("a mark");
-            assert!(build(&folders, &cluster, one_key).is_err() && folders.has_log());
-            fs::remove_dir_all(&folder).expect("removed");
+            fs::write(directories.unfinished(), "").expect("a mark");
+            assert!(build(&directories, &cluster, one_key).is_err() && directories.has_log());
+            fs::remove_dir_all(&directory).expect("removed");
         }
     }
 
     /// Runbooks for etcd move `member` away, and restore into the same directory.
     #[test]
     fn data_that_was_put_aside_stays_and_blocks_no_restore() {
-        let (folder, cluster) = scene("kept");
-        let folders = Folders::new(&folder);
-        let kept = ["etcd-2026-01-02T03-04-05.678", "before-recovery-1"].map(|name| folder.join(name).join("member"));
-        kept.iter().for_each(|path| fs::create_dir_all(path).expect("a folder"));
+        let (directory, cluster) = scene("kept");
+        let directories = DataDirectories::new(&directory);
+        let kept =
+            ["etcd-2026-01-02T03-04-05.678", "before-recovery-1"].map(|name| directory.join(name).join("member"));
+        kept.iter().for_each(|path| fs::create_dir_all(path).expect("a directory"));
 
-        assert!(build(&folders, &cluster, |_| bail!("no")).is_err());
-        build(&folders, &cluster, one_key).expect("restored");
-        assert!(folders.has_store() && kept.iter().all(|path| path.exists()));
+        assert!(build(&directories, &cluster, |_| bail!("no")).is_err());
+        build(&directories, &cluster, one_key).expect("restored");
+        assert!(directories.has_store() && kept.iter().all(|path| path.exists()));
 
-        fs::rename(folders.member(), folder.join("etcd-old")).expect("moved");
-        assert!(build(&folders, &cluster, one_key).is_err(), "anything else blocks it, as in etcd");
-        fs::remove_dir_all(&folder).expect("removed");
+        fs::rename(directories.member(), directory.join("etcd-old")).expect("moved");
+        assert!(build(&directories, &cluster, one_key).is_err(), "anything else blocks it, as in etcd");
+        fs::remove_dir_all(&directory).expect("removed");
     }
 
     #[test]
     fn what_fails_leaves_the_place_as_it_was() {
-        let (folder, cluster) = scene("fails");
-        let folders = Folders { data: folder.join("data"), wal: Some(folder.join("wal")) };
-        let fail = |folders: &Folders| build(folders, &cluster, |_| bail!("no")).expect_err("it fails").to_string();
-        assert_eq!(fail(&folders), "no");
-        assert!(!folders.data.exists() && !folder.join("wal").exists());
-        fs::create_dir(&folders.data).expect("made by the user");
-        assert_eq!(fail(&folders), "no");
-        assert!(is_vacant(&folders.data) && folders.data.exists());
-        build(&folders, &cluster, one_key).expect("the place is as good as new");
-        fs::remove_dir_all(&folder).expect("removed");
+        let (directory, cluster) = scene("fails");
+        let directories = DataDirectories { data: directory.join("data"), wal: Some(directory.join("wal")) };
+        let fail = |directories: &DataDirectories| {
+            build(directories, &cluster, |_| bail!("no")).expect_err("it fails").to_string()
+        };
+        assert_eq!(fail(&directories), "no");
+        assert!(!directories.data.exists() && !directory.join("wal").exists());
+        fs::create_dir(&directories.data).expect("made by the user");
+        assert_eq!(fail(&directories), "no");
+        assert!(is_vacant(&directories.data) && directories.data.exists());
+        build(&directories, &cluster, one_key).expect("the place is as good as new");
+        fs::remove_dir_all(&directory).expect("removed");
     }
 }

@@ -1,9 +1,9 @@
-//! Checks the data folder of a stopped member for damage (`quorate utl check`).
+//! Checks the data directory of a stopped member for damage (`quorate utl check`).
 //!
 //! The check reads the store and the log, and changes nothing. Each finding names a file, an offset if there is one,
 //! and a remedy.
 
-use crate::layout::{Folders, STORE};
+use crate::layout::{DataDirectories, STORE};
 use crate::lock::ensure_unused;
 use crate::reading_disk::ReadingDisk;
 use quorate_node::wal::Wal;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 /// A problem in one file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    /// The file, below the data folder.
+    /// The file, below the data directory.
     pub file: String,
     /// The byte offset of the problem, or `None` if it concerns the whole file.
     pub offset: Option<u64>,
@@ -25,7 +25,7 @@ pub struct Finding {
     pub advice: String,
 }
 
-/// The state of a data folder, and the problems found in it.
+/// The state of a data directory, and the problems found in it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     /// The member.
@@ -48,7 +48,7 @@ pub struct Report {
     pub bytes: u64,
     /// Number of live records in the segments.
     pub records: u64,
-    /// The problems found; empty if the folder is intact.
+    /// The problems found; empty if the directory is intact.
     pub findings: Vec<Finding>,
 }
 
@@ -76,28 +76,31 @@ fn of_file(file: &str, what: &str, advice: &str) -> Finding {
 /// Checks the store and the write-ahead log. Damage goes into the report, and is not an error.
 ///
 /// # Errors
-/// Fails if the folder is unreadable, is in use, or is not a data folder of Quorate.
-pub fn check(folders: &Folders) -> anyhow::Result<Report> {
-    let name = folders.data.display();
-    anyhow::ensure!(folders.data.is_dir(), "{name} is no folder");
-    folders.ensure_readable()?;
-    anyhow::ensure!(folders.member().is_dir(), "{name} is no data folder of a member: it has no folder `member`");
-    if !folders.has_store() && folders.etcd_file().is_some() {
-        anyhow::bail!("{name} is a data folder of etcd: use `quorate utl import`");
+/// Fails if the directory is unreadable, is in use, or is not a data directory of Quorate.
+pub fn check(directories: &DataDirectories) -> anyhow::Result<Report> {
+    let name = directories.data.display();
+    anyhow::ensure!(directories.data.is_dir(), "{name} is no directory");
+    directories.ensure_readable()?;
+    anyhow::ensure!(
+        directories.member().is_dir(),
+        "{name} is no data directory of a member: it has no directory `member`"
+    );
+    if !directories.has_store() && directories.etcd_file().is_some() {
+        anyhow::bail!("{name} is a data directory of etcd: use `quorate utl import`");
     }
-    ensure_unused(&folders.member())?;
+    ensure_unused(&directories.member())?;
     let mut report = Report { compact_revision: -1, ..Report::default() };
-    if folders.unfinished().exists() {
-        let what = "a restore, an import or a recovery into this folder was interrupted";
+    if directories.unfinished().exists() {
+        let what = "a restore, an import or a recovery into this directory was interrupted";
         report.findings.push(of_file(
             "unfinished",
             what,
-            "remove the folder, and that of --wal-dir if there is one, and begin that anew",
+            "remove the directory, and that of --wal-dir if there is one, and begin that anew",
         ));
     }
-    let disk: Arc<dyn Disk> = Arc::new(ReadingDisk::new(folders.member()));
+    let disk: Arc<dyn Disk> = Arc::new(ReadingDisk::new(directories.member()));
     let (mut members, mut applied, mut received_index) = (0, (0, 0), 0);
-    if folders.has_store() {
+    if directories.has_store() {
         let store = verify(&disk, STORE);
         members = store.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.members.len());
         (report.segments, report.bytes, report.records) = (store.segments, store.bytes, store.records);
@@ -115,7 +118,7 @@ pub fn check(folders: &Folders) -> anyhow::Result<Report> {
     } else {
         report.findings.push(of_file(STORE, "there is no store (member/store/CURRENT)", advice(0)));
     }
-    let (wal_root, wal_name) = folders.wal_parts();
+    let (wal_root, wal_name) = directories.wal_parts();
     let wal_disk = ReadingDisk::new(wal_root);
     match Wal::read(&wal_disk, &wal_name) {
         Ok(Some((identity, recovered))) => {
@@ -128,9 +131,9 @@ pub fn check(folders: &Folders) -> anyhow::Result<Report> {
             report.findings.extend(gap.map(|error| finding(&error, advice(members))));
         }
         Ok(None) => report.findings.push(of_file(
-            &folders.wal_folder().display().to_string(),
+            &directories.wal_directory().display().to_string(),
             "there is no log",
-            &format!("name its folder if it lies elsewhere (--wal-dir). If it is lost: {}", advice(members)),
+            &format!("name its directory if it lies elsewhere (--wal-dir). If it is lost: {}", advice(members)),
         )),
         Err(error) => {
             if let Ok(Some(identity)) = Wal::identity_of(&wal_disk, &wal_name) {

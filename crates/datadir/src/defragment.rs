@@ -1,8 +1,8 @@
 //! Removes the compacted values from the store of a member that does not run.
 
 use crate::disk::{Durability, RealDisk};
-use crate::layout::{Folders, REVISION_LOG, STORE};
-use crate::lock::lock_folder;
+use crate::layout::{DataDirectories, REVISION_LOG, STORE};
+use crate::lock::lock_directory;
 use crate::reading_disk::ReadingDisk;
 use anyhow::{Context, bail};
 use quorate_node::replay;
@@ -24,23 +24,23 @@ pub struct Defragmented {
 }
 
 /// Rewrites every file that has a compacted value.
-pub fn defragment(folders: &Folders) -> anyhow::Result<Defragmented> {
-    folders.ensure_usable()?;
-    let _lock = lock_folder(&folders.member(), Durability::Synced)?;
-    let rewritten = rewrite(folders);
+pub fn defragment(directories: &DataDirectories) -> anyhow::Result<Defragmented> {
+    directories.ensure_usable()?;
+    let _lock = lock_directory(&directories.member(), Durability::Synced)?;
+    let rewritten = rewrite(directories);
 
     // Operators run this as root, and the member must be able to open the new files.
-    hand_to_owner(&folders.member().join(STORE))?;
+    hand_to_owner(&directories.member().join(STORE))?;
     rewritten
 }
 
-fn rewrite(folders: &Folders) -> anyhow::Result<Defragmented> {
-    let disk = Arc::new(RealDisk::new(folders.member(), Durability::Synced));
+fn rewrite(directories: &DataDirectories) -> anyhow::Result<Defragmented> {
+    let disk = Arc::new(RealDisk::new(directories.member(), Durability::Synced));
     let mut store = Store::open(disk, STORE, StoreConfig { revlog: REVISION_LOG }, Bootstrap::default())?;
     let reader = store.reader();
 
     // After a crash, the newest compaction may be only in the log.
-    let (wal_root, wal_name) = folders.wal_parts();
+    let (wal_root, wal_name) = directories.wal_parts();
     let mut is_current = false;
     if let Some((_, log)) = Wal::read(&ReadingDisk::new(wal_root), &wal_name)? {
         is_current =
@@ -69,10 +69,10 @@ fn rewrite(folders: &Folders) -> anyhow::Result<Defragmented> {
     Ok(Defragmented { bytes: reader.stats().disk_bytes.cast_signed() - before.cast_signed(), is_current })
 }
 
-/// Gives each file below `folder` to the owner of its folder.
-fn hand_to_owner(folder: &Path) -> io::Result<()> {
-    let owner = fs::metadata(folder)?;
-    for entry in fs::read_dir(folder)? {
+/// Gives each file below `directory` to the owner of its directory.
+fn hand_to_owner(directory: &Path) -> io::Result<()> {
+    let owner = fs::metadata(directory)?;
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let found = entry.metadata()?;
         if found.is_dir() {

@@ -1,6 +1,6 @@
-//! Implements `Disk` with the operating system's files below one root folder.
+//! Implements `Disk` with the operating system's files below one root directory.
 //!
-//! Invariant: when `sync`, `sync_dir` or `create_folder` succeeds, the change is durable, unless `--unsafe-no-fsync` is
+//! Invariant: when `sync`, `sync_dir` or `create_directory` succeeds, the change is durable, unless `--unsafe-no-fsync` is
 //! set.
 //!
 //! Clients wait for the log's fsync, which in turn waits for other work of the disk. To keep that wait short, large
@@ -10,7 +10,7 @@ mod directories;
 #[cfg(target_os = "linux")]
 mod page_cache;
 
-pub use directories::{create_folder_durably, create_new_folder_durably};
+pub use directories::{create_directory_durably, create_new_directory_durably};
 
 use quorate_store::storage::disk::{Disk, DiskFile, DiskTimer};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, linkat, openat, renameat, unlinkat};
@@ -50,7 +50,7 @@ pub enum Durability {
     Unsynced,
 }
 
-/// The files below one root folder.
+/// The files below one root directory.
 #[derive(Debug)]
 pub struct RealDisk {
     root: Root,
@@ -100,8 +100,8 @@ impl RealDisk {
         }
     }
 
-    fn names(&self, folder: &str, wanted: FileType) -> io::Result<Vec<String>> {
-        let entries = directories::entries(self.base(), &self.path(folder))?.into_iter();
+    fn names(&self, directory: &str, wanted: FileType) -> io::Result<Vec<String>> {
+        let entries = directories::entries(self.base(), &self.path(directory))?.into_iter();
         // A name that is no text is not one of ours.
         let mut names: Vec<String> =
             entries.filter(|(_, kind)| *kind == wanted).filter_map(|(name, _)| name.into_string().ok()).collect();
@@ -121,20 +121,20 @@ impl RealDisk {
     }
 }
 
-/// Returns the bytes that this process may still write to a folder's disk, if the system says.
-pub fn free_bytes(folder: &Path) -> Option<u64> {
-    rustix::fs::statvfs(folder).ok().map(available_bytes)
+/// Returns the bytes that this process may still write to a directory's disk, if the system says.
+pub fn free_bytes(directory: &Path) -> Option<u64> {
+    rustix::fs::statvfs(directory).ok().map(available_bytes)
 }
 
 fn available_bytes(disk: rustix::fs::StatVfs) -> u64 {
     disk.f_bavail.saturating_mul(disk.f_frsize)
 }
 
-/// Creates an empty marker file durably, and returns its open parent folder.
+/// Creates an empty marker file durably, and returns its open parent directory.
 pub(crate) fn create_mark(path: &Path) -> io::Result<File> {
     File::create(path)?.sync_all()?;
-    let folder = File::open(path.parent().unwrap_or(Path::new(".")))?;
-    folder.sync_all().map(|()| folder)
+    let directory = File::open(path.parent().unwrap_or(Path::new(".")))?;
+    directory.sync_all().map(|()| directory)
 }
 
 impl Disk for RealDisk {
@@ -144,14 +144,14 @@ impl Disk for RealDisk {
     fn open(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
         self.opened(self.open_file(path, OFlags::empty())?)
     }
-    fn list(&self, folder: &str) -> io::Result<Vec<String>> {
-        self.names(folder, FileType::RegularFile)
+    fn list(&self, directory: &str) -> io::Result<Vec<String>> {
+        self.names(directory, FileType::RegularFile)
     }
-    fn list_folders(&self, folder: &str) -> io::Result<Vec<String>> {
-        self.names(folder, FileType::Directory)
+    fn list_directories(&self, directory: &str) -> io::Result<Vec<String>> {
+        self.names(directory, FileType::Directory)
     }
-    fn create_folder(&self, folder: &str) -> io::Result<()> {
-        directories::create(self.base(), &self.path(folder), self.durability)
+    fn create_directory(&self, directory: &str) -> io::Result<()> {
+        directories::create(self.base(), &self.path(directory), self.durability)
     }
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         Ok(renameat(self.base(), self.path(from), self.base(), self.path(to))?)
@@ -162,12 +162,12 @@ impl Disk for RealDisk {
     fn remove(&self, path: &str) -> io::Result<()> {
         Ok(unlinkat(self.base(), self.path(path), AtFlags::empty())?)
     }
-    fn remove_folder(&self, folder: &str) -> io::Result<()> {
+    fn remove_directory(&self, directory: &str) -> io::Result<()> {
         let remove_file = |file: &Path| Ok(unlinkat(self.base(), file, AtFlags::empty())?);
-        directories::remove_tree(self.base(), &self.path(folder), &remove_file)
+        directories::remove_tree(self.base(), &self.path(directory), &remove_file)
     }
-    fn sync_dir(&self, folder: &str) -> io::Result<()> {
-        directories::sync(self.base(), &self.path(folder), self.durability)
+    fn sync_dir(&self, directory: &str) -> io::Result<()> {
+        directories::sync(self.base(), &self.path(directory), self.durability)
     }
     fn free_bytes(&self) -> Option<u64> {
         match &self.root {
@@ -236,7 +236,7 @@ fn close_removed(file: File) {
     let closing = CLOSING.get_or_init(|| {
         let (sender, files) = sync_channel::<File>(CLOSING_MAX);
         let close_all = move || {
-            // A tool that copies the folder holds a shared lock on each file that it reads, and frees the space itself.
+            // A tool that copies the directory holds a shared lock on each file that it reads, and frees the space itself.
             for file in files.into_iter().filter(|file| !matches!(file.try_lock(), Err(TryLockError::WouldBlock))) {
                 let mut length = file.metadata().map_or(0, |metadata| metadata.len());
                 while length > 0 {
@@ -347,9 +347,9 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    struct Folder(PathBuf);
+    struct Directory(PathBuf);
 
-    impl Folder {
+    impl Directory {
         fn new(name: &str) -> Self {
             let path = std::env::temp_dir().join(format!("quorate-disk-{}-{name}", std::process::id()));
             let _ = fs::remove_dir_all(&path);
@@ -357,7 +357,7 @@ mod tests {
         }
     }
 
-    impl Drop for Folder {
+    impl Drop for Directory {
         fn drop(&mut self) {
             let _ = fs::remove_dir_all(&self.0);
         }
@@ -365,9 +365,9 @@ mod tests {
 
     #[test]
     fn files_are_read_and_written_by_position() {
-        let folder = Folder::new("position");
-        let disk = RealDisk::new(&folder.0, Durability::Synced);
-        disk.create_folder("a/b").expect("folder");
+        let directory = Directory::new("position");
+        let disk = RealDisk::new(&directory.0, Durability::Synced);
+        disk.create_directory("a/b").expect("directory");
         let file = disk.create("a/b/f").expect("file");
         assert!(file.is_empty().expect("length"));
         file.write_at(b"world", 6).expect("write");
@@ -384,9 +384,9 @@ mod tests {
 
     #[test]
     fn a_removed_file_is_readable_until_its_last_handle_goes_and_is_closed_then() {
-        let folder = Folder::new("removed");
-        let disk = RealDisk::new(&folder.0, Durability::Synced);
-        disk.create_folder("a").expect("folder");
+        let directory = Directory::new("removed");
+        let disk = RealDisk::new(&directory.0, Durability::Synced);
+        disk.create_directory("a").expect("directory");
         let file = disk.create("a/removed").expect("file");
         file.write_at(&vec![7; SENT_ON_BYTES_MIN], 0).expect("write");
         disk.remove("a/removed").expect("remove");
@@ -397,7 +397,7 @@ mod tests {
         let is_open = || {
             let links = fs::read_dir("/proc/self/fd").expect("own files").flatten();
             let mut targets = links.filter_map(|link| fs::read_link(link.path()).ok());
-            targets.any(|target| target.starts_with(&folder.0) && target.to_string_lossy().contains("removed"))
+            targets.any(|target| target.starts_with(&directory.0) && target.to_string_lossy().contains("removed"))
         };
         let deadline = Instant::now() + Duration::from_secs(30);
         while is_open() {
@@ -407,11 +407,11 @@ mod tests {
     }
 
     /// Waits until a removed file has lost its space: one that was given up before would have, too.
-    fn await_closed(disk: &RealDisk, folder: &Folder) {
-        disk.create_folder("marker").expect("folder");
+    fn await_closed(disk: &RealDisk, directory: &Directory) {
+        disk.create_directory("marker").expect("directory");
         let marker = disk.create("marker/f").expect("file");
         marker.write_at(&[1; 9000], 0).expect("write");
-        let watched = fs::File::open(folder.0.join("marker/f")).expect("open");
+        let watched = fs::File::open(directory.0.join("marker/f")).expect("open");
         disk.remove("marker/f").expect("remove");
         drop(marker);
         let deadline = Instant::now() + Duration::from_secs(30);
@@ -423,87 +423,87 @@ mod tests {
 
     #[test]
     fn a_removed_file_with_a_second_reader_keeps_its_contents() {
-        let folder = Folder::new("second");
-        let disk = RealDisk::new(&folder.0, Durability::Synced);
-        disk.create_folder("a").expect("folder");
+        let directory = Directory::new("second");
+        let disk = RealDisk::new(&directory.0, Durability::Synced);
+        disk.create_directory("a").expect("directory");
         let first = disk.create("a/f").expect("file");
         first.write_at(&[7; 9000], 0).expect("write");
         let second = disk.open("a/f").expect("open");
         disk.remove("a/f").expect("remove");
         drop(first);
-        await_closed(&disk, &folder);
+        await_closed(&disk, &directory);
         assert_eq!(second.len().expect("length"), 9000);
     }
 
     #[test]
     fn a_removed_file_that_a_tool_reads_keeps_its_contents() {
-        let folder = Folder::new("tool");
-        let disk = RealDisk::new(&folder.0, Durability::Synced);
-        disk.create_folder("a").expect("folder");
+        let directory = Directory::new("tool");
+        let disk = RealDisk::new(&directory.0, Durability::Synced);
+        disk.create_directory("a").expect("directory");
         let own = disk.create("a/f").expect("file");
         own.write_at(&[7; 9000], 0).expect("write");
-        let read = crate::reading_disk::ReadingDisk::new(&folder.0).open("a/f").expect("open");
+        let read = crate::reading_disk::ReadingDisk::new(&directory.0).open("a/f").expect("open");
         disk.remove("a/f").expect("remove");
         drop(own);
-        await_closed(&disk, &folder);
+        await_closed(&disk, &directory);
         assert_eq!(read.len().expect("length"), 9000);
     }
 
     #[test]
     fn a_file_with_a_second_name_outlives_the_first() {
-        let folder = Folder::new("link");
-        let disk = RealDisk::new(&folder.0, Durability::Synced);
-        disk.create_folder("a").expect("folder");
-        disk.create_folder("b").expect("folder");
+        let directory = Directory::new("link");
+        let disk = RealDisk::new(&directory.0, Durability::Synced);
+        disk.create_directory("a").expect("directory");
+        disk.create_directory("b").expect("directory");
         let file = disk.create("a/f").expect("file");
         file.write_at(&[7; 9000], 0).expect("write");
         disk.link("a/f", "b/g").expect("link");
         assert_eq!(disk.link("a/f", "b/g").err().map(|error| error.kind()), Some(io::ErrorKind::AlreadyExists));
-        disk.remove_folder("a").expect("remove");
+        disk.remove_directory("a").expect("remove");
         // The last handle of the removed name: its space must not be freed.
         drop(file);
-        await_closed(&disk, &folder);
+        await_closed(&disk, &directory);
         let mut buffer = [0; 9001];
         assert_eq!(disk.open("b/g").expect("open").read_at(&mut buffer, 0).expect("read"), 9000);
         assert!(buffer[..9000].iter().all(|byte| *byte == 7));
     }
 
     #[test]
-    fn folders_list_sorted_and_absent_ones_are_empty() {
-        let folder = Folder::new("list");
-        let disk = RealDisk::new(&folder.0, Durability::Unsynced);
+    fn directories_list_sorted_and_absent_ones_are_empty() {
+        let directory = Directory::new("list");
+        let disk = RealDisk::new(&directory.0, Durability::Unsynced);
         assert!(disk.list("x").expect("list").is_empty());
-        assert!(disk.list_folders("x").expect("list").is_empty());
+        assert!(disk.list_directories("x").expect("list").is_empty());
         for path in ["x/2", "x/1", "x/10"] {
-            disk.create_folder(path).expect("folder");
+            disk.create_directory(path).expect("directory");
             disk.create(&format!("{path}.seg")).expect("file");
         }
         assert_eq!(disk.list("x").expect("list"), ["1.seg", "10.seg", "2.seg"]);
-        assert_eq!(disk.list_folders("x").expect("list"), ["1", "10", "2"]);
+        assert_eq!(disk.list_directories("x").expect("list"), ["1", "10", "2"]);
         disk.rename("x/1.seg", "x/2.seg").expect("rename");
         disk.remove("x/10.seg").expect("remove");
         disk.sync_dir("x").expect("sync");
         assert_eq!(disk.list("x").expect("list"), ["2.seg"]);
-        disk.remove_folder("x").expect("remove");
-        disk.remove_folder("x").expect("removing what is absent is no error");
+        disk.remove_directory("x").expect("remove");
+        disk.remove_directory("x").expect("removing what is absent is no error");
         assert_eq!(disk.open("x/2.seg").err().map(|error| error.kind()), Some(io::ErrorKind::NotFound));
     }
 
-    /// NFS refuses to remove the name that a removed file keeps while it is open: EBUSY, and ENOTEMPTY for its folder.
+    /// NFS refuses to remove the name that a removed file keeps while it is open: EBUSY, and ENOTEMPTY for its directory.
     #[test]
-    fn a_folder_is_removed_as_far_as_it_can_be() {
-        let folder = Folder::new("tree");
-        let disk = RealDisk::new(&folder.0, Durability::Unsynced);
+    fn a_directory_is_removed_as_far_as_it_can_be() {
+        let directory = Directory::new("tree");
+        let disk = RealDisk::new(&directory.0, Durability::Unsynced);
         let refuse = |refused: &'static [(&str, i32)]| {
             for path in ["x/1", "x/2", "x/3", "x/y/4", "x/y/5"] {
-                disk.create_folder("x/y").expect("folder");
+                disk.create_directory("x/y").expect("directory");
                 disk.create(path).expect("file");
             }
             let remove = |path: &Path| match refused.iter().find(|(name, _)| path.ends_with(name)) {
                 Some(&(_, error)) => Err(io::Error::from_raw_os_error(error)),
                 None => fs::remove_file(path),
             };
-            let error = directories::remove_tree(CWD, &folder.0.join("x"), &remove).expect_err("something is left");
+            let error = directories::remove_tree(CWD, &directory.0.join("x"), &remove).expect_err("something is left");
             let left = [disk.list("x").expect("list"), disk.list("x/y").expect("list")].concat();
             assert_eq!(left, refused.iter().map(|&(name, _)| name).collect::<Vec<_>>(), "the rest is gone");
             error
@@ -512,8 +512,8 @@ mod tests {
         assert_eq!(refuse(&[("2", libc::EBUSY), ("4", libc::EBUSY)]).kind(), io::ErrorKind::ResourceBusy);
         assert_eq!(refuse(&[("1", libc::EBUSY), ("5", libc::EIO)]).raw_os_error(), Some(libc::EIO));
         assert_eq!(refuse(&[("1", libc::EROFS), ("3", libc::EBUSY)]).raw_os_error(), Some(libc::EROFS));
-        disk.remove_folder("x").expect("nothing is in the way");
-        assert!(disk.list_folders("").expect("list").is_empty());
+        disk.remove_directory("x").expect("nothing is in the way");
+        assert!(disk.list_directories("").expect("list").is_empty());
     }
 
     #[derive(Debug, Default)]
@@ -533,10 +533,10 @@ mod tests {
 
     #[test]
     fn writes_and_syncs_are_timed_when_asked_for() {
-        let folder = Folder::new("times");
+        let directory = Directory::new("times");
         let times = Arc::new(Counts::default());
-        let disk = RealDisk::new(&folder.0, Durability::Synced).timed(times.clone());
-        disk.create_folder("a").expect("folder");
+        let disk = RealDisk::new(&directory.0, Durability::Synced).timed(times.clone());
+        disk.create_directory("a").expect("directory");
         let file = disk.create("a/f").expect("file");
         file.write_at(b"x", 0).expect("write");
         file.write_at(b"y", 1).expect("write");
@@ -546,11 +546,11 @@ mod tests {
 
     #[test]
     fn data_is_for_its_owner_only() {
-        let folder = Folder::new("mode");
-        let disk = RealDisk::new(&folder.0, Durability::Synced);
-        disk.create_folder("member").expect("folder");
+        let directory = Directory::new("mode");
+        let disk = RealDisk::new(&directory.0, Durability::Synced);
+        disk.create_directory("member").expect("directory");
         disk.create("member/f").expect("file");
-        let mode = |path: &str| fs::metadata(folder.0.join(path)).expect("there").permissions().mode() & 0o777;
+        let mode = |path: &str| fs::metadata(directory.0.join(path)).expect("there").permissions().mode() & 0o777;
         assert_eq!(mode("member"), 0o700);
         assert_eq!(mode("member/f"), 0o600);
     }

@@ -1,6 +1,6 @@
-//! The fingerprint of a new folder's data: the seed by which members know that they began equal.
+//! The fingerprint of a new directory's data: the seed by which members know that they began equal.
 //!
-//! Invariant: folders with different fingerprints must not form one cluster, and folders that were made of the same
+//! Invariant: directories with different fingerprints must not form one cluster, and directories that were made of the same
 //! data have the same fingerprint on every machine and at any time. Releases that run together compute it alike.
 
 use prost::Message;
@@ -30,7 +30,7 @@ pub(crate) fn fingerprint(checkpoint: &Checkpoint) -> u64 {
         event.node.iter_mut().chain(&mut event.prev_node).for_each(|node| node.ttl_s = 0);
     }
 
-    hash_of(&[&content.encode_to_vec()]).max(quorate_store::store::EMPTY_SEED + 1)
+    hash_of(&[&content.encode_to_vec()]).max(quorate_store::store::EMPTY_FINGERPRINT + 1)
 }
 
 /// The first 8 bytes of the SHA-256 of the parts.
@@ -80,7 +80,7 @@ mod tests {
             |it| it.leases[0].remaining_s = 5,
             |it| it.v2.get_or_insert_default().events[0].node.get_or_insert_default().ttl_s = 5,
             |it| it.live_bytes = 5,
-            |it| it.seed = 5,
+            |it| it.fingerprint = 5,
         ];
         for (number, change) in changes.into_iter().enumerate() {
             assert_eq!(changed(change), changed(|_| {}), "change {number}");

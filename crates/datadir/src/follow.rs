@@ -1,14 +1,14 @@
-//! Builds a data folder from the snapshot of a running cluster, and from the changes that follow the snapshot.
+//! Builds a data directory from the snapshot of a running cluster, and from the changes that follow the snapshot.
 //!
 //! The caller supplies both through a [`Feed`]. Invariants:
 //!
 //! - Revisions, and the order of changes within each, stay those of the source, so its watchers can resume here.
-//! - Two folders get the same seed exactly if clients find the same data in both, whenever their snapshots were taken.
+//! - Two directories get the same seed exactly if clients find the same data in both, whenever their snapshots were taken.
 
 use crate::build::{Built, Plan, build};
 use crate::history_digest::HistoryDigest;
 use crate::initial_cluster::NewCluster;
-use crate::layout::Folders;
+use crate::layout::DataDirectories;
 use crate::restore::{HashCheck, checkpoint_of, open_backup};
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
@@ -16,13 +16,13 @@ use quorate_etcd_files::import::take_records;
 use quorate_proto::etcdserverpb::AlarmMember;
 use quorate_proto::quoratepb::{Checkpoint, LeaseRecord};
 use quorate_store::kv::revision::Revision;
-use quorate_store::meta::history::Beginning;
-use quorate_store::store::seed::StoreSeed;
+use quorate_store::meta::timeline::Beginning;
+use quorate_store::store::builder::StoreBuilder;
 use std::path::Path;
 
-/// The source of a folder's data. The methods are called in this order, and may wait.
+/// The source of a directory's data. The methods are called in this order, and may wait.
 pub trait Feed {
-    /// Writes a backup of the cluster to this path, which is in the new folder.
+    /// Writes a backup of the cluster to this path, which is in the new directory.
     fn download(&mut self, path: &Path) -> anyhow::Result<()>;
     /// Receives the backup's checkpoint once the records are copied.
     fn copied(&mut self, backup: &Checkpoint);
@@ -59,7 +59,7 @@ pub struct End {
     pub term: u64,
     /// The revision of the last compaction.
     pub compact_revision: i64,
-    /// The number of keys, which the folder must have, too.
+    /// The number of keys, which the directory must have, too.
     pub keys: u64,
     /// The leases; their `renewals` are ignored.
     pub leases: Vec<LeaseRecord>,
@@ -67,19 +67,19 @@ pub struct End {
     pub alarms: Vec<AlarmMember>,
 }
 
-/// Builds the folder from `feed`, and returns when the feed has ended.
-pub fn follow(folders: &Folders, cluster: &NewCluster, feed: &mut dyn Feed) -> anyhow::Result<Built> {
+/// Builds the directory from `feed`, and returns when the feed has ended.
+pub fn follow(directories: &DataDirectories, cluster: &NewCluster, feed: &mut dyn Feed) -> anyhow::Result<Built> {
     let position = Some((cluster.members.len() as u64, 1));
-    build(folders, cluster, |seed| {
+    build(directories, cluster, |builder| {
         let mut history = HistoryDigest::default();
-        let backup = copy(&folders.download(), feed, seed, &mut history)?;
+        let backup = copy(&directories.download(), feed, builder, &mut history)?;
         feed.copied(&backup);
 
         let end = loop {
             match feed.next()? {
                 Next::Changes(changes) => {
                     for Change { revision, deletion, key_value } in changes {
-                        seed.append(revision, deletion, &key_value)?;
+                        builder.append(revision, deletion, &key_value)?;
                         history.add(revision, deletion, &key_value);
                     }
                 }
@@ -88,9 +88,9 @@ pub fn follow(folders: &Folders, cluster: &NewCluster, feed: &mut dyn Feed) -> a
         };
 
         // The feed may have used the file again.
-        let _ = std::fs::remove_file(folders.download());
+        let _ = std::fs::remove_file(directories.download());
 
-        let last = seed.last_revision().main.max(backup.revision);
+        let last = builder.last_revision().main.max(backup.revision);
         ensure!(last == end.revision, "the changes end at revision {last}, and etcd's at {}", end.revision);
         if history.keys() != end.keys {
             let (found, wanted) = (history.keys(), end.keys);
@@ -110,7 +110,7 @@ pub fn read_backup(file: &Path) -> anyhow::Result<Checkpoint> {
 fn copy(
     file: &Path,
     feed: &mut dyn Feed,
-    seed: &mut StoreSeed,
+    builder: &mut StoreBuilder,
     history: &mut HistoryDigest,
 ) -> anyhow::Result<Checkpoint> {
     feed.download(file)?;
@@ -118,7 +118,7 @@ fn copy(
     std::fs::remove_file(file).with_context(|| format!("cannot remove {}", file.display()))?;
 
     let taken = take_records(&reader, &mut |_| {}, |revision, deletion, key_value| {
-        seed.append(revision, deletion, key_value)?;
+        builder.append(revision, deletion, key_value)?;
         history.add(revision, deletion, key_value);
         Ok(())
     })?;

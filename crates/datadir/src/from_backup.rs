@@ -1,17 +1,17 @@
-//! Restores a moment of a continuous backup into a store, or into a new member's folder.
+//! Restores a moment of a continuous backup into a store, or into a new member's directory.
 //!
 //! Invariant: if an object fails, the restore tries other objects only if they lead to the same moment.
 
-use crate::build::{Built, Plan as FolderPlan, build};
+use crate::build::{Built, Plan as DirectoryPlan, build};
 use crate::initial_cluster::NewCluster;
-use crate::layout::Folders;
+use crate::layout::DataDirectories;
 use quorate_backup::catalog::{Run, survey};
 use quorate_backup::choice::{Plan, Selector, WRONG_CLOCKS, owner, time};
 use quorate_backup::key::Key;
 use quorate_backup::restore::{Reached, ReadError, Source};
 use quorate_backup::storage::ObjectStorage;
 use quorate_go_compat::counted;
-use quorate_store::meta::history::Beginning;
+use quorate_store::meta::timeline::Beginning;
 use quorate_store::store::Store;
 use std::cell::{Cell, RefCell};
 
@@ -40,9 +40,9 @@ pub struct Outcome {
 
 impl Outcome {
     /// Names the cluster and the moment.
-    pub fn moment(&self) -> String {
+    pub fn restore_point(&self) -> String {
         let (run, Reached { revision, unix_s, .. }) = (&self.plan.run, self.reached);
-        format!("revision {revision} as of {}, of {}, from order {}", time(unix_s), owner(run), run.folder)
+        format!("revision {revision} as of {}, of {}, from order {}", time(unix_s), owner(run), run.directory)
     }
 
     /// Returns a warning if the result may differ from the requested moment.
@@ -68,9 +68,11 @@ impl RestorePoint {
         Ok(Self { storage, runs, key, selector, plan, accepts_differences: false })
     }
 
-    /// Returns the orders of the chosen lineage whose names begin with `order`.
-    pub fn lineage<'a>(&'a self, order: &'a str) -> impl Iterator<Item = &'a Run> {
-        self.runs.iter().filter(move |run| run.lineage() == self.plan.run.lineage() && run.folder.starts_with(order))
+    /// Returns the orders of the chosen lineage whose names begin with `series`.
+    pub fn lineage<'a>(&'a self, series: &'a str) -> impl Iterator<Item = &'a Run> {
+        self.runs
+            .iter()
+            .filter(move |run| run.lineage() == self.plan.run.lineage() && run.directory.starts_with(series))
     }
 
     /// The reader of the present plan.
@@ -94,7 +96,7 @@ impl RestorePoint {
             let Some(culprit) = error.downcast_ref().and_then(|error| source.culprit(error)) else { return Err(error) };
 
             // The moment stays that of the same order.
-            self.selector.order.clone_from(&self.plan.run.folder);
+            self.selector.series.clone_from(&self.plan.run.directory);
             self.selector.excluded.insert(culprit);
             match self.selector.plan(&self.runs) {
                 Ok(plan) => self.plan = Plan { others: self.plan.others.take(), ..plan },
@@ -105,10 +107,10 @@ impl RestorePoint {
         }
     }
 
-    /// Makes a member's folder. `progress` is told the bytes so far, and the length of the copy while that is read.
+    /// Makes a member's directory. `progress` is told the bytes so far, and the length of the copy while that is read.
     pub fn build(
         &mut self,
-        folders: &Folders,
+        directories: &DataDirectories,
         cluster: &NewCluster,
         beginning: Beginning,
         tell: &mut dyn FnMut(String),
@@ -123,14 +125,18 @@ impl RestorePoint {
 
         self.restore(tell, |source| {
             let (base_bytes, reached) = (source.base().bytes, &Cell::new(Reached::default()));
-            let built = build(folders, cluster, |seed| {
-                let checkpoint = source.seed(seed, &mut |bytes| progress.borrow_mut()(bytes, Some(base_bytes)))?;
+            let built = build(directories, cluster, |builder| {
+                let checkpoint =
+                    source.load_into(builder, &mut |bytes| progress.borrow_mut()(bytes, Some(base_bytes)))?;
                 let on_top = move |store: &mut Store| {
                     reached.set(source.replay(store, &mut |bytes| progress.borrow_mut()(base_bytes + bytes, None))?);
                     Ok(())
                 };
                 let (position, beginning) = (Some((cluster.members.len() as u64, 1)), beginning.clone());
-                Ok((checkpoint, FolderPlan { on_top: Some(Box::new(on_top)), position, beginning, ends_damage: false }))
+                Ok((
+                    checkpoint,
+                    DirectoryPlan { on_top: Some(Box::new(on_top)), position, beginning, ends_damage: false },
+                ))
             })?;
             Ok((built, reached.get()))
         })

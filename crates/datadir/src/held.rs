@@ -11,7 +11,7 @@
 //! Closed files are not checked, because some file systems keep an inode number only while the file is open.
 
 use crate::disk::{Durability, FileId, RealDisk, file_id, is_open, read_at};
-use crate::layout::{Folders, RESERVE, SUPERSEDED};
+use crate::layout::{DataDirectories, RESERVE, SUPERSEDED};
 use crate::lock::LOCK;
 use anyhow::Context;
 use quorate_store::storage::disk::{Disk, DiskFile, DiskTimer};
@@ -38,26 +38,26 @@ pub struct Locks {
 
 /// The directories that a member has locked and opened. Clones share them.
 #[derive(Clone)]
-pub struct HeldFolders {
+pub struct HeldDirectories {
     member: Arc<HeldDisk>,
     wal: Arc<HeldDisk>,
 }
 
-impl HeldFolders {
+impl HeldDirectories {
     /// Opens the directories of `locks`, and keeps them locked. `wal_times` receives the durations of the log's writes and syncs.
     pub fn open(
-        folders: &Folders,
+        directories: &DataDirectories,
         locks: Locks,
         durability: Durability,
         wal_times: Arc<dyn DiskTimer>,
     ) -> anyhow::Result<Self> {
-        let member = Arc::new(Directory::open(folders.member(), locks.member, durability)?);
-        let wal = match folders.wal.clone().zip(locks.wal) {
+        let member = Arc::new(Directory::open(directories.member(), locks.member, durability)?);
+        let wal = match directories.wal.clone().zip(locks.wal) {
             Some((path, lock)) => Arc::new(Directory::open(path, lock, durability)?),
             None => member.clone(),
         };
 
-        let (wal_root, _) = folders.wal_parts();
+        let (wal_root, _) = directories.wal_parts();
         let wal_name = wal.path.strip_prefix(wal_root).context("the log lies outside its directory")?;
         let wal_disk = RealDisk::within(wal.handle.try_clone()?, wal_name, durability).timed(wal_times);
         let member_disk = RealDisk::within(member.handle.try_clone()?, Path::new(""), durability);
@@ -73,7 +73,7 @@ impl HeldFolders {
         self.member.clone()
     }
 
-    /// Returns the disk of the log. Its paths begin with the name in [`Folders::wal_parts`].
+    /// Returns the disk of the log. Its paths begin with the name in [`DataDirectories::wal_parts`].
     pub fn wal_disk(&self) -> Arc<dyn Disk> {
         self.wal.clone()
     }
@@ -230,16 +230,16 @@ impl Disk for HeldDisk {
     fn open(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
         self.open_with(path, OFlags::empty(), 0)
     }
-    fn list(&self, folder: &str) -> io::Result<Vec<String>> {
-        self.disk.list(folder)
+    fn list(&self, directory: &str) -> io::Result<Vec<String>> {
+        self.disk.list(directory)
     }
-    fn list_folders(&self, folder: &str) -> io::Result<Vec<String>> {
-        self.disk.list_folders(folder)
+    fn list_directories(&self, directory: &str) -> io::Result<Vec<String>> {
+        self.disk.list_directories(directory)
     }
-    fn create_folder(&self, folder: &str) -> io::Result<()> {
+    fn create_directory(&self, directory: &str) -> io::Result<()> {
         // It syncs, and no other thread should wait for that.
         drop(self.check(&[], FILES_PER_CHECK)?);
-        self.disk.create_folder(folder)
+        self.disk.create_directory(directory)
     }
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut files = self.check(&[from, to], FILES_PER_CHECK)?;
@@ -263,13 +263,13 @@ impl Disk for HeldDisk {
         files.ids.remove(path);
         self.disk.remove(path)
     }
-    fn remove_folder(&self, folder: &str) -> io::Result<()> {
+    fn remove_directory(&self, directory: &str) -> io::Result<()> {
         let mut files = self.check(&[], usize::MAX)?;
-        files.ids.retain(|path, _| !Path::new(path).starts_with(folder));
-        self.disk.remove_folder(folder)
+        files.ids.retain(|path, _| !Path::new(path).starts_with(directory));
+        self.disk.remove_directory(directory)
     }
-    fn sync_dir(&self, folder: &str) -> io::Result<()> {
-        self.disk.sync_dir(folder)
+    fn sync_dir(&self, directory: &str) -> io::Result<()> {
+        self.disk.sync_dir(directory)
     }
     fn free_bytes(&self) -> Option<u64> {
         self.disk.free_bytes()

@@ -1,22 +1,22 @@
-//! Imports the data folder of a stopped etcd into a new folder of Quorate.
+//! Imports the data directory of a stopped etcd into a new directory of Quorate.
 //!
 //! The import copies etcd's backend file, and then replays the entries of etcd's log that the file lacks. Invariants:
-//! every entry that etcd recorded as committed is imported, and the old folder is not changed.
+//! every entry that etcd recorded as committed is imported, and the old directory is not changed.
 
 use crate::build::{Built, Plan, build, replay};
 use crate::initial_cluster::NewCluster;
-use crate::layout::Folders;
+use crate::layout::DataDirectories;
 use crate::lock::ensure_unused;
 use crate::reading_disk::ReadingFile;
 use crate::restore::checkpoint_of;
 use anyhow::{Context, bail};
 use quorate_etcd_files::bbolt::Reader;
 use quorate_etcd_files::content::Content;
-use quorate_etcd_files::import::seed_records;
+use quorate_etcd_files::import::load_records;
 use quorate_etcd_files::v2::{Snapshot, SnapshotError};
 use quorate_etcd_files::wal::{WalFile, WalTail, read_tail};
 use quorate_proto::quoratepb::Checkpoint;
-use quorate_store::meta::history::Beginning;
+use quorate_store::meta::timeline::Beginning;
 use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::time::SystemTime;
@@ -24,7 +24,7 @@ use std::time::SystemTime;
 /// The result of an import.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Imported {
-    /// The folder.
+    /// The directory.
     pub built: Built,
     /// Number of records copied from the backend file.
     pub records: u64,
@@ -42,10 +42,10 @@ pub struct Imported {
 }
 
 /// The newest snapshot of the v2 tree that is whole and that the data file goes beyond: the log holds what follows it.
-fn v2_snapshot(folder: &Path, applied: u64) -> anyhow::Result<Snapshot> {
-    let mut names = files_with_suffix(folder, ".snap")?;
+fn v2_snapshot(directory: &Path, applied: u64) -> anyhow::Result<Snapshot> {
+    let mut names = files_with_suffix(directory, ".snap")?;
     while let Some(name) = names.pop() {
-        let path = folder.join(name);
+        let path = directory.join(name);
         let bytes = std::fs::read(&path).with_context(|| format!("open {}", path.display()))?;
         match Snapshot::read(&bytes) {
             Ok(snapshot) if snapshot.index <= applied => return Ok(snapshot),
@@ -57,8 +57,8 @@ fn v2_snapshot(folder: &Path, applied: u64) -> anyhow::Result<Snapshot> {
 }
 
 /// Names of files, ascending.
-fn files_with_suffix(folder: &Path, suffix: &str) -> anyhow::Result<Vec<String>> {
-    let entries = std::fs::read_dir(folder).with_context(|| format!("open {}", folder.display()))?;
+fn files_with_suffix(directory: &Path, suffix: &str) -> anyhow::Result<Vec<String>> {
+    let entries = std::fs::read_dir(directory).with_context(|| format!("open {}", directory.display()))?;
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     let mut names: Vec<String> = names.filter(|name| name.ends_with(suffix)).collect();
     names.sort();
@@ -74,36 +74,36 @@ pub fn ensure_stopped(file: &Path) -> anyhow::Result<()> {
     }
 }
 
-fn wal_files(folder: &Path) -> anyhow::Result<Vec<WalFile>> {
+fn wal_files(directory: &Path) -> anyhow::Result<Vec<WalFile>> {
     let open = |name: &String| {
-        let path = folder.join(name);
+        let path = directory.join(name);
         let file = ReadingFile::open(&path).with_context(|| format!("open {}", path.display()))?;
         Ok(WalFile { path: path.display().to_string(), file })
     };
-    files_with_suffix(folder, ".wal")?.iter().map(open).collect()
+    files_with_suffix(directory, ".wal")?.iter().map(open).collect()
 }
 
-/// Imports `from` into `folders`. `wal` is the old `--wal-dir`, if it had one.
+/// Imports `from` into `directories`. `wal` is the old `--wal-dir`, if it had one.
 pub fn import(
     from: &Path,
     wal: Option<&Path>,
-    folders: &Folders,
+    directories: &DataDirectories,
     cluster: &NewCluster,
     revision_bump: u64,
     progress: &mut dyn FnMut(u64),
 ) -> anyhow::Result<Imported> {
-    let source = Folders::new(from);
+    let source = DataDirectories::new(from);
     if source.has_store() {
-        bail!("{} is a data folder of Quorate already: start a member on it, or see `utl recover`", from.display());
+        bail!("{} is a data directory of Quorate already: start a member on it, or see `utl recover`", from.display());
     }
     let Some(file) = source.etcd_file() else {
-        bail!("{} is no data folder of etcd: it has no member/snap/db", from.display());
+        bail!("{} is no data directory of etcd: it has no member/snap/db", from.display());
     };
     ensure_unused(&source.member())?;
     ensure_stopped(&file)?;
-    let wal_folder = wal.map_or_else(|| source.member().join("wal"), Path::to_path_buf);
+    let wal_directory = wal.map_or_else(|| source.member().join("wal"), Path::to_path_buf);
     let beginning = Beginning { revision_bump, ..Beginning::default() };
-    Source::open(&file, &wal_folder)?.import(folders, cluster, beginning, progress)
+    Source::open(&file, &wal_directory)?.import(directories, cluster, beginning, progress)
 }
 
 /// The files of a stopped etcd, checked and read except for the records.
@@ -116,21 +116,21 @@ pub(crate) struct Source {
 
 impl Source {
     /// Opens the data file, the snapshot of the v2 tree beside it, and the log.
-    pub(crate) fn open(file: &Path, wal_folder: &Path) -> anyhow::Result<Self> {
+    pub(crate) fn open(file: &Path, wal_directory: &Path) -> anyhow::Result<Self> {
         let reader = Reader::open(ReadingFile::open(file)?).with_context(|| file.display().to_string())?;
         reader.check().with_context(|| format!("{} is damaged", file.display()))?;
         let content = Content::read(&reader)?;
 
         let applied = content.checkpoint.applied_index;
-        let v2 = v2_snapshot(file.parent().expect("it lies in the folder of snapshots"), applied)?;
-        let tail = read_tail(&wal_files(wal_folder)?, applied, v2.index)?;
+        let v2 = v2_snapshot(file.parent().expect("it lies in the directory of snapshots"), applied)?;
+        let tail = read_tail(&wal_files(wal_directory)?, applied, v2.index)?;
         Ok(Self { reader, content, v2, tail })
     }
 
-    /// Builds a new member's folder.
+    /// Builds a new member's directory.
     pub(crate) fn import(
         self,
-        folders: &Folders,
+        directories: &DataDirectories,
         cluster: &NewCluster,
         beginning: Beginning,
         progress: &mut dyn FnMut(u64),
@@ -148,8 +148,8 @@ impl Source {
 
         let (mut records, denied) = (0, std::cell::Cell::default());
         let replayed = tail.entries.len() as u64;
-        let built = build(folders, cluster, |seed| {
-            let taken = seed_records(&reader, seed, progress)?;
+        let built = build(directories, cluster, |builder| {
+            let taken = load_records(&reader, builder, progress)?;
             records = taken.records;
             let mut checkpoint = checkpoint_of(content, taken);
             for lease in &mut checkpoint.leases {

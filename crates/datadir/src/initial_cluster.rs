@@ -8,12 +8,12 @@ use quorate_go_compat::urls;
 use quorate_proto::etcdserverpb::Member;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The members of a new cluster, and the one whose folder is being built.
+/// The members of a new cluster, and the one whose directory is being built.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewCluster {
     /// All members, sorted by id. Learners that are no replicas get a vote when they have caught up.
     pub members: Vec<Member>,
-    /// Id of the member whose folder is being built. It must be among `members`.
+    /// Id of the member whose directory is being built. It must be among `members`.
     pub member_id: u64,
     /// Id of the new cluster.
     pub cluster_id: u64,

@@ -1,9 +1,9 @@
-//! Where the parts of a data folder lie, and the sizes of their files.
+//! Where the parts of a data directory lie, and the sizes of their files.
 
 use crate::disk::create_mark;
 use crate::lock::LOCK;
 use anyhow::{Context, bail};
-use quorate_go_compat::Moment;
+use quorate_go_compat::Timestamp;
 use quorate_go_compat::io_text::reason;
 use quorate_node::wal::WalConfig;
 use quorate_store::storage::revlog::RevLogConfig;
@@ -11,15 +11,15 @@ use std::ffi::OsStr;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// Name of the subfolder of the data folder that holds the member's files.
+/// Name of the subdirectory of the data directory that holds the member's files.
 pub const MEMBER: &str = "member";
-/// Name of the store's subfolder in the member's folder.
+/// Name of the store's subdirectory in the member's directory.
 pub const STORE: &str = "store";
-/// The log, in the member's folder; `--wal-dir` is that folder itself, wherever it lies.
+/// The log, in the member's directory; `--wal-dir` is that directory itself, wherever it lies.
 const WAL: &str = "wal";
-/// Name of the file in the member's folder that reserves disk space.
+/// Name of the file in the member's directory that reserves disk space.
 pub(crate) const RESERVE: &str = "reserve";
-/// Name of the file in the member's folder that says that a recovery has replaced its cluster.
+/// Name of the file in the member's directory that says that a recovery has replaced its cluster.
 pub(crate) const SUPERSEDED: &str = "replaced";
 /// The beginning of the name under which a start on etcd's data directory keeps etcd's files.
 pub(crate) const KEPT_OF_ETCD: &str = "etcd-";
@@ -47,40 +47,40 @@ pub fn wal_config() -> WalConfig {
     WalConfig { segment_bytes: WAL_SEGMENT_BYTES, sync: true, keeps_spares: true, mark_seed: rand::random() }
 }
 
-/// A data folder and, if it lies elsewhere, the folder of its log.
+/// A data directory and, if it lies elsewhere, the directory of its log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Folders {
+pub struct DataDirectories {
     /// `--data-dir`.
     pub data: PathBuf,
     /// `--wal-dir`.
     pub wal: Option<PathBuf>,
 }
 
-impl Folders {
-    /// A data folder with its log inside.
+impl DataDirectories {
+    /// A data directory with its log inside.
     pub fn new(data: impl Into<PathBuf>) -> Self {
         Self { data: data.into(), wal: None }
     }
 
-    /// The folder of the member.
+    /// The directory of the member.
     pub fn member(&self) -> PathBuf {
         self.data.join(MEMBER)
     }
 
-    /// Returns the folder of the log's files. Release 0.1.0 put the log one level below `--wal-dir`; such a log stays
+    /// Returns the directory of the log's files. Release 0.1.0 put the log one level below `--wal-dir`; such a log stays
     /// there.
-    pub fn wal_folder(&self) -> PathBuf {
-        let Some(folder) = &self.wal else { return self.member().join(WAL) };
-        let below = folder.join(WAL);
-        if !has_log(folder) && has_log(&below) { below } else { folder.clone() }
+    pub fn wal_directory(&self) -> PathBuf {
+        let Some(directory) = &self.wal else { return self.member().join(WAL) };
+        let below = directory.join(WAL);
+        if !has_log(directory) && has_log(&below) { below } else { directory.clone() }
     }
 
-    /// Splits the log's folder into its parent and its name. The log's error messages begin with that name.
+    /// Splits the log's directory into its parent and its name. The log's error messages begin with that name.
     pub fn wal_parts(&self) -> (PathBuf, String) {
-        let folder = self.wal_folder();
-        match (folder.parent(), folder.file_name().and_then(OsStr::to_str)) {
+        let directory = self.wal_directory();
+        match (directory.parent(), directory.file_name().and_then(OsStr::to_str)) {
             (Some(parent), Some(name)) => (parent.to_owned(), name.to_owned()),
-            _ => (folder, ".".to_owned()),
+            _ => (directory, ".".to_owned()),
         }
     }
 
@@ -121,7 +121,7 @@ impl Folders {
         Ok(())
     }
 
-    /// The folder of etcd's data file and its snapshots.
+    /// The directory of etcd's data file and its snapshots.
     pub(crate) fn snapshots(&self) -> PathBuf {
         self.member().join("snap")
     }
@@ -136,7 +136,7 @@ impl Folders {
         is_note_for_scripts(&self.etcd_place())
     }
 
-    /// Puts a note in the place of etcd's data file. Start scripts take a folder without that file for empty, and
+    /// Puts a note in the place of etcd's data file. Start scripts take a directory without that file for empty, and
     /// remove its member.
     pub fn mark_for_scripts(&self) -> anyhow::Result<()> {
         let path = self.etcd_place();
@@ -144,16 +144,16 @@ impl Folders {
             return Ok(());
         }
 
-        let folder = path.parent().expect("it lies in the member's folder");
-        let written = std::fs::create_dir_all(folder).and_then(|()| std::fs::write(&path, NOTE_FOR_SCRIPTS));
+        let directory = path.parent().expect("it lies in the member's directory");
+        let written = std::fs::create_dir_all(directory).and_then(|()| std::fs::write(&path, NOTE_FOR_SCRIPTS));
         written.with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// Takes the note away from a folder that is given up.
+    /// Takes the note away from a directory that is given up.
     pub(crate) fn unmark_for_scripts(&self) {
         let path = self.etcd_place();
         if is_note_for_scripts(&path) && std::fs::remove_file(&path).is_ok() {
-            // A folder that holds something else stays.
+            // A directory that holds something else stays.
             let _ = std::fs::remove_dir(self.snapshots());
         }
     }
@@ -165,28 +165,28 @@ impl Folders {
 
     /// Whether there is a log of ours.
     pub fn has_log(&self) -> bool {
-        has_log(&self.wal_folder())
+        has_log(&self.wal_directory())
     }
 
-    /// Fails if this process may not read the folders, which would otherwise be mistaken for missing ones.
+    /// Fails if this process may not read the directories, which would otherwise be mistaken for missing ones.
     pub fn ensure_readable(&self) -> anyhow::Result<()> {
-        for folder in [self.data.clone(), self.member(), self.member().join(STORE), self.wal_folder()] {
-            let opened = std::fs::read_dir(&folder);
+        for directory in [self.data.clone(), self.member(), self.member().join(STORE), self.wal_directory()] {
+            let opened = std::fs::read_dir(&directory);
             if let Some(error) = opened.err().filter(|error| error.kind() == ErrorKind::PermissionDenied) {
-                bail!("open {}: {}", folder.display(), reason(&error));
+                bail!("open {}: {}", directory.display(), reason(&error));
             }
         }
         Ok(())
     }
 
-    /// Whether the folder holds a store of ours.
+    /// Whether the directory holds a store of ours.
     pub fn has_store(&self) -> bool {
         let entries = std::fs::read_dir(self.member().join(STORE)).into_iter().flatten().flatten();
-        // Which of its folders is in use can be told without the file that says so.
+        // Which of its directories is in use can be told without the file that says so.
         entries.into_iter().any(|entry| entry.file_name() == "CURRENT" || entry.path().is_dir())
     }
 
-    /// The data file of a real etcd's folder, if it is one.
+    /// The data file of a real etcd's directory, if it is one.
     pub fn etcd_file(&self) -> Option<PathBuf> {
         let path = self.etcd_place();
         (path.is_file() && !is_note_for_scripts(&path)).then_some(path)
@@ -194,10 +194,10 @@ impl Folders {
 
     /// Whether a real etcd wrote here: its data file or its log is there.
     pub fn is_of_etcd(&self) -> bool {
-        self.etcd_file().is_some() || has_file(&self.wal_folder(), is_etcd_log)
+        self.etcd_file().is_some() || has_file(&self.wal_directory(), is_etcd_log)
     }
 
-    /// The file that is there while a folder is being made.
+    /// The file that is there while a directory is being made.
     pub(crate) fn unfinished(&self) -> PathBuf {
         self.member().join("unfinished")
     }
@@ -213,23 +213,24 @@ impl Folders {
         }
     }
 
-    /// Whether the data folder holds only what a restore or an import has begun. Its lock tells whether that process
+    /// Whether the data directory holds only what a restore or an import has begun. Its lock tells whether that process
     /// still runs.
     pub(crate) fn is_unfinished(&self) -> bool {
         let member = self.member();
-        let is_own = |path: PathBuf| path == member || self.wal.as_ref().is_some_and(|wal| is_same_folder(wal, &path));
+        let is_own =
+            |path: PathBuf| path == member || self.wal.as_ref().is_some_and(|wal| is_same_directory(wal, &path));
         member.is_dir()
             && self.holds_at_most(is_own)
             && (self.unfinished().exists() || is_vacant(&member) || holds_only(&member, LOCK))
     }
 
-    /// The snapshot that an import downloads. It lies in the folder, since the user may have no right to write beside
+    /// The snapshot that an import downloads. It lies in the directory, since the user may have no right to write beside
     /// it.
     pub(crate) fn download(&self) -> PathBuf {
         self.member().join("download")
     }
 
-    /// Fails if the folder is unreadable, unfinished or etcd's. A member would otherwise start empty beside the data
+    /// Fails if the directory is unreadable, unfinished or etcd's. A member would otherwise start empty beside the data
     /// that the operator meant it to use.
     pub fn ensure_usable(&self) -> anyhow::Result<()> {
         let name = self.data.display();
@@ -240,7 +241,7 @@ impl Folders {
                  command again"
             );
         }
-        if self.has_store() && self.etcd_file().is_some() && has_file(&self.wal_folder(), is_etcd_log) {
+        if self.has_store() && self.etcd_file().is_some() && has_file(&self.wal_directory(), is_etcd_log) {
             bail!(
                 "{name} has the data of both Quorate and etcd, and etcd's may be newer. To import that, move member/store away, and \
                  the files of the log whose names have one number. Otherwise move member/snap/db away"
@@ -248,7 +249,7 @@ impl Folders {
         }
         if !self.has_store() && self.is_of_etcd() {
             bail!(
-                "{name} is a data folder of etcd, and was left as it is. Stop etcd, make a folder for Quorate of it with \
+                "{name} is a data directory of etcd, and was left as it is. Stop etcd, make a directory for Quorate of it with \
                  `quorate utl import {name} --data-dir NEW` (and --name, --initial-cluster and so on, as for a restore), and start \
                  with --data-dir NEW"
             );
@@ -262,7 +263,7 @@ impl Folders {
 pub fn ensure_no_note(path: &Path) -> anyhow::Result<()> {
     if is_note_for_scripts(path) {
         bail!(
-            "{} is a copy of member/snap/db, where Quorate keeps no data. Use a file of `snapshot save`, or the whole data folder \
+            "{} is a copy of member/snap/db, where Quorate keeps no data. Use a file of `snapshot save`, or the whole data directory \
              with `quorate utl recover`",
             path.display()
         );
@@ -273,7 +274,7 @@ pub fn ensure_no_note(path: &Path) -> anyhow::Result<()> {
 /// Returns whether Quorate keeps earlier data under this name.
 fn is_kept(name: &OsStr) -> bool {
     let stamp = |prefix| name.to_str()?.strip_prefix(prefix);
-    stamp(KEPT_OF_ETCD).is_some_and(Moment::is_for_file_name) || stamp(KEPT_BY_RECOVERY).is_some()
+    stamp(KEPT_OF_ETCD).is_some_and(Timestamp::is_for_file_name) || stamp(KEPT_BY_RECOVERY).is_some()
 }
 
 fn is_note_for_scripts(path: &Path) -> bool {
@@ -281,13 +282,13 @@ fn is_note_for_scripts(path: &Path) -> bool {
     is_as_long && std::fs::read(path).is_ok_and(|content| content == NOTE_FOR_SCRIPTS.as_bytes())
 }
 
-fn has_file(folder: &Path, is_wanted: fn(&str) -> bool) -> bool {
-    let files = std::fs::read_dir(folder).into_iter().flatten().flatten();
+fn has_file(directory: &Path, is_wanted: fn(&str) -> bool) -> bool {
+    let files = std::fs::read_dir(directory).into_iter().flatten().flatten();
     files.into_iter().any(|file| file.file_name().to_str().is_some_and(is_wanted))
 }
 
-fn has_log(folder: &Path) -> bool {
-    has_file(folder, |name| name.strip_suffix(".wal").is_some_and(is_number))
+fn has_log(directory: &Path) -> bool {
+    has_file(directory, |name| name.strip_suffix(".wal").is_some_and(is_number))
 }
 
 /// As names of files have them.
@@ -295,25 +296,25 @@ fn is_number(text: &str) -> bool {
     text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Whether a file of a log's folder is etcd's: two numbers, where ours has one.
+/// Whether a file of a log's directory is etcd's: two numbers, where ours has one.
 fn is_etcd_log(name: &str) -> bool {
     let numbers = name.strip_suffix(".wal").and_then(|numbers| numbers.split_once('-'));
     numbers.is_some_and(|(sequence, index)| is_number(sequence) && is_number(index))
 }
 
-/// Whether a folder holds this and nothing else.
-pub(crate) fn holds_only(folder: &Path, name: &str) -> bool {
-    let entries = std::fs::read_dir(folder).and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
+/// Whether a directory holds this and nothing else.
+pub(crate) fn holds_only(directory: &Path, name: &str) -> bool {
+    let entries = std::fs::read_dir(directory).and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
     matches!(entries.as_deref(), Ok([only]) if only.file_name() == name)
 }
 
-fn is_same_folder(one: &Path, other: &Path) -> bool {
+fn is_same_directory(one: &Path, other: &Path) -> bool {
     one.canonicalize().is_ok_and(|one| other.canonicalize().is_ok_and(|other| one == other))
 }
 
-/// Whether a folder is absent or empty.
-pub fn is_vacant(folder: &Path) -> bool {
-    match std::fs::read_dir(folder) {
+/// Whether a directory is absent or empty.
+pub fn is_vacant(directory: &Path) -> bool {
+    match std::fs::read_dir(directory) {
         Ok(mut entries) => entries.next().is_none(),
         Err(error) => error.kind() == std::io::ErrorKind::NotFound,
     }

@@ -1,4 +1,4 @@
-//! A read-only disk, for offline tools that must leave a folder unchanged.
+//! A read-only disk, for offline tools that must leave a directory unchanged.
 //!
 //! Opening a store or a log truncates torn tails, removes leftover files and syncs. This disk ignores those calls. It
 //! refuses to create files, so code that really needs to write fails.
@@ -10,7 +10,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// A read-only view of the files below a root folder.
+/// A read-only view of the files below a root directory.
 #[derive(Debug)]
 pub struct ReadingDisk(RealDisk);
 
@@ -22,7 +22,7 @@ impl ReadingDisk {
 }
 
 fn refused(path: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::PermissionDenied, format!("{path} would be created: the folder is read only"))
+    io::Error::new(io::ErrorKind::PermissionDenied, format!("{path} would be created: the directory is read only"))
 }
 
 impl Disk for ReadingDisk {
@@ -37,13 +37,13 @@ impl Disk for ReadingDisk {
         }
         Ok(Arc::new(ReadingFile(file)))
     }
-    fn list(&self, folder: &str) -> io::Result<Vec<String>> {
-        self.0.list(folder)
+    fn list(&self, directory: &str) -> io::Result<Vec<String>> {
+        self.0.list(directory)
     }
-    fn list_folders(&self, folder: &str) -> io::Result<Vec<String>> {
-        self.0.list_folders(folder)
+    fn list_directories(&self, directory: &str) -> io::Result<Vec<String>> {
+        self.0.list_directories(directory)
     }
-    fn create_folder(&self, _folder: &str) -> io::Result<()> {
+    fn create_directory(&self, _directory: &str) -> io::Result<()> {
         Ok(())
     }
     fn rename(&self, _from: &str, _to: &str) -> io::Result<()> {
@@ -55,10 +55,10 @@ impl Disk for ReadingDisk {
     fn remove(&self, _path: &str) -> io::Result<()> {
         Ok(())
     }
-    fn remove_folder(&self, _folder: &str) -> io::Result<()> {
+    fn remove_directory(&self, _directory: &str) -> io::Result<()> {
         Ok(())
     }
-    fn sync_dir(&self, _folder: &str) -> io::Result<()> {
+    fn sync_dir(&self, _directory: &str) -> io::Result<()> {
         Ok(())
     }
 }

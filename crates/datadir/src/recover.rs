@@ -1,10 +1,10 @@
-//! Makes a new cluster of one member out of another member's folder, which it never changes.
+//! Makes a new cluster of one member out of another member's directory, which it never changes.
 //!
 //! [`quorate_store::store::salvage`] and [`quorate_node::salvage`] decide what is kept of damaged files.
 
 use crate::build::{Built, Plan, build};
 use crate::initial_cluster::NewCluster;
-use crate::layout::{Folders, STORE};
+use crate::layout::{DataDirectories, STORE};
 use crate::lock::ensure_unused;
 use crate::reading_disk::ReadingDisk;
 use anyhow::{Context, ensure};
@@ -13,7 +13,7 @@ use quorate_node::salvage::SalvagedLog;
 use quorate_node::wal::Wal;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{Checkpoint, Holding};
-use quorate_store::meta::history::{Beginning, named_by};
+use quorate_store::meta::timeline::{Beginning, named_by};
 use quorate_store::store::Store;
 use quorate_store::store::salvage::{Losses, Salvage};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const ATTEMPTS_MAX: u32 = 100;
 /// The pause between two attempts.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(20);
 
-/// The open files of a surviving folder.
+/// The open files of a surviving directory.
 pub struct Survivor {
     store: Salvage,
     log: SalvagedLog,
@@ -52,30 +52,30 @@ pub struct Outlook {
     pub losses: Losses,
 }
 
-fn ensure_store(folders: &Folders) -> anyhow::Result<()> {
-    folders.ensure_usable()?;
-    ensure!(folders.has_store(), "{} is no data folder of a member", folders.data.display());
+fn ensure_store(directories: &DataDirectories) -> anyhow::Result<()> {
+    directories.ensure_usable()?;
+    ensure!(directories.has_store(), "{} is no data directory of a member", directories.data.display());
     Ok(())
 }
 
-/// Opens the folder of a member that does not run. It may be damaged.
-pub fn survey(folders: &Folders) -> anyhow::Result<Survivor> {
-    ensure_store(folders)?;
-    ensure_unused(&folders.member())?;
-    let store = open_store(folders)?;
+/// Opens the directory of a member that does not run. It may be damaged.
+pub fn survey(directories: &DataDirectories) -> anyhow::Result<Survivor> {
+    ensure_store(directories)?;
+    ensure_unused(&directories.member())?;
+    let store = open_store(directories)?;
 
-    let (root, name) = folders.wal_parts();
+    let (root, name) = directories.wal_parts();
     let log = SalvagedLog::read(&ReadingDisk::new(root), &name, store.checkpoint());
-    Ok(Survivor { store, log: log.with_context(|| format!("in {}", folders.wal_folder().display()))? })
+    Ok(Survivor { store, log: log.with_context(|| format!("in {}", directories.wal_directory().display()))? })
 }
 
-/// Opens the folder of a member that may be running. The result has everything that the member wrote before this call.
-pub fn survey_in_use(folders: &Folders) -> anyhow::Result<Survivor> {
-    ensure_store(folders)?;
+/// Opens the directory of a member that may be running. The result has everything that the member wrote before this call.
+pub fn survey_in_use(directories: &DataDirectories) -> anyhow::Result<Survivor> {
+    ensure_store(directories)?;
     let mut attempts = 1;
     loop {
-        let opened = open_in_use(folders);
-        if opened.is_ok() || attempts == ATTEMPTS_MAX || ensure_unused(&folders.member()).is_ok() {
+        let opened = open_in_use(directories);
+        if opened.is_ok() || attempts == ATTEMPTS_MAX || ensure_unused(&directories.member()).is_ok() {
             return opened;
         }
         attempts += 1;
@@ -83,24 +83,24 @@ pub fn survey_in_use(folders: &Folders) -> anyhow::Result<Survivor> {
     }
 }
 
-fn open_store(folders: &Folders) -> anyhow::Result<Salvage> {
-    Salvage::open(Arc::new(ReadingDisk::new(folders.member())), STORE)
-        .with_context(|| format!("in {}", folders.data.display()))
+fn open_store(directories: &DataDirectories) -> anyhow::Result<Salvage> {
+    Salvage::open(Arc::new(ReadingDisk::new(directories.member())), STORE)
+        .with_context(|| format!("in {}", directories.data.display()))
 }
 
 /// Reads the log first, since a store that is newer than it lacks nothing.
-fn open_in_use(folders: &Folders) -> anyhow::Result<Survivor> {
-    let ((root, name), in_folder) = (folders.wal_parts(), || format!("in {}", folders.data.display()));
-    let (identity, log) = Wal::read(&ReadingDisk::new(root), &name)
-        .with_context(in_folder)?
-        .with_context(|| format!("there is no log in {}: does it lie elsewhere?", folders.wal_folder().display()))?;
+fn open_in_use(directories: &DataDirectories) -> anyhow::Result<Survivor> {
+    let ((root, name), in_directory) = (directories.wal_parts(), || format!("in {}", directories.data.display()));
+    let (identity, log) = Wal::read(&ReadingDisk::new(root), &name).with_context(in_directory)?.with_context(|| {
+        format!("there is no log in {}: does it lie elsewhere?", directories.wal_directory().display())
+    })?;
 
     // A member removes or compresses a file only after a newer checkpoint.
-    let store = open_store(folders)?;
+    let store = open_store(directories)?;
     ensure!(store.is_current(STORE), "the member replaces its files faster than they can be opened; try again");
 
     let applied = store.checkpoint().applied_index;
-    log.check(&name, applied).with_context(in_folder)?;
+    log.check(&name, applied).with_context(in_directory)?;
     Ok(Survivor { store, log: SalvagedLog::whole(identity, &log, applied) })
 }
 
@@ -118,14 +118,14 @@ impl Survivor {
     /// Describes the data without applying the log.
     pub fn holding(&self) -> Holding {
         let (checkpoint, last) = (self.store.checkpoint(), self.log.entries.last());
-        let mut history = checkpoint.history.unwrap_or_default();
+        let mut timeline = checkpoint.timeline.unwrap_or_default();
         let naming = self.log.entries.iter().find_map(|entry| Some((named_by(entry.data.clone())?, entry.index)));
-        if let Some(naming) = naming.filter(|_| history.id == 0) {
-            (history.id, history.named_index) = naming;
+        if let Some(naming) = naming.filter(|_| timeline.id == 0) {
+            (timeline.id, timeline.named_index) = naming;
         }
 
         Holding {
-            history: Some(history),
+            timeline: Some(timeline),
             revision: checkpoint.revision,
             index: last.map_or(checkpoint.applied_index, |entry| entry.index),
             term: last.map_or(checkpoint.applied_term, |entry| entry.term),
@@ -152,12 +152,12 @@ impl Survivor {
     /// Works like [`Self::recover`], but fails if a record is lost.
     pub fn copy(
         &self,
-        folders: &Folders,
+        directories: &DataDirectories,
         cluster: &NewCluster,
         beginning: Beginning,
         progress: &mut dyn FnMut(u64),
     ) -> anyhow::Result<Built> {
-        self.recover(folders, cluster, beginning, progress, |outlook| {
+        self.recover(directories, cluster, beginning, progress, |outlook| {
             ensure!(
                 outlook.losses.is_empty(),
                 "the member's store is damaged: stop the member, and ask `quorate utl check` what to do"
@@ -166,24 +166,24 @@ impl Survivor {
         })
     }
 
-    /// Makes the new cluster's only member in `folders`. The losses are known only after the log is applied there. If
-    /// `agree` then fails, the folders are removed again. `progress` gets the count of copied records, and is dropped
+    /// Makes the new cluster's only member in `directories`. The losses are known only after the log is applied there. If
+    /// `agree` then fails, the directories are removed again. `progress` gets the count of copied records, and is dropped
     /// before that.
     pub fn recover(
         &self,
-        folders: &Folders,
+        directories: &DataDirectories,
         cluster: &NewCluster,
         beginning: Beginning,
         mut progress: impl FnMut(u64),
         agree: impl FnOnce(&Outlook) -> anyhow::Result<()>,
     ) -> anyhow::Result<Built> {
         let beginning = Beginning { parent_term: beginning.parent_term.max(self.log.term), ..beginning };
-        build(folders, cluster, move |seed| {
+        build(directories, cluster, move |builder| {
             let mut count = 0;
             let replay = self.store.copy(&self.log.batches, &mut |record| {
                 count += 1;
                 progress(count);
-                seed.append_record(&record)
+                builder.append_record(&record)
             })?;
             let on_top = move |store: &mut Store| {
                 let (revision, losses) = self.log.apply(store, replay)?;

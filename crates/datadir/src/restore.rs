@@ -1,19 +1,19 @@
-//! Restores a snapshot file of Quorate or etcd into a new member's folder.
+//! Restores a snapshot file of Quorate or etcd into a new member's directory.
 //!
-//! The file is verified before the build begins. So a wrong or missing checksum creates no folder, unless the user
+//! The file is verified before the build begins. So a wrong or missing checksum creates no directory, unless the user
 //! skips that check.
 
 use crate::build::{Built, Plan, build};
 use crate::initial_cluster::NewCluster;
-use crate::layout::Folders;
+use crate::layout::DataDirectories;
 use crate::reading_disk::ReadingFile;
 use anyhow::{Context, bail};
 use quorate_etcd_files::bbolt::Reader;
 use quorate_etcd_files::content::Content;
 use quorate_etcd_files::export::SUM_BYTES;
-use quorate_etcd_files::import::{Taken, seed_records};
+use quorate_etcd_files::import::{Taken, load_records};
 use quorate_proto::quoratepb::Checkpoint;
-use quorate_store::meta::history::Beginning;
+use quorate_store::meta::timeline::Beginning;
 use quorate_store::storage::disk::DiskFile;
 use quorate_store::store::FIRST_REVISION;
 use sha2::{Digest, Sha256};
@@ -29,7 +29,7 @@ const BLOCK_BYTES: usize = 1 << 20;
 pub enum HashCheck {
     /// The checksum must be present and correct.
     Required,
-    /// `--skip-hash-check`: for files copied out of a data folder.
+    /// `--skip-hash-check`: for files copied out of a data directory.
     Skipped,
 }
 
@@ -93,10 +93,10 @@ pub(crate) fn open_backup(file: &Path, hash_check: HashCheck) -> anyhow::Result<
     Ok((reader, content))
 }
 
-/// Restores `file` into `folders`. `progress` is told the records so far.
+/// Restores `file` into `directories`. `progress` is told the records so far.
 pub fn restore(
     file: &Path,
-    folders: &Folders,
+    directories: &DataDirectories,
     cluster: &NewCluster,
     hash_check: HashCheck,
     beginning: Beginning,
@@ -105,8 +105,8 @@ pub fn restore(
     let (reader, content) = open_backup(file, hash_check)?;
     // As etcd does it: the log of a restored member holds one change for each member.
     let position = Some((cluster.members.len() as u64, 1));
-    build(folders, cluster, |seed| {
-        let taken = seed_records(&reader, seed, progress)?;
+    build(directories, cluster, |builder| {
+        let taken = load_records(&reader, builder, progress)?;
         let plan = Plan { position, beginning, ..Plan::default() };
         Ok((checkpoint_of(content, taken), plan))
     })

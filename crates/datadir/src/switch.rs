@@ -1,120 +1,124 @@
-//! Switches a member to another history: moves its data aside, and moves the prepared folder in if there is one.
+//! Switches a member to another history: moves its data aside, and moves the prepared directory in if there is one.
 //!
-//! Everything lies inside the data folder and the log's folder, since each may be a volume of its own. A running member
+//! Everything lies inside the data directory and the log's directory, since each may be a volume of its own. A running member
 //! only prepares and orders the switch. The next start carries it out, and goes on with it after a crash. Invariant: no
 //! data is removed.
 
-use crate::disk::{Durability, create_folder_durably, create_mark};
-use crate::layout::{Folders, KEPT_BY_RECOVERY, STORE};
-use crate::lock::{LOCK, ensure_unused, lock_folder};
+use crate::disk::{Durability, create_directory_durably, create_mark};
+use crate::layout::{DataDirectories, KEPT_BY_RECOVERY, STORE};
+use crate::lock::{LOCK, ensure_unused, lock_directory};
 use anyhow::Context;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-/// The folder of a switch, in the data folder and in the log's.
+/// The directory of a switch, in the data directory and in the log's.
 const SWITCH: &str = "recovery";
 /// The mark that says that the present data is aside.
 const VACATED: &str = "vacated";
 
-/// The folders in which the next history is built.
-pub fn prepared(folders: &Folders) -> Folders {
-    Folders { data: folders.data.join(SWITCH).join("new"), wal: folders.wal.as_ref().map(|wal| wal.join(SWITCH)) }
+/// The directories in which the next history is built.
+pub fn prepared(directories: &DataDirectories) -> DataDirectories {
+    DataDirectories {
+        data: directories.data.join(SWITCH).join("new"),
+        wal: directories.wal.as_ref().map(|wal| wal.join(SWITCH)),
+    }
 }
 
-/// Removes what was prepared. Only the process that has locked the member's folder may call this.
-pub fn discard(folders: &Folders) -> anyhow::Result<()> {
+/// Removes what was prepared. Only the process that has locked the member's directory may call this.
+pub fn discard(directories: &DataDirectories) -> anyhow::Result<()> {
     // An operator may have directories of this name, too. The one in the log's directory is made after the one in the data
     // directory, and removed before it.
     let is_mark = |name: &str| ["new", LOCK, VACATED].contains(&name) || name.starts_with(KEPT_BY_RECOVERY);
     let is_log = |name: &str| name == LOCK || name.ends_with(".wal") || name.ends_with(".spare");
-    let switch = folders.data.join(SWITCH);
+    let switch = directories.data.join(SWITCH);
     if !holds_only(&switch, is_mark) {
         return Ok(());
     }
 
-    let Folders { data, wal } = prepared(folders);
+    let DataDirectories { data, wal } = prepared(directories);
     let log = wal.filter(|log| data.is_dir() && holds_only(log, is_log));
-    for folder in log.iter().chain([&switch]) {
-        fs::remove_dir_all(folder).with_context(|| format!("cannot remove {}", folder.display()))?;
+    for directory in log.iter().chain([&switch]) {
+        fs::remove_dir_all(directory).with_context(|| format!("cannot remove {}", directory.display()))?;
     }
     Ok(())
 }
 
 /// Returns whether a directory exists, and `is_ours` accepts all names in it.
-fn holds_only(folder: &Path, is_ours: impl Fn(&str) -> bool) -> bool {
+fn holds_only(directory: &Path, is_ours: impl Fn(&str) -> bool) -> bool {
     let is_accepted =
         |entry: io::Result<fs::DirEntry>| entry.is_ok_and(|entry| entry.file_name().to_str().is_some_and(&is_ours));
-    fs::read_dir(folder).is_ok_and(|mut entries| entries.all(is_accepted))
+    fs::read_dir(directory).is_ok_and(|mut entries| entries.all(is_accepted))
 }
 
 /// Orders the switch, durably, by a mark with the name under which the present data will be kept. Returns the data directory
 /// that will keep that data, if there is any.
-pub fn order(folders: &Folders, stamp: &str) -> anyhow::Result<Option<PathBuf>> {
-    let (switch, name) = (folders.data.join(SWITCH), format!("{KEPT_BY_RECOVERY}{stamp}"));
-    let marked = create_folder_durably(&switch, Durability::Synced).and_then(|()| create_mark(&switch.join(&name)));
+pub fn order(directories: &DataDirectories, stamp: &str) -> anyhow::Result<Option<PathBuf>> {
+    let (switch, name) = (directories.data.join(SWITCH), format!("{KEPT_BY_RECOVERY}{stamp}"));
+    let marked = create_directory_durably(&switch, Durability::Synced).and_then(|()| create_mark(&switch.join(&name)));
     marked.with_context(|| format!("cannot write in {}", switch.display()))?;
-    Ok(folders.has_store().then(|| folders.data.join(name)))
+    Ok(directories.has_store().then(|| directories.data.join(name)))
 }
 
 /// Carries out a switch that was ordered. Returns whether there was one.
-pub fn carry_out(folders: &Folders) -> anyhow::Result<bool> {
-    let switch = folders.data.join(SWITCH);
+pub fn carry_out(directories: &DataDirectories) -> anyhow::Result<bool> {
+    let switch = directories.data.join(SWITCH);
     let names =
         fs::read_dir(&switch).into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok());
     let Some(name) = names.filter(|name| name.starts_with(KEPT_BY_RECOVERY)).min() else { return Ok(false) };
-    let _lock = lock_folder(&switch, Durability::Synced)?;
-    ensure_unused(&folders.member())?;
+    let _lock = lock_directory(&switch, Durability::Synced)?;
+    ensure_unused(&directories.member())?;
 
     let steps = || -> io::Result<()> {
         if !switch.join(VACATED).exists() {
-            put_aside(folders, &name)?;
+            put_aside(directories, &name)?;
             create_mark(&switch.join(VACATED))?;
         }
-        move_in(folders)?;
+        move_in(directories)?;
         fs::remove_file(switch.join(&name))?;
         sync(&switch)
     };
-    steps().with_context(|| format!("cannot finish the recovery in {}", folders.data.display()))?;
-    discard(folders)?;
+    steps().with_context(|| format!("cannot finish the recovery in {}", directories.data.display()))?;
+    discard(directories)?;
     Ok(true)
 }
 
 /// Returns the data that the last switch has put aside, if there is any.
-pub fn kept(folders: &Folders) -> Option<Folders> {
-    let names = fs::read_dir(&folders.data).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+pub fn kept(directories: &DataDirectories) -> Option<DataDirectories> {
+    let names =
+        fs::read_dir(&directories.data).ok()?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
     let name = names.filter(|name| name.starts_with(KEPT_BY_RECOVERY)).max()?;
-    let wal = folders.wal.as_ref().map(|wal| wal.join(&name)).filter(|wal| wal.is_dir());
-    Some(Folders { data: folders.data.join(name), wal }).filter(Folders::has_store)
+    let wal = directories.wal.as_ref().map(|wal| wal.join(&name)).filter(|wal| wal.is_dir());
+    Some(DataDirectories { data: directories.data.join(name), wal }).filter(DataDirectories::has_store)
 }
 
-fn put_aside(folders: &Folders, name: &str) -> io::Result<()> {
-    if !folders.has_store() {
+fn put_aside(directories: &DataDirectories, name: &str) -> io::Result<()> {
+    if !directories.has_store() {
         // A member without data has only marks and its reserve.
         let remove = |path: &PathBuf| if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
-        return movable(folders)?.iter().try_for_each(remove);
+        return movable(directories)?.iter().try_for_each(remove);
     }
 
-    if let Some(wal) = &folders.wal {
-        move_files(&folders.wal_folder(), &wal.join(name), LOCK)?;
+    if let Some(wal) = &directories.wal {
+        move_files(&directories.wal_directory(), &wal.join(name), LOCK)?;
     }
-    move_member(folders, &Folders::new(folders.data.join(name)))
+    move_member(directories, &DataDirectories::new(directories.data.join(name)))
 }
 
-fn move_in(folders: &Folders) -> io::Result<()> {
-    let prepared = prepared(folders);
+fn move_in(directories: &DataDirectories) -> io::Result<()> {
+    let prepared = prepared(directories);
     if !prepared.has_store() {
         return Ok(());
     }
-    if let (Some(from), Some(to)) = (&prepared.wal, &folders.wal) {
+    if let (Some(from), Some(to)) = (&prepared.wal, &directories.wal) {
         move_files(from, to, LOCK)?;
     }
-    move_member(&prepared, folders)
+    move_member(&prepared, directories)
 }
 
 /// Moves the contents of a member's directory. The store goes last, so that it shows after a crash whether all has moved.
-fn move_member(from: &Folders, to: &Folders) -> io::Result<()> {
-    create_folder_durably(&to.member(), Durability::Synced)?;
+fn move_member(from: &DataDirectories, to: &DataDirectories) -> io::Result<()> {
+    create_directory_durably(&to.member(), Durability::Synced)?;
     let (store, others): (Vec<_>, Vec<_>) = movable(from)?.into_iter().partition(|path| path.ends_with(STORE));
     for paths in [others, store] {
         for path in paths {
@@ -126,13 +130,13 @@ fn move_member(from: &Folders, to: &Folders) -> io::Result<()> {
 }
 
 /// Lists what belongs to the data in a member's directory. `--wal-dir` may lie there, as a mount or a link, and stays in its place.
-fn movable(folders: &Folders) -> io::Result<Vec<PathBuf>> {
-    let wal = folders.wal.as_ref().and_then(|wal| wal.canonicalize().ok());
+fn movable(directories: &DataDirectories) -> io::Result<Vec<PathBuf>> {
+    let wal = directories.wal.as_ref().and_then(|wal| wal.canonicalize().ok());
     let leads_to_wal =
         |path: &Path| wal.as_ref().is_some_and(|wal| path.canonicalize().is_ok_and(|path| wal.starts_with(path)));
     let is_of_switch = |name: &str| name == LOCK || name == SWITCH || name.starts_with(KEPT_BY_RECOVERY);
 
-    let entries = match fs::read_dir(folders.member()) {
+    let entries = match fs::read_dir(directories.member()) {
         Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
         entries => entries?.collect::<io::Result<_>>()?,
     };
@@ -141,9 +145,9 @@ fn movable(folders: &Folders) -> io::Result<Vec<PathBuf>> {
     Ok(entries.into_iter().filter(|entry| !stays(entry)).map(|entry| entry.path()).collect())
 }
 
-/// Moves the files of a folder, except for one.
+/// Moves the files of a directory, except for one.
 pub(crate) fn move_files(from: &Path, to: &Path, except: &str) -> io::Result<()> {
-    create_folder_durably(to, Durability::Synced)?;
+    create_directory_durably(to, Durability::Synced)?;
     for entry in fs::read_dir(from)?.collect::<io::Result<Vec<_>>>()? {
         if entry.file_type()?.is_file() && entry.file_name() != except {
             fs::rename(entry.path(), to.join(entry.file_name()))?;
@@ -152,8 +156,8 @@ pub(crate) fn move_files(from: &Path, to: &Path, except: &str) -> io::Result<()>
     sync(to).and_then(|()| sync(from))
 }
 
-pub(crate) fn sync(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+pub(crate) fn sync(directory: &Path) -> io::Result<()> {
+    File::open(directory)?.sync_all()
 }
 
 pub(crate) fn unless_absent(outcome: io::Result<()>) -> io::Result<()> {
@@ -166,27 +170,27 @@ mod tests {
 
     const SEGMENT: &str = "0000000000000001.wal";
 
-    fn fill(folders: &Folders, text: &str) {
-        for path in [folders.member().join("store/CURRENT"), folders.wal_folder().join(SEGMENT)] {
+    fn fill(directories: &DataDirectories, text: &str) {
+        for path in [directories.member().join("store/CURRENT"), directories.wal_directory().join(SEGMENT)] {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
     }
 
-    fn contents(folders: &Folders) -> [String; 2] {
-        [folders.member().join("store/CURRENT"), folders.wal_folder().join(SEGMENT)]
+    fn contents(directories: &DataDirectories) -> [String; 2] {
+        [directories.member().join("store/CURRENT"), directories.wal_directory().join(SEGMENT)]
             .map(|path| fs::read_to_string(path).unwrap())
     }
 
     #[test]
     fn an_operators_directories_of_the_same_name_stay() {
         let root = std::env::temp_dir().join(format!("quorate-discard-{}", std::process::id()));
-        let folders = Folders { data: root.join("data"), wal: Some(root.join("wal")) };
+        let directories = DataDirectories { data: root.join("data"), wal: Some(root.join("wal")) };
         for saved in ["wal/recovery/0000000000000001.wal", "data/recovery/snapshot.db"].map(|path| root.join(path)) {
             fs::create_dir_all(saved.parent().unwrap()).unwrap();
             fs::create_dir_all(root.join("data/recovery")).unwrap();
             fs::write(&saved, "saved").unwrap();
-            discard(&folders).unwrap();
+            discard(&directories).unwrap();
             assert!(saved.exists());
         }
         fs::remove_dir_all(&root).unwrap();
@@ -197,23 +201,23 @@ mod tests {
         let root = std::env::temp_dir().join(format!("quorate-switch-{}", std::process::id()));
         let wals = [None, Some(root.join("wal")), Some(root.join("data/member/wal"))];
         for (wal, steps_done) in wals.into_iter().flat_map(|wal| (0..4).map(move |steps| (wal.clone(), steps))) {
-            let folders = Folders { data: root.join("data"), wal };
-            fill(&folders, "old");
-            fill(&prepared(&folders), "new");
-            assert!(!carry_out(&folders).unwrap());
-            let data = order(&folders, "1").unwrap().unwrap();
+            let directories = DataDirectories { data: root.join("data"), wal };
+            fill(&directories, "old");
+            fill(&prepared(&directories), "new");
+            assert!(!carry_out(&directories).unwrap());
+            let data = order(&directories, "1").unwrap().unwrap();
 
             let steps: [&dyn Fn(); 3] = [
-                &|| put_aside(&folders, "before-recovery-1").unwrap(),
-                &|| drop(create_mark(&folders.data.join(SWITCH).join(VACATED)).unwrap()),
-                &|| move_in(&folders).unwrap(),
+                &|| put_aside(&directories, "before-recovery-1").unwrap(),
+                &|| drop(create_mark(&directories.data.join(SWITCH).join(VACATED)).unwrap()),
+                &|| move_in(&directories).unwrap(),
             ];
             steps[..steps_done].iter().for_each(|step| step());
-            assert!(carry_out(&folders).unwrap() && !carry_out(&folders).unwrap());
+            assert!(carry_out(&directories).unwrap() && !carry_out(&directories).unwrap());
 
-            let kept = kept(&folders).unwrap();
+            let kept = kept(&directories).unwrap();
             assert_eq!(kept.data, data);
-            assert_eq!([contents(&folders), contents(&kept)], [["new"; 2], ["old"; 2]]);
+            assert_eq!([contents(&directories), contents(&kept)], [["new"; 2], ["old"; 2]]);
             fs::remove_dir_all(&root).unwrap();
         }
     }

@@ -1,44 +1,44 @@
-//! The disk as everything in `store` and `node` sees it: named files below one root folder.
+//! The disk as everything in `store` and `node` sees it: named files below one root directory.
 //!
-//! `folder` implements it over the real file system, `testing` over a disk in memory that loses what was not synced, tears
+//! `directory` implements it over the real file system, `testing` over a disk in memory that loses what was not synced, tears
 //! writes and fails on demand. Paths are relative, with `/`, for example `data/00000001/0000000000000001.seg`.
 //!
 //! What we assume of a disk, and what the simulator takes away where it is not promised:
-//! - bytes are durable once `sync` of their file returned, and a file's name once `sync_dir` of its folder returned;
+//! - bytes are durable once `sync` of their file returned, and a file's name once `sync_dir` of its directory returned;
 //! - before that, any subset of the sectors written since the last sync may be there after a crash;
 //! - `rename` replaces its target atomically;
 //! - a failed sync says nothing about what is on the disk: the caller must stop (it may not try again);
 //! - a file that is open can be removed and stays readable, but a trace of it may stay until it is closed. On NFS the client renames it
-//!   to `.nfs…` in its folder: until then neither that name nor the folder can be removed.
+//!   to `.nfs…` in its directory: until then neither that name nor the directory can be removed.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A folder tree. Cheap to share; every method may be called from any thread.
+/// A directory tree. Cheap to share; every method may be called from any thread.
 pub trait Disk: Send + Sync {
     /// Creates a file, or empties the one that is there.
     fn create(&self, path: &str) -> io::Result<Arc<dyn DiskFile>>;
     /// Opens a file that exists, for reading and writing. `NotFound` otherwise.
     fn open(&self, path: &str) -> io::Result<Arc<dyn DiskFile>>;
-    /// File names (not paths, not folders) in a folder, sorted. An absent folder is empty.
-    fn list(&self, folder: &str) -> io::Result<Vec<String>>;
-    /// Names of the folders in a folder, sorted. An absent folder is empty.
-    fn list_folders(&self, folder: &str) -> io::Result<Vec<String>>;
-    /// Creates a folder and those above it; it may exist already. Durable when it returns.
-    fn create_folder(&self, folder: &str) -> io::Result<()>;
-    /// Renames a file, replacing `to`. Durable after `sync_dir` of the folder(s).
+    /// File names (not paths, not directories) in a directory, sorted. An absent directory is empty.
+    fn list(&self, directory: &str) -> io::Result<Vec<String>>;
+    /// Names of the directories in a directory, sorted. An absent directory is empty.
+    fn list_directories(&self, directory: &str) -> io::Result<Vec<String>>;
+    /// Creates a directory and those above it; it may exist already. Durable when it returns.
+    fn create_directory(&self, directory: &str) -> io::Result<()>;
+    /// Renames a file, replacing `to`. Durable after `sync_dir` of the directory(s).
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
-    /// Gives a file a second name, which must not exist. Durable after `sync_dir` of the new name's folder. Not every file system
+    /// Gives a file a second name, which must not exist. Durable after `sync_dir` of the new name's directory. Not every file system
     /// can do it.
     fn link(&self, from: &str, to: &str) -> io::Result<()>;
     /// Removes a file. Files that are open stay readable through their handle. `ResourceBusy`: it cannot be removed before it is closed.
     fn remove(&self, path: &str) -> io::Result<()>;
-    /// Removes a folder with everything in it; an absent one is no error. Goes on behind what cannot be removed. `ResourceBusy`: all
-    /// that is left is files that are open, and the folder.
-    fn remove_folder(&self, folder: &str) -> io::Result<()>;
-    /// Makes creations, renames and removals in a folder durable.
-    fn sync_dir(&self, folder: &str) -> io::Result<()>;
+    /// Removes a directory with everything in it; an absent one is no error. Goes on behind what cannot be removed. `ResourceBusy`: all
+    /// that is left is files that are open, and the directory.
+    fn remove_directory(&self, directory: &str) -> io::Result<()>;
+    /// Makes creations, renames and removals in a directory durable.
+    fn sync_dir(&self, directory: &str) -> io::Result<()>;
     /// Returns how many more bytes fit on the disk, if that is known.
     fn free_bytes(&self) -> Option<u64> {
         None

@@ -10,7 +10,7 @@ use crate::v2::bucket::is_used;
 use bytes::Bytes;
 use quorate_store::error::DiskError;
 use quorate_store::kv::revision::Revision;
-use quorate_store::storage::export::Moment;
+use quorate_store::storage::export::PointInTime;
 use quorate_store::storage::revlog::{Record, Records};
 use sha2::{Digest, Sha256};
 
@@ -91,8 +91,8 @@ pub struct Export {
 
 impl Export {
     /// Starts an export. It reads the lengths of all records, so call it on a thread that may block.
-    pub fn new(moment: &Moment) -> Result<Self, DiskError> {
-        let checkpoint = moment.checkpoint();
+    pub fn new(point_in_time: &PointInTime) -> Result<Self, DiskError> {
+        let checkpoint = point_in_time.checkpoint();
         let has_v2 = checkpoint.v2.as_ref().is_some_and(is_used);
         let mut leases: Vec<(i64, i64)> = checkpoint.leases.iter().map(|lease| (lease.id, lease.ttl_s)).collect();
         leases.sort_unstable_by_key(|(id, _)| *id as u64);
@@ -103,8 +103,8 @@ impl Export {
             let source = match name {
                 schema::KEY => {
                     let marker = Some(checkpoint.bump_marker).filter(|&main| main > 0);
-                    measure_records(moment.records()?, marker, &mut measure)?;
-                    Source::Records(Box::new(Marked { records: moment.records()?, marker, held: None }))
+                    measure_records(point_in_time.records()?, marker, &mut measure)?;
+                    Source::Records(Box::new(Marked { records: point_in_time.records()?, marker, held: None }))
                 }
                 schema::LEASE => {
                     for &(id, ttl) in &leases {
@@ -114,7 +114,7 @@ impl Export {
                     Source::Leases(std::mem::take(&mut leases).into_iter())
                 }
                 name => {
-                    let pairs = small_bucket(name, checkpoint, moment.pruned_revision());
+                    let pairs = small_bucket(name, checkpoint, point_in_time.pruned_revision());
                     pairs.iter().for_each(|(key, value)| measure.pair(key, value.len()));
                     Source::Listed(pairs.into_iter())
                 }

@@ -7,7 +7,7 @@ use crate::content::{ContentError, refused};
 use crate::schema;
 use quorate_store::error::DiskError;
 use quorate_store::kv::revision::Revision;
-use quorate_store::store::seed::StoreSeed;
+use quorate_store::store::builder::StoreBuilder;
 
 /// Records between two reports of progress.
 const PROGRESS_RECORDS: u64 = 10_000;
@@ -41,15 +41,15 @@ pub(crate) fn each_record(
 }
 
 /// Appends all records of the file to a seed. `progress` is told the count, now and then.
-pub fn seed_records(
+pub fn load_records(
     reader: &Reader,
-    seed: &mut StoreSeed,
+    builder: &mut StoreBuilder,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Taken, ContentError> {
-    take_records(reader, progress, |revision, deletion, key_value| seed.append(revision, deletion, key_value))
+    take_records(reader, progress, |revision, deletion, key_value| builder.append(revision, deletion, key_value))
 }
 
-/// Passes all records of the file to `append`, as [`StoreSeed::append`] takes them.
+/// Passes all records of the file to `append`, as [`StoreBuilder::append`] takes them.
 pub fn take_records(
     reader: &Reader,
     progress: &mut dyn FnMut(u64),

@@ -67,7 +67,7 @@ pub enum WalError {
     /// The log ends before the data file does. etcd writes the log first, so its end must be missing.
     #[error(
         "the log ends at entry {last}, but the data file holds entry {applied}: the end of the log is missing, and with it writes that were \
-         acknowledged. If its files lie elsewhere, name their folder (--etcd-wal-dir). If they are lost, `utl snapshot restore \
+         acknowledged. If its files lie elsewhere, name their directory (--etcd-wal-dir). If they are lost, `utl snapshot restore \
          member/snap/db --skip-hash-check` takes the data file alone"
     )]
     Short {

@@ -18,7 +18,7 @@ pub struct ClusterClock(RwLock<State>);
 
 /// The steady clock at a moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SteadyReading {
+pub struct MonotonicReading {
     /// The time of day at which it began, ns since 1970. It tells this clock from those before a restart of all members.
     pub origin_ns: i64,
     /// How long it has run since.
@@ -28,7 +28,7 @@ pub struct SteadyReading {
 #[derive(Debug)]
 struct State {
     time_of_day: Reading,
-    steady: (Instant, SteadyReading),
+    monotonic: (Instant, MonotonicReading),
     v2: Option<Reading>,
 }
 
@@ -43,9 +43,9 @@ impl Reading {
 }
 
 impl State {
-    fn steady_at(&self, now: Instant) -> SteadyReading {
-        let (since, reading) = self.steady;
-        SteadyReading { age: reading.age.saturating_add(now.saturating_duration_since(since)), ..reading }
+    fn monotonic_at(&self, now: Instant) -> MonotonicReading {
+        let (since, reading) = self.monotonic;
+        MonotonicReading { age: reading.age.saturating_add(now.saturating_duration_since(since)), ..reading }
     }
 }
 
@@ -67,8 +67,8 @@ impl Default for ClusterClock {
 impl ClusterClock {
     /// Begins with what the wall clock shows.
     pub fn new(now: Instant, wall_ns: i64) -> Self {
-        let steady = (now, SteadyReading { origin_ns: wall_ns, age: Duration::ZERO });
-        Self(RwLock::new(State { time_of_day: Reading(now, wall_ns), steady, v2: None }))
+        let monotonic = (now, MonotonicReading { origin_ns: wall_ns, age: Duration::ZERO });
+        Self(RwLock::new(State { time_of_day: Reading(now, wall_ns), monotonic, v2: None }))
     }
 
     /// The time of day, ns since 1970.
@@ -96,20 +96,20 @@ impl ClusterClock {
     }
 
     /// The steady clock.
-    pub fn steady_reading(&self, now: Instant) -> SteadyReading {
-        self.0.read().steady_at(now)
+    pub fn monotonic_reading(&self, now: Instant) -> MonotonicReading {
+        self.0.read().monotonic_at(now)
     }
 
     /// Takes a peer's steady clock if that is the older one. A reading ages on its way, so of two clocks that began together each
     /// would look the older to its owner: there the lower origin wins.
-    pub fn follow_steady(&self, now: Instant, reading: SteadyReading) {
+    pub fn follow_monotonic(&self, now: Instant, reading: MonotonicReading) {
         let mut state = self.0.write();
-        let own = state.steady_at(now);
+        let own = state.monotonic_at(now);
         if own.age.abs_diff(reading.age) <= BEGUN_TOGETHER {
             let (origin_ns, age) = (own.origin_ns.min(reading.origin_ns), own.age.max(reading.age));
-            state.steady = (now, SteadyReading { origin_ns, age });
+            state.monotonic = (now, MonotonicReading { origin_ns, age });
         } else if reading.age > own.age {
-            state.steady = (now, reading);
+            state.monotonic = (now, reading);
         }
     }
 
@@ -149,7 +149,7 @@ mod tests {
                 let clock = ClusterClock::new(now, BEGUN);
                 clock.follow(now, BEGUN + step, others.iter().map(|other| BEGUN + other).collect(), voters);
                 assert_eq!(clock.now_ns(now), BEGUN + wanted, "{step} {others:?}");
-                assert_eq!(clock.steady_reading(now), SteadyReading { origin_ns: BEGUN, age: Duration::ZERO });
+                assert_eq!(clock.monotonic_reading(now), MonotonicReading { origin_ns: BEGUN, age: Duration::ZERO });
             }
         }
     }
@@ -160,23 +160,23 @@ mod tests {
         let clocks = [(0, HOUR), (20, 0), (40, SECOND)]
             .map(|(start_ms, ahead)| ClusterClock::new(begun + Duration::from_millis(start_ms), BEGUN + ahead));
         let (sent, arrived) = (begun + Duration::from_secs(1), begun + Duration::from_millis(1_300));
-        for reading in clocks.each_ref().map(|clock| clock.steady_reading(sent)) {
-            clocks.iter().for_each(|clock| clock.follow_steady(arrived, reading));
+        for reading in clocks.each_ref().map(|clock| clock.monotonic_reading(sent)) {
+            clocks.iter().for_each(|clock| clock.follow_monotonic(arrived, reading));
         }
-        assert_eq!(clocks.map(|clock| clock.steady_reading(arrived).origin_ns), [BEGUN; 3]);
+        assert_eq!(clocks.map(|clock| clock.monotonic_reading(arrived).origin_ns), [BEGUN; 3]);
     }
 
     /// The wall clocks were corrected while the first member ran. The second one starts later.
     #[test]
-    fn a_member_that_starts_takes_the_steady_clock_of_the_others() {
+    fn a_member_that_starts_takes_the_monotonic_clock_of_the_others() {
         for correction in [-HOUR, HOUR] {
             let begun = Instant::now();
             let now = begun + Duration::from_secs(10);
             let (first, second) = (ClusterClock::new(begun, BEGUN), ClusterClock::new(now, BEGUN + correction));
-            first.follow_steady(now, second.steady_reading(now));
-            second.follow_steady(now, first.steady_reading(now));
-            let oldest = SteadyReading { origin_ns: BEGUN, age: Duration::from_secs(10) };
-            assert_eq!([first.steady_reading(now), second.steady_reading(now)], [oldest; 2]);
+            first.follow_monotonic(now, second.monotonic_reading(now));
+            second.follow_monotonic(now, first.monotonic_reading(now));
+            let oldest = MonotonicReading { origin_ns: BEGUN, age: Duration::from_secs(10) };
+            assert_eq!([first.monotonic_reading(now), second.monotonic_reading(now)], [oldest; 2]);
         }
     }
 }

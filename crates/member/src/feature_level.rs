@@ -23,7 +23,7 @@ const IMMINENT_LOOK_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Whether the cluster has the newest level, and its history an id.
 fn is_settled(handle: &MemberHandle) -> bool {
-    handle.reader().cluster().feature_level() >= FeatureLevel::NEWEST && handle.reader().cluster().history().id != 0
+    handle.reader().cluster().feature_level() >= FeatureLevel::NEWEST && handle.reader().cluster().timeline().id != 0
 }
 
 /// Runs until the cluster has the newest level. The same command gives a new history its id.
@@ -47,7 +47,7 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
         // The table of members is complete only behind a read barrier.
         if is_ready() && handle.read_barrier().await.is_ok() && is_ready() {
             let set =
-                Operation::FeatureLevelSet(FeatureLevelSet { level: level.0, history: rand::random::<u64>().max(1) });
+                Operation::FeatureLevelSet(FeatureLevelSet { level: level.0, timeline: rand::random::<u64>().max(1) });
             if handle.propose(None, set).await.is_ok() {
                 return;
             }

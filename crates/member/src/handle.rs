@@ -7,11 +7,11 @@
 
 use crate::board::{CallError, Clock, StatusBoard};
 use crate::cluster_clock::ClusterClock;
+use crate::command_times::Stages;
 use crate::mailbox::Mailbox;
 use crate::permit::WritePermit;
 use crate::tasks::queue::Sender;
 use crate::tasks::{ApplyTask, Defragmented, StoreWork};
-use crate::timeline::Stages;
 use crate::waiting::{Progress, Waiting};
 use parking_lot::Mutex;
 use quorate_go_compat::duration_text;
@@ -25,7 +25,7 @@ use quorate_store::auth::cluster_caller;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::reader::StoreReader;
 use quorate_store::storage::disk::Disk;
-use quorate_store::storage::export::Moment;
+use quorate_store::storage::export::PointInTime;
 use quorate_telemetry::metrics::Metrics;
 use quorate_telemetry::spans::{self, FollowedCommand};
 use rand::RngExt;
@@ -433,7 +433,7 @@ impl MemberHandle {
     /// Returns how long the command `id` took in each stage: waiting for the node, being replicated, and being applied.
     /// `started` is the time at which its call began.
     pub fn stages(&self, id: u64, started: Instant) -> Stages {
-        self.inner.parts.waiting.timeline().stages(id, started)
+        self.inner.parts.waiting.command_times().stages(id, started)
     }
 
     /// Waits until a read from [`Self::reader`] is linearizable, using Raft's read index.
@@ -518,8 +518,8 @@ impl MemberHandle {
     }
 
     /// Returns a point-in-time view of the store, which can be read while more entries are applied.
-    pub async fn moment(&self) -> Result<Moment, CallError> {
-        self.ask_store(StoreWork::Moment).await
+    pub async fn point_in_time(&self) -> Result<PointInTime, CallError> {
+        self.ask_store(StoreWork::PointInTime).await
     }
 
     /// Rewrites the files of this member's store to free the disk space of compacted records, and returns when that is

@@ -6,6 +6,7 @@
 mod board;
 mod cluster_clock;
 mod cluster_version;
+mod command_times;
 mod compactor;
 mod config;
 mod feature_level;
@@ -26,10 +27,10 @@ mod tasks;
 mod threads;
 mod time_marks;
 mod time_of_day;
-mod timeline;
 mod waiting;
 
 pub use board::CallError;
+pub use command_times::Stages;
 pub use compactor::AutoCompaction;
 pub use config::{FOUNDING_TERM, MemberConfig, REQUEST_BYTES_MAX, Storage};
 pub use feature_level::{await_imminent as await_imminent_feature_level, require as require_feature_level};
@@ -38,4 +39,3 @@ pub use lag::Lag;
 pub use permit::{PendingBytes, WritePermit};
 pub use running::{LogHold, RunningMember};
 pub use tasks::Defragmented;
-pub use timeline::Stages;

@@ -10,8 +10,8 @@
 //! replies before any connection writes to its socket, so one write carries many replies.
 
 use crate::board::CallError;
+use crate::command_times::CommandTimes;
 use crate::permit::WritePermit;
-use crate::timeline::Timeline;
 use parking_lot::Mutex;
 use quorate_net::client_threads::{self, PerThread, own_number};
 use quorate_node::api::Refusal;
@@ -194,7 +194,7 @@ pub struct Waiting {
     deliveries: PerThread<Deliveries>,
     /// The commands of calls that are sampled for tracing.
     followed: Arc<FollowedCommands>,
-    timeline: Timeline,
+    command_times: CommandTimes,
 }
 
 impl Waiting {
@@ -211,7 +211,7 @@ impl Waiting {
             reads: PerThread::new(threads),
             deliveries: PerThread::new(threads),
             followed: Arc::default(),
-            timeline: Timeline::default(),
+            command_times: CommandTimes::default(),
         }
     }
 
@@ -222,8 +222,8 @@ impl Waiting {
 
     /// Returns the timestamps of this member's recent commands: when the node picked them up, and when the store
     /// applied them.
-    pub fn timeline(&self) -> &Timeline {
-        &self.timeline
+    pub fn command_times(&self) -> &CommandTimes {
+        &self.command_times
     }
 
     /// Registers a command. Returns its id and the receiver for its outcome.

@@ -95,7 +95,7 @@ pub struct Claim {
 
 enum ClaimedPlace {
     Tcp(TcpSocket),
-    /// Its file is made only when the data folder is this process's, for it would replace that of a running member.
+    /// Its file is made only when the data directory is this process's, for it would replace that of a running member.
     Unix(PathBuf),
 }
 

@@ -51,7 +51,7 @@ pub struct NodeConfig {
     /// before a restart.
     pub incarnation: u64,
     /// A random id of this process. Unlike `incarnation`, it differs even between two processes that start from copies
-    /// of the same data folder.
+    /// of the same data directory.
     pub process: u64,
 }
 

@@ -14,8 +14,8 @@
 
 mod commands;
 mod failover;
-mod handover;
 mod integrity;
+mod leader_transfer;
 mod leases;
 mod links;
 mod members;
@@ -33,8 +33,8 @@ use crate::proposals::{Expired, Proposals, expiry_reason};
 use crate::wal::Recovered;
 use commands::Commands;
 use failover::Failover;
-use handover::Handover;
 use integrity::{Integrity, is_repair};
+use leader_transfer::LeaderTransfer;
 use leases::Leases;
 use members::Changes;
 use priority::Priority;
@@ -60,7 +60,7 @@ pub struct Node {
     v2_clock: V2Clock,
     changes: Changes,
     failover: Failover,
-    handover: Handover,
+    leader_transfer: LeaderTransfer,
     priority: Priority,
     integrity: Integrity,
     record_repair: RecordRepair,
@@ -115,7 +115,7 @@ impl Node {
             v2_clock: V2Clock::new(store.v2_time_ns.map(|time_ns| Reading { time_ns, at_ms: now_ms })),
             changes: Changes::default(),
             failover: Failover::default(),
-            handover: Handover::default(),
+            leader_transfer: LeaderTransfer::default(),
             priority: Priority::default(),
             integrity: Integrity::default(),
             record_repair: RecordRepair::default(),
@@ -212,7 +212,7 @@ impl Node {
             }
             Input::StoreBroken => {
                 self.record_repair = RecordRepair::default();
-                self.integrity.store_broken(&mut self.replica, &mut self.handover, now_ms);
+                self.integrity.store_broken(&mut self.replica, &mut self.leader_transfer, now_ms);
             }
             Input::StoreDamaged => self.integrity.store_damaged(),
             Input::StoreWhole => self.integrity.store_whole(&mut self.replica),
@@ -236,7 +236,7 @@ impl Node {
                 self.replica.proposals.applied(point.index);
                 self.writes.release(&mut self.replica);
             }
-            Input::TransferLeader { to } => self.handover.transfer_on_request(&mut self.replica, to),
+            Input::TransferLeader { to } => self.leader_transfer.transfer_on_request(&mut self.replica, to),
             Input::Superseded => self.replica.consensus.retire(),
         }
 
@@ -262,7 +262,7 @@ impl Node {
             self.read_index.release_held(&mut self.replica);
             self.leases.advance(&mut self.replica, &self.v2_clock, now_ms);
             self.v2_clock.take_over(&mut self.replica, now_ms);
-            self.changes.advance(&mut self.replica, &self.leases, &mut self.handover);
+            self.changes.advance(&mut self.replica, &self.leases, &mut self.leader_transfer);
             self.commands.advance(&mut self.replica, &self.writes, &mut self.leases, &self.v2_clock, now_ms);
             self.read_index.ask(&mut self.replica);
             let Some(round) = self.replica.consensus.next_round() else { break };
@@ -319,7 +319,7 @@ impl Node {
             is_superseded: self.replica.consensus.is_retired(),
             sole_voter: self.replica.consensus.is_leader() && self.replica.consensus.is_sole_voter(),
             is_newest: self.read_index.is_newest(&self.replica),
-            is_stalled: self.handover.is_stalled(&self.replica) && !self.replica.is_store_broken,
+            is_stalled: self.leader_transfer.is_stalled(&self.replica) && !self.replica.is_store_broken,
             commit: self.replica.consensus.commit(),
             last_index: self.replica.consensus.last_index(),
             last_term: self.replica.consensus.last_term(),
@@ -330,17 +330,19 @@ impl Node {
     /// Returns the other members that are silent, hang, or lack entries that were committed an election timeout ago. Only a
     /// leader knows that, so the list is empty on other members.
     pub fn lagging_members(&self) -> Vec<u64> {
-        if !self.replica.role.leads || self.handover.caught_up_index().is_none() {
+        if !self.replica.role.leads || self.leader_transfer.caught_up_index().is_none() {
             return Vec::new();
         }
         let ids = self.replica.consensus.members().iter().map(|member| member.id);
-        ids.filter(|&id| id != self.replica.config.id && self.handover.priority_if_current(&self.replica, id).is_none())
-            .collect()
+        ids.filter(|&id| {
+            id != self.replica.config.id && self.leader_transfer.priority_if_current(&self.replica, id).is_none()
+        })
+        .collect()
     }
 
     fn tick(&mut self, now_ms: u64) {
         self.replica.ticks += 1;
-        self.failover.tick_consensus(&mut self.replica, &self.writes, &mut self.handover);
+        self.failover.tick_consensus(&mut self.replica, &self.writes, &mut self.leader_transfer);
         self.observe_role();
 
         // Resume forwarding commands, in case a rejection by the leader has paused it. Then fail the commands and reads
@@ -354,12 +356,12 @@ impl Node {
 
         self.failover.campaign_after_loss(&mut self.replica);
         self.leases.tick(&mut self.replica, now_ms);
-        self.handover.note_commit(&self.replica);
-        self.changes.promote_caught_up(&mut self.replica, &self.handover, now_ms);
-        self.changes.hand_over_when_replaced(&mut self.replica, &mut self.handover);
-        self.handover.hand_over_when_stalled(&mut self.replica, &self.writes);
-        self.priority.tick(&mut self.replica, &mut self.handover);
-        self.integrity.tick(&mut self.replica, &mut self.handover, now_ms);
+        self.leader_transfer.note_commit(&self.replica);
+        self.changes.promote_caught_up(&mut self.replica, &self.leader_transfer, now_ms);
+        self.changes.transfer_leadership_when_replaced(&mut self.replica, &mut self.leader_transfer);
+        self.leader_transfer.transfer_leadership_when_stalled(&mut self.replica, &self.writes);
+        self.priority.tick(&mut self.replica, &mut self.leader_transfer);
+        self.integrity.tick(&mut self.replica, &mut self.leader_transfer, now_ms);
         self.record_repair.ask_for_records(&mut self.replica);
         self.snapshots.unpin_unneeded(&self.replica);
         self.snapshots.release_built(&mut self.replica);
@@ -396,7 +398,7 @@ impl Node {
 
         self.leases.change_role(&self.replica);
         self.v2_clock.change_role();
-        self.handover.change_role();
+        self.leader_transfer.change_role();
         self.priority.change_role();
         self.replica.proposals.release_forwards();
         if role.leader != 0 {
@@ -495,7 +497,7 @@ impl Node {
         if self.replica.consensus.matched(from).is_none() {
             return;
         }
-        self.handover.hear(from, report, self.replica.ticks);
+        self.leader_transfer.hear(from, report, self.replica.ticks);
         self.leases.hear_report(from, report);
     }
 
@@ -515,7 +517,7 @@ impl Node {
             let to = message.to;
             match classify(&message) {
                 MessageClass::HeartbeatReply => message.report = Some(self.report()),
-                MessageClass::TimeoutNow => message.is_chosen = self.handover.is_chosen(),
+                MessageClass::TimeoutNow => message.is_chosen = self.leader_transfer.is_chosen(),
                 _ => {}
             }
             match &message.snapshot {
@@ -563,7 +565,7 @@ impl Node {
 
     /// Returns the report that this member attaches to its heartbeat replies.
     fn report(&self) -> MemberReport {
-        let stalled = self.handover.is_stalled(&self.replica) || self.replica.is_store_broken;
+        let stalled = self.leader_transfer.is_stalled(&self.replica) || self.replica.is_store_broken;
         MemberReport {
             applied: self.replica.applied,
             stalled,

@@ -41,7 +41,7 @@ const PROCESSES_MAX: usize = 64;
 ///
 /// The two fields can show whether two runs are the same, but cannot show which run is newer. `id` is random.
 /// `incarnation` normally grows with each start, but it decreases if the member starts from an older copy of its data
-/// folder.
+/// directory.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Process {
     incarnation: u64,

@@ -43,12 +43,12 @@ pub struct SalvagedLog {
 
 impl SalvagedLog {
     /// Reads the log of a member that does not run. Fails only for a reason that is no damage.
-    pub fn read(disk: &dyn Disk, folder: &str, checkpoint: &Checkpoint) -> Result<Self, DiskError> {
+    pub fn read(disk: &dyn Disk, directory: &str, checkpoint: &Checkpoint) -> Result<Self, DiskError> {
         let applied = checkpoint.applied_index;
-        let damage = match Wal::read(disk, folder) {
+        let damage = match Wal::read(disk, directory) {
             Ok(Some((identity, log))) => {
                 return Ok(
-                    match log.check_whole(folder, (applied, checkpoint.applied_term), checkpoint.received_index) {
+                    match log.check_whole(directory, (applied, checkpoint.applied_term), checkpoint.received_index) {
                         Ok(()) => Self::whole(identity, &log, applied),
                         Err(gap) => Self {
                             entries: Vec::new(),
@@ -58,14 +58,14 @@ impl SalvagedLog {
                     },
                 );
             }
-            Ok(None) => "there is no log; if it lies elsewhere, name its folder (--old-wal-dir)".to_owned(),
+            Ok(None) => "there is no log; if it lies elsewhere, name its directory (--old-wal-dir)".to_owned(),
             Err(damage @ DiskError::Corrupt { .. }) => damage.to_string(),
             Err(error) => return Err(error),
         };
 
         // Damage costs nothing if the store has applied all that it hides.
-        let identity = Wal::identity_of(disk, folder).ok().flatten().unwrap_or_default();
-        let stretches = stretches(disk, folder, identity)?;
+        let identity = Wal::identity_of(disk, directory).ok().flatten().unwrap_or_default();
+        let stretches = stretches(disk, directory, identity)?;
         let continues = |log: &Recovered| match log.entries.first() {
             Some(first) if first.index == applied + 1 => first.term >= checkpoint.applied_term,
             _ => applied > 0 && log.term_at(applied) == Some(checkpoint.applied_term),

@@ -1,6 +1,6 @@
 //! The write-ahead log: stores Raft's entries and hard state in segment files of a fixed size.
 //!
-//! [`Wal`] creates, orders and recycles the segments in one folder. It does not interpret entries, and the node decides
+//! [`Wal`] creates, orders and recycles the segments in one directory. It does not interpret entries, and the node decides
 //! when old entries may be removed. The file format is in docs/formats-wal.md.
 //!
 //! Three invariants let recovery distinguish a crash from damage:
@@ -115,13 +115,13 @@ impl Recovered {
 
     /// Checks that no entries are missing between `applied_index`, the store's last applied entry, and the start of
     /// this log. An error means that files are missing.
-    pub fn check(&self, folder: &str, applied_index: u64) -> Result<(), DiskError> {
+    pub fn check(&self, directory: &str, applied_index: u64) -> Result<(), DiskError> {
         if self.start.index > applied_index {
             let what = format!(
                 "the log begins behind entry {}, but the store has applied {applied_index} only: entries are missing",
                 self.start.index
             );
-            return Err(DiskError::corrupt(folder, 0, what));
+            return Err(DiskError::corrupt(directory, 0, what));
         }
         Ok(())
     }
@@ -138,8 +138,8 @@ impl Recovered {
     ///
     /// `received_index` is the index of a snapshot that the store installed from another member. If the store has
     /// applied nothing after that snapshot, the log may lack the entry, and this is not an error.
-    pub fn check_whole(&self, folder: &str, applied: (u64, u64), received_index: u64) -> Result<(), DiskError> {
-        self.check(folder, applied.0)?;
+    pub fn check_whole(&self, directory: &str, applied: (u64, u64), received_index: u64) -> Result<(), DiskError> {
+        self.check(directory, applied.0)?;
         let found = self.term_at(applied.0);
         if found == Some(applied.1) || received_index == applied.0 {
             return Ok(());
@@ -156,7 +156,7 @@ impl Recovered {
                 applied.0, applied.1
             ),
         };
-        Err(DiskError::corrupt(folder, 0, what))
+        Err(DiskError::corrupt(directory, 0, what))
     }
 }
 
@@ -211,7 +211,7 @@ impl Active {
 /// An open log.
 pub struct Wal {
     disk: Arc<dyn Disk>,
-    folder: String,
+    directory: String,
     config: WalConfig,
     identity: Identity,
     /// The sealed segments, oldest first.
@@ -231,19 +231,19 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Returns the identity stored in a folder's log, or `None` if there is no log yet. A restarting member takes its
+    /// Returns the identity stored in a directory's log, or `None` if there is no log yet. A restarting member takes its
     /// ids from here.
-    pub fn identity_of(disk: &dyn Disk, folder: &str) -> Result<Option<Identity>, DiskError> {
-        recovery::identity_of(disk, folder)
+    pub fn identity_of(disk: &dyn Disk, directory: &str) -> Result<Option<Identity>, DiskError> {
+        recovery::identity_of(disk, directory)
     }
 
-    /// Reads a folder's log without opening it for appends. Returns `None` if there is no log.
+    /// Reads a directory's log without opening it for appends. Returns `None` if there is no log.
     ///
     /// Despite its name, this function writes: it runs crash recovery, which rewrites the last frame and cuts off an
     /// incomplete write after it. To leave the files untouched, pass a `disk` that silently discards writes.
-    pub fn read(disk: &dyn Disk, folder: &str) -> Result<Option<(Identity, Recovered)>, DiskError> {
-        let Some(identity) = Self::identity_of(disk, folder)? else { return Ok(None) };
-        Ok(Some((identity, recovery::recover(disk, folder, identity)?.recovered)))
+    pub fn read(disk: &dyn Disk, directory: &str) -> Result<Option<(Identity, Recovered)>, DiskError> {
+        let Some(identity) = Self::identity_of(disk, directory)? else { return Ok(None) };
+        Ok(Some((identity, recovery::recover(disk, directory, identity)?.recovered)))
     }
 
     /// Reads as much of a damaged log as possible. `applied_index` is the store's last applied entry.
@@ -253,11 +253,11 @@ impl Wal {
     ///
     /// Run a member with a salvaged log only if the rest of its cluster is gone. The other members rely on the entries
     /// and votes that this member has acknowledged, and the salvaged log may lack some of them.
-    pub fn salvage(disk: &dyn Disk, folder: &str, applied_index: u64) -> (Identity, Recovered, Option<DiskError>) {
-        match Self::identity_of(disk, folder) {
+    pub fn salvage(disk: &dyn Disk, directory: &str, applied_index: u64) -> (Identity, Recovered, Option<DiskError>) {
+        match Self::identity_of(disk, directory) {
             Ok(identity) => {
                 let identity = identity.unwrap_or_default();
-                let salvaged = recovery::salvage(disk, folder, identity, applied_index);
+                let salvaged = recovery::salvage(disk, directory, identity, applied_index);
                 let loss = salvaged.damage.filter(|_| salvaged.first_sequence.is_none());
                 (identity, salvaged.recovered, loss)
             }
@@ -271,16 +271,16 @@ impl Wal {
     /// Deletes such damaged segments. The `Option<DiskError>` in the result then describes the damage.
     pub fn open_for_store(
         disk: Arc<dyn Disk>,
-        folder: &str,
+        directory: &str,
         config: WalConfig,
         identity: Identity,
         applied_index: u64,
     ) -> Result<(Self, Recovered, Option<DiskError>), DiskError> {
         let mut damage = None;
-        let mut opened = Self::open(disk.clone(), folder, config, identity);
+        let mut opened = Self::open(disk.clone(), directory, config, identity);
         if let Err(DiskError::Corrupt { .. }) = opened {
-            damage = Self::give_up_damaged(&*disk, folder, identity, applied_index)?;
-            opened = Self::open(disk, folder, config, identity);
+            damage = Self::give_up_damaged(&*disk, directory, identity, applied_index)?;
+            opened = Self::open(disk, directory, config, identity);
         }
         opened.map(|(wal, recovered)| (wal, recovered, damage))
     }
@@ -294,29 +294,29 @@ impl Wal {
     /// - `Err(damage)` if the store still needs one of the segments. Nothing is deleted then.
     fn give_up_damaged(
         disk: &dyn Disk,
-        folder: &str,
+        directory: &str,
         identity: Identity,
         applied_index: u64,
     ) -> Result<Option<DiskError>, DiskError> {
-        let salvaged = recovery::salvage(disk, folder, identity, applied_index);
+        let salvaged = recovery::salvage(disk, directory, identity, applied_index);
         let Some(damage) = salvaged.damage else { return Ok(None) };
         let Some(first) = salvaged.first_sequence else { return Err(damage) };
 
-        for sequence in recovery::sequences(disk, folder)?.into_iter().filter(|&sequence| sequence < first) {
+        for sequence in recovery::sequences(disk, directory)?.into_iter().filter(|&sequence| sequence < first) {
             // Sync each removal before the next, so that a crash leaves no gap between segments.
-            let removed = disk.remove(&segment_path(folder, sequence)).and_then(|()| disk.sync_dir(folder));
-            removed.map_err(|error| DiskError::io(segment_path(folder, sequence), error))?;
+            let removed = disk.remove(&segment_path(directory, sequence)).and_then(|()| disk.sync_dir(directory));
+            removed.map_err(|error| DiskError::io(segment_path(directory, sequence), error))?;
         }
         Ok(Some(damage))
     }
 
-    /// Opens a folder's log, or creates a log if the folder has none. If a crash left an incomplete write at the end of
+    /// Opens a directory's log, or creates a log if the directory has none. If a crash left an incomplete write at the end of
     /// the log, removes that write from the disk.
     ///
     /// Fails if the log is damaged, has an unknown format version, or belongs to another member or cluster.
     pub fn open(
         disk: Arc<dyn Disk>,
-        folder: &str,
+        directory: &str,
         config: WalConfig,
         identity: Identity,
     ) -> Result<(Self, Recovered), DiskError> {
@@ -326,8 +326,8 @@ impl Wal {
             config.segment_bytes
         );
 
-        disk.create_folder(folder).map_err(|error| DiskError::io(folder, error))?;
-        let found = recovery::recover(&*disk, folder, identity)?;
+        disk.create_directory(directory).map_err(|error| DiskError::io(directory, error))?;
+        let found = recovery::recover(&*disk, directory, identity)?;
         let mut spares = found.spares;
         let mut marks = StdRng::seed_from_u64(config.mark_seed);
         let made = match found.active {
@@ -336,15 +336,15 @@ impl Wal {
                 let mark = Some(marks.next_u64());
                 let file_bytes = config.segment_bytes;
                 let header = SegmentHeader { identity, sequence: 1, first_frame: 1, file_bytes, mark };
-                make_segment(&*disk, folder, &mut spares, &header, Filling::Zeros)
+                make_segment(&*disk, directory, &mut spares, &header, Filling::Zeros)
             }
         };
-        let active = made.map_err(|error| DiskError::io(folder, error))?;
+        let active = made.map_err(|error| DiskError::io(directory, error))?;
 
-        let held = Held::find(&*disk, folder)?;
+        let held = Held::find(&*disk, directory)?;
         let mut wal = Self {
             disk,
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             config,
             identity,
             sealed: found.sealed,
@@ -359,7 +359,7 @@ impl Wal {
             poisoned: false,
             written_bytes: 0,
         };
-        wal.keep_spares().map_err(|error| DiskError::io(folder, error))?;
+        wal.keep_spares().map_err(|error| DiskError::io(directory, error))?;
         Ok((wal, found.recovered))
     }
 
@@ -420,8 +420,8 @@ impl Wal {
     /// exceed `bytes_max` in total, the oldest are deleted. With a `from` of `u64::MAX`, no segment is kept.
     pub fn hold(&mut self, from: u64, bytes_max: u64) -> Result<(), DiskError> {
         self.check_usable()?;
-        let result = self.held.want(&*self.disk, &self.folder, from, bytes_max);
-        result.map_err(|error| DiskError::io(&self.folder, error))
+        let result = self.held.want(&*self.disk, &self.directory, from, bytes_max);
+        result.map_err(|error| DiskError::io(&self.directory, error))
     }
 
     /// Returns the total size of the old segments that are kept only for a continuous backup, in bytes.
@@ -445,7 +445,7 @@ impl Wal {
     fn check_usable(&self) -> Result<(), DiskError> {
         if self.poisoned {
             let error = io::Error::other("an earlier write to the log failed; nothing is written any more");
-            return Err(DiskError::io(segment_path(&self.folder, self.active.sequence), error));
+            return Err(DiskError::io(segment_path(&self.directory, self.active.sequence), error));
         }
         Ok(())
     }
@@ -453,7 +453,7 @@ impl Wal {
     fn poison_on_error<T>(&mut self, sequence: u64, result: io::Result<T>) -> Result<T, DiskError> {
         result.map_err(|error| {
             self.poisoned = true;
-            DiskError::io(segment_path(&self.folder, sequence), error)
+            DiskError::io(segment_path(&self.directory, sequence), error)
         })
     }
 
@@ -554,7 +554,7 @@ impl Wal {
             file_bytes,
             mark: Some(mark),
         };
-        let active = make_segment(&*self.disk, &self.folder, &mut self.spares, &header, Filling::Length)?;
+        let active = make_segment(&*self.disk, &self.directory, &mut self.spares, &header, Filling::Length)?;
 
         let full = std::mem::replace(&mut self.active, active);
         if let Some(mark) = full.mark {
@@ -570,22 +570,22 @@ impl Wal {
         Ok(mark)
     }
 
-    /// Removes the oldest segment from the log, and syncs the folder. Without the sync, a crash could undo this removal
+    /// Removes the oldest segment from the log, and syncs the directory. Without the sync, a crash could undo this removal
     /// but keep a later one, which would leave a gap between segments.
     fn retire(&mut self, oldest: Sealed) -> io::Result<()> {
-        let path = segment_path(&self.folder, oldest.sequence);
+        let path = segment_path(&self.directory, oldest.sequence);
         if self.held.wants(&oldest) {
-            self.held.take(&*self.disk, &self.folder, &path, oldest)?;
+            self.held.take(&*self.disk, &self.directory, &path, oldest)?;
         } else if self.spares.len() < self.spares_max() && oldest.file_bytes == self.config.segment_bytes {
             let name = spare_name(oldest.sequence);
-            self.disk.rename(&path, &format!("{}/{name}", self.folder))?;
+            self.disk.rename(&path, &format!("{}/{name}", self.directory))?;
             // If a crash left a spare file with the same name, the rename has overwritten it. List the name only once.
             self.spares.retain(|spare| spare.name != name);
             self.spares.push(Spare { name, file_bytes: oldest.file_bytes });
         } else {
             self.disk.remove(&path)?;
         }
-        self.disk.sync_dir(&self.folder)
+        self.disk.sync_dir(&self.directory)
     }
 
     fn spares_max(&self) -> usize {
@@ -601,13 +601,13 @@ impl Wal {
             if kept.len() < self.spares_max() && spare.file_bytes == segment_bytes {
                 kept.push(spare);
             } else {
-                self.disk.remove(&format!("{}/{}", self.folder, spare.name))?;
+                self.disk.remove(&format!("{}/{}", self.directory, spare.name))?;
             }
         }
 
         if kept.is_empty() && self.config.keeps_spares {
             let name = spare_name(0);
-            fill(&*self.disk.create(&format!("{}/{name}", self.folder))?, segment_bytes, Filling::Zeros)?;
+            fill(&*self.disk.create(&format!("{}/{name}", self.directory))?, segment_bytes, Filling::Zeros)?;
             kept.push(Spare { name, file_bytes: segment_bytes });
         }
         self.spares = kept;
@@ -646,7 +646,7 @@ fn fill(file: &dyn DiskFile, length: u64, filling: Filling) -> io::Result<()> {
 /// before any frame is written.
 fn make_segment(
     disk: &dyn Disk,
-    folder: &str,
+    directory: &str,
     spares: &mut Vec<Spare>,
     header: &SegmentHeader,
     filling: Filling,
@@ -655,13 +655,13 @@ fn make_segment(
     let usable = spares.iter().position(|spare| spare.file_bytes == file_bytes);
     let (name, file) = match usable.map(|position| spares.remove(position)) {
         Some(Spare { name, .. }) => {
-            let file = disk.open(&format!("{folder}/{name}"))?;
+            let file = disk.open(&format!("{directory}/{name}"))?;
             (name, file)
         }
         None => {
             let name = spare_name(sequence);
             spares.retain(|spare| spare.name != name);
-            let file = disk.create(&format!("{folder}/{name}"))?;
+            let file = disk.create(&format!("{directory}/{name}"))?;
             fill(&*file, file_bytes, filling)?;
             (name, file)
         }
@@ -669,8 +669,8 @@ fn make_segment(
 
     file.write_at(&header.encode(), 0)?;
     file.sync()?;
-    disk.rename(&format!("{folder}/{name}"), &segment_path(folder, sequence))?;
-    disk.sync_dir(folder)?;
+    disk.rename(&format!("{directory}/{name}"), &segment_path(directory, sequence))?;
+    disk.sync_dir(directory)?;
     Ok(Active { sequence, file, file_bytes, offset: FIRST_FRAME_OFFSET, index_max: 0, mark })
 }
 
@@ -680,8 +680,8 @@ fn room_for(body_bytes: usize) -> u64 {
     format::frame_bytes(body_bytes) + format::frame_bytes(0)
 }
 
-fn segment_path(folder: &str, sequence: u64) -> String {
-    format!("{folder}/{sequence:016x}.wal")
+fn segment_path(directory: &str, sequence: u64) -> String {
+    format!("{directory}/{sequence:016x}.wal")
 }
 
 /// Returns the name for a spare: an unused file that can become a segment. The name never looks like a segment's name.

@@ -13,19 +13,19 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Returns the client of the bucket in `SCHEME://REST`, and the folder there. It reaches nobody yet.
+/// Returns the client of the bucket in `SCHEME://REST`, and the directory there. It reaches nobody yet.
 pub(crate) fn open(scheme: &str, rest: &str, purpose: Purpose) -> Result<(Arc<dyn ObjectStore>, Path), StorageError> {
     let refused = |reason: &str| {
         Err(StorageError::Refused(format!("{}: {reason}", quote(format!("{scheme}://{rest}").as_bytes()))))
     };
-    let (bucket, folder) = rest.split_once('/').unwrap_or((rest, ""));
+    let (bucket, directory) = rest.split_once('/').unwrap_or((rest, ""));
     if bucket.is_empty() {
         return refused("a bucket is missing");
     }
     if !bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:$".contains(&byte)) {
         return refused("the name of a bucket has only letters, digits, dots and hyphens");
     }
-    let root = Path::parse(folder.trim_matches('/')).map_err(|error| failure::refused("the URL", &error))?;
+    let root = Path::parse(directory.trim_matches('/')).map_err(|error| failure::refused("the URL", &error))?;
 
     // With one of two providers built in, the HTTP client does not choose by itself. An earlier caller has installed the same.
     let _ = rustls::crypto::ring::default_provider().install_default();

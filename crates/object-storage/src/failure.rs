@@ -23,8 +23,8 @@ pub(crate) fn of_storage(what: &str, error: &object_store::Error) -> StorageErro
     if is_refusal { refused(what, error) } else { StorageError::Unavailable(text(what, error)) }
 }
 
-/// An error of a folder.
-pub(crate) fn of_folder(what: &str, error: &io::Error) -> StorageError {
+/// An error of a directory.
+pub(crate) fn of_directory(what: &str, error: &io::Error) -> StorageError {
     let is_refusal =
         matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem | ErrorKind::StorageFull);
     if is_refusal { refused(what, error) } else { StorageError::Unavailable(text(what, error)) }

@@ -1,16 +1,16 @@
-//! Real places for backups: folders, S3-compatible storage, Google Cloud Storage and Azure, by their URLs.
+//! Real places for backups: directories, S3-compatible storage, Google Cloud Storage and Azure, by their URLs.
 //!
 //! Owns addresses, patience and bounds. The protocols are those of the crate `object_store`, which takes credentials from the
 //! environment. Invariants: a call ends when it makes no progress, and no setting or answer ends the process.
 
 mod cloud;
+mod directory;
 mod failure;
-mod folder;
 mod line;
 mod listing;
 
 use bytes::Bytes;
-use folder::Folder;
+use directory::Directory;
 use futures::{StreamExt, stream};
 use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt};
@@ -54,17 +54,17 @@ pub struct Objects {
 #[derive(Clone)]
 struct Session {
     runtime: Arc<Runtime>,
-    place: Arc<Place>,
+    destination: Arc<Destination>,
 }
 
-struct Place {
+struct Destination {
     store: Arc<dyn ObjectStore>,
     root: Path,
     /// Where the objects are files.
-    folder: Option<Folder>,
+    directory: Option<Directory>,
 }
 
-/// Opens an object storage. Reaches nobody yet; of a folder it looks whether it is there.
+/// Opens an object storage. Reaches nobody yet; of a directory it looks whether it is there.
 pub fn open(url: &str, purpose: Purpose) -> Result<Objects, StorageError> {
     let objects = Objects::new(url, purpose);
     objects.session()?;
@@ -99,18 +99,18 @@ impl Objects {
         }
 
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name(CONTAINED).enable_all().build();
-        let runtime = runtime.map_err(|error| failure::of_folder("cannot start a thread", &error))?;
+        let runtime = runtime.map_err(|error| failure::of_directory("cannot start a thread", &error))?;
         let (url, purpose) = (self.url.clone(), self.purpose);
-        let place = runtime.block_on(contained(async move { Place::open(&url, purpose) }))?;
-        Ok(self.lock().insert(Session { runtime: Arc::new(runtime), place: Arc::new(place) }).clone())
+        let destination = runtime.block_on(contained(async move { Destination::open(&url, purpose) }))?;
+        Ok(self.lock().insert(Session { runtime: Arc::new(runtime), destination: Arc::new(destination) }).clone())
     }
 
-    fn call<T: Send + 'static, Work>(&self, work: impl FnOnce(Arc<Place>) -> Work) -> Result<T, StorageError>
+    fn call<T: Send + 'static, Work>(&self, work: impl FnOnce(Arc<Destination>) -> Work) -> Result<T, StorageError>
     where
         Work: Future<Output = Result<T, StorageError>> + Send + 'static,
     {
-        let Session { runtime, place } = self.session()?;
-        self.noted(runtime.block_on(contained(work(place))))
+        let Session { runtime, destination } = self.session()?;
+        self.noted(runtime.block_on(contained(work(destination))))
     }
 
     fn noted<T>(&self, outcome: Result<T, StorageError>) -> Result<T, StorageError> {
@@ -121,8 +121,8 @@ impl Objects {
 impl ObjectStorage for Objects {
     fn put(&self, name: &str, bytes: Bytes) -> Result<(), StorageError> {
         let name = name.to_owned();
-        self.call(|place| async move {
-            place.store.put(&place.new_path(&name)?, bytes.into()).await.map(drop).map_err(unwritten)
+        self.call(|destination| async move {
+            destination.store.put(&destination.new_path(&name)?, bytes.into()).await.map(drop).map_err(unwritten)
         })
     }
 
@@ -133,22 +133,24 @@ impl ObjectStorage for Objects {
 
     fn get(&self, name: &str) -> Result<Option<Bytes>, StorageError> {
         let name = name.to_owned();
-        self.call(|place| async move { place.get(&name).await })
+        self.call(|destination| async move { destination.get(&name).await })
     }
 
-    fn list(&self, folder: &str) -> Result<Vec<Listed>, StorageError> {
-        let folder = folder.to_owned();
-        self.call(|place| async move { place.list(&folder).await })
+    fn list(&self, directory: &str) -> Result<Vec<Listed>, StorageError> {
+        let directory = directory.to_owned();
+        self.call(|destination| async move { destination.list(&directory).await })
     }
 
     fn read<'a>(&'a self, parts: Vec<Part>) -> Box<dyn Iterator<Item = Result<Bytes, StorageError>> + 'a> {
-        let Session { runtime, place } = match self.session() {
+        let Session { runtime, destination } = match self.session() {
             Ok(session) => session,
             Err(error) => return Box::new(std::iter::once(Err(error))),
         };
         let fetch = move |part: Part| {
-            let place = place.clone();
-            contained(async move { place.store.get_range(&place.path(&part.name)?, part.range).await.map_err(unread) })
+            let destination = destination.clone();
+            contained(async move {
+                destination.store.get_range(&destination.path(&part.name)?, part.range).await.map_err(unread)
+            })
         };
         let mut fetched = Box::pin(stream::iter(parts).map(fetch).buffered(FETCHES_MAX));
         Box::new(std::iter::from_fn(move || Some(self.noted(runtime.block_on(fetched.next())?))))
@@ -156,7 +158,7 @@ impl ObjectStorage for Objects {
 
     fn remove(&self, names: &[String]) -> Result<(), StorageError> {
         let names = names.to_vec();
-        self.call(|place| async move { place.remove(&names).await })
+        self.call(|destination| async move { destination.remove(&names).await })
     }
 }
 
@@ -168,15 +170,15 @@ fn unwritten(error: object_store::Error) -> StorageError {
     failure::of_storage("cannot write", &error)
 }
 
-impl Place {
+impl Destination {
     fn open(url: &str, purpose: Purpose) -> Result<Self, StorageError> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("file", url));
         if scheme == "file" {
-            let (folder, store) = Folder::open(rest, purpose)?;
-            return Ok(Self { store: Arc::new(store), root: Path::default(), folder: Some(folder) });
+            let (directory, store) = Directory::open(rest, purpose)?;
+            return Ok(Self { store: Arc::new(store), root: Path::default(), directory: Some(directory) });
         }
         let (store, root) = cloud::open(scheme, rest, purpose)?;
-        Ok(Self { store, root, folder: None })
+        Ok(Self { store, root, directory: None })
     }
 
     fn path(&self, name: &str) -> Result<Path, StorageError> {
@@ -185,13 +187,13 @@ impl Place {
 
     /// The same for an object that is written.
     fn new_path(&self, name: &str) -> Result<Path, StorageError> {
-        self.folder.as_ref().map_or(Ok(()), |folder| folder.prepare(name))?;
+        self.directory.as_ref().map_or(Ok(()), |directory| directory.prepare(name))?;
         self.path(name)
     }
 
     async fn get(&self, name: &str) -> Result<Option<Bytes>, StorageError> {
-        if let Some(folder) = &self.folder {
-            return folder.get(name);
+        if let Some(directory) = &self.directory {
+            return directory.get(name);
         }
         match self.store.get_range(&self.path(name)?, 0..SMALL_BYTES_MAX).await {
             Ok(bytes) => Ok(Some(bytes)),
@@ -202,11 +204,11 @@ impl Place {
         }
     }
 
-    async fn list(&self, folder: &str) -> Result<Vec<Listed>, StorageError> {
-        if let Some(files) = &self.folder {
-            return files.list(folder);
+    async fn list(&self, directory: &str) -> Result<Vec<Listed>, StorageError> {
+        if let Some(files) = &self.directory {
+            return files.list(directory);
         }
-        let prefix = self.path(folder)?;
+        let prefix = self.path(directory)?;
         let mut listing = self.store.list(Some(&prefix).filter(|prefix| !prefix.as_ref().is_empty()));
 
         let (mut objects, mut bytes) = (Vec::new(), 0);
@@ -218,7 +220,7 @@ impl Place {
                 size_of::<Listed>() + object.location.as_ref().len() + object.e_tag.as_ref().map_or(0, String::len);
             if bytes > LISTING_BYTES_MAX {
                 return Err(StorageError::Refused(
-                    "cannot list: the place holds too many objects; give backups a folder of their own".to_owned(),
+                    "cannot list: the place holds too many objects; give backups a directory of their own".to_owned(),
                 ));
             }
             objects.extend(self.listed(object));
@@ -235,8 +237,8 @@ impl Place {
     }
 
     async fn remove(&self, names: &[String]) -> Result<(), StorageError> {
-        if let Some(folder) = &self.folder {
-            return folder.remove(names);
+        if let Some(directory) = &self.directory {
+            return directory.remove(names);
         }
         let paths = names.iter().map(|name| self.path(name)).collect::<Result<Vec<_>, _>>()?;
         let removed: Vec<_> = self.store.delete_stream(stream::iter(paths.into_iter().map(Ok)).boxed()).collect().await;
@@ -265,12 +267,12 @@ impl Large<'_> {
     }
 
     fn send(&mut self) -> Result<(), StorageError> {
-        let (place, name) = (self.session.place.clone(), self.name.clone());
+        let (destination, name) = (self.session.destination.clone(), self.name.clone());
         let (begun, part) = (self.parts.take(), std::mem::take(&mut self.pending));
         let (parts, sent) = self.run(async move {
             let mut parts = match begun {
                 Some(parts) => parts,
-                None => place.store.put_multipart(&place.new_path(&name)?).await.map_err(unwritten)?,
+                None => destination.store.put_multipart(&destination.new_path(&name)?).await.map_err(unwritten)?,
             };
             let sent = parts.put_part(part.into()).await.map_err(unwritten);
             Ok((parts, sent))

@@ -131,26 +131,32 @@ impl Recovery {
 
     /// Has a member look at the backup or the file, and shows the result. `None`: nobody knows of one.
     async fn inspect_backup<'a>(&self, seen: &'a [Seen]) -> Result<Option<Candidate<'a>>, String> {
-        let Options { request, to, order, .. } = &self.options;
+        let Options { request, to, series, .. } = &self.options;
         let is_place = |from: &&String| from.contains('/') && seen.iter().all(|member| member.name() != *from);
         // A member with data knows where the backup went, even if that is not in its flags.
         let mut knowing: Vec<&Seen> = seen.iter().collect();
         knowing.sort_by_key(|member| std::cmp::Reverse(member.holding().map(|holding| (holding.term, holding.index))));
         let mut known = knowing.iter().filter_map(|member| member.reply()).map(|reply| &reply.backup_url);
-        let place = request.from.as_ref().filter(is_place).or_else(|| known.find(|url| !url.is_empty()));
-        let Some(place) = place else { return Ok(None) };
+        let destination = request.from.as_ref().filter(is_place).or_else(|| known.find(|url| !url.is_empty()));
+        let Some(destination) = destination else { return Ok(None) };
 
         let (revision, unix_s) = match to {
             Some(Target::Revision(revision)) => (*revision, 0),
             Some(Target::Time(unix_s)) => (0, (*unix_s).max(1)),
             Some(Target::End) | None => (0, 0),
         };
-        let source = RecoverySource { place: place.clone(), order: order.clone(), revision, unix_s, is_kept: false };
+        let source = RecoverySource {
+            destination: destination.clone(),
+            series: series.clone(),
+            revision,
+            unix_s,
+            is_kept: false,
+        };
         let mut first_failure = None;
         for member in seen.iter().filter(|member| member.answer.is_ok()) {
             match self.asker.ask(&member.member, Some(Step::Inspect(source.clone()))).await {
                 Ok(reply) => {
-                    let (holding, label) = (reply.inspected.unwrap_or_default(), format!("{BACKUP}: {place}"));
+                    let (holding, label) = (reply.inspected.unwrap_or_default(), format!("{BACKUP}: {destination}"));
                     match holding.index {
                         0 => say(&format!("{label}: a snapshot file")),
                         _ => say_all(report::data(&label, &holding)),
@@ -158,12 +164,12 @@ impl Recovery {
                     return Ok(Some(Candidate { member, source: Some(source), holding }));
                 }
                 Err(reason) => {
-                    first_failure.get_or_insert(format!("{} cannot use {place}: {reason}", member.name()));
+                    first_failure.get_or_insert(format!("{} cannot use {destination}: {reason}", member.name()));
                 }
             }
         }
         say_all(first_failure.map(|failure| format!("{BACKUP}: {failure}")));
-        Err(format!("{place} cannot be used"))
+        Err(format!("{destination} cannot be used"))
     }
 
     /// Shows and returns the data that the members have put aside in their last recovery.

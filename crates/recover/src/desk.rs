@@ -7,7 +7,7 @@ use super::source;
 use parking_lot::Mutex;
 use quorate_config::{Config, InitialClusterState};
 use quorate_datadir::switch;
-use quorate_go_compat::Moment;
+use quorate_go_compat::Timestamp;
 use quorate_go_compat::urls::parse as parse_url;
 use quorate_member::peer::Recovery;
 use quorate_member::{CallError, Lag, MemberHandle};
@@ -27,7 +27,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Semaphore;
 
-const ADVICE: &str = "If most members or their data are gone for good, run `quorate recover` (docs/disaster-recovery.md)";
+const ADVICE: &str =
+    "If most members or their data are gone for good, run `quorate recover` (docs/disaster-recovery.md)";
 
 /// A job that its command has not asked about for so long gives way to the next one.
 const ABANDONED: Duration = Duration::from_secs(15);
@@ -122,7 +123,8 @@ impl Desk {
         let last_index = reply.holding.as_ref().map_or(0, |holding| holding.index);
         // The store of a cluster with a twin may have been repaired from that twin, and then the log proves nothing.
         let applied_index = reply.holding.as_ref().filter(|_| !handle.is_some_and(has_twin)).map_or(0, committed);
-        let own_id = |holding: &Holding| fence_id(holding.history.map_or(0, |history| history.id), holding.cluster_id);
+        let own_id =
+            |holding: &Holding| fence_id(holding.timeline.map_or(0, |timeline| timeline.id), holding.cluster_id);
         let is_fenced = reply.holding.as_ref().is_some_and(|holding| request.fenced.contains(&own_id(holding)));
         // The log of a cluster that serves keeps growing, and the operator has accepted to lose that.
         let last_index = (!is_fenced).then_some(last_index);
@@ -159,11 +161,12 @@ impl Desk {
             handle.map_or(0, |handle| handle.identity().member_id),
             config.cluster.initial_advertise_peer_urls.clone(),
         );
-        let order = handle.and_then(|handle| handle.reader().backup().state.order);
+        let series = handle.and_then(|handle| handle.reader().backup().state.series);
         // A drill has its original's flag, which it does not follow.
-        let is_foreign = order.as_ref().is_some_and(|order| order.url.is_empty() && order.flag_url == config.backup.to);
+        let is_foreign =
+            series.as_ref().is_some_and(|series| series.url.is_empty() && series.flag_url == config.backup.to);
         let flag_url = if is_foreign { String::new() } else { config.backup.to.clone() };
-        let order = order.filter(|order| !order.url.is_empty());
+        let series = series.filter(|series| !series.url.is_empty());
         let status = handle.map(MemberHandle::status).unwrap_or_default();
         let is_replica = config.cluster.is_replica || status.is_replica;
         RecoveryReply {
@@ -177,9 +180,9 @@ impl Desk {
             is_auto: config.cluster.initial_cluster_state == InitialClusterState::Auto,
             can_inquire: true,
             succession: handle.map(|handle| handle.reader().cluster().succession()),
-            is_backup_running: order.as_ref().is_some_and(|order| order.run != 0),
+            is_backup_running: series.as_ref().is_some_and(|series| series.run != 0),
             configured_backup_url: flag_url.clone(),
-            backup_url: order.map_or(flag_url, |order| order.url),
+            backup_url: series.map_or(flag_url, |series| series.url),
             ..RecoveryReply::default()
         }
     }
@@ -228,7 +231,7 @@ impl Desk {
         if state.is_switching || state.job.take_if(|job| job.report.run == run && !job.is_running()).is_none() {
             return Ok(());
         }
-        switch::discard(&self.config.folders).map_err(|error| format!("{error:#}"))
+        switch::discard(&self.config.directories).map_err(|error| format!("{error:#}"))
     }
 
     fn begin(&self, run: u64, last_index: Option<u64>) -> Result<String, String> {
@@ -250,14 +253,14 @@ impl Desk {
         if state.is_switching || state.job.as_ref().is_some_and(Job::is_running) {
             return Err("another recovery is under way there".to_owned());
         }
-        switch::discard(&self.config.folders).map_err(|error| format!("{error:#}"))?;
+        switch::discard(&self.config.directories).map_err(|error| format!("{error:#}"))?;
         self.switch(&mut state)
     }
 
     /// Orders the switch, and starts this program again. Returns where the present data is kept.
     fn switch(&self, state: &mut State) -> Result<String, String> {
-        let stamp = Moment::of(SystemTime::now()).for_file_name();
-        let kept = switch::order(&self.config.folders, &stamp).map_err(|error| format!("{error:#}"))?;
+        let stamp = Timestamp::of(SystemTime::now()).for_file_name();
+        let kept = switch::order(&self.config.directories, &stamp).map_err(|error| format!("{error:#}"))?;
         let kept =
             kept.map(|kept| std::path::absolute(&kept).unwrap_or(kept).display().to_string()).unwrap_or_default();
         state.is_switching = true;
@@ -275,7 +278,7 @@ impl Desk {
 /// Adds a learner for a member that is about to start without data. The cluster then connects to it, and so is found even if the
 /// member's settings name only machines that are lost.
 async fn invite(handle: Option<&MemberHandle>, invited: Member) -> Result<(), String> {
-    let handle = handle.filter(|handle| handle.reader().cluster().history().is_recovery);
+    let handle = handle.filter(|handle| handle.reader().cluster().timeline().is_recovery);
     let handle = handle.ok_or("it is no member of a recovered cluster with --initial-cluster-state=auto")?;
     invited.peer_ur_ls.iter().try_for_each(|url| parse_url(url).map(drop))?;
 
@@ -294,7 +297,7 @@ async fn invite(handle: Option<&MemberHandle>, invited: Member) -> Result<(), St
 
 /// Returns whether another cluster has written to this one's backup.
 fn has_twin(handle: &MemberHandle) -> bool {
-    handle.reader().backup().running().is_some_and(|(_, mark)| mark.is_superseded)
+    handle.reader().backup().running().is_some_and(|(_, mark)| mark.is_taken_over)
 }
 
 fn holding(handle: &MemberHandle) -> Holding {
@@ -310,7 +313,7 @@ fn holding(handle: &MemberHandle) -> Holding {
     });
     let notes: Vec<String> = [damage, superseded, twin].into_iter().flatten().collect();
     Holding {
-        history: Some(reader.cluster().history()),
+        timeline: Some(reader.cluster().timeline()),
         revision: stats.revision,
         index: status.last_index.max(stats.applied_index),
         term: status.last_term,

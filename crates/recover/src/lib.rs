@@ -21,4 +21,4 @@ mod terminal;
 pub use command::main;
 pub use desk::{Desk, restart};
 pub use options::{FLAGS, HELP};
-pub use source::next_order;
+pub use source::next_series;

@@ -62,7 +62,7 @@ const LOCK_PAUSE_MAX: Duration = Duration::from_secs(24 * 3_600);
 pub(super) struct Options {
     pub(super) request: Request,
     pub(super) to: Option<Target>,
-    pub(super) order: String,
+    pub(super) series: String,
     pub(super) is_dry_run: bool,
     pub(super) is_agreed: bool,
 }
@@ -102,7 +102,7 @@ fn split(arguments: &[String]) -> Result<(Options, Vec<String>), String> {
                 options.to =
                     Some(Target::read(value()?, SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())?)
             }
-            "--order" => options.order = value()?.to_owned(),
+            "--order" => options.series = value()?.to_owned(),
             "--lost" => request.lost.extend(value()?.split(',').map(str::to_owned)),
             "--lock-pause" => {
                 request.lock_pause_s = parse_duration(value()?)?.min(LOCK_PAUSE_MAX).as_secs().cast_signed()

@@ -21,7 +21,7 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{
     BackupManifest, Destination, EntrySample, Holding, Inquiry, RecoveryPlan, RecoverySource,
 };
-use quorate_store::meta::history::{Beginning, NextOrder, PAUSE_LEASE};
+use quorate_store::meta::timeline::{Beginning, NextSeries, PAUSE_LEASE};
 use quorate_timeline::compare::{SAMPLES_MAX, sample};
 use quorate_timeline::{inquiry, plan, votes};
 use std::path::Path;
@@ -36,8 +36,8 @@ pub(super) fn now_s() -> i64 {
 }
 
 /// The order with which a backup goes on after a new beginning.
-pub fn next_order(config: &Config, url: Option<String>) -> NextOrder {
-    NextOrder { run: rand::random::<u64>().max(1), unix_s: now_s(), url, flag_url: config.backup.to.clone() }
+pub fn next_series(config: &Config, url: Option<String>) -> NextSeries {
+    NextSeries { run: rand::random::<u64>().max(1), unix_s: now_s(), url, flag_url: config.backup.to.clone() }
 }
 
 fn find(config: &Config, source: &RecoverySource, purpose: Purpose) -> anyhow::Result<RestorePoint> {
@@ -46,12 +46,12 @@ fn find(config: &Config, source: &RecoverySource, purpose: Purpose) -> anyhow::R
         (0, unix_s) => Target::Time(unix_s),
         (revision, _) => Target::Revision(revision),
     };
-    let selector = Selector { order: source.order.clone(), ..Selector::new(target, now_s()) };
-    RestorePoint::find(Box::new(open(&source.place, purpose)?), selector, config.backup.key()?)
+    let selector = Selector { series: source.series.clone(), ..Selector::new(target, now_s()) };
+    RestorePoint::find(Box::new(open(&source.destination, purpose)?), selector, config.backup.key()?)
 }
 
 fn is_file(source: &RecoverySource) -> anyhow::Result<bool> {
-    let is_file = Path::new(&source.place).is_absolute() && Path::new(&source.place).is_file();
+    let is_file = Path::new(&source.destination).is_absolute() && Path::new(&source.destination).is_file();
     ensure!(
         !is_file || (source.revision, source.unix_s) == (0, 0),
         "a snapshot file has only one moment, so --to does not apply"
@@ -70,7 +70,7 @@ pub(super) fn inspect(
     let indexes = &indexes[..indexes.len().min(SAMPLES_MAX)];
     if source.is_kept {
         Ok(open_kept(config)?.map(|kept| kept.holding()))
-    } else if source.place.is_empty() {
+    } else if source.destination.is_empty() {
         Ok(Some(Holding { samples: own_samples(config, indexes, applied_index), ..Holding::default() }))
     } else {
         inspect_backup(config, source, indexes).map(Some)
@@ -79,7 +79,7 @@ pub(super) fn inspect(
 
 /// Opens the data that the last recovery has put aside, if there is any.
 fn open_kept(config: &Config) -> anyhow::Result<Option<Survivor>> {
-    let Some(kept) = switch::kept(&config.folders) else { return Ok(None) };
+    let Some(kept) = switch::kept(&config.directories) else { return Ok(None) };
 
     // The store alone may be much older than the log.
     ensure!(kept.has_log(), "the log of {} is missing", kept.data.display());
@@ -90,7 +90,7 @@ fn open_kept(config: &Config) -> anyhow::Result<Option<Survivor>> {
 
 /// Returns samples of those entries from which this member's log leads to its present data.
 fn own_samples(config: &Config, indexes: &[u64], applied_index: u64) -> Vec<EntrySample> {
-    let (root, name) = config.folders.wal_parts();
+    let (root, name) = config.directories.wal_parts();
     let mut log = LogReader::new(Arc::new(ReadingDisk::new(root)), &name);
 
     let (mut samples, mut next) = (Vec::new(), indexes.iter().copied().min().unwrap_or(u64::MAX));
@@ -124,7 +124,7 @@ pub(super) fn visit(config: &Config, inquiry: &Inquiry) -> Vec<Destination> {
 /// Describes the newest end of the backup that holds the wanted moment. Of a file it only checks that it can be opened.
 fn inspect_backup(config: &Config, source: &RecoverySource, indexes: &[u64]) -> anyhow::Result<Holding> {
     if is_file(source)? {
-        std::fs::File::open(&source.place).context("the member's user cannot read it")?;
+        std::fs::File::open(&source.destination).context("the member's user cannot read it")?;
         return Ok(Holding::default());
     }
 
@@ -146,13 +146,13 @@ fn inspect_backup(config: &Config, source: &RecoverySource, indexes: &[u64]) -> 
     }
 
     let stretches = found.runs.iter().flat_map(|run| run.stretches());
-    let origin = format!("It is order {}, of {}.", found.plan.run.folder, owner(&found.plan.run));
+    let origin = format!("It is order {}, of {}.", found.plan.run.directory, owner(&found.plan.run));
     let ended = manifest.filter(|manifest| manifest.has_ended);
     let ended = ended.map(|_| "It was stopped or moved then. If it went on in another place, name that with --from.");
     // The orders of its own ancestors are no surprise.
     let others = found.plan.others.clone().filter(|_| manifest.is_none_or(|manifest| manifest.ancestors.is_empty()));
     Ok(Holding {
-        history: manifest.and_then(|manifest| manifest.history),
+        timeline: manifest.and_then(|manifest| manifest.timeline),
         revision,
         index,
         term,
@@ -172,15 +172,15 @@ pub(super) fn prepare(
     plan: &RecoveryPlan,
     progress: &mut dyn FnMut(u64),
 ) -> anyhow::Result<Vec<String>> {
-    let (folders, mut notes) = (config.folders.clone(), Vec::new());
-    switch::discard(&folders)?;
-    let prepared = switch::prepared(&folders);
+    let (directories, mut notes) = (config.directories.clone(), Vec::new());
+    switch::discard(&directories)?;
+    let prepared = switch::prepared(&directories);
     let known = known_orders(config, plan);
-    let beginning = |url| plan::beginning(plan, &known, next_order(config, url));
+    let beginning = |url| plan::beginning(plan, &known, next_series(config, url));
 
     let built = match &plan.source {
         None => {
-            let survivor = survey_in_use(&folders)?;
+            let survivor = survey_in_use(&directories)?;
             survivor.copy(&prepared, &new_cluster(config, plan, survivor.cluster_id()), beginning(None), progress)?
         }
         Some(source) if source.is_kept => {
@@ -188,7 +188,7 @@ pub(super) fn prepare(
             survivor.copy(&prepared, &new_cluster(config, plan, survivor.cluster_id()), beginning(None), progress)?
         }
         Some(source) if is_file(source)? => restore(
-            Path::new(&source.place),
+            Path::new(&source.destination),
             &prepared,
             &new_cluster(config, plan, cluster_of_file(config, plan, &known)),
             HashCheck::Required,
@@ -203,10 +203,13 @@ pub(super) fn prepare(
             let cluster =
                 new_cluster(config, plan, found.plan.run.manifest.as_ref().map_or(0, |manifest| manifest.cluster_id));
             let tell = &mut |note| notes.push(note);
-            let (built, outcome) =
-                found.build(&prepared, &cluster, beginning(Some(source.place.clone())), tell, &mut |bytes, _| {
-                    progress(bytes)
-                })?;
+            let (built, outcome) = found.build(
+                &prepared,
+                &cluster,
+                beginning(Some(source.destination.clone())),
+                tell,
+                &mut |bytes, _| progress(bytes),
+            )?;
             notes.extend(outcome.doubt());
             built
         }
@@ -227,10 +230,14 @@ fn cluster_of_file(config: &Config, plan: &RecoveryPlan, known: &[Run]) -> u64 {
 /// The orders in the place of the flags and in that of the source, as far as they can be read now. Each place has its oldest first.
 fn known_orders(config: &Config, plan: &RecoveryPlan) -> Vec<Run> {
     let mut places = vec![config.backup.to.as_str()];
-    places.extend(plan.source.iter().map(|source| source.place.as_str()));
-    places.retain(|place| !place.is_empty() && !Path::new(place).is_file());
+    places.extend(plan.source.iter().map(|source| source.destination.as_str()));
+    places.retain(|destination| !destination.is_empty() && !Path::new(destination).is_file());
     places.dedup();
-    places.into_iter().filter_map(|place| survey(&open(place, Purpose::Upload).ok()?).ok()).flatten().collect()
+    places
+        .into_iter()
+        .filter_map(|destination| survey(&open(destination, Purpose::Upload).ok()?).ok())
+        .flatten()
+        .collect()
 }
 
 /// The cluster with this member as its only voter, and a place for each other one. All have new ids, since the old ones may have
@@ -269,11 +276,11 @@ fn result_lines(config: &Config, built: &Built, lock_pause_s: i64) -> Vec<String
             "Locks: for the first {lock_pause_s} s no new lock is granted, so that holders of lost locks notice first"
         ));
     }
-    let order = checkpoint.backup.as_ref().and_then(|backup| backup.order.as_ref());
-    lines.push(match order {
-        Some(order) if order.run != 0 => format!("Backup: goes on in {}, with its retention", order.url),
+    let series = checkpoint.backup.as_ref().and_then(|backup| backup.series.as_ref());
+    lines.push(match series {
+        Some(series) if series.run != 0 => format!("Backup: goes on in {}, with its retention", series.url),
         _ if !config.backup.to.is_empty()
-            && order.is_none_or(|order| order.url.is_empty() && order.flag_url.is_empty()) =>
+            && series.is_none_or(|series| series.url.is_empty() && series.flag_url.is_empty()) =>
         {
             format!("Backup: begins in {}", config.backup.to)
         }

@@ -5,7 +5,7 @@
 
 use super::Request;
 use super::authorized::{Authorized, Principal, V2_USER_PREFIX};
-use crate::auth::{Credentials, Identity, Moment, Standing, Unidentified, fingerprint};
+use crate::auth::{ClockReading, Credentials, Identity, Standing, Unidentified, fingerprint};
 use quorate_member::CallError;
 use quorate_net::grpc::failure::INVALID_AUTH_TOKEN;
 use quorate_net::grpc::status::Status;
@@ -163,7 +163,7 @@ impl Request {
 
         let view = self.gate.handle.reader().access().auth();
         if let Some(token) = credentials.token() {
-            let identity = self.gate.authenticator.tokens.identify(token, &view, Moment::now(&self.gate.handle));
+            let identity = self.gate.authenticator.tokens.identify(token, &view, ClockReading::now(&self.gate.handle));
             let proven =
                 || self.proven.get().filter(|proven| proven.is_current(&view)).map(|proven| Identity::clone(proven));
             return identity.or_else(|reason| proven().ok_or(reason)).map(Principal::User);

@@ -113,7 +113,7 @@ impl Drop for V2Record {
 }
 
 /// Returns the keys that the audit log records for a request: the key at `path` and, for a recursive request or a GET,
-/// the range of keys below it. A GET of a folder lists the keys in it even if the request is not recursive.
+/// the range of keys below it. A GET of a directory lists the keys in it even if the request is not recursive.
 fn keys_of(method: &str, path: &Bytes, is_recursive: bool) -> Vec<KeyUse> {
     let operation = match method {
         "GET" => "get",
@@ -122,8 +122,8 @@ fn keys_of(method: &str, path: &Bytes, is_recursive: bool) -> Vec<KeyUse> {
     };
 
     let key = path.slice_ref(path.strip_suffix(b"/").unwrap_or(path));
-    let folder = [&key[..], b"/"].concat();
+    let directory = [&key[..], b"/"].concat();
     let reaches_below = is_recursive || method == "GET";
-    let below = reaches_below.then(|| KeyUse::new(operation, folder.clone().into(), prefix_end(&folder).into()));
+    let below = reaches_below.then(|| KeyUse::new(operation, directory.clone().into(), prefix_end(&directory).into()));
     [KeyUse::new(operation, key, Bytes::new())].into_iter().chain(below).collect()
 }

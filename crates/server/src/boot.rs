@@ -1,13 +1,13 @@
 //! Runs a member from its [`Config`] to its end.
 //!
 //! The order of the start matters. Certificates, keys and addresses are checked first, so that wrong settings leave no data behind.
-//! Then the folders are locked, and store and log are opened and verified. Only then does the member listen and serve. A graceful
+//! Then the directories are locked, and store and log are opened and verified. Only then does the member listen and serve. A graceful
 //! stop hands the leadership over, fails the waiting callers, completes the backup and writes a last checkpoint.
 
 mod check;
 mod data;
 mod displacement;
-mod etcd_folder;
+mod etcd_directory;
 mod notices;
 mod ports;
 mod ready;
@@ -20,13 +20,13 @@ pub use ready::Greeting;
 use crate::dns::DnsServer;
 use crate::state::ServerState;
 use anyhow::Context;
-use data::{Data, ensure_can_begin, find_start_first, hold_folders, lock_folders, open_data, with_advice};
+use data::{Data, ensure_can_begin, find_start_first, hold_directories, lock_directories, open_data, with_advice};
 use ports::{Claims, Clients, Tls};
 use quorate_backup::key::Key;
 use quorate_backup::ship;
 use quorate_config::Config;
 use quorate_daemon::{StopSignals, reason};
-use quorate_datadir::held::HeldFolders;
+use quorate_datadir::held::HeldDirectories;
 use quorate_datadir::switch;
 use quorate_member::RunningMember;
 use quorate_member::peer::Token;
@@ -80,7 +80,7 @@ struct Server {
     backup: Arc<Backup>,
     clients: Clients,
     audit: Option<Arc<AuditLog>>,
-    held: HeldFolders,
+    held: HeldDirectories,
     /// Becomes true when clients are served.
     readiness: watch::Receiver<bool>,
     /// Asks listeners and connections to end.
@@ -119,16 +119,16 @@ fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
         .max_blocking_threads(BLOCKING_THREADS_MAX)
         .build()
         .context("cannot start the network runtime")?;
-    if switch::carry_out(&config.folders)? {
-        tracing::warn!("switched the data folder, as `quorate recover` ordered");
+    if switch::carry_out(&config.directories)? {
+        tracing::warn!("switched the data directory, as `quorate recover` ordered");
     }
     let prepared = runtime.block_on(async { Prepared::new(&config) })?;
-    etcd_folder::import(&config)?;
+    etcd_directory::import(&config)?;
     let start = find_start_first(&config, &runtime, &prepared.tls.dialer)?;
-    let locks = lock_folders(&config)?;
-    switch::discard(&config.folders)?;
-    etcd_folder::finish(&config.folders)?;
-    let held = hold_folders(&config, locks, &prepared.metrics)?;
+    let locks = lock_directories(&config)?;
+    switch::discard(&config.directories)?;
+    etcd_directory::finish(&config.directories)?;
+    let held = hold_directories(&config, locks, &prepared.metrics)?;
 
     let ports = || Claims::while_waiting(&config, &prepared.tls, prepared.desk.clone());
     let data = open_data(&config, start, &held, &runtime, &prepared.tls.dialer, &ports)
@@ -178,7 +178,7 @@ impl Server {
         config: Config,
         prepared: Prepared,
         data: Data,
-        held: HeldFolders,
+        held: HeldDirectories,
         threads: ClientThreads,
         greeting: Greeting,
     ) -> anyhow::Result<Self> {
@@ -203,8 +203,8 @@ impl Server {
         tokio::spawn(notices::log_changes(handle.reader().clone()));
         tokio::spawn(desk.clone().watch(handle.clone()));
         tokio::spawn(notices::watch_open_files());
-        tokio::spawn(room::keep_reserve(config.folders.clone(), held.clone()));
-        tokio::spawn(history::keep(metrics.clone(), handle.reader().clone(), config.folders.data.clone()));
+        tokio::spawn(room::keep_reserve(config.directories.clone(), held.clone()));
+        tokio::spawn(history::keep(metrics.clone(), handle.reader().clone(), config.directories.data.clone()));
 
         let (stop, stopped) = watch::channel(false);
         let tracing = config.operability.tracing.clone().map(|wanted| {
@@ -347,7 +347,7 @@ impl Server {
 fn backup_of(config: &Config, running: &RunningMember, key: Option<Key>) -> Arc<Backup> {
     let identity = running.handle().identity();
     let home = quorate_uploader::home(
-        &config.folders.data,
+        &config.directories.data,
         &[&config.clients.advertise_urls, &config.cluster.initial_advertise_peer_urls],
     );
     let cluster_token_hash = Token::new(&config.cluster.initial_cluster_token).hash();
@@ -361,5 +361,5 @@ fn backup_of(config: &Config, running: &RunningMember, key: Option<Key>) -> Arc<
     };
 
     let (handle, peers) = (running.handle().clone(), running.peers().clone());
-    Backup::new(handle, peers, config.folders.clone(), config.backup.clone(), member)
+    Backup::new(handle, peers, config.directories.clone(), config.backup.clone(), member)
 }

@@ -6,14 +6,16 @@
 use anyhow::{anyhow, bail, ensure};
 use quorate_config::ClusterSettings;
 use quorate_go_compat::urls::{Address, parse as parse_url};
-use quorate_member::peer::{CLUSTER_LEVEL_HEADER, ETCD_CLUSTER_HEADER, HEARD_HEADER, SEED_HEADER, VERSION_HEADER};
+use quorate_member::peer::{
+    CLUSTER_LEVEL_HEADER, ETCD_CLUSTER_HEADER, FINGERPRINT_HEADER, HEARD_HEADER, VERSION_HEADER,
+};
 use quorate_net::client::http1::{Fetched, fetch};
 use quorate_net::tls::TlsDialer;
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::meta::downgrade::MinorVersion;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::members::is_plain_learner;
-use quorate_store::store::EMPTY_SEED;
+use quorate_store::store::EMPTY_FINGERPRINT;
 use quorate_timeline::census::Beginning;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -38,7 +40,7 @@ pub(crate) struct Cluster {
     /// The members that have connected to any of those asked.
     heard: BTreeSet<u64>,
     /// Whether any of those asked has the data of a restore or an import.
-    is_seeded: bool,
+    has_initial_data: bool,
 }
 
 /// The cluster that `--initial-cluster` names, and this member's id in it; the error is etcd's word with an explanation.
@@ -128,7 +130,7 @@ pub(crate) async fn check_new(
         return Ok(Some(Beginning::Empty));
     }
     ensure_unknown(&cluster, own_id)?;
-    Ok(Some(if cluster.is_seeded { Beginning::FromSnapshot } else { Beginning::Empty }))
+    Ok(Some(if cluster.has_initial_data { Beginning::FromSnapshot } else { Beginning::Empty }))
 }
 
 /// Refuses a member that took part before and has no data now. Only one other member may hold an entry that this one acknowledged, so
@@ -138,7 +140,7 @@ fn ensure_unknown(cluster: &Cluster, own_id: u64) -> anyhow::Result<()> {
     let has_served = cluster.members.iter().any(|member| member.id == own_id && !member.client_ur_ls.is_empty());
     ensure!(
         !has_served && !cluster.heard.contains(&own_id),
-        "member {own_id:x} has already been bootstrapped: the cluster runs and knows it, but its data folder is empty. \
+        "member {own_id:x} has already been bootstrapped: the cluster runs and knows it, but its data directory is empty. \
          Remove the member from the cluster, add it again (`quorate ctl member replace` does both), and start it with \
          --initial-cluster-state=existing. Members that all run with --initial-cluster-state=auto do this by themselves"
     );
@@ -198,7 +200,7 @@ async fn ask_members(urls: &[String], dialer: &TlsDialer, timeout: Duration, is_
                     // A member of another cluster knows nothing of this one.
                     if cluster.id == first.id {
                         first.heard.extend(cluster.heard);
-                        first.is_seeded |= cluster.is_seeded;
+                        first.has_initial_data |= cluster.has_initial_data;
                     }
                     continue;
                 }
@@ -229,9 +231,10 @@ fn parse_members(fetched: &Fetched) -> Option<Cluster> {
     let heard = header(HEARD_HEADER).unwrap_or_default().split(',');
     let heard = heard.filter_map(|id| u64::from_str_radix(id, 16).ok()).collect();
     let level = FeatureLevel(header(CLUSTER_LEVEL_HEADER).and_then(|text| text.parse().ok()).unwrap_or(0));
-    let is_seeded =
-        header(SEED_HEADER).and_then(|seed| u64::from_str_radix(seed, 16).ok()).is_some_and(|seed| seed > EMPTY_SEED);
-    Some(Cluster { id, members, is_quorate: header(VERSION_HEADER).is_some(), level, heard, is_seeded })
+    let has_initial_data = header(FINGERPRINT_HEADER)
+        .and_then(|fingerprint| u64::from_str_radix(fingerprint, 16).ok())
+        .is_some_and(|fingerprint| fingerprint > EMPTY_FINGERPRINT);
+    Some(Cluster { id, members, is_quorate: header(VERSION_HEADER).is_some(), level, heard, has_initial_data })
 }
 
 fn parse_member(value: &serde_json::Value) -> Option<Member> {

@@ -37,7 +37,7 @@ struct Arguments {
     /// Let an operator change the members meanwhile.
     #[arg(long)]
     members: bool,
-    /// Let members lose their folders and join again by themselves.
+    /// Let members lose their directories and join again by themselves.
     #[arg(long, conflicts_with_all = ["members", "rot", "integrity", "slow"])]
     auto: bool,
     /// Let many clients ask all the time.

@@ -16,7 +16,7 @@ mod finish;
 mod integrity;
 mod limits;
 mod locks;
-mod lost_folders;
+mod lost_directories;
 mod member;
 mod operator;
 mod record_repair;
@@ -91,7 +91,7 @@ pub struct Options {
     pub rot: bool,
     /// Whether an operator changes the members meanwhile.
     pub members: bool,
-    /// Whether members lose their folders, and join again by themselves.
+    /// Whether members lose their directories, and join again by themselves.
     pub auto: bool,
     /// Whether an administrator keeps users and roles, a quota and the cluster's version, and clients are bound by
     /// them.
@@ -167,8 +167,8 @@ pub struct Counts {
     pub replicas: u64,
     /// Transfers of the leadership that priorities caused.
     pub yields: u64,
-    /// Folders that members lost.
-    pub lost_folders: u64,
+    /// Directories that members lost.
+    pub lost_directories: u64,
     /// Rounds of digest comparison, counted each time that a member applies the start of one.
     pub rounds: u64,
     /// Stores that came to differ.
@@ -304,7 +304,7 @@ enum Event {
     Probe { member: usize },
     Settle,
     OperatorTurn,
-    LoseFolder,
+    LoseDirectory,
     AskForPlace { member: usize },
     AdministratorTurn,
     Move { member: usize },
@@ -400,7 +400,7 @@ struct World {
     moves: bool,
     /// Whether the learners that the operator keeps are replicas.
     has_replicas: bool,
-    /// The newest machine of each member that has lost a folder.
+    /// The newest machine of each member that has lost a directory.
     arrivals: Vec<Member>,
     administrator: administrator::Administrator,
     locks: locks::Locks,
@@ -560,7 +560,7 @@ impl World {
         }
         if self.options.auto {
             let after_us = self.operator_random.duration_us(self.scenario.fault_every_us);
-            self.after(after_us, Event::LoseFolder);
+            self.after(after_us, Event::LoseDirectory);
         }
         if self.options.admin {
             self.after(1_000, Event::AdministratorTurn);
@@ -653,7 +653,7 @@ impl World {
             Event::Probe { member } => self.probe(member),
             Event::Settle => self.settle(),
             Event::OperatorTurn => self.operator_turn(),
-            Event::LoseFolder => self.lose_folder(),
+            Event::LoseDirectory => self.lose_directory(),
             Event::AskForPlace { member } => self.ask_for_place(member),
             Event::Move { member } => self.follow_address(member),
             Event::AdministratorTurn => self.administrator_turn(),

@@ -99,17 +99,20 @@ fn a_lock_has_one_holder() {
     assert!(handovers > enough(500) && late_writes > enough(50), "{handovers} handovers, {late_writes} late writes");
 }
 
-/// Members lose their folders under all other faults. No acknowledged write is lost, and each gets its vote back.
+/// Members lose their directories under all other faults. No acknowledged write is lost, and each gets its vote back.
 #[test]
 fn members_without_data_come_back() {
-    let (mut lost_folders, mut replacements) = (0, 0);
+    let (mut lost_directories, mut replacements) = (0, 0);
     for seed in seeds(0..400) {
         let report = run(seed, Options { auto: true, ..Options::default() });
         green(&report, " --auto");
-        lost_folders += report.counts.lost_folders;
+        lost_directories += report.counts.lost_directories;
         replacements += report.counts.replacements;
     }
-    assert!(lost_folders > enough(300) && replacements > enough(200), "{lost_folders} lost, {replacements} replaced");
+    assert!(
+        lost_directories > enough(300) && replacements > enough(200),
+        "{lost_directories} lost, {replacements} replaced"
+    );
 }
 
 /// The members upload a backup while all the faults strike, and what is there at the end is restored.

@@ -160,8 +160,8 @@ impl StoreReader {
             state: state.backup.record().unwrap_or_default(),
             applied: state.boundary(),
             has_tokens: state.feature_level >= FeatureLevel::V0_3,
-            history: state.history,
-            seed: state.seed,
+            timeline: state.timeline,
+            fingerprint: state.fingerprint,
         }
     }
 

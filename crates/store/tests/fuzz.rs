@@ -187,10 +187,10 @@ struct Keep<'a> {
 impl Drop for Keep<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let folder = corpus(self.name);
-            let path = folder.join(format!("{:08x}", crc32c::crc32c(self.bytes)));
+            let directory = corpus(self.name);
+            let path = directory.join(format!("{:08x}", crc32c::crc32c(self.bytes)));
             println!("the input: {}", path.display());
-            let _ = std::fs::create_dir_all(folder).and_then(|()| std::fs::write(path, self.bytes));
+            let _ = std::fs::create_dir_all(directory).and_then(|()| std::fs::write(path, self.bytes));
         }
     }
 }

@@ -15,7 +15,7 @@ use machine::Machine;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-/// The folders of `testdata/` with scripts.
+/// The directories of `testdata/` with scripts.
 const ROOMS: [&str; 8] = ["kv", "txn", "lease", "compaction", "watch", "hash", "snapshot", "auth"];
 
 /// Runs a script's commands; answers the script as it should be.
@@ -67,12 +67,12 @@ fn differences(path: &Path, expected: &str, produced: &str) -> String {
     text
 }
 
-/// Adds a folder's scripts, sorted.
-fn scripts(folder: &Path, found: &mut Vec<PathBuf>) {
-    let entries = std::fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+/// Adds a directory's scripts, sorted.
+fn scripts(directory: &Path, found: &mut Vec<PathBuf>) {
+    let entries = std::fs::read_dir(directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "txt"));
-    assert!(!paths.is_empty(), "{} holds scripts", folder.display());
+    assert!(!paths.is_empty(), "{} holds scripts", directory.display());
     paths.sort();
     found.append(&mut paths);
 }
@@ -80,10 +80,10 @@ fn scripts(folder: &Path, found: &mut Vec<PathBuf>) {
 #[test]
 fn every_script_is_answered_as_written() {
     let record = std::env::var_os("RECORD").is_some_and(|value| value == "1");
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata");
     let mut paths = Vec::new();
     for room in ROOMS {
-        scripts(&folder.join(room), &mut paths);
+        scripts(&directory.join(room), &mut paths);
     }
     let mut failures = String::new();
     for path in &paths {
@@ -94,7 +94,7 @@ fn every_script_is_answered_as_written() {
         if record {
             std::fs::write(path, produced).unwrap();
         } else if produced != expected {
-            failures += &differences(path.strip_prefix(&folder).unwrap_or(path), &expected, &produced);
+            failures += &differences(path.strip_prefix(&directory).unwrap_or(path), &expected, &produced);
         }
     }
     assert!(failures.is_empty(), "the scripts and the store differ:\n{failures}");

@@ -15,7 +15,7 @@ mod sampling;
 mod writer;
 
 use journal::Journal;
-use quorate_go_compat::Moment;
+use quorate_go_compat::Timestamp;
 use quorate_go_compat::io_text;
 use reading::ReadOutput;
 pub use rotation::RotatingFile;
@@ -79,7 +79,7 @@ pub fn line_counts() -> impl Iterator<Item = (&'static str, u64)> {
 
 /// A moment as lines have it.
 pub fn moment_text(moment: SystemTime) -> String {
-    Moment::of(moment).for_line()
+    Timestamp::of(moment).for_line()
 }
 
 /// Starts the log for the whole process, and makes a panic one line and the end. Fails when an output cannot be opened.
@@ -240,7 +240,7 @@ impl<S: Subscriber> Layer<S> for LineLayer {
         if !is_last(level) && !self.sampler.passes(event.metadata(), now) {
             return;
         }
-        let line = render(event, level, self.format, &Moment::of(now).for_line());
+        let line = render(event, level, self.format, &Timestamp::of(now).for_line());
         if let Some(at) = LEVELS.iter().position(|&known| known == level) {
             LINES[at].fetch_add(1, Relaxed);
         }
@@ -254,7 +254,7 @@ impl<S: Subscriber> Layer<S> for LineLayer {
 fn gap(count: u64, format: LogFormat, now: SystemTime) -> String {
     let message = "lines were left out, as nobody read the log".to_owned();
     let fields = Fields { message, json: format!(",\"lines\":{count}") };
-    fields.line("warn", "logging.rs", format, &Moment::of(now).for_line())
+    fields.line("warn", "logging.rs", format, &Timestamp::of(now).for_line())
 }
 
 fn level_name(metadata: &Metadata<'_>) -> &'static str {

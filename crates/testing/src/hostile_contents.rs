@@ -13,7 +13,7 @@ use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::quoratepb::Checkpoint;
 use quorate_store::kv::revision::Revision;
 use quorate_store::storage::revlog::{Record, RevLogConfig};
-use quorate_store::store::seed::StoreSeed;
+use quorate_store::store::builder::StoreBuilder;
 use std::sync::{Arc, OnceLock};
 
 /// The longest piece, bytes.
@@ -132,7 +132,7 @@ fn samples() -> &'static [Vec<u8>] {
         let disk = MemoryDisk::new();
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
         let config = RevLogConfig { segment_bytes: 400, buffer_bytes: 100 };
-        let mut seed = StoreSeed::begin(shared, "store", config).expect("an empty disk");
+        let mut seed = StoreBuilder::begin(shared, "store", config).expect("an empty disk");
         for main in 2..20 {
             let fields = KeyValue {
                 key: format!("sample/{main}").into(),

@@ -1,8 +1,8 @@
 //! A disk in memory for tests and for the simulator: it keeps only what it promised to keep, and fails on demand.
 //!
-//! Owns files and folder entries in two states: as programs see them, and as a power cut may leave them. Owns no time and no
+//! Owns files and directory entries in two states: as programs see them, and as a power cut may leave them. Owns no time and no
 //! randomness: every choice follows from a seed. Invariants: `sync` of a file makes exactly its sectors durable, `sync_dir` exactly the
-//! names in that folder; of the rest a power cut leaves any subset of 512-byte sectors and of names. A sync that fails forgets what
+//! names in that directory; of the rest a power cut leaves any subset of 512-byte sectors and of names. A sync that fails forgets what
 //! it had to write, as Linux does: the sectors are read as before, and a later sync succeeds without them, until they are written
 //! again or the power goes.
 
@@ -66,10 +66,10 @@ struct State {
     capacity_bytes: Option<u64>,
     next_inode: u64,
     inodes: BTreeMap<u64, Inode>,
-    folders: BTreeSet<String>,
+    directories: BTreeSet<String>,
     names: BTreeMap<String, u64>,
     durable_names: BTreeMap<String, u64>,
-    /// Changes of names since the last `sync_dir` of their folder, oldest first.
+    /// Changes of names since the last `sync_dir` of their directory, oldest first.
     pending: Vec<NameChange>,
 }
 
@@ -89,7 +89,7 @@ impl Default for State {
             capacity_bytes: None,
             next_inode: 0,
             inodes: BTreeMap::new(),
-            folders: BTreeSet::new(),
+            directories: BTreeSet::new(),
             names: BTreeMap::new(),
             durable_names: BTreeMap::new(),
             pending: Vec::new(),
@@ -97,7 +97,7 @@ impl Default for State {
     }
 }
 
-/// One atomic change of folder entries.
+/// One atomic change of directory entries.
 #[derive(Clone)]
 struct NameChange {
     removed: Option<(String, u64)>,
@@ -116,9 +116,9 @@ impl NameChange {
         }
     }
 
-    /// The folders that it changes. The sync of either brings the whole of it.
-    fn folders(&self) -> impl Iterator<Item = &str> {
-        self.removed.iter().chain(&self.set).map(|(name, _)| folder_of(name))
+    /// The directories that it changes. The sync of either brings the whole of it.
+    fn directories(&self) -> impl Iterator<Item = &str> {
+        self.removed.iter().chain(&self.set).map(|(name, _)| directory_of(name))
     }
 }
 
@@ -241,8 +241,8 @@ fn power_off() -> io::Error {
     io::Error::other("the disk has no power")
 }
 
-fn folder_of(path: &str) -> &str {
-    path.rsplit_once('/').map_or("", |(folder, _)| folder)
+fn directory_of(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(directory, _)| directory)
 }
 
 fn name_of(path: &str) -> &str {
@@ -262,8 +262,8 @@ impl MemoryDisk {
         disk
     }
 
-    /// An empty disk that behaves like a folder of NFS: a file that is removed while it is open keeps a name (`.nfs…`) until its last
-    /// handle is closed; before that neither this name nor the folder can be removed. After a crash the name stays for good.
+    /// An empty disk that behaves like a directory of NFS: a file that is removed while it is open keeps a name (`.nfs…`) until its last
+    /// handle is closed; before that neither this name nor the directory can be removed. After a crash the name stays for good.
     ///
     /// A file with several names keeps one for each that is removed; a real client keeps one for that by which it was opened.
     pub fn nfs() -> Self {
@@ -488,7 +488,7 @@ impl State {
         if is_kept && is_left_behind(name_of(path)) {
             return false;
         }
-        let left = |number: u32| format!("{}/.nfs{inode:08x}{number:04x}", folder_of(path));
+        let left = |number: u32| format!("{}/.nfs{inode:08x}{number:04x}", directory_of(path));
         let unused = || (0..).map(left).find(|left| !self.names.contains_key(left));
         let set = if is_kept { unused().map(|left| (left, inode)) } else { None };
         self.change_names(Some((path.to_owned(), inode)), set);
@@ -520,9 +520,9 @@ impl State {
         }
         self.names = self.durable_names.clone();
         for path in self.names.keys() {
-            let mut folder = folder_of(path);
-            while !folder.is_empty() && self.folders.insert(folder.to_owned()) {
-                folder = folder_of(folder);
+            let mut directory = directory_of(path);
+            while !directory.is_empty() && self.directories.insert(directory.to_owned()) {
+                directory = directory_of(directory);
             }
         }
         let Self { inodes, random, .. } = self;
@@ -540,9 +540,9 @@ impl State {
     }
 }
 
-/// Names directly below a folder.
-fn children<'a>(paths: impl Iterator<Item = &'a String>, folder: &str) -> Vec<String> {
-    paths.filter(|path| folder_of(path) == folder).map(|path| name_of(path).to_owned()).collect()
+/// Names directly below a directory.
+fn children<'a>(paths: impl Iterator<Item = &'a String>, directory: &str) -> Vec<String> {
+    paths.filter(|path| directory_of(path) == directory).map(|path| name_of(path).to_owned()).collect()
 }
 
 impl MemoryDisk {
@@ -560,9 +560,9 @@ impl Disk for MemoryDisk {
 
     fn create(&self, path: &str) -> io::Result<Arc<dyn DiskFile>> {
         let mut state = self.alive()?;
-        let folder = folder_of(path);
-        if !folder.is_empty() && !state.folders.contains(folder) {
-            return Err(io::Error::new(io::ErrorKind::NotFound, format!("no folder for {path}")));
+        let directory = directory_of(path);
+        if !directory.is_empty() && !state.directories.contains(directory) {
+            return Err(io::Error::new(io::ErrorKind::NotFound, format!("no directory for {path}")));
         }
         let known = state.names.get(path).copied();
         let inode = known.unwrap_or(state.next_inode);
@@ -584,23 +584,23 @@ impl Disk for MemoryDisk {
         Ok(self.open_inode(&mut state, inode))
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<String>> {
+    fn list(&self, directory: &str) -> io::Result<Vec<String>> {
         let mut state = self.alive()?;
         state.read()?;
-        Ok(children(state.names.keys(), folder))
+        Ok(children(state.names.keys(), directory))
     }
 
-    fn list_folders(&self, folder: &str) -> io::Result<Vec<String>> {
+    fn list_directories(&self, directory: &str) -> io::Result<Vec<String>> {
         let mut state = self.alive()?;
         state.read()?;
-        Ok(children(state.folders.iter(), folder))
+        Ok(children(state.directories.iter(), directory))
     }
 
-    fn create_folder(&self, folder: &str) -> io::Result<()> {
+    fn create_directory(&self, directory: &str) -> io::Result<()> {
         self.alive()?.change(|state| {
-            let mut folder = folder;
-            while !folder.is_empty() && state.folders.insert(folder.to_owned()) {
-                folder = folder_of(folder);
+            let mut directory = directory;
+            while !directory.is_empty() && state.directories.insert(directory.to_owned()) {
+                directory = directory_of(directory);
             }
         })
     }
@@ -631,29 +631,29 @@ impl Disk for MemoryDisk {
         if is_busy { Err(io::ErrorKind::ResourceBusy.into()) } else { Ok(()) }
     }
 
-    fn remove_folder(&self, folder: &str) -> io::Result<()> {
+    fn remove_directory(&self, directory: &str) -> io::Result<()> {
         let mut state = self.alive()?;
-        let below = format!("{folder}/");
+        let below = format!("{directory}/");
         let mut left = 0;
         state.change(|state| {
             let paths: Vec<String> = state.names.keys().filter(|path| path.starts_with(&below)).cloned().collect();
             left = paths.iter().filter(|path| !state.unlink(path)).count();
             if left == 0 {
-                state.folders.retain(|name| name != folder && !name.starts_with(&below));
+                state.directories.retain(|name| name != directory && !name.starts_with(&below));
             }
         })?;
         if left > 0 { Err(io::ErrorKind::ResourceBusy.into()) } else { Ok(()) }
     }
 
-    fn sync_dir(&self, folder: &str) -> io::Result<()> {
+    fn sync_dir(&self, directory: &str) -> io::Result<()> {
         let mut state = self.alive()?;
         state.change(|state| {
-            let below = format!("{folder}/");
-            let State { pending, durable_names, folders, .. } = state;
-            // The entries of a folder that was removed are durably gone once the folder above is synced.
-            let is_here = |other: &str| other == folder || other.starts_with(&below) && !folders.contains(other);
+            let below = format!("{directory}/");
+            let State { pending, durable_names, directories, .. } = state;
+            // The entries of a directory that was removed are durably gone once the directory above is synced.
+            let is_here = |other: &str| other == directory || other.starts_with(&below) && !directories.contains(other);
             pending.retain(|change| {
-                let is_synced = change.folders().any(is_here);
+                let is_synced = change.directories().any(is_here);
                 if is_synced {
                     change.apply(durable_names);
                 }

@@ -4,7 +4,7 @@
 //! member must have said that it is empty, or that it has seen no election. Each such word was given after this process started,
 //! and this process has not voted since. So the word stays good, even if that member founds the cluster a moment later.
 //!
-//! Silence takes the word back: the member may have been stopped to get its disk, or a restored folder.
+//! Silence takes the word back: the member may have been stopped to get its disk, or a restored directory.
 //!
 //! Members count only words that they exchange. Then a member that founds leaves no other one without its word.
 
@@ -16,7 +16,8 @@ use quorate_store::meta::members::share_url;
 /// The most members that are asked. Beyond that no cluster is founded.
 const OTHERS_MAX: usize = 64;
 
-const NO_FOUNDER: &str = "it has --quorate-replica: take it out of --initial-cluster until the cluster is founded";
+const NO_INITIAL_MEMBER: &str =
+    "it has --quorate-replica: take it out of --initial-cluster until the cluster is founded";
 
 /// How a first member without data begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,9 +30,9 @@ pub enum Beginning {
 
 /// How a member without data begins.
 #[derive(Debug, PartialEq)]
-pub enum Place {
+pub enum FirstStart {
     /// As one of the first members of a new cluster.
-    Founder(Beginning),
+    InitialMember(Beginning),
     /// As a member that a running cluster has added.
     Added { cluster_id: u64, member_id: u64, members: Vec<Member> },
 }
@@ -39,7 +40,7 @@ pub enum Place {
 /// The next step of a member without data.
 #[derive(Debug, PartialEq)]
 pub enum Verdict {
-    Begin(Place),
+    Begin(FirstStart),
     Wait,
 }
 
@@ -50,7 +51,7 @@ enum Word {
     Empty,
     /// It is a first member that has begun, and has seen no election.
     Unelected {
-        is_seeded: bool,
+        has_initial_data: bool,
     },
     Running(RunningCluster),
 }
@@ -119,7 +120,7 @@ impl Census {
         let is_own = |member: &Member| member.id != 0 && share_url(member, &self.own);
         let is_taken_for_voter = emptiness.as_ref().is_some_and(|emptiness| emptiness.members.iter().any(is_own));
         let state = match self.emptiness() {
-            _ if self.own.is_replica && is_taken_for_voter => State::Waiting(NO_FOUNDER.to_owned()),
+            _ if self.own.is_replica && is_taken_for_voter => State::Waiting(NO_INITIAL_MEMBER.to_owned()),
             Some(own) => State::Empty(own),
             None => State::Waiting(self.objection.clone().unwrap_or_default()),
         };
@@ -148,11 +149,14 @@ impl Census {
         match state {
             State::Running(cluster) if cluster.admitted_id != 0 => self.admission = Some(cluster),
             State::Running(cluster) => {
-                let is_founder =
+                let is_initial_member =
                     cluster.is_unelected && cluster.cluster_id == self.cluster_id && cluster.member_id == member.id;
                 let members = cluster.members.clone();
-                *word =
-                    if is_founder { Word::Unelected { is_seeded: cluster.is_seeded } } else { Word::Running(cluster) };
+                *word = if is_initial_member {
+                    Word::Unelected { has_initial_data: cluster.has_initial_data }
+                } else {
+                    Word::Running(cluster)
+                };
                 self.learn(members);
             }
             _ if !is_meant => *word = Word::None(format!("the member there is named {name:?}")),
@@ -194,7 +198,11 @@ impl Census {
 
     pub fn verdict(&self) -> Verdict {
         let added = |cluster: &RunningCluster, member_id| {
-            Verdict::Begin(Place::Added { cluster_id: cluster.cluster_id, member_id, members: cluster.members.clone() })
+            Verdict::Begin(FirstStart::Added {
+                cluster_id: cluster.cluster_id,
+                member_id,
+                members: cluster.members.clone(),
+            })
         };
         if let Some(cluster) = &self.admission {
             return added(cluster, cluster.admitted_id);
@@ -226,10 +234,10 @@ impl Census {
         let are_all_empty = words().all(|word| matches!(word, Word::Empty | Word::Unelected { .. }));
         if !self.is_first || !are_all_empty || self.others.len() >= OTHERS_MAX {
             Verdict::Wait
-        } else if words().any(|word| matches!(word, Word::Unelected { is_seeded: true })) {
-            Verdict::Begin(Place::Founder(Beginning::FromSnapshot))
+        } else if words().any(|word| matches!(word, Word::Unelected { has_initial_data: true })) {
+            Verdict::Begin(FirstStart::InitialMember(Beginning::FromSnapshot))
         } else if self.objection.is_none() {
-            Verdict::Begin(Place::Founder(Beginning::Empty))
+            Verdict::Begin(FirstStart::InitialMember(Beginning::Empty))
         } else {
             Verdict::Wait
         }

@@ -55,8 +55,8 @@ fn is_unproven(member: &Holding, backup: &Holding) -> bool {
 }
 
 fn is_child(child: &Holding, parent: &Holding) -> bool {
-    let parent_id = child.history.map_or(0, |history| history.parent);
-    parent_id != 0 && parent.history.is_some_and(|history| history.id == parent_id)
+    let parent_id = child.timeline.map_or(0, |timeline| timeline.parent);
+    parent_id != 0 && parent.timeline.is_some_and(|timeline| timeline.id == parent_id)
 }
 
 /// Whether a child has all that its parent has. That is known only of a member whose new timeline is not in the backup yet. A child
@@ -65,18 +65,18 @@ fn continues(child: &Holding, parent: &Holding) -> bool {
     let is_backup = |holding: &Holding| holding.unix_s != 0;
     !is_backup(child)
         && is_backup(parent)
-        && child.history.is_some_and(|history| parent.revision <= history.parted_revision)
+        && child.timeline.is_some_and(|timeline| parent.revision <= timeline.parted_revision)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_proto::quoratepb::History;
+    use quorate_proto::quoratepb::Timeline;
     use std::cmp::Ordering::{Equal, Greater, Less};
 
     fn holding(id: u64, parent: u64, term: u64, index: u64) -> Holding {
-        let history = Some(History { id, parent, named_index: 3, parted_revision: 30, ..History::default() });
-        Holding { history, term, index, revision: 30, ..Holding::default() }
+        let timeline = Some(Timeline { id, parent, named_index: 3, parted_revision: 30, ..Timeline::default() });
+        Holding { timeline, term, index, revision: 30, ..Holding::default() }
     }
 
     #[test]

@@ -33,7 +33,7 @@ pub fn choose<'a>(seen: &'a [Seen], request: &Request) -> Result<Course<'a>, Ref
 
     // A repeated undo finishes the first one. Other wishes are never dropped, since they may differ from the first command's.
     let repeats_undo = request.is_undo && serving.succession().is_undo;
-    let has_stale_id = serving.succession().histories.iter().any(|replaced| request.fences(replaced.id));
+    let has_stale_id = serving.succession().timelines.iter().any(|replaced| request.fences(replaced.id));
     if request.wants_change() && !(repeats_undo && is_unfinished) {
         return Err(if request.is_drill {
             Refusal::DrillOnServing { name, id }
@@ -99,18 +99,19 @@ pub fn ensure_lost(found: &[Seen], request: &Request) -> Result<(), Refusal> {
 mod tests {
     use super::*;
     use quorate_proto::etcdserverpb::Member;
-    use quorate_proto::quoratepb::{History, Holding, RecoveryReply, Replaced, Succession};
+    use quorate_proto::quoratepb::{Holding, RecoveryReply, Replaced, Succession, Timeline};
 
     /// A letter for each member: `d` has data, `l` also a leader, `o` has the data of another timeline, `e` is empty, and `s` is silent.
     fn cluster(states: &str) -> Vec<Seen> {
         let member = |id: u64| Member { id, name: format!("m{id}"), ..Member::default() };
         let members: Vec<Member> = (1..=states.len() as u64).map(member).collect();
         let seen = |(own, state): (&Member, char)| {
-            let history = Some(History { id: if state == 'o' { 8 } else { 7 }, named_index: 3, ..History::default() });
+            let timeline =
+                Some(Timeline { id: if state == 'o' { 8 } else { 7 }, named_index: 3, ..Timeline::default() });
             let reply = RecoveryReply {
                 member: Some(Member { id: if state == 'e' { 0 } else { own.id }, ..own.clone() }),
                 members: members.clone(),
-                holding: (state != 'e').then(|| Holding { history, index: 9, ..Holding::default() }),
+                holding: (state != 'e').then(|| Holding { timeline, index: 9, ..Holding::default() }),
                 has_leader: state == 'l',
                 is_auto: true,
                 can_inquire: true,
@@ -151,9 +152,9 @@ mod tests {
             for reply in
                 seen.iter_mut().filter_map(|member| member.answer.as_mut().ok()).filter(|reply| reply.has_leader)
             {
-                reply.holding.as_mut().unwrap().history.as_mut().unwrap().is_recovery = true;
+                reply.holding.as_mut().unwrap().timeline.as_mut().unwrap().is_recovery = true;
                 reply.succession = Some(Succession {
-                    histories: vec![Replaced { id: 8, is_witnessed: true }],
+                    timelines: vec![Replaced { id: 8, is_witnessed: true }],
                     ..Succession::default()
                 });
                 reply.members.truncate(1);

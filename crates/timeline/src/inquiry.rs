@@ -20,10 +20,10 @@ const NOTICES_MAX: usize = 32;
 
 /// Returns these timelines, and all others of a destination that recoveries connect with them: parents, children and their kin.
 pub fn family(runs: &[Run], ids: impl IntoIterator<Item = u64>) -> BTreeSet<u64> {
-    let histories = runs.iter().filter_map(|run| run.manifest.as_ref()?.history);
-    let links: Vec<[u64; 2]> = histories
-        .filter(|history| history.is_recovery)
-        .map(|history| [history.id, history.parent])
+    let timelines = runs.iter().filter_map(|run| run.manifest.as_ref()?.timeline);
+    let links: Vec<[u64; 2]> = timelines
+        .filter(|timeline| timeline.is_recovery)
+        .map(|timeline| [timeline.id, timeline.parent])
         .filter(|link| !link.contains(&0))
         .collect();
 
@@ -68,13 +68,13 @@ fn read_signs(
     // A timeline's later series takes the place of its earlier ones.
     let mut signs = BTreeMap::new();
     for (run, manifest) in runs.iter().filter_map(|run| Some((run, run.manifest.as_ref()?))) {
-        let timeline = manifest.history.map_or(0, |history| history.id);
+        let timeline = manifest.timeline.map_or(0, |timeline| timeline.id);
         if family.contains(&timeline) || family.is_empty() && is_own(manifest) {
             let knock_wait_ms = listing_interval_ms(run.objects.len()) + LOOK_INTERVAL_MS;
             let sign = LifeSign {
                 timeline,
                 cluster_id: manifest.cluster_id,
-                series: run.folder.clone(),
+                series: run.directory.clone(),
                 index: run.end(),
                 token_count: manifest.token_count,
                 is_stopped: manifest.has_ended,
@@ -246,13 +246,13 @@ impl<'a> Inquest<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_proto::quoratepb::{History, Holding, RecoveryReply, Succession};
+    use quorate_proto::quoratepb::{Holding, RecoveryReply, Succession, Timeline};
 
     #[test]
     fn recoveries_make_a_family_and_a_restored_copy_leaves_it() {
         let run = |(id, parent, is_recovery)| {
-            let history = Some(History { id, parent, is_recovery, ..History::default() });
-            Run { manifest: Some(BackupManifest { history, ..BackupManifest::default() }), ..Run::default() }
+            let timeline = Some(Timeline { id, parent, is_recovery, ..Timeline::default() });
+            Run { manifest: Some(BackupManifest { timeline, ..BackupManifest::default() }), ..Run::default() }
         };
         let runs = [(1, 0, false), (2, 1, true), (3, 1, false), (4, 2, true), (5, 3, true), (6, 0, true), (7, 1, true)]
             .map(run);
@@ -263,7 +263,7 @@ mod tests {
     fn a_notice_is_certain_only_after_a_claim_or_by_order_and_outlives_a_second_recovery() {
         let earlier = Notice { timeline: 6, is_certain: true, id: 1, ..Notice::default() };
         let reply = RecoveryReply {
-            holding: Some(Holding { history: Some(History { id: 7, ..History::default() }), ..Holding::default() }),
+            holding: Some(Holding { timeline: Some(Timeline { id: 7, ..Timeline::default() }), ..Holding::default() }),
             succession: Some(Succession { notices: vec![earlier], ..Succession::default() }),
             is_backup_running: true,
             ..RecoveryReply::default()

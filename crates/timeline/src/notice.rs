@@ -101,7 +101,7 @@ fn deliver(storage: &dyn ObjectStorage, notice: &Notice, has_waited: bool) -> Re
 /// Returns whether the operator has stopped a timeline's backup, so that it could not withdraw a notice.
 fn has_stopped_backup(storage: &dyn ObjectStorage, timeline: u64) -> Result<bool, StorageError> {
     let mut manifests = survey(storage)?.into_iter().filter_map(|run| run.manifest);
-    let newest = manifests.rfind(|manifest| manifest.history.is_some_and(|history| history.id == timeline));
+    let newest = manifests.rfind(|manifest| manifest.timeline.is_some_and(|named| named.id == timeline));
     Ok(newest.is_some_and(|manifest| manifest.has_ended))
 }
 
@@ -209,7 +209,7 @@ mod tests {
     use super::*;
     use quorate_backup::memory_storage::{Fault, MemoryStorage};
     use quorate_backup::{manifest, names};
-    use quorate_proto::quoratepb::{BackupManifest, BackupOrder, History};
+    use quorate_proto::quoratepb::{BackupManifest, BackupSeries, Timeline};
 
     const OLD: u64 = 7;
     const NEW: u64 = 8;
@@ -308,9 +308,10 @@ mod tests {
     #[test]
     fn a_timeline_whose_backup_was_stopped_is_not_asked_late() {
         let storage = MemoryStorage::default();
-        let history = Some(History { id: OLD, ..History::default() });
-        let ended = BackupManifest { history, has_ended: true, ..BackupManifest::default() };
-        manifest::write(&storage, &names::folder(&BackupOrder { run: 1, ..BackupOrder::default() }), &ended).unwrap();
+        let timeline = Some(Timeline { id: OLD, ..Timeline::default() });
+        let ended = BackupManifest { timeline, has_ended: true, ..BackupManifest::default() };
+        manifest::write(&storage, &names::directory(&BackupSeries { run: 1, ..BackupSeries::default() }), &ended)
+            .unwrap();
 
         heir(false).look(0, NEW, true, &storage);
         assert_eq!(read(&storage, OLD), Ok(None));

@@ -9,9 +9,9 @@ use crate::request::Request;
 use crate::survey::Seen;
 use crate::votes;
 use quorate_backup::catalog::Run;
-use quorate_go_compat::Moment;
+use quorate_go_compat::Timestamp;
 use quorate_proto::quoratepb::{Holding, Inquiry, RecoveryPlan, RecoverySource, Replaced, Succession};
-use quorate_store::meta::history::{Beginning, Loss, NextOrder};
+use quorate_store::meta::timeline::{Beginning, Loss, NextSeries};
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
@@ -43,7 +43,7 @@ impl Candidate<'_> {
     }
 
     pub fn timeline(&self) -> u64 {
-        self.holding.history.map_or(0, |history| history.id)
+        self.holding.timeline.map_or(0, |timeline| timeline.id)
     }
 }
 
@@ -179,7 +179,7 @@ impl<'a> Plan<'a> {
             witnessed: witnessed.into_iter().collect(),
             displaced: displaced.map(|member| member.name().to_owned()).collect(),
             invited: votes::invited(seen.iter().filter(|member| member.name() != builder.name()), &voters),
-            taken_history: chosen.timeline(),
+            taken_timeline: chosen.timeline(),
             cluster_id: seen.iter().filter_map(Seen::holding).map(|holding| holding.cluster_id).next().unwrap_or(0),
             is_drill: request.is_drill,
             is_undo: request.is_undo,
@@ -203,8 +203,11 @@ impl<'a> Plan<'a> {
 
     /// Returns the order with what the inquiry has found.
     pub fn order_after(&self, inquest: &Inquest<'_>) -> RecoveryPlan {
-        let is_backup_stopped =
-            self.chosen.source.as_ref().is_some_and(|source| inquest.is_stopped(&source.place, self.chosen.timeline()));
+        let is_backup_stopped = self
+            .chosen
+            .source
+            .as_ref()
+            .is_some_and(|source| inquest.is_stopped(&source.destination, self.chosen.timeline()));
         RecoveryPlan { notices: inquest.notices(), is_backup_stopped, ..self.order.clone() }
     }
 
@@ -226,7 +229,7 @@ fn inquiry(seen: &[Seen], candidates: &[Candidate<'_>]) -> Inquiry {
     let replies = seen.iter().filter_map(Seen::reply);
     let known = replies.flat_map(|reply| [&reply.backup_url, &reply.configured_backup_url]);
     let backups = candidates.iter().filter(|candidate| candidate.holding.unix_s != 0);
-    let sources = backups.filter_map(|candidate| Some(&candidate.source.as_ref()?.place));
+    let sources = backups.filter_map(|candidate| Some(&candidate.source.as_ref()?.destination));
     let urls = BTreeSet::from_iter(known.chain(sources).filter(|url| !url.is_empty()).cloned());
 
     let timelines = seen.iter().map(|member| member.timeline().id).chain(candidates.iter().map(Candidate::timeline));
@@ -236,8 +239,8 @@ fn inquiry(seen: &[Seen], candidates: &[Candidate<'_>]) -> Inquiry {
 
 /// Returns how the timeline of an order begins. Only the data comes from the source: the series that are `known` in the backup
 /// destinations may have later revisions and terms. `next` has the time of day.
-pub fn beginning(order: &RecoveryPlan, known: &[Run], next: NextOrder) -> Beginning {
-    let histories = || known.iter().filter_map(|run| run.manifest.as_ref()?.history);
+pub fn beginning(order: &RecoveryPlan, known: &[Run], next: NextSeries) -> Beginning {
+    let timelines = || known.iter().filter_map(|run| run.manifest.as_ref()?.timeline);
     let revisions = known.iter().flat_map(Run::stretches).map(|stretch| stretch.revision);
     let loss = Loss {
         known_revision: revisions.fold(order.known_revision, i64::max),
@@ -245,11 +248,11 @@ pub fn beginning(order: &RecoveryPlan, known: &[Run], next: NextOrder) -> Beginn
         lock_pause_s: order.lock_pause_s,
     };
 
-    let begun = known.iter().filter_map(|run| Moment::unix_s_of_file_name(&run.folder));
-    let next = NextOrder { unix_s: begun.map(|begun_s| begun_s + 1).fold(next.unix_s, i64::max), ..next };
+    let begun = known.iter().filter_map(|run| Timestamp::unix_s_of_file_name(&run.directory));
+    let next = NextSeries { unix_s: begun.map(|begun_s| begun_s + 1).fold(next.unix_s, i64::max), ..next };
     let stays_stopped = order.is_backup_stopped && next.flag_url.is_empty();
     Beginning {
-        parent_term: histories().map(|history| history.first_term).fold(order.known_term, u64::max),
+        parent_term: timelines().map(|timeline| timeline.first_term).fold(order.known_term, u64::max),
         loss: Some(loss),
         succession: succession(order, known),
         backup: (!stays_stopped).then_some(next),
@@ -260,14 +263,14 @@ pub fn beginning(order: &RecoveryPlan, known: &[Run], next: NextOrder) -> Beginn
 
 /// Lists the timelines that the recovery replaces, including those that earlier recoveries made of the same data.
 fn succession(order: &RecoveryPlan, known: &[Run]) -> Succession {
-    let ids = family(known, order.witnessed.iter().copied().chain([order.taken_history]));
-    let mut histories: Vec<Replaced> =
+    let ids = family(known, order.witnessed.iter().copied().chain([order.taken_timeline]));
+    let mut timelines: Vec<Replaced> =
         ids.into_iter().map(|id| Replaced { id, is_witnessed: order.witnessed.contains(&id) }).collect();
 
     // A long list loses its beginning.
-    histories.sort_by_key(|replaced| (replaced.is_witnessed, replaced.id == order.taken_history));
+    timelines.sort_by_key(|replaced| (replaced.is_witnessed, replaced.id == order.taken_timeline));
     Succession {
-        histories,
+        timelines,
         displaced: order.displaced.clone(),
         notices: order.notices.clone(),
         // An undo would give a drill its original's id and backup again.
@@ -281,11 +284,11 @@ fn succession(order: &RecoveryPlan, known: &[Run]) -> Succession {
 mod tests {
     use super::*;
     use quorate_proto::etcdserverpb::Member;
-    use quorate_proto::quoratepb::{History, RecoveryReply};
+    use quorate_proto::quoratepb::{RecoveryReply, Timeline};
 
     fn holding(id: u64, term: u64, index: u64) -> Holding {
         Holding {
-            history: Some(History { id, named_index: 3, ..History::default() }),
+            timeline: Some(Timeline { id, named_index: 3, ..Timeline::default() }),
             term,
             index,
             ..Holding::default()
@@ -346,8 +349,8 @@ mod tests {
     #[test]
     fn an_undo_takes_the_data_of_members_that_joined_later_but_none_from_an_earlier_recovery() {
         let seen = ["m1", "m2"].map(|name| {
-            let history = Some(History { id: 8, parent: 7, is_recovery: true, ..History::default() });
-            let mut recovered = member(name, false, Holding { history, ..holding(8, 9, 9) });
+            let timeline = Some(Timeline { id: 8, parent: 7, is_recovery: true, ..Timeline::default() });
+            let mut recovered = member(name, false, Holding { timeline, ..holding(8, 9, 9) });
             recovered.answer.as_mut().unwrap().succession =
                 Some(Succession { knows_given_up: true, ..Succession::default() });
             recovered

@@ -21,8 +21,8 @@ fn describe(holding: &Holding) -> String {
     if holding.unapplied > 0 {
         text += &format!(", and {} more in its log", counted(holding.unapplied, "change"));
     }
-    match holding.history.filter(|history| history.id != 0) {
-        Some(history) => format!("{text} (history {:016x}, entry {})", history.id, holding.index),
+    match holding.timeline.filter(|timeline| timeline.id != 0) {
+        Some(timeline) => format!("{text} (history {:016x}, entry {})", timeline.id, holding.index),
         None => format!("{text} (entry {})", holding.index),
     }
 }
@@ -99,7 +99,7 @@ fn losses(seen: &[Seen], request: &Request, plan: &Plan<'_>) -> Vec<String> {
 
     // The command has looked at no other backup than the one that it names above.
     let looked_at = |url: &&String| {
-        plan.candidates.iter().filter_map(|other| other.source.as_ref()).any(|source| source.place == **url)
+        plan.candidates.iter().filter_map(|other| other.source.as_ref()).any(|source| source.destination == **url)
     };
     let urls = BTreeSet::from_iter(seen.iter().filter_map(Seen::reply).map(|reply| &reply.backup_url));
     for url in urls.into_iter().filter(|url| !url.is_empty() && !looked_at(url)) {

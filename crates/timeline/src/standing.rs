@@ -72,6 +72,6 @@ pub fn report_to_peer(own: u64, verdict: Verdict, succession: &Succession, other
         return Some(Certainty::Certain);
     }
 
-    let replaced = succession.histories.iter().find(|replaced| replaced.id == other)?;
+    let replaced = succession.timelines.iter().find(|replaced| replaced.id == other)?;
     Some(if replaced.is_witnessed { Certainty::Certain } else { Certainty::Unconfirmed })
 }

@@ -1,8 +1,8 @@
 //! The members' answers to `quorate recover`, and what they say about each other.
 
 use quorate_proto::etcdserverpb::Member;
-use quorate_proto::quoratepb::{History, Holding, RecoveryReply, Succession};
-use quorate_store::meta::history::HistoryId;
+use quorate_proto::quoratepb::{Holding, RecoveryReply, Succession, Timeline};
+use quorate_store::meta::timeline::TimelineId;
 
 /// Members with data connect to one that has started within this time, s.
 const LISTENING_S: i64 = 2;
@@ -29,8 +29,8 @@ impl Seen {
     }
 
     /// The timeline of its data. The id is 0 if it has none.
-    pub fn timeline(&self) -> History {
-        self.holding().and_then(|holding| holding.history).unwrap_or_default()
+    pub fn timeline(&self) -> Timeline {
+        self.holding().and_then(|holding| holding.timeline).unwrap_or_default()
     }
 
     /// The id under which it runs; 0: it does not answer, or has no data.
@@ -72,7 +72,7 @@ impl Seen {
 
     /// Whether its timeline has replaced that of `other`.
     pub fn has_replaced(&self, other: &Self) -> bool {
-        self.succession().histories.iter().any(|replaced| replaced.id == other.timeline().id)
+        self.succession().timelines.iter().any(|replaced| replaced.id == other.timeline().id)
     }
 
     /// Whether it has data that is no part of the cluster of `member`.
@@ -93,8 +93,8 @@ pub fn committed(holding: &Holding) -> u64 {
     holding.index.saturating_sub(holding.unapplied)
 }
 
-pub(crate) fn identity(holding: &Holding) -> HistoryId {
-    HistoryId::of(&holding.history.unwrap_or_default(), committed(holding))
+pub(crate) fn identity(holding: &Holding) -> TimelineId {
+    TimelineId::of(&holding.timeline.unwrap_or_default(), committed(holding))
 }
 
 /// Returns the members' names in order.

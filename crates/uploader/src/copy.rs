@@ -8,7 +8,7 @@ use quorate_backup::ship::{Now, Shipper};
 use quorate_backup::storage::StorageError;
 use quorate_net::thread::spawn_low_priority;
 use quorate_object_storage::{Purpose, open};
-use quorate_proto::quoratepb::BackupOrder;
+use quorate_proto::quoratepb::BackupSeries;
 use rand::rngs::StdRng;
 use std::sync::Arc;
 use std::time::Instant;
@@ -44,10 +44,10 @@ impl Chores {
         if pruning.is_none() && !shipper.wants_copy(now) {
             return;
         }
-        let (backup, runtime, order) = (backup.clone(), runtime.clone(), shipper.order().clone());
+        let (backup, runtime, series) = (backup.clone(), runtime.clone(), shipper.series().clone());
         let work = move || match pruning {
             Some(pruning) => Done::Pruned(remove_old(&pruning)),
-            None => Done::Copied(copy(&backup, &runtime, &order).map_err(|error| format!("{error:#}"))),
+            None => Done::Copied(copy(&backup, &runtime, &series).map_err(|error| format!("{error:#}"))),
         };
         match spawn_low_priority("backup-copy", work) {
             Ok(under_way) => self.under_way = Some(under_way),
@@ -78,20 +78,20 @@ impl Chores {
     }
 }
 
-fn copy(backup: &Backup, runtime: &Handle, order: &BackupOrder) -> anyhow::Result<()> {
-    let (started, storage) = (Instant::now(), open(&order.url, Purpose::Upload)?);
-    let moment = runtime.block_on(backup.handle.moment())?;
-    let key = backup.member.key.as_ref().map(|key| key.for_id(order.key_id));
+fn copy(backup: &Backup, runtime: &Handle, series: &BackupSeries) -> anyhow::Result<()> {
+    let (started, storage) = (Instant::now(), open(&series.url, Purpose::Upload)?);
+    let point_in_time = runtime.block_on(backup.handle.point_in_time())?;
+    let key = backup.member.key.as_ref().map(|key| key.for_id(series.key_id));
     let press = &mut Press { key, random: rand::make_rng::<StdRng>() };
-    let bytes = base::write(&storage, order, backup.member.cluster_id, &moment, unix_s(&backup.handle), press)?;
+    let bytes = base::write(&storage, series, backup.member.cluster_id, &point_in_time, unix_s(&backup.handle), press)?;
 
-    let (revision, took) = (moment.checkpoint().revision, quorate_go_compat::duration_text(started.elapsed()));
+    let (revision, took) = (point_in_time.checkpoint().revision, quorate_go_compat::duration_text(started.elapsed()));
     tracing::info!(revision, bytes, took, "copied the store to the backup");
     Ok(())
 }
 
 fn remove_old(pruning: &Pruning) -> Result<Pruned, StorageError> {
-    let pruned = pruning.run(&open(&pruning.order.url, Purpose::Upload)?)?;
+    let pruned = pruning.run(&open(&pruning.series.url, Purpose::Upload)?)?;
     if pruned.objects > 0 {
         tracing::info!(objects = pruned.objects, "removed what need not be kept any more from the backup");
     }

@@ -5,16 +5,16 @@
 
 mod copy;
 mod lookout;
-mod order;
+mod series;
 mod trial;
 mod upload;
 
-pub use order::{Refusal, start, stop};
+pub use series::{Refusal, start, stop};
 
 use quorate_backup::health::Health;
 use quorate_backup::key::Key;
 use quorate_backup::ship::{End, Member};
-use quorate_datadir::layout::Folders;
+use quorate_datadir::layout::DataDirectories;
 use quorate_member::LogHold;
 use quorate_member::MemberHandle;
 use quorate_member::peer::Transport;
@@ -84,7 +84,7 @@ pub fn home(data_dir: &Path, urls: &[&[String]]) -> u64 {
 pub struct Backup {
     handle: MemberHandle,
     peers: Transport,
-    folders: Folders,
+    directories: DataDirectories,
     settings: BackupSettings,
     member: Member,
     /// Ends the wait for the next look.
@@ -106,7 +106,7 @@ impl Backup {
     pub fn new(
         handle: MemberHandle,
         peers: Transport,
-        folders: Folders,
+        directories: DataDirectories,
         settings: BackupSettings,
         member: Member,
     ) -> Arc<Self> {
@@ -118,7 +118,7 @@ impl Backup {
             trouble: parking_lot::Mutex::default(),
             handle,
             peers,
-            folders,
+            directories,
             settings,
             member,
             look_now,
@@ -130,11 +130,11 @@ impl Backup {
 
     /// Sees to the backup for as long as the member runs.
     pub async fn run(self: Arc<Self>, log: LogHold, free_bytes: fn(&Path) -> u64) {
-        tokio::spawn(order::follow_settings(self.clone()));
+        tokio::spawn(series::follow_settings(self.clone()));
         let (mut held, mut tried) = ((0, 0), 0);
         loop {
             let view = self.handle.reader().backup();
-            let wanted = wanted_log(&view, self.settings.hold_bytes, free_bytes(&self.folders.wal_folder()));
+            let wanted = wanted_log(&view, self.settings.hold_bytes, free_bytes(&self.directories.wal_directory()));
             // What is free changes all the time: only less of it matters at once.
             if wanted.0 != held.0 || wanted.1 < held.1 {
                 held = wanted;

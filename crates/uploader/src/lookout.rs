@@ -26,7 +26,7 @@ fn warning(trouble: &Trouble) -> String {
 
 impl Backup {
     fn timeline(&self) -> u64 {
-        self.handle.reader().cluster().history().id
+        self.handle.reader().cluster().timeline().id
     }
 
     /// Returns the watch for an order at this URL.
@@ -83,7 +83,7 @@ impl Backup {
             return warnings;
         }
 
-        if free_bytes(&self.folders.data).is_some_and(|free| free < self.handle.reader().stats().disk_bytes) {
+        if free_bytes(&self.directories.data).is_some_and(|free| free < self.handle.reader().stats().disk_bytes) {
             warnings.push(
                 "this replica has no room for the second copy of its data that `quorate recover` builds".to_owned(),
             );
@@ -99,7 +99,7 @@ impl Backup {
 
     /// Returns when the unconfirmed notice for which this member waits was withdrawn or confirmed. Without one, it never returns.
     pub async fn await_new_notice(&self) {
-        let url = self.handle.reader().backup().running().map(|(order, _)| order.url.clone());
+        let url = self.handle.reader().backup().running().map(|(series, _)| series.url.clone());
         let Some(url) = url.filter(|_| self.waits_for_notice.load(Relaxed)) else {
             return std::future::pending().await;
         };
@@ -117,9 +117,9 @@ impl Backup {
     /// Withdraws a notice that was left in a destination while this cluster did not look there. The cluster is about to start
     /// its backup there, so it serves.
     pub(super) async fn withdraw_notice(&self, url: &str) -> Result<(), String> {
-        let (place, timeline) = (url.to_owned(), self.timeline());
+        let (destination, timeline) = (url.to_owned(), self.timeline());
         let withdrawn =
-            spawn_blocking(move || notice::withdraw(&Objects::new(&place, Purpose::Upload), timeline)).await;
+            spawn_blocking(move || notice::withdraw(&Objects::new(&destination, Purpose::Upload), timeline)).await;
         if withdrawn.map_err(|error| error.to_string())?.map_err(|error| error.to_string())? {
             tracing::warn!(
                 url,

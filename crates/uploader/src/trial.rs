@@ -27,19 +27,19 @@ const REPLACED_PAUSE: Duration = Duration::from_secs(2);
 pub(super) type Outcome = Vec<(String, Option<BackupReport>)>;
 
 /// Returns when all members that are connected have reported. The error is this member's.
-pub(super) async fn conduct(backup: &Backup, url: &str, folder: String) -> Result<Outcome, String> {
-    let outcome = attempt(backup, url, folder.clone()).await;
+pub(super) async fn conduct(backup: &Backup, url: &str, directory: String) -> Result<Outcome, String> {
+    let outcome = attempt(backup, url, directory.clone()).await;
     // A leader that follows its flag may begin a trial of its own at the same time.
     if !outcome.as_ref().is_err_and(|error| error == REPLACED) {
         return outcome;
     }
     tokio::time::sleep(REPLACED_PAUSE).await;
-    attempt(backup, url, folder).await
+    attempt(backup, url, directory).await
 }
 
-async fn attempt(backup: &Backup, url: &str, folder: String) -> Result<Outcome, String> {
+async fn attempt(backup: &Backup, url: &str, directory: String) -> Result<Outcome, String> {
     let (id, unix_s) = (rand::random::<u64>().max(1), unix_s(&backup.handle));
-    let trial = BackupTrial { id, url: url.to_owned(), folder, unix_s, reports: Vec::new() };
+    let trial = BackupTrial { id, url: url.to_owned(), directory, unix_s, reports: Vec::new() };
     in_place(&trial, trial::begin).await?;
 
     let outcome = collect(backup, &trial).await;
@@ -81,7 +81,7 @@ pub(super) async fn take_part(backup: Arc<Backup>, trial: BackupTrial) {
     }
 
     let problem = in_place(&trial, move |storage, trial| trial::take_part(storage, trial, member)).await.err();
-    let in_use = handle.reader().backup().running().map_or(0, |(order, _)| order.key_id);
+    let in_use = handle.reader().backup().running().map_or(0, |(series, _)| series.key_id);
     let key = backup.member.key.as_ref().map(|key| key.for_id(in_use));
     let (problem, key_id) = (problem.unwrap_or_default(), id_of(key.as_ref()));
     let report = BackupReport {

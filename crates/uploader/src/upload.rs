@@ -7,7 +7,7 @@ use quorate_backup::ship::{End, Now, Shipper, Turn};
 use quorate_datadir::reading_disk::ReadingDisk;
 use quorate_node::wal::LogReader;
 use quorate_object_storage::{Objects, Purpose};
-use quorate_proto::quoratepb::{BackupMark, BackupOrder};
+use quorate_proto::quoratepb::{BackupMark, BackupSeries};
 use rand::rngs::StdRng;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -39,20 +39,20 @@ impl Bell {
 
 /// Carries orders out until there is none any more, or the member stops.
 pub(super) fn run(backup: &Arc<Backup>, runtime: &Handle) {
-    while let Some(order) = backup.handle.reader().backup().running().map(|(order, _)| order.clone()) {
-        let end = carry_out(backup, runtime, order);
+    while let Some(series) = backup.handle.reader().backup().running().map(|(series, _)| series.clone()) {
+        let end = carry_out(backup, runtime, series);
         backup.note_trouble(None);
-        if end != End::Order {
+        if end != End::Series {
             return;
         }
     }
 }
 
-fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End {
-    let (begun, url, reader) = (Instant::now(), order.url.clone(), backup.handle.reader());
-    let (root, name) = backup.folders.wal_parts();
+fn carry_out(backup: &Arc<Backup>, runtime: &Handle, series: BackupSeries) -> End {
+    let (begun, url, reader) = (Instant::now(), series.url.clone(), backup.handle.reader());
+    let (root, name) = backup.directories.wal_parts();
     let log = LogReader::new(Arc::new(ReadingDisk::new(root)), &name);
-    let mut shipper = Shipper::new(backup.member.clone(), order, log, rand::make_rng::<StdRng>());
+    let mut shipper = Shipper::new(backup.member.clone(), series, log, rand::make_rng::<StdRng>());
     let storage = Objects::new(&url, Purpose::Upload);
     let (mut chores, mut told, mut pause) = (Chores::default(), None, Duration::ZERO);
     let (mut lookout, mut has_had_leader) = (backup.lookout_at(&url), false);
@@ -65,7 +65,7 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
         let view = reader.backup();
         let mark = view.state.mark.clone().unwrap_or_default();
         let now = surroundings(backup, &mark, begun);
-        let end = stopping.or((!shipper.is_wanted(&view)).then_some(End::Order));
+        let end = stopping.or((!shipper.is_wanted(&view)).then_some(End::Series));
 
         // This comes before any upload, which would make a replaced history look alive.
         if end.is_none() && !backup.look_out(&mut lookout, now.ms, &storage) {
@@ -77,7 +77,7 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, order: BackupOrder) -> End 
             (Some(end), true) | (Some(end @ End::Superseded), _) => return end,
             (None, true) => continue,
             (Some(end), false) => {
-                let reason = if shipper.is_wanted(&view) { end } else { End::Order };
+                let reason = if shipper.is_wanted(&view) { end } else { End::Series };
                 if let Err(error) = shipper.finish(reason, now, &view, &storage) {
                     tracing::warn!(error, "cannot upload the last changes to the backup");
                 }
@@ -130,7 +130,7 @@ fn log_change(own_id: u64, before: Option<&BackupMark>, mark: &BackupMark) {
     if before.is_none_or(|before| before.member != mark.member) && mark.member == own_id {
         tracing::info!(index = mark.index, "this member uploads the backup from here on");
     }
-    if before.is_none_or(|before| !before.is_superseded) && mark.is_superseded {
+    if before.is_none_or(|before| !before.is_taken_over) && mark.is_taken_over {
         tracing::error!(
             "another cluster writes to the backup, so this one uploads nothing; see `quorate ctl backup status`"
         );

@@ -1,33 +1,33 @@
-//! `check`: whether a data folder is sound.
+//! `check`: whether a data directory is sound.
 
-use super::folders::{folders, path};
+use super::directories::{directories, path};
 use quorate_cli::failure::Failure;
 use quorate_cli::print::Format;
-use quorate_datadir::check::{Report, check as check_folder};
-use quorate_datadir::layout::Folders;
+use quorate_datadir::check::{Report, check as check_directory};
+use quorate_datadir::layout::DataDirectories;
 use quorate_go_compat::flags::Values;
 use serde_json::json;
 
 pub(super) fn check(values: &Values) -> Result<(), Failure> {
-    let mut folder = folders(values, "default.etcd");
+    let mut directory = directories(values, "default.etcd");
     match &values.words[..] {
         [] => {}
-        [word] if !values.is_given("data-dir") => folder = Folders { data: path(word), ..folder },
-        _ => return Err(Failure::arguments("check takes one data folder")),
+        [word] if !values.is_given("data-dir") => directory = DataDirectories { data: path(word), ..directory },
+        _ => return Err(Failure::arguments("check takes one data directory")),
     }
     let form = Format::read(values.text("write-out"))?;
-    let report = check_folder(&folder)?;
+    let report = check_directory(&directory)?;
     match form {
         Format::Json => println!("{}", json_text(&report)),
-        Format::Simple => print!("{}", simple_text(&report, &folder.data.display().to_string())),
+        Format::Simple => print!("{}", simple_text(&report, &directory.data.display().to_string())),
         _ => return Err(Failure::new(quorate_cli::failure::FEATURE, "check writes simple or json")),
     }
     if report.findings.is_empty() { Ok(()) } else { Err(Failure::failed("")) }
 }
 
-fn simple_text(report: &Report, folder: &str) -> String {
+fn simple_text(report: &Report, directory: &str) -> String {
     let mut text = format!(
-        "{folder}: member {:x} of cluster {:x}, revision {} at entry {}, log up to entry {}\n",
+        "{directory}: member {:x} of cluster {:x}, revision {} at entry {}, log up to entry {}\n",
         report.member_id, report.cluster_id, report.revision, report.applied_index, report.last_index
     );
     for finding in &report.findings {

@@ -1,6 +1,6 @@
 //! `hashkv`.
 
-use super::folders::ensure_file;
+use super::directories::ensure_file;
 use super::output;
 use super::snapshot::open_sound;
 use quorate_cli::failure::Failure;

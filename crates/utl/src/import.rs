@@ -1,31 +1,32 @@
-//! `import`: converts the data folder of a stopped etcd into a new folder of Quorate.
+//! `import`: converts the data directory of a stopped etcd into a new directory of Quorate.
 
-use super::folders::{cluster, folders, next_step, path, revision_bump};
+use super::directories::{cluster, directories, next_step, path, revision_bump};
 use quorate_cli::failure::Failure;
-use quorate_cli::new_member::seed_note;
+use quorate_cli::new_member::fingerprint_note;
 use quorate_cli::progress::Progress;
-use quorate_datadir::import::import as import_folder;
+use quorate_datadir::import::import as import_directory;
 use quorate_go_compat::flags::Values;
 use quorate_proto::quoratepb::V2Record;
 
 pub(super) fn import(values: &Values) -> Result<(), Failure> {
     let [from] = &values.words[..] else {
-        return Err(Failure::arguments("import requires exactly one argument: the data folder of a stopped etcd"));
+        return Err(Failure::arguments("import requires exactly one argument: the data directory of a stopped etcd"));
     };
     let revision_bump = revision_bump(values)?;
     let cluster = cluster(values)?;
-    let folders = folders(values, &format!("{}.quorate", values.text("name")));
+    let directories = directories(values, &format!("{}.quorate", values.text("name")));
     let old_wal = values.text("etcd-wal-dir");
     let old_wal = (!old_wal.is_empty()).then(|| path(old_wal));
     let mut progress = Progress::new("records");
-    let imported = import_folder(&path(from), old_wal.as_deref(), &folders, &cluster, revision_bump, &mut |count| {
-        progress.tell(count)
-    })?;
+    let imported =
+        import_directory(&path(from), old_wal.as_deref(), &directories, &cluster, revision_bump, &mut |count| {
+            progress.tell(count)
+        })?;
     drop(progress);
     let checkpoint = &imported.built.checkpoint;
     println!(
         "Imported {from} into {}: {} records of its data file and {} entries of its log, {} leases, revision {}",
-        folders.data.display(),
+        directories.data.display(),
         imported.records,
         imported.replayed,
         checkpoint.leases.len(),
@@ -57,16 +58,16 @@ pub(super) fn import(values: &Values) -> Result<(), Failure> {
     if imported.has_other_voters {
         println!(
             "The old cluster had other members. If clients wrote while it was stopped member by member, those have more: import \
-             the folder with the highest revision."
+             the directory with the highest revision."
         );
     }
-    println!("{}{}", seed_note(&cluster, &imported.built), next_step(values, &folders));
+    println!("{}{}", fingerprint_note(&cluster, &imported.built), next_step(values, &directories));
     Ok(())
 }
 
 /// What the v2 API had; `None`: nothing.
 fn v2_text(tree: &V2Record) -> Option<String> {
-    let count = |folder: &[u8]| tree.nodes.iter().filter(|node| node.path.starts_with(folder)).count();
+    let count = |directory: &[u8]| tree.nodes.iter().filter(|node| node.path.starts_with(directory)).count();
     let (keys, users, roles) = (count(b"/1/"), count(b"/2/users/"), count(b"/2/roles/"));
     let text =
         format!("Of the v2 API: {keys} keys and directories, {users} users, {roles} roles, index {}", tree.index);

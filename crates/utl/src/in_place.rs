@@ -1,39 +1,39 @@
-//! etcdutl's commands that change a data folder in place: `defrag` and `migrate`.
+//! etcdutl's commands that change a data directory in place: `defrag` and `migrate`.
 //!
-//! Our folders need no migration, so that command says why and succeeds. On a folder of etcd both refuse and say what
+//! Our directories need no migration, so that command says why and succeeds. On a directory of etcd both refuse and say what
 //! to do.
 
-use super::folders::{io_text, path};
+use super::directories::{io_text, path};
 use super::log;
 use quorate_cli::failure::Failure;
 use quorate_datadir::defragment::defragment;
-use quorate_datadir::layout::Folders;
+use quorate_datadir::layout::DataDirectories;
 use quorate_go_compat::flags::Values;
 
 /// The releases that a member can report. Its data is the same for both.
 const STORAGE_VERSIONS: [(u64, u64); 2] = [(3, 7), (3, 8)];
 
-/// What a folder turned out to be.
-enum FolderKind {
+/// What a directory turned out to be.
+enum DirectoryKind {
     Ours,
     Etcds,
     /// The reason in etcdutl's words.
     Neither(String),
 }
 
-fn look(values: &Values) -> FolderKind {
+fn look(values: &Values) -> DirectoryKind {
     let word = values.text("data-dir");
-    let folders = Folders::new(path(word));
-    if folders.has_store() {
-        return FolderKind::Ours;
+    let directories = DataDirectories::new(path(word));
+    if directories.has_store() {
+        return DirectoryKind::Ours;
     }
-    if folders.etcd_file().is_some() {
-        return FolderKind::Etcds;
+    if directories.etcd_file().is_some() {
+        return DirectoryKind::Etcds;
     }
-    let file = folders.member().join("snap").join("db");
+    let file = directories.member().join("snap").join("db");
     match std::fs::metadata(&file) {
-        Err(error) => FolderKind::Neither(io_text("stat", &file.display().to_string(), &error)),
-        Ok(_) => FolderKind::Neither(format!("{} is no file", file.display())),
+        Err(error) => DirectoryKind::Neither(io_text("stat", &file.display().to_string(), &error)),
+        Ok(_) => DirectoryKind::Neither(format!("{} is no file", file.display())),
     }
 }
 
@@ -42,8 +42,8 @@ pub(super) fn defrag(values: &Values) -> Result<(), Failure> {
         Err(Failure::failed(format!("Failed to defragment etcd data[{}] ({reason})", values.text("data-dir"))))
     };
     match look(values) {
-        FolderKind::Ours => {
-            let done = match defragment(&Folders::new(path(values.text("data-dir")))) {
+        DirectoryKind::Ours => {
+            let done = match defragment(&DataDirectories::new(path(values.text("data-dir")))) {
                 Ok(done) => done,
                 Err(error) => return failed(&format!("{error:#}")),
             };
@@ -54,13 +54,13 @@ pub(super) fn defrag(values: &Values) -> Result<(), Failure> {
             }
 
             // Scripts wait for these words.
-            let folder: [(&str, serde_json::Value); 2] =
+            let directory: [(&str, serde_json::Value); 2] =
                 [("path", values.text("data-dir").into()), ("current-db-size-bytes-diff", done.bytes.into())];
-            log::info("backend/backend.go:602", "finished defragmenting directory", &folder);
+            log::info("backend/backend.go:602", "finished defragmenting directory", &directory);
             Ok(())
         }
-        FolderKind::Etcds => failed("this is a folder of etcd: use etcd's own etcdutl on it, or `import` it"),
-        FolderKind::Neither(reason) => failed(&reason),
+        DirectoryKind::Etcds => failed("this is a directory of etcd: use etcd's own etcdutl on it, or `import` it"),
+        DirectoryKind::Neither(reason) => failed(&reason),
     }
 }
 
@@ -79,24 +79,24 @@ pub(super) fn migrate(values: &Values) -> Result<(), Failure> {
     }
     let is_newest = STORAGE_VERSIONS.contains(&(major, minor));
     match look(values) {
-        FolderKind::Ours | FolderKind::Etcds if (major, minor) > STORAGE_VERSIONS[1] => Err(Failure::failed(format!(
-            "cannot create migration plan: version \"{major}.{minor}.0\" is not supported"
-        ))),
-        FolderKind::Ours if is_newest => {
+        DirectoryKind::Ours | DirectoryKind::Etcds if (major, minor) > STORAGE_VERSIONS[1] => Err(Failure::failed(
+            format!("cannot create migration plan: version \"{major}.{minor}.0\" is not supported"),
+        )),
+        DirectoryKind::Ours if is_newest => {
             let version: [(&str, serde_json::Value); 1] = [("storage-version", target.into())];
             log::info("etcdutl/migrate_command.go:138", "storage version up-to-date", &version);
             Ok(())
         }
-        FolderKind::Ours => {
+        DirectoryKind::Ours => {
             println!(
-                "Nothing to migrate: this folder is Quorate's. To go to etcd {target}, take a snapshot of the running \
+                "Nothing to migrate: this directory is Quorate's. To go to etcd {target}, take a snapshot of the running \
                  member (ctl snapshot save) and restore it with etcd's etcdutl."
             );
             Ok(())
         }
-        FolderKind::Etcds => Err(Failure::failed(
-            "this is a folder of etcd: use etcd's own etcdutl on it, or `import` it into one of Quorate's",
+        DirectoryKind::Etcds => Err(Failure::failed(
+            "this is a directory of etcd: use etcd's own etcdutl on it, or `import` it into one of Quorate's",
         )),
-        FolderKind::Neither(reason) => Err(Failure::failed(reason)),
+        DirectoryKind::Neither(reason) => Err(Failure::failed(reason)),
     }
 }

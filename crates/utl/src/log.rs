@@ -2,7 +2,7 @@
 //!
 //! They go to the standard error, so that the standard output has only the result.
 
-use quorate_go_compat::Moment;
+use quorate_go_compat::Timestamp;
 use serde_json::Value;
 use std::time::SystemTime;
 
@@ -24,7 +24,7 @@ fn spaced(value: &Value) -> String {
 
 /// Logs a line at the level `info`.
 pub(super) fn info(place: &str, text: &str, fields: &[(&str, Value)]) {
-    eprintln!("{}\t{}", Moment::of(SystemTime::now()).to_seconds(), line(place, text, fields));
+    eprintln!("{}\t{}", Timestamp::of(SystemTime::now()).to_seconds(), line(place, text, fields));
 }
 
 #[cfg(test)]

@@ -1,19 +1,19 @@
-//! `recover`: a new cluster of one member, out of a folder that survived.
+//! `recover`: a new cluster of one member, out of a directory that survived.
 //!
-//! It names every loss, and keeps the new folder only if the operator agrees.
+//! It names every loss, and keeps the new directory only if the operator agrees.
 
-use super::folders::{client_warning, folders, folders_text, path};
+use super::directories::{client_warning, directories, directories_text, path};
 use anyhow::ensure;
 use quorate_cli::failure::Failure;
 use quorate_cli::point::now_s;
 use quorate_cli::progress::Progress;
 use quorate_datadir::build::ensure_vacant;
 use quorate_datadir::initial_cluster::NewCluster;
-use quorate_datadir::layout::Folders;
+use quorate_datadir::layout::DataDirectories;
 use quorate_datadir::recover::{LogEnd, Outlook, survey};
 use quorate_go_compat::counted;
 use quorate_go_compat::flags::Values;
-use quorate_store::meta::history::{Beginning, NextOrder};
+use quorate_store::meta::timeline::{Beginning, NextSeries};
 use quorate_store::store::salvage::{Doubt, Gap, Losses};
 use std::io::{BufRead, IsTerminal, Write};
 
@@ -23,12 +23,12 @@ const NAME_DEFAULT: &str = "default";
 pub(super) fn recover(values: &Values) -> Result<(), Failure> {
     let [from] = &values.words[..] else {
         return Err(Failure::arguments(
-            "recover requires exactly one argument: the data folder of the surviving member",
+            "recover requires exactly one argument: the data directory of the surviving member",
         ));
     };
     let revision_bump = values.uint("bump-revision");
     let old_wal = values.text("old-wal-dir");
-    let source = Folders { data: path(from), wal: (!old_wal.is_empty()).then(|| path(old_wal)) };
+    let source = DataDirectories { data: path(from), wal: (!old_wal.is_empty()).then(|| path(old_wal)) };
     let survivor = survey(&source)?;
     let (old_name, old_urls) = survivor.member();
     // A member that ended before it could tell its name has none in its own data.
@@ -43,27 +43,27 @@ pub(super) fn recover(values: &Values) -> Result<(), Failure> {
     let members: Vec<String> = urls.split(',').map(|url| format!("{name}={url}")).collect();
     let token = values.text("initial-cluster-token");
     let cluster = NewCluster::parse(&members.join(","), token, &name, &urls).map_err(Failure::failed)?;
-    let folders = folders(values, &format!("{name}.recovered"));
-    ensure_vacant(&folders)?;
+    let directories = directories(values, &format!("{name}.recovered"));
+    ensure_vacant(&directories)?;
 
     let agree = |outlook: &Outlook| {
         writeln!(std::io::stdout(), "{}", report(outlook, revision_bump).join("\n"))?;
-        ensure!(values.is_set("yes") || is_agreed(&folders)?, "nothing was made");
+        ensure!(values.is_set("yes") || is_agreed(&directories)?, "nothing was made");
         Ok(())
     };
     let mut progress = Progress::new("records");
-    let backup = Some(NextOrder { run: rand::random::<u64>().max(1), unix_s: now_s(), ..NextOrder::default() });
+    let backup = Some(NextSeries { run: rand::random::<u64>().max(1), unix_s: now_s(), ..NextSeries::default() });
     let beginning = Beginning { revision_bump, backup, ..Beginning::default() };
-    let built = survivor.recover(&folders, &cluster, beginning, move |count| progress.tell(count), agree)?;
+    let built = survivor.recover(&directories, &cluster, beginning, move |count| progress.tell(count), agree)?;
 
-    println!("Recovered into {}: revision {}", folders.data.display(), built.checkpoint.revision);
-    if let Some(order) = built.checkpoint.backup.and_then(|backup| backup.order).filter(|order| order.run != 0) {
+    println!("Recovered into {}: revision {}", directories.data.display(), built.checkpoint.revision);
+    if let Some(series) = built.checkpoint.backup.and_then(|backup| backup.series).filter(|series| series.run != 0) {
         println!(
             "The backup goes on in {}, as a new order. If this is a copy, end it with `quorate ctl backup stop`, or make the copy with `quorate recover --drill`.",
-            order.url
+            series.url
         );
     }
-    println!("Start it with: quorate server --name {name} {}", folders_text(&folders));
+    println!("Start it with: quorate server --name {name} {}", directories_text(&directories));
     eprintln!("{}", client_warning(revision_bump));
     Ok(())
 }
@@ -150,9 +150,9 @@ fn report_store(losses: &Losses, lines: &mut Vec<String>) {
     }
 }
 
-fn is_agreed(folders: &Folders) -> anyhow::Result<bool> {
+fn is_agreed(directories: &DataDirectories) -> anyhow::Result<bool> {
     ensure!(std::io::stdin().is_terminal(), "nobody to ask: say --yes to go on");
-    print!("Make a new cluster of one member in {}? [y/N] ", folders.data.display());
+    print!("Make a new cluster of one member in {}? [y/N] ", directories.data.display());
     let _ = std::io::stdout().flush();
     let mut answer = String::new();
     std::io::stdin().lock().read_line(&mut answer)?;

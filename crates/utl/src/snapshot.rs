@@ -1,7 +1,7 @@
 //! `snapshot status` and `snapshot restore`.
 
 use super::action::OWN_PROGRAM;
-use super::folders::{client_warning, cluster, ensure_file, folders, io_text, next_step, path, revision_bump};
+use super::directories::{client_warning, cluster, directories, ensure_file, io_text, next_step, path, revision_bump};
 use super::log;
 use super::output;
 use quorate_cli::failure::Failure;
@@ -13,7 +13,7 @@ use quorate_datadir::restore::{HashCheck, restore as restore_file};
 use quorate_etcd_files::bbolt::Reader;
 use quorate_etcd_files::status::status as status_of;
 use quorate_go_compat::flags::Values;
-use quorate_store::meta::history::Beginning;
+use quorate_store::meta::timeline::Beginning;
 use serde_json::Value;
 
 /// Where etcdutl's code says what a restore says.
@@ -56,18 +56,18 @@ pub(super) fn restore(values: &Values) -> Result<(), Failure> {
     };
     let revision_bump = revision_bump(values)?;
     let cluster = cluster(values)?;
-    let folders = folders(values, &format!("{}.etcd", values.text("name")));
-    ensure_vacant(&folders)?;
-    let data = folders.data.display().to_string();
+    let directories = directories(values, &format!("{}.etcd", values.text("name")));
+    ensure_vacant(&directories)?;
+    let data = directories.data.display().to_string();
     let wal = match values.text("wal-dir") {
-        "" => folders.member().join("wal").display().to_string(),
+        "" => directories.member().join("wal").display().to_string(),
         wal => wal.to_owned(),
     };
     let fields: [(&str, Value); 5] = [
         ("path", file.as_str().into()),
         ("wal-dir", wal.into()),
         ("data-dir", data.clone().into()),
-        ("snap-dir", folders.member().join("snap").display().to_string().into()),
+        ("snap-dir", directories.member().join("snap").display().to_string().into()),
         ("initial-memory-map-size", values.uint("initial-memory-map-size").into()),
     ];
     // Called as etcdutl it writes that tool's log; to people it says what there is and what to do with it.
@@ -83,7 +83,7 @@ pub(super) fn restore(values: &Values) -> Result<(), Failure> {
     }
     let mut progress = Progress::new("records");
     let beginning = Beginning { revision_bump, ..Beginning::default() };
-    let built = restore_file(&path(file), &folders, &cluster, check, beginning, &mut |count| progress.tell(count))?;
+    let built = restore_file(&path(file), &directories, &cluster, check, beginning, &mut |count| progress.tell(count))?;
     drop(progress);
     info(TRIMMING, "Trimming membership information from the backend...", &[]);
     if revision_bump > 0 {
@@ -115,7 +115,7 @@ pub(super) fn restore(values: &Values) -> Result<(), Failure> {
     info(RESTORED, "restored snapshot", &fields);
     if values.program == OWN_PROGRAM {
         println!("Restored {file} into {data}: revision {}", built.checkpoint.revision);
-        println!("{}", next_step(values, &folders));
+        println!("{}", next_step(values, &directories));
         eprintln!("{}", client_warning(revision_bump));
     }
     Ok(())

@@ -35,7 +35,7 @@ impl<'a> Accounts<'a> {
         if self.lookup().file(b"/2/enabled").is_some() {
             return Ok(());
         }
-        for path in [SECURITY, User::FOLDER, Role::FOLDER, b"/2/enabled"] {
+        for path in [SECURITY, User::DIRECTORY, Role::DIRECTORY, b"/2/enabled"] {
             let dir = path != b"/2/enabled";
             let value = if dir { Bytes::new() } else { Bytes::from_static(b"false") };
             let path = Bytes::copy_from_slice(path);

@@ -106,7 +106,7 @@ fn admit(call: &Authorized, asked: &Asked, key: &[u8]) -> Option<Admission> {
         Asked::Change { .. } => Demand::Write,
     };
 
-    // The key may be a folder, which a read lists and a POST adds to. The byte after the slash ends the range of all keys below it.
+    // The key may be a directory, which a read lists and a POST adds to. The byte after the slash ends the range of all keys below it.
     let with = |last: &[u8]| [key.strip_suffix(b"/").unwrap_or(key), last].concat();
     let range_end = if asked.is_recursive() { with(b"0") } else { Vec::new() };
     call.admit_demand(demand, Act::Inspect { key: &with(b"/"), range_end: &range_end })

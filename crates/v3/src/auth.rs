@@ -19,7 +19,7 @@ use quorate_proto::method::Method;
 use quorate_proto::quoratepb::AuthTokenKeySet;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_request::Authorized;
-use quorate_request::auth::{Moment, Session, TOKEN_KEY_BYTES};
+use quorate_request::auth::{ClockReading, Session, TOKEN_KEY_BYTES};
 use quorate_store::auth::{Act, AuthError, AuthView};
 use quorate_store::error::Error;
 use tokio::time::timeout;
@@ -63,7 +63,7 @@ pub(super) async fn authenticate(call: &Authorized, mut request: AuthenticateReq
             continue;
         }
         let session = Session { name: std::mem::take(&mut request.name).into(), revision: view.revision() };
-        let token = call.authenticator().tokens.issue(view.token_key(), &session, Moment::now(call.member()))?;
+        let token = call.authenticator().tokens.issue(view.token_key(), &session, ClockReading::now(call.member()))?;
         return Ok(framed(&AuthenticateResponse { header: header(call), token }));
     }
     Err(AuthError::AuthOldRevision.into())

@@ -32,12 +32,12 @@ pub(super) async fn backup(call: &Authorized, request: BackupRequest) -> Result<
         waiting.map_or((0, 0), |(_, mark)| (view.applied.index.saturating_sub(mark.index).max(1), unix_s - waiting_s));
 
     // Clients of every release fail if the mark has a problem.
-    let BackupState { order, mut mark, .. } = view.state;
+    let BackupState { series, mut mark, .. } = view.state;
     if let Some(mark) = &mut mark {
         mark.problem = if action == Action::Status { problem } else { shortfall }.unwrap_or_default();
         mark.tokens.clear();
     }
-    let state = Some(BackupState { order, mark, ..BackupState::default() });
+    let state = Some(BackupState { series, mark, ..BackupState::default() });
     Ok(framed(&BackupResponse { state, waiting_entries, waiting_since_unix_s, unix_s, warnings }))
 }
 
@@ -49,13 +49,13 @@ async fn order(call: Authorized, request: BackupRequest) -> Result<Option<String
     } else {
         quorate_uploader::start(backup, request).await
     };
-    let (order, shortfall) = wanted.map_err(|refusal| match refusal {
+    let (series, shortfall) = wanted.map_err(|refusal| match refusal {
         Refusal::Invalid(text) => Status::new(Code::InvalidArgument, format!("quorate: {text}")),
         Refusal::Impossible(text) => Status::new(Code::FailedPrecondition, format!("quorate: {text}")),
         Refusal::Call(error) => error.into(),
     })?;
 
-    call.propose(Operation::BackupOrder(Box::new(order))).await?;
+    call.propose(Operation::BackupSeries(Box::new(series))).await?;
     backup.wake();
     Ok(shortfall)
 }

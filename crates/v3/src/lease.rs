@@ -27,7 +27,7 @@ use quorate_store::apply::outcome::ReplyBody;
 use quorate_store::auth::Act;
 use quorate_store::error::Error;
 use quorate_store::meta::feature_level::FeatureLevel;
-use quorate_store::meta::history::PAUSE_LEASE;
+use quorate_store::meta::timeline::PAUSE_LEASE;
 use quorate_telemetry::metrics::StreamFailure;
 use std::pin::Pin;
 use std::sync::Arc;

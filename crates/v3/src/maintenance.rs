@@ -16,7 +16,7 @@ use quorate_proto::etcdserverpb::{
     StatusResponse,
 };
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{MomentAnswer, MomentQuestion};
+use quorate_proto::quoratepb::{RevisionAnswer, RevisionQuestion};
 use quorate_request::{Authorized, Obstacle};
 use quorate_store::apply::outcome::ReplyBody;
 use quorate_store::meta::quota::SHORTAGE;
@@ -81,13 +81,13 @@ pub fn shown_size(bytes: u64) -> u64 {
 }
 
 /// `question` is decoded from the same bytes as etcd's request, which has no fields of its own.
-pub(super) async fn status(call: &Authorized, question: MomentQuestion, _: StatusRequest) -> Result<Bytes, Status> {
-    let MomentQuestion { unix_s, release, revision } = question;
+pub(super) async fn status(call: &Authorized, question: RevisionQuestion, _: StatusRequest) -> Result<Bytes, Status> {
+    let RevisionQuestion { unix_s, release, revision } = question;
     let reader = call.reader();
     if unix_s != 0 {
         // A member that lags would take its last revision for that of the time.
         call.member().read_barrier().await?;
-        let mut answer = MomentAnswer::default();
+        let mut answer = RevisionAnswer::default();
         match reader.times().revision_at(unix_s) {
             Ok(revision) => answer.revision = revision,
             Err(Unknown::Before(oldest)) => answer.oldest_unix_s = oldest.unwrap_or(0),
@@ -96,16 +96,16 @@ pub(super) async fn status(call: &Authorized, question: MomentQuestion, _: Statu
         return Ok(framed(&answer));
     }
     if revision != 0 {
-        return Ok(framed(&MomentAnswer {
+        return Ok(framed(&RevisionAnswer {
             unix_s: reader.times().time_of(revision).unwrap_or(0),
-            ..MomentAnswer::default()
+            ..RevisionAnswer::default()
         }));
     }
     if release {
         let release = version::QUORATE.to_owned();
         let peers = call.peers().config();
         let warnings = [peers.trust.warnings(&peers.dialer), call.backup().recovery_warnings()].concat();
-        return Ok(framed(&MomentAnswer { release, warnings, ..MomentAnswer::default() }));
+        return Ok(framed(&RevisionAnswer { release, warnings, ..RevisionAnswer::default() }));
     }
     let stats = reader.stats();
     // Before the commit index, which must not lie behind it.

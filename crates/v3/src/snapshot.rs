@@ -54,10 +54,10 @@ pub(super) async fn snapshot(call: &Authorized, _: SnapshotRequest) -> Result<Re
     let Ok(permit) = call.gate().snapshots.clone().try_acquire_many_owned(memory_kib) else {
         return Err(TOO_MANY_REQUESTS);
     };
-    let moment = call.member().moment().await?;
-    let revision = moment.checkpoint().revision;
-    let version = version::storage(&moment.checkpoint().cluster_version).into();
-    let export = tokio::task::spawn_blocking(move || Export::new(&moment)).await;
+    let point_in_time = call.member().point_in_time().await?;
+    let revision = point_in_time.checkpoint().revision;
+    let version = version::storage(&point_in_time.checkpoint().cluster_version).into();
+    let export = tokio::task::spawn_blocking(move || Export::new(&point_in_time)).await;
     let export = export.map_err(|error| ended_early(&error))?.map_err(|error| broken(&error))?;
     tracing::info!("total-bytes" = export.total_bytes(), revision, "sending database snapshot to client");
     let (pieces, taken) = mpsc::channel::<Piece>(PIECES_AHEAD_MAX);

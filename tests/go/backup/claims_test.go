@@ -165,7 +165,7 @@ func TestEveryMemberMustProveThePlace(t *testing.T) {
 	cluster := StartClusterOf(t, Programs(t).Server, 3, func(s *Server) { s.WorkDir = folder(t) })
 	asked, other := cluster.Members[0], cluster.Members[2]
 	// This path leads each member to its own working folder.
-	p.expect(p.ctl(asked, "backup", "start", "/proc/self/cwd"), 1, "all members need the same folder")
+	p.expect(p.ctl(asked, "backup", "start", "/proc/self/cwd"), 1, "all members need the same directory")
 
 	stop(other)
 	other.AddFlags("--quorate-backup-key-file", keyFile(t, "a"))

@@ -84,7 +84,7 @@ func TestAContinuousBackupKeepsItsSecrets(t *testing.T) {
 	expect(ctl("rollback", "secret-name", "--to", "6", "--backup", target, "--key-file", key), 0, "Rolled back 1 key")
 	expect(ctl("get", "secret-name"), 0, "secret-value-4")
 
-	expect(ctl("backup", "start", "relative"), 1, "a folder needs its whole path")
+	expect(ctl("backup", "start", "relative"), 1, "a directory needs its whole path")
 	expect(ctl("backup", "start", filepath.Join(dir, "absent")), 1, "No such file")
 	expect(ctl("backup", "start", dir), 1, "holds other things")
 	expect(ctl("user", "add", "root:r"), 0, "")

@@ -106,7 +106,7 @@ func TestALostLogIsNamed(t *testing.T) {
 		t.Errorf("a store that is not there: %s", said)
 	}
 	for _, place := range []string{folder(t), filepath.Join(s.DataDir, "member")} {
-		if out := run(t, folder(t), programs.Utility, "check", place); out.code == 0 || !strings.Contains(out.stderr, "is no data folder of a member") {
+		if out := run(t, folder(t), programs.Utility, "check", place); out.code == 0 || !strings.Contains(out.stderr, "is no data directory of a member") {
 			t.Errorf("check %s: %+v", place, out)
 		}
 	}

@@ -21,7 +21,7 @@ import (
 	. "quorate/tests/harness"
 )
 
-const importedMessage = "imported the data folder of etcd"
+const importedMessage = "imported the data directory of etcd"
 
 var (
 	// quickElection shortens the many starts of etcd in these tests.

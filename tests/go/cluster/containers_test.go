@@ -36,7 +36,7 @@ func TestProcessOneEndsOnSIGTERM(t *testing.T) {
 	for begun, line := range map[string][]string{
 		"ready to proxy":   {programs.Server, "gateway", "start", "--listen-addr", Address(t), "--endpoints", s.Endpoint()},
 		"waiting for":      server("--data-dir", t.TempDir(), "--discovery-token=t", "--discovery-endpoints", s.Endpoint()),
-		"uses this folder": server("--data-dir", s.DataDir),
+		"uses this directory": server("--data-dir", s.DataDir),
 		"PUT":              ctl("watch", "key", "--rev=1"),
 		"keepalived":       ctl("lease", "keep-alive", fmt.Sprintf("%x", lease.ID)),
 	} {

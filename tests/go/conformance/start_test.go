@@ -447,7 +447,7 @@ func TestAFolderInUseIsWaitedFor(t *testing.T) {
 	next.DataDir = old.DataDir
 	next.Start("", "new")
 	Eventually(t, ReadyLimit, "word of the other process", func() error {
-		if !strings.Contains(next.LogText(), "another process uses this folder") {
+		if !strings.Contains(next.LogText(), "another process uses this directory") {
 			return Wanted("%s", next.LogText())
 		}
 		return nil

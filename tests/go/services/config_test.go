@@ -87,7 +87,7 @@ func TestPruneSparesWhatASourceCannotSpeakFor(t *testing.T) {
 	s.write("tree/.env", "hidden")
 	s.write("linked/a", "1")
 	Must(t, os.Symlink("../bad.yaml", s.path("linked/b")))
-	for source, text := range map[string]string{"bad.yaml": "bad.yaml, line 2", "tree": "is empty", "-": "is empty", "none": "cannot read", "linked": "leaves the folder"} {
+	for source, text := range map[string]string{"bad.yaml": "bad.yaml, line 2", "tree": "is empty", "-": "is empty", "none": "cannot read", "linked": "leaves the directory"} {
 		s.run(3, text, "config", "apply", "app", source, "--prune")
 	}
 	s.awaitCount("app/", 3)

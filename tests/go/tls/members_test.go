@@ -306,7 +306,7 @@ func TestInitAndCertOverwriteNothing(t *testing.T) {
 		"cert user FOLDER app --days=0":        "--days",
 		"cert member FOLDER m1=10.0.0.3":       "exists",
 		"cert member FOLDER m3=10.0.0.1":       "the same host",
-		"cert renew FOLDER m1 nobody":          "no folder of a member",
+		"cert renew FOLDER m1 nobody":          "no directory of a member",
 		"cert renew FOLDER/m1":                 "ca.key is missing",
 		"cert authority retire FOLDER members": "no old authority",
 	} {

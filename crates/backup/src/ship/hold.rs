@@ -4,7 +4,7 @@
 //! whenever it writes the manifest, and at once if a member that may be a copy knocks. So a cluster knows every token
 //! of its own, and a copy soon meets one that it does not know. Uploaders read the manifest before and after each
 //! upload, and the objects after their first write of it. So if two clusters begin together, at least one notices the
-//! other. This needs no conditional writes, which folders and some storages lack.
+//! other. This needs no conditional writes, which directories and some storages lack.
 
 use super::{Failure, Work, other_key};
 use crate::catalog::{self, Run};
@@ -28,22 +28,22 @@ const AHEAD: &str = "the backup has changes that this cluster lacks. If it runs 
 
 /// Whether an order may be another cluster's. The next order must then begin a new lineage.
 pub fn is_contested(mark: &BackupMark) -> bool {
-    mark.is_superseded || [MOVED, AHEAD].contains(&mark.problem.as_str())
+    mark.is_taken_over || [MOVED, AHEAD].contains(&mark.problem.as_str())
 }
 
 /// Checks that the cluster with this mark wrote the manifest. Fails with `NotHeld` if the manifest is missing or older
-/// than all tokens in the mark, and with `Superseded` if another cluster wrote it.
+/// than all tokens in the mark, and with `TakenOver` if another cluster wrote it.
 pub(super) fn check_owner(manifest: Option<&BackupManifest>, mark: &BackupMark) -> Result<(), Failure> {
     match manifest {
         Some(manifest) if manifest.token == 0 || mark.tokens.contains(&manifest.token) => Ok(()),
-        Some(manifest) if manifest.token_count + TOKENS_MAX as u64 > mark.token_count => Err(Failure::Superseded),
+        Some(manifest) if manifest.token_count + TOKENS_MAX as u64 > mark.token_count => Err(Failure::TakenOver),
         _ => Err(Failure::NotHeld),
     }
 }
 
 /// Reads the manifest, and checks that this cluster wrote it with this member's key.
 pub(super) fn confirm(work: &Work<'_>, mark: &BackupMark) -> Result<BackupManifest, Failure> {
-    let manifest = manifest::read(work.storage, work.folder)?;
+    let manifest = manifest::read(work.storage, work.directory)?;
     check_owner(manifest.as_ref(), mark)?;
 
     let (manifest, own) = (manifest.ok_or(Failure::NotHeld)?, id_of(work.member.key.as_ref()));
@@ -52,7 +52,7 @@ pub(super) fn confirm(work: &Work<'_>, mark: &BackupMark) -> Result<BackupManife
 
 /// Checks that the uploaded entries after `index` match this member's log, as those of the cluster's former uploader
 /// do.
-pub(super) fn compare_history(work: &mut Work<'_>, run: &Run, index: u64) -> Result<(), Failure> {
+pub(super) fn compare_timeline(work: &mut Work<'_>, run: &Run, index: u64) -> Result<(), Failure> {
     for &log in run.logs.iter().filter(|log| log.last > index) {
         // The read-back deals with what is not sound.
         let pieces = log_pieces(work.storage, run.object(Name::Log(log)), work.member.key.clone())?;
@@ -67,7 +67,7 @@ pub(super) fn compare_history(work: &mut Work<'_>, run: &Run, index: u64) -> Res
             position.is_ok_and(|position| (entries[position].term, &entries[position].data) != (own.term, &own.data))
         };
         if own.iter().any(differs) {
-            return Err(Failure::Superseded);
+            return Err(Failure::TakenOver);
         }
         // A member that stops may have uploaded entries that this one applies in a moment.
         if last.index > work.view.applied.index {
@@ -77,24 +77,24 @@ pub(super) fn compare_history(work: &mut Work<'_>, run: &Run, index: u64) -> Res
     Ok(())
 }
 
-/// Asks the uploader of an order for a sign of life. It draws a token when it next lists its folder.
-pub fn knock(storage: &dyn ObjectStorage, folder: &str, random: u8) -> Result<(), StorageError> {
+/// Asks the uploader of an order for a sign of life. It draws a token when it next lists its directory.
+pub fn knock(storage: &dyn ObjectStorage, directory: &str, random: u8) -> Result<(), StorageError> {
     // The length shows a second knock in a storage whose listings have no version.
-    storage.put(&names::knock(folder), vec![0; 1 + usize::from(random)].into())
+    storage.put(&names::knock(directory), vec![0; 1 + usize::from(random)].into())
 }
 
 /// Knocks at the orders that this cluster was restored from, and at other restores of those. A restore follows this
 /// cluster unless one of them answers.
 pub(super) fn knock_at_kin(work: &mut Work<'_>) -> Result<(), StorageError> {
-    if work.order.ancestors.is_empty() {
+    if work.series.ancestors.is_empty() {
         return Ok(());
     }
 
-    let (own, now_s) = (names::lineage(work.order), work.now.unix_s);
+    let (own, now_s) = (names::lineage(work.series), work.now.unix_s);
     let may_go_on = |manifest: &BackupManifest| !manifest.has_ended && now_s <= manifest.covered_unix_s + SILENCE_S_MAX;
     let mut runs = catalog::survey(work.storage)?;
     runs.retain(|run| {
-        run.lineage() != own && run.is_kin_to(&work.order.ancestors) && run.manifest.as_ref().is_some_and(may_go_on)
+        run.lineage() != own && run.is_kin_to(&work.series.ancestors) && run.manifest.as_ref().is_some_and(may_go_on)
     });
-    runs.iter().try_for_each(|run| knock(work.storage, &run.folder, work.press.random.next_u32() as u8))
+    runs.iter().try_for_each(|run| knock(work.storage, &run.directory, work.press.random.next_u32() as u8))
 }

@@ -220,7 +220,7 @@ impl Inventory {
             Err(error) => error,
         };
 
-        manifest::read(work.storage, work.folder)?;
+        manifest::read(work.storage, work.directory)?;
         if matches!(error, StorageError::Refused(_)) || failures + 1 >= FAILURES_MAX {
             return Ok(Some(Verdict::Unreadable(error)));
         }

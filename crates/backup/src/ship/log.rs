@@ -62,7 +62,7 @@ impl LogUpload {
         let is_all = last == applied.index;
         let (revision, digest) = if is_all { (applied.revision, applied.digest) } else { (0, 0) };
         let (kind, run, cluster_id, unix_s) =
-            (Kind::Log as i32, work.order.run, work.member.cluster_id, work.now.unix_s);
+            (Kind::Log as i32, work.series.run, work.member.cluster_id, work.now.unix_s);
         let head =
             BackupPiece { kind, run, first, last, revision, digest, unix_s, cluster_id, ..BackupPiece::default() };
         let piece = work.press.make(head, &raw);
@@ -115,7 +115,7 @@ impl LogUpload {
             "a joined object has every entry that its name claims"
         );
         let joined: Vec<u8> = small.iter().flat_map(|(_, piece)| piece.iter().copied()).collect();
-        let name = Name::Log(LogName { first: first.first, ..*last }).path(work.folder);
+        let name = Name::Log(LogName { first: first.first, ..*last }).path(work.directory);
         let object = Listed { name, bytes: joined.len() as u64, version: String::new() };
         work.pace.count(2 * object.bytes);
 
@@ -124,7 +124,7 @@ impl LogUpload {
         if put.and_then(|()| ReadBack::new(object, work.member.key.clone()).finish(work.storage)) != Ok(Ok(())) {
             return Vec::new();
         }
-        let names: Vec<String> = small.iter().map(|(name, _)| Name::Log(*name).path(work.folder)).collect();
+        let names: Vec<String> = small.iter().map(|(name, _)| Name::Log(*name).path(work.directory)).collect();
         // Those that stay do no harm.
         let _ = work.storage.remove(&names);
         names
@@ -133,12 +133,12 @@ impl LogUpload {
 
 /// Writes an object, and takes it back if another cluster has taken the order meanwhile.
 fn put_while_held(work: &Work<'_>, mark: &BackupMark, name: LogName, piece: Bytes) -> Result<(), Failure> {
-    let path = Name::Log(name).path(work.folder);
+    let path = Name::Log(name).path(work.directory);
     hold::confirm(work, mark)?;
     work.storage.put(&path, piece)?;
 
     let confirmed = hold::confirm(work, mark);
-    if matches!(confirmed, Err(Failure::Superseded)) {
+    if matches!(confirmed, Err(Failure::TakenOver)) {
         work.storage.remove(&[path])?;
     }
     confirmed.map(drop)

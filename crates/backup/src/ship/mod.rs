@@ -22,7 +22,7 @@ pub use hold::{is_contested, knock};
 use pace::Pace;
 use quorate_node::wal::LogReader;
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{BackupMark, BackupOrder};
+use quorate_proto::quoratepb::{BackupMark, BackupSeries};
 use quorate_store::error::DiskError;
 use quorate_store::meta::backup::BackupView;
 use rand::Rng;
@@ -49,7 +49,7 @@ pub struct Member {
     pub cluster_id: u64,
     /// A hash of its cluster's token; 0: the default token.
     pub cluster_token_hash: u64,
-    /// A hash of its data folder's path and its URLs. A copy of the folder most likely runs with another.
+    /// A hash of its data directory's path and its URLs. A copy of the directory most likely runs with another.
     pub home: u64,
     /// The key from the member's key file, if it has one.
     pub key: Option<Key>,
@@ -88,7 +88,7 @@ pub struct Turn {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
     /// The order was stopped or replaced.
-    Order,
+    Series,
     /// The member stops, and with it the cluster.
     Cluster,
     /// The member stops, and others may go on.
@@ -102,10 +102,10 @@ pub enum End {
 enum Failure {
     /// It may succeed later. The text is for operators.
     Passing(String),
-    /// The order's folder has no manifest, or an old one.
+    /// The order's directory has no manifest, or an old one.
     NotHeld,
-    /// Another cluster has written to the order's folder.
-    Superseded,
+    /// Another cluster has written to the order's directory.
+    TakenOver,
     /// The storage works, but this member's log lacks the next entries.
     Lacking,
 }
@@ -125,8 +125,8 @@ impl From<DiskError> for Failure {
 /// Everything that a step works with.
 struct Work<'a> {
     member: &'a Member,
-    order: &'a BackupOrder,
-    folder: &'a str,
+    series: &'a BackupSeries,
+    directory: &'a str,
     view: &'a BackupView,
     now: Now,
     storage: &'a dyn ObjectStorage,
@@ -138,18 +138,18 @@ struct Work<'a> {
 impl Work<'_> {
     /// Why this member's key file keeps it from uploading.
     fn key_problem(&self) -> Option<String> {
-        let (order, own) = (self.order, key::id_of(self.member.key.as_ref()));
-        if order.encrypted == (own != 0) && (order.key_id == 0 || order.key_id == own) {
+        let (series, own) = (self.series, key::id_of(self.member.key.as_ref()));
+        if series.encrypted == (own != 0) && (series.key_id == 0 || series.key_id == own) {
             return None;
         }
-        Some(other_key(own, (!order.encrypted || order.key_id != 0).then_some(order.key_id)))
+        Some(other_key(own, (!series.encrypted || series.key_id != 0).then_some(series.key_id)))
     }
 
     /// The command that makes `mark` follow `current`.
     fn proposal(&self, current: &BackupMark, mark: BackupMark) -> Operation {
-        let (sequence, order) =
-            if self.view.has_tokens { (current.sequence + 1, None) } else { (0, Some(self.order.clone())) };
-        Operation::BackupMark(Box::new(BackupMark { sequence, order, ..mark }))
+        let (sequence, series) =
+            if self.view.has_tokens { (current.sequence + 1, None) } else { (0, Some(self.series.clone())) };
+        Operation::BackupMark(Box::new(BackupMark { sequence, series, ..mark }))
     }
 }
 
@@ -185,8 +185,8 @@ enum Role {
 /// The state machine that does one member's work for one order, as uploader or as standby.
 pub struct Shipper {
     member: Member,
-    order: BackupOrder,
-    folder: String,
+    series: BackupSeries,
+    directory: String,
     /// The order's newest mark that was seen.
     mark: BackupMark,
     log: LogReader,
@@ -199,21 +199,21 @@ pub struct Shipper {
 
 impl Shipper {
     /// Creates a shipper on standby. `log` reads the member's own log, and `random` supplies tokens and salts.
-    pub fn new(member: Member, order: BackupOrder, log: LogReader, random: StdRng) -> Self {
-        let member = Member { key: member.key.map(|key| key.for_id(order.key_id)), ..member };
-        let (folder, press) = (names::folder(&order), Press { key: member.key.clone(), random });
+    pub fn new(member: Member, series: BackupSeries, log: LogReader, random: StdRng) -> Self {
+        let member = Member { key: member.key.map(|key| key.for_id(series.key_id)), ..member };
+        let (directory, press) = (names::directory(&series), Press { key: member.key.clone(), random });
         let (mark, role) = (BackupMark::default(), Role::Standby(Standby::default()));
-        Self { member, order, folder, mark, log, press, pace: Pace::new(), has_knocked: false, role }
+        Self { member, series, directory, mark, log, press, pace: Pace::new(), has_knocked: false, role }
     }
 
     /// The order, as it was last seen.
-    pub fn order(&self) -> &BackupOrder {
-        &self.order
+    pub fn series(&self) -> &BackupSeries {
+        &self.series
     }
 
     /// Whether its order still runs.
     pub fn is_wanted(&self, view: &BackupView) -> bool {
-        view.running().is_some_and(|(order, _)| order.run == self.order.run)
+        view.running().is_some_and(|(series, _)| series.run == self.series.run)
     }
 
     /// Performs the uploads and checks that are due. `storage` must be opened at the order's URL.
@@ -222,15 +222,15 @@ impl Shipper {
             return Turn::default();
         }
         self.follow(now, view);
-        if self.mark.is_superseded {
+        if self.mark.is_taken_over {
             return Turn::default();
         }
 
-        let Self { member, order, folder, mark, log, press, pace, has_knocked, role } = self;
+        let Self { member, series, directory, mark, log, press, pace, has_knocked, role } = self;
         pace.begin_turn(now.ms);
-        let mut work = Work { member, order, folder, view, now, storage, log, press, pace };
+        let mut work = Work { member, series, directory, view, now, storage, log, press, pace };
         if !*has_knocked && (standby::has_moved(&work) || uploader::has_moved(member, mark)) {
-            *has_knocked = hold::knock(storage, folder, work.press.random.next_u32() as u8).is_ok();
+            *has_knocked = hold::knock(storage, directory, work.press.random.next_u32() as u8).is_ok();
         }
         match role {
             Role::Standby(standby) => Turn { proposal: standby.turn(&mut work, mark), is_behind: false },
@@ -240,11 +240,11 @@ impl Shipper {
 
     /// Takes the role that the newest mark gives this member.
     fn follow(&mut self, now: Now, view: &BackupView) {
-        let Some((order, mark)) = view.running().filter(|_| self.is_wanted(view)) else { return };
-        self.order.clone_from(order);
+        let Some((series, mark)) = view.running().filter(|_| self.is_wanted(view)) else { return };
+        self.series.clone_from(series);
         self.mark.clone_from(mark);
 
-        let uploads = mark.member == self.member.id && !mark.is_superseded;
+        let uploads = mark.member == self.member.id && !mark.is_taken_over;
         match self.role {
             Role::Standby(_) if uploads => self.role = Role::Uploader(Box::new(Uploader::new(&self.member, mark, now))),
             Role::Uploader(_) if !uploads => self.role = Role::Standby(Standby::default()),
@@ -255,14 +255,14 @@ impl Shipper {
     /// Uploads what is left. A member that stops does so even if it is not the uploader, since that may stop, too.
     pub fn finish(mut self, end: End, now: Now, view: &BackupView, storage: &dyn ObjectStorage) -> Result<(), String> {
         self.follow(now, view);
-        let Self { member, order, folder, mark, log, press, pace, role, .. } = &mut self;
-        let mut work = Work { member, order, folder, view, now, storage, log, press, pace };
+        let Self { member, series, directory, mark, log, press, pace, role, .. } = &mut self;
+        let mut work = Work { member, series, directory, view, now, storage, log, press, pace };
         match role {
-            _ if mark.is_superseded => Ok(()),
+            _ if mark.is_taken_over => Ok(()),
             // A member that replays its log passes through old orders, which must get nothing more.
-            Role::Uploader(uploader) if end == End::Order && !uploader.holds() => Ok(()),
+            Role::Uploader(uploader) if end == End::Series && !uploader.holds() => Ok(()),
             Role::Uploader(uploader) => uploader.finish(end, &mut work, mark),
-            Role::Standby(_) if end == End::Order || view.is_covered_by(mark) || standby::has_moved(&work) => Ok(()),
+            Role::Standby(_) if end == End::Series || view.is_covered_by(mark) || standby::has_moved(&work) => Ok(()),
             Role::Standby(_) => Uploader::new(member, mark, now).finish(end, &mut work, mark),
         }
     }
@@ -277,7 +277,7 @@ impl Shipper {
     /// The pruning that is due, if this member uploads and has read back what the newest moment needs.
     pub fn begin_pruning(&mut self, now: Now) -> Option<Pruning> {
         let Role::Uploader(uploader) = &mut self.role else { return None };
-        uploader.begin_pruning(&self.order, now)
+        uploader.begin_pruning(&self.series, now)
     }
 
     /// Returns whether a new copy of the store is needed: no copy connects to the uploaded log, or a restore would take

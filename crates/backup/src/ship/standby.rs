@@ -23,7 +23,7 @@ const WRITE_TEST_MS: u64 = 3_600_000;
 const TOKENS_BEHIND_MAX: u64 = 2;
 
 const APART: &str = "it does not find what the uploader wrote. Either the place was emptied, or the members do not share it: \
-    they all need the same folder or bucket";
+    they all need the same directory or bucket";
 
 #[derive(Default)]
 pub(super) struct Standby {
@@ -92,12 +92,12 @@ impl Standby {
             Err(Failure::NotHeld) => apart(),
             Err(Failure::Passing(text)) => Some((shortened(&text), false)),
             // The uploader deals with another cluster.
-            Ok(_) | Err(Failure::Superseded | Failure::Lacking) => None,
+            Ok(_) | Err(Failure::TakenOver | Failure::Lacking) => None,
         };
 
         // A replica never uploads, so without this test it would first write during a recovery.
         if work.now.is_replica && self.trouble.is_none() && work.now.ms >= self.write_test_ms {
-            match trial::test_writes(work.storage, work.folder, &format!("replica-{:x}", work.member.id)) {
+            match trial::test_writes(work.storage, work.directory, &format!("replica-{:x}", work.member.id)) {
                 Ok(()) => self.write_test_ms = work.now.ms + WRITE_TEST_MS,
                 Err(error) => {
                     self.trouble = Some((shortened(&format!("it cannot write to the backup: {error}")), false))
@@ -145,7 +145,7 @@ impl Standby {
         }
 
         let (problem, is_apart) = self.trouble.clone().unwrap_or_default();
-        let (subject, member, key_id) = (work.order.run, work.member.id, id_of(work.member.key.as_ref()));
+        let (subject, member, key_id) = (work.series.run, work.member.id, id_of(work.member.key.as_ref()));
         let report = BackupReport {
             subject,
             member,

@@ -16,9 +16,9 @@ use crate::piece::PieceError;
 use crate::retention::{self, Pruned, Pruning};
 use crate::storage::StorageError;
 use quorate_go_compat::counted;
-use quorate_proto::quoratepb::{BackupCopy, BackupManifest, BackupMark, BackupOrder, BackupRetention};
+use quorate_proto::quoratepb::{BackupCopy, BackupManifest, BackupMark, BackupRetention, BackupSeries};
 use quorate_store::meta::backup::{note_set_back, note_unwatched};
-use quorate_store::store::EMPTY_SEED;
+use quorate_store::store::EMPTY_FINGERPRINT;
 use rand::Rng;
 
 /// Between two uploads while there are changes, ms.
@@ -150,11 +150,11 @@ impl Uploader {
         let (problem, is_behind) = match work.key_problem().map_or_else(|| Ok(self.step(work, mark)), Err) {
             Err(problem) => (Some(problem), false),
             Ok(Ok(is_behind)) => (self.problem(), is_behind),
-            Ok(Err(Superseded)) => {
+            Ok(Err(TakenOver)) => {
                 // The log takes this only if no mark came since, so a member that is behind cannot end its own cluster's backup.
-                let superseded = BackupMark { is_superseded: true, ..mark.clone() };
+                let taken_over = BackupMark { is_taken_over: true, ..mark.clone() };
                 return Turn {
-                    proposal: work.view.has_tokens.then(|| work.proposal(mark, superseded)),
+                    proposal: work.view.has_tokens.then(|| work.proposal(mark, taken_over)),
                     is_behind: false,
                 };
             }
@@ -175,12 +175,12 @@ impl Uploader {
         let Now { ms, unix_s, .. } = work.now;
         let expected_s = match self.watched.replace((ms, unix_s)) {
             Some((then_ms, then_s)) => then_s + (ms.saturating_sub(then_ms) / 1_000).cast_signed(),
-            None if self.done.checked_unix_s == 0 => work.order.unix_s,
+            None if self.done.checked_unix_s == 0 => work.series.unix_s,
             None => self.done.checked_unix_s,
         };
         let known = self.done.repeated_spans.last().copied();
         // The order has not seen the time before its beginning.
-        note_set_back(&mut self.done, expected_s, unix_s.max(work.order.unix_s));
+        note_set_back(&mut self.done, expected_s, unix_s.max(work.series.unix_s));
         note_unwatched(&mut self.done.unwatched, expected_s, unix_s);
         if self.done.repeated_spans.last() != known.as_ref() {
             self.survey_ms = 0;
@@ -224,7 +224,7 @@ impl Uploader {
     }
 
     /// Checks and uploads, as far as each is due. Returns whether there is more to do at once.
-    fn step(&mut self, work: &mut Work<'_>, mark: &BackupMark) -> Result<bool, Superseded> {
+    fn step(&mut self, work: &mut Work<'_>, mark: &BackupMark) -> Result<bool, TakenOver> {
         let now_ms = work.now.ms;
         if now_ms >= self.checks.next_ms {
             match self.check(work, mark) {
@@ -257,7 +257,7 @@ impl Uploader {
         }
     }
 
-    fn note(&mut self, failure: Failure, now_ms: u64, of: fn(&mut Self) -> &mut Attempts) -> Result<(), Superseded> {
+    fn note(&mut self, failure: Failure, now_ms: u64, of: fn(&mut Self) -> &mut Attempts) -> Result<(), TakenOver> {
         match failure {
             Failure::Passing(problem) => of(self).fail(now_ms, &problem),
             Failure::Lacking => of(self).fail(now_ms, LACKING),
@@ -265,10 +265,10 @@ impl Uploader {
                 self.survey_ms = 0;
                 of(self).fail(now_ms, "the storage does not keep what is written to it");
             }
-            Failure::Superseded => {
+            Failure::TakenOver => {
                 (self.holds, self.is_surveyed, self.survey_ms) = (false, false, 0);
                 self.checks.fail(now_ms, "another cluster writes to this backup");
-                return Err(Superseded);
+                return Err(TakenOver);
             }
         }
         Ok(())
@@ -311,7 +311,7 @@ impl Uploader {
             self.write_manifest(work, mark, token, false)?;
             self.token = None;
             if !self.holds {
-                hold::compare_history(work, &catalog::list(work.storage, work.folder)?, self.done.index)?;
+                hold::compare_timeline(work, &catalog::list(work.storage, work.directory)?, self.done.index)?;
                 self.holds = true;
             }
         }
@@ -322,9 +322,9 @@ impl Uploader {
 
     fn survey(&mut self, work: &mut Work<'_>, mark: &BackupMark) -> Result<(), Failure> {
         self.is_surveyed = false;
-        let run = catalog::list(work.storage, work.folder)?;
+        let run = catalog::list(work.storage, work.directory)?;
         let has_changed = |name: String| run.objects.get(&name) != self.inventory.objects().get(&name);
-        let (manifest, has_knock) = (names::manifest(work.folder), has_changed(names::knock(work.folder)));
+        let (manifest, has_knock) = (names::manifest(work.directory), has_changed(names::knock(work.directory)));
         let is_known = self.holds && run.objects.contains_key(&manifest) && !has_changed(manifest);
 
         let known_damaged = match (!is_known).then(|| hold::confirm(work, mark)) {
@@ -338,7 +338,7 @@ impl Uploader {
         };
         if !self.holds {
             check_unnamed_key(work, &run)?;
-            hold::compare_history(work, &run, self.done.index)?;
+            hold::compare_timeline(work, &run, self.done.index)?;
         }
 
         self.survey_ms = work.now.ms + PROPOSAL_MS;
@@ -365,7 +365,7 @@ impl Uploader {
         Ok(())
     }
 
-    /// A new uploader keeps the end in the manifest close to its uploads, since a copy of its folder may begin at the
+    /// A new uploader keeps the end in the manifest close to its uploads, since a copy of its directory may begin at the
     /// same time.
     fn is_manifest_due(&self, work: &Work<'_>) -> bool {
         let longest_ms = PAUSE_S_MAX.unsigned_abs() * 1_000;
@@ -385,7 +385,7 @@ impl Uploader {
     /// A recovery needs the history to compare the backup with the members' data. It changes when an upgraded cluster
     /// names it.
     fn has_unwritten_settings(&self, work: &Work<'_>) -> bool {
-        self.written.retention != Some(retention_of(work)) || self.written.history != Some(work.view.history)
+        self.written.retention != Some(retention_of(work)) || self.written.timeline != Some(work.view.timeline)
     }
 
     fn has_unwritten_spans(&self) -> bool {
@@ -450,7 +450,7 @@ impl Uploader {
         let manifest = BackupManifest {
             cluster_id: work.member.cluster_id,
             cluster_token_hash: work.member.cluster_token_hash,
-            lineage: names::lineage(work.order),
+            lineage: names::lineage(work.series),
             member_name: work.member.name.clone(),
             key_id: id_of(work.member.key.as_ref()),
             retention: Some(retention_of(work)),
@@ -460,13 +460,13 @@ impl Uploader {
             covered_unix_s: covered_unix_s.max(self.done.unix_s),
             has_ended,
             damaged: self.inventory.damaged().take(DAMAGED_MAX).map(str::to_owned).collect(),
-            ancestors: work.order.ancestors.clone(),
-            history: Some(work.view.history),
+            ancestors: work.series.ancestors.clone(),
+            timeline: Some(work.view.timeline),
             repeated_spans: self.done.repeated_spans.clone(),
-            began_empty: work.view.seed == EMPTY_SEED && work.order.ancestors.is_empty(),
+            began_empty: work.view.fingerprint == EMPTY_FINGERPRINT && work.series.ancestors.is_empty(),
             answers_claims: true,
         };
-        manifest::write(work.storage, work.folder, &manifest)?;
+        manifest::write(work.storage, work.directory, &manifest)?;
         (self.written, self.written_ms) = (manifest, work.now.ms);
         Ok(())
     }
@@ -480,7 +480,7 @@ impl Uploader {
             Failure::Passing(problem) => problem,
             Failure::Lacking => LACKING.to_owned(),
             Failure::NotHeld => "the backup is not in its place".to_owned(),
-            Failure::Superseded => "another cluster writes to this backup".to_owned(),
+            Failure::TakenOver => "another cluster writes to this backup".to_owned(),
         })
     }
 
@@ -493,12 +493,12 @@ impl Uploader {
         // Only a member that has every change can vouch for the time. An order may have ended long before this member noticed.
         self.done.covered_unix_s = match end {
             End::Cluster => work.now.unix_s,
-            End::Order => self.turn_unix_s,
+            End::Series => self.turn_unix_s,
             End::Member | End::Superseded => {
                 self.written.covered_unix_s.max(self.turn_unix_s.min(self.done.covered_unix_s))
             }
         };
-        self.write_manifest(work, mark, self.written.token, end == End::Order)
+        self.write_manifest(work, mark, self.written.token, end == End::Series)
     }
 
     fn needs_copy(&self) -> bool {
@@ -506,8 +506,8 @@ impl Uploader {
         base_index == 0 || log_bytes >= base_bytes.max(BASE_BYTES_MIN) || log_objects >= LOG_OBJECTS_MAX
     }
 
-    pub(super) fn begin_pruning(&mut self, order: &BackupOrder, now: Now) -> Option<Pruning> {
-        let retention = order.retention.unwrap_or(retention::DEFAULT);
+    pub(super) fn begin_pruning(&mut self, series: &BackupSeries, now: Now) -> Option<Pruning> {
+        let retention = series.retention.unwrap_or(retention::DEFAULT);
         let is_troubled =
             !self.done.problem.is_empty() || self.copies.problem.is_some() || self.prune_problem.is_some();
         let interval_ms = if is_troubled { PRUNE_INTERVAL_MS.1 } else { PRUNE_INTERVAL_MS.0 };
@@ -521,7 +521,7 @@ impl Uploader {
         self.pruned = Some((now.ms, retention));
         let doubted = self.inventory.damaged().chain(self.inventory.unreadable().map(|(name, _)| name));
         let (doubted, unwatched) = (doubted.map(str::to_owned).collect(), self.done.unwatched.clone());
-        Some(Pruning { order: order.clone(), now_s: now.unix_s, unwatched, doubted })
+        Some(Pruning { series: series.clone(), now_s: now.unix_s, unwatched, doubted })
     }
 
     pub(super) fn wants_copy(&self, now: Now) -> bool {
@@ -555,8 +555,8 @@ pub fn listing_interval_ms(objects: usize) -> u64 {
     (CHECK_INTERVAL_MS + objects as u64).min(CHECK_INTERVAL_MS_MAX)
 }
 
-/// Another cluster has written to the order's folder.
-struct Superseded;
+/// Another cluster has written to the order's directory.
+struct TakenOver;
 
 /// Whether this member uploaded last, but ran in another place then.
 pub(super) fn has_moved(member: &Member, mark: &BackupMark) -> bool {
@@ -564,12 +564,12 @@ pub(super) fn has_moved(member: &Member, mark: &BackupMark) -> bool {
 }
 
 fn retention_of(work: &Work<'_>) -> BackupRetention {
-    work.order.retention.unwrap_or(retention::DEFAULT)
+    work.series.retention.unwrap_or(retention::DEFAULT)
 }
 
 /// An order of release 0.2.0 does not name its key, so the member's own must open the newest copy.
 fn check_unnamed_key(work: &Work<'_>, run: &Run) -> Result<(), Failure> {
-    let Some(&base) = run.bases.last().filter(|_| work.order.encrypted && work.order.key_id == 0) else {
+    let Some(&base) = run.bases.last().filter(|_| work.series.encrypted && work.series.key_id == 0) else {
         return Ok(());
     };
     let mut read_back = ReadBack::new(run.object(Name::Base(base)).clone(), work.member.key.clone());

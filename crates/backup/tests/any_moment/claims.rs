@@ -6,11 +6,11 @@ use quorate_backup::base;
 use quorate_backup::choice::Target;
 use quorate_backup::key::Key;
 use quorate_backup::memory_storage::{Fault, MemoryStorage};
-use quorate_backup::names::{LogName, Name, folder};
+use quorate_backup::names::{LogName, Name, directory};
 use quorate_backup::piece::Press;
 use quorate_backup::retention::Pruning;
 use quorate_backup::storage::{ObjectStorage, StorageError};
-use quorate_proto::quoratepb::{BackupOrder, BackupRetention};
+use quorate_proto::quoratepb::{BackupRetention, BackupSeries};
 use quorate_testing::SeededRandom;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -62,9 +62,10 @@ fn tamper(storage: &MemoryStorage, random: &mut SeededRandom) -> &'static str {
             storage.overwrite(other, Some(bytes));
             "swapped"
         }
-        (4, Some((folder, Name::Log(log)))) => {
+        (4, Some((directory, Name::Log(log)))) => {
             storage.overwrite(
-                &Name::Log(LogName { last: log.last + random.below(30), unix_s: log.unix_s + 1, ..log }).path(folder),
+                &Name::Log(LogName { last: log.last + random.below(30), unix_s: log.unix_s + 1, ..log })
+                    .path(directory),
                 Some(bytes),
             );
             "duplicated"
@@ -208,7 +209,7 @@ fn of_a_cluster_and_its_clone_only_one_goes_on() {
             [&original, &clone].into_iter().filter(|scene| scene.health().problem.is_none()).collect();
         assert!(safe.len() <= 1, "seed {seed}");
         safe.iter().for_each(|scene| scene.assert_restored(&format!("seed {seed}")));
-        assert!(!has_moved || clone.mark().is_superseded && original.health().problem.is_none(), "seed {seed}");
+        assert!(!has_moved || clone.mark().is_taken_over && original.health().problem.is_none(), "seed {seed}");
     }
 }
 
@@ -217,29 +218,29 @@ fn a_cluster_prunes_nothing_of_another() {
     let (mut scene, mut random) = running(1, false);
     let begun_s = scene.unix_s;
     scene.pass(200, &mut random);
-    let order = |run, lineage, unix_s| BackupOrder {
+    let series = |run, lineage, unix_s| BackupSeries {
         run,
         lineage,
         unix_s,
         retention: Some(BackupRetention::default()),
-        ..BackupOrder::default()
+        ..BackupSeries::default()
     };
-    let copy = |order: &BackupOrder| {
+    let copy = |series: &BackupSeries| {
         let press = &mut Press { key: None, random: StdRng::seed_from_u64(0) };
-        base::write(&scene.storage, order, 1, &scene.machines[0].store.moment(), scene.unix_s, press).unwrap();
+        base::write(&scene.storage, series, 1, &scene.machines[0].store.point_in_time(), scene.unix_s, press).unwrap();
     };
-    let prune = |order: &BackupOrder, now_s| {
-        Pruning { order: order.clone(), now_s, ..Pruning::default() }.run(&scene.storage).unwrap()
+    let prune = |series: &BackupSeries, now_s| {
+        Pruning { series: series.clone(), now_s, ..Pruning::default() }.run(&scene.storage).unwrap()
     };
-    let is_there = || !scene.storage.list(&folder(&scene.order)).unwrap().is_empty();
+    let is_there = || !scene.storage.list(&directory(&scene.series)).unwrap().is_empty();
 
     // The second shares the lineage, as a clone does that was given an order of its own.
-    for other in [order(97, 97, begun_s), order(98, scene.order.run, begun_s)] {
+    for other in [series(97, 97, begun_s), series(98, scene.series.run, begun_s)] {
         copy(&other);
         assert_eq!(prune(&other, scene.unix_s + 10).objects, 0);
     }
 
-    let successor = order(99, scene.order.run, scene.unix_s);
+    let successor = series(99, scene.series.run, scene.unix_s);
     prune(&successor, scene.unix_s + 1_000);
     assert!(is_there(), "the successor has no copy yet");
     copy(&successor);
@@ -253,7 +254,8 @@ fn a_copy_that_is_ahead_of_the_log_is_no_loss() {
     let proven = scene.mark().proven;
     scene.change(&mut random);
     let press = &mut Press { key: None, random: StdRng::seed_from_u64(0) };
-    base::write(&scene.storage, &scene.order, 1, &scene.machines[0].store.moment(), scene.unix_s, press).unwrap();
+    base::write(&scene.storage, &scene.series, 1, &scene.machines[0].store.point_in_time(), scene.unix_s, press)
+        .unwrap();
     scene.machines[0].shipper.as_mut().unwrap().copied(Default::default(), Ok(()));
 
     scene.pass(5, &mut random);

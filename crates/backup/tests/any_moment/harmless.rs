@@ -7,11 +7,11 @@ use quorate_backup::memory_storage::Fault;
 use quorate_backup::names::{Name, manifest};
 use quorate_backup::storage::StorageError;
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{BackupOrder, BackupRetention, Limit, LimitChange};
+use quorate_proto::quoratepb::{BackupRetention, BackupSeries, Limit, LimitChange};
 
 fn keep(scene: &mut Scene, all_s: i64) {
     let retention = Some(BackupRetention { all_s, ..BackupRetention::default() });
-    scene.commit(vec![Operation::BackupOrder(Box::new(BackupOrder { retention, ..scene.order.clone() }))]);
+    scene.commit(vec![Operation::BackupSeries(Box::new(BackupSeries { retention, ..scene.series.clone() }))]);
 }
 
 fn restart(scene: &mut Scene) {
@@ -151,7 +151,7 @@ fn a_change_of_limits_is_uploaded() {
 fn an_idle_hour_takes_few_requests_and_versions() {
     let (mut scene, mut random) = running(1, false);
     scene.pass(3_600, &mut random);
-    let (name, requests) = (manifest(&scene.run().folder), scene.storage.requests());
+    let (name, requests) = (manifest(&scene.run().directory), scene.storage.requests());
 
     let mut versions = Vec::new();
     for _ in 0..3_600 {

@@ -7,7 +7,7 @@ mod scene;
 
 use quorate_backup::choice::Target;
 use quorate_backup::memory_storage::MemoryStorage;
-use quorate_backup::names::{LogName, Name, folder};
+use quorate_backup::names::{LogName, Name, directory};
 use quorate_backup::piece::Press;
 use quorate_backup::storage::ObjectStorage;
 use quorate_proto::Message;
@@ -148,14 +148,14 @@ fn a_digest_of_the_last_release_may_be_from_the_middle_of_an_entry() {
 
         let (first, last) = (scene.mark().index + 1, scene.entries.len() as u64);
         for (first, last, noted) in [(first, last - 1, halfway.newest()), (last, last, scene.newest())] {
-            let (run, revision, digest, unix_s) = (scene.order.run, noted.revision, noted.digest, scene.unix_s);
+            let (run, revision, digest, unix_s) = (scene.series.run, noted.revision, noted.digest, scene.unix_s);
             let entries = &scene.entries[first as usize - 1..last as usize];
             let body: Vec<u8> = entries.iter().flat_map(Message::encode_length_delimited_to_vec).collect();
             let head = BackupPiece { run, first, last, revision, digest, unix_s, ..BackupPiece::default() };
             let piece = Press { key: None, random: StdRng::seed_from_u64(0) }.make(head, &body);
             scene
                 .storage
-                .put(&Name::Log(LogName { first, last, revision, unix_s }).path(&folder(&scene.order)), piece)
+                .put(&Name::Log(LogName { first, last, revision, unix_s }).path(&directory(&scene.series)), piece)
                 .unwrap();
         }
         assert_eq!(scene.restore(Target::End).ok().map(|end| end.digest), is_accepted.then_some(scene.newest().digest));
@@ -168,11 +168,11 @@ fn recorded_backups_are_read() {
     for (name, encrypted, digest) in
         [("version1", false, 14_568_416_367_357_796_229), ("version1-encrypted", true, 14_568_416_367_357_796_229)]
     {
-        let folder = Path::new("tests/testdata").join(name);
+        let directory = Path::new("tests/testdata").join(name);
         let mut scene = Scene::new(7, encrypted);
         scene.storage = MemoryStorage::default();
-        for path in files(&folder) {
-            let object = path.strip_prefix(&folder).expect("it is below").to_str().expect("a plain name");
+        for path in files(&directory) {
+            let object = path.strip_prefix(&directory).expect("it is below").to_str().expect("a plain name");
             scene.storage.put(object, std::fs::read(&path).expect("it can be read").into()).expect("it works");
         }
         let (store, reached) = scene.fill(Target::End).unwrap_or_else(|error| panic!("{name}: {error}"));
@@ -180,8 +180,8 @@ fn recorded_backups_are_read() {
     }
 }
 
-/// The files below a folder.
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(folder).expect("the recorded folder").flatten();
+/// The files below a directory.
+fn files(directory: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(directory).expect("the recorded directory").flatten();
     entries.flat_map(|entry| if entry.path().is_dir() { files(&entry.path()) } else { vec![entry.path()] }).collect()
 }

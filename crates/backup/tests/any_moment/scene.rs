@@ -18,7 +18,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{
-    BackupMark, BackupOrder, Command, CommandBatch, ConfState, FeatureLevelSet, LogEntry, TimeMark, V2Change,
+    BackupMark, BackupSeries, Command, CommandBatch, ConfState, FeatureLevelSet, LogEntry, TimeMark, V2Change,
 };
 use quorate_store::storage::disk::Disk;
 use quorate_store::storage::revlog::RevLogConfig;
@@ -104,7 +104,7 @@ impl Known {
 pub(crate) struct Scene {
     pub(crate) machines: Vec<Machine>,
     pub(crate) storage: MemoryStorage,
-    pub(crate) order: BackupOrder,
+    pub(crate) series: BackupSeries,
     pub(crate) entries: Vec<LogEntry>,
     /// By index.
     pub(crate) history: BTreeMap<u64, Known>,
@@ -121,28 +121,28 @@ pub(crate) struct Scene {
 impl Scene {
     pub(crate) fn new(seed: u64, encrypted: bool) -> Self {
         let key = encrypted.then(key);
-        let order = BackupOrder {
+        let series = BackupSeries {
             run: seed + 1,
             unix_s: 1_000,
             encrypted,
             key_id: id_of(key.as_ref()),
-            ..BackupOrder::default()
+            ..BackupSeries::default()
         };
-        let mut scene = Self::empty(seed, order.clone(), MemoryStorage::default());
+        let mut scene = Self::empty(seed, series.clone(), MemoryStorage::default());
         scene.commit(vec![
-            Operation::FeatureLevelSet(FeatureLevelSet { level: 4, history: 1 }),
-            Operation::BackupOrder(Box::new(order)),
+            Operation::FeatureLevelSet(FeatureLevelSet { level: 4, timeline: 1 }),
+            Operation::BackupSeries(Box::new(series)),
         ]);
         scene
     }
 
-    fn empty(seed: u64, order: BackupOrder, storage: MemoryStorage) -> Self {
+    fn empty(seed: u64, series: BackupSeries, storage: MemoryStorage) -> Self {
         let machines =
-            (1..=2).map(|id| Machine::new(id, seed * 2 + id, order.encrypted.then(key), storage.clone())).collect();
+            (1..=2).map(|id| Machine::new(id, seed * 2 + id, series.encrypted.then(key), storage.clone())).collect();
         Self {
             machines,
             storage,
-            order,
+            series,
             entries: Vec::new(),
             history: BTreeMap::new(),
             unix_s: 1_000,
@@ -153,12 +153,12 @@ impl Scene {
         }
     }
 
-    /// A second cluster on copies of the data folders.
+    /// A second cluster on copies of the data directories.
     pub(crate) fn cloned(&self) -> Self {
         let mut clone = Self {
             unix_s: self.unix_s,
             leases: self.leases,
-            ..Self::empty(99, self.order.clone(), self.storage.clone())
+            ..Self::empty(99, self.series.clone(), self.storage.clone())
         };
         self.entries.iter().for_each(|entry| clone.take(entry.clone()));
         clone
@@ -267,7 +267,7 @@ impl Scene {
         let shipper = shipper.get_or_insert_with(|| {
             Shipper::new(
                 member.clone(),
-                self.order.clone(),
+                self.series.clone(),
                 LogReader::new(disk.clone(), "wal"),
                 StdRng::seed_from_u64(seed),
             )
@@ -279,7 +279,7 @@ impl Scene {
         }
         if shipper.wants_copy(now) {
             let press = &mut Press { key: member.key.clone(), random: StdRng::seed_from_u64(seed) };
-            let written = base::write(storage, &self.order, CLUSTER_ID, &store.moment(), self.unix_s, press);
+            let written = base::write(storage, &self.series, CLUSTER_ID, &store.point_in_time(), self.unix_s, press);
             shipper.copied(now, written.map(drop).map_err(|error| error.to_string()));
         }
         proposal
@@ -287,9 +287,16 @@ impl Scene {
 
     /// Adds a copy of the store, as the uploader does when the log has grown.
     pub(crate) fn copy(&self) {
-        let press = &mut Press { key: self.order.encrypted.then(key), random: StdRng::seed_from_u64(0) };
-        base::write(&self.storage, &self.order, CLUSTER_ID, &self.machines[0].store.moment(), self.unix_s, press)
-            .expect("it is written");
+        let press = &mut Press { key: self.series.encrypted.then(key), random: StdRng::seed_from_u64(0) };
+        base::write(
+            &self.storage,
+            &self.series,
+            CLUSTER_ID,
+            &self.machines[0].store.point_in_time(),
+            self.unix_s,
+            press,
+        )
+        .expect("it is written");
     }
 
     pub(crate) fn mark(&self) -> BackupMark {
@@ -310,7 +317,7 @@ impl Scene {
         let (runs, mut selector) = (survey(&self.storage).expect("it lists"), Selector::new(target, self.unix_s));
         loop {
             let plan = selector.plan(&runs)?;
-            let source = Source::new(&self.storage, self.order.encrypted.then(key), &plan);
+            let source = Source::new(&self.storage, self.series.encrypted.then(key), &plan);
             match source.restore(Arc::new(MemoryDisk::new()), "store", StoreConfig { revlog: REVLOG }, &mut |_| {}) {
                 Ok(restored) => return Ok(restored),
                 Err(error) => match source.culprit(&error).filter(|_| !error.to_string().contains("differs")) {

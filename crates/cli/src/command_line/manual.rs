@@ -44,15 +44,15 @@ impl Page {
     }
 }
 
-/// Writes pages into a folder, and makes it if it is not there.
+/// Writes pages into a directory, and makes it if it is not there.
 ///
 /// # Errors
 /// What could not be written, with the reason.
-pub fn write(folder: &Path, pages: &[Page]) -> Result<(), String> {
+pub fn write(directory: &Path, pages: &[Page]) -> Result<(), String> {
     let failed = |path: &Path, error: &io::Error| format!("open {}: {}", path.display(), io_text::reason(error));
-    std::fs::create_dir_all(folder).map_err(|error| failed(folder, &error))?;
+    std::fs::create_dir_all(directory).map_err(|error| failed(directory, &error))?;
     for page in pages {
-        let path = folder.join(&page.file_name);
+        let path = directory.join(&page.file_name);
         std::fs::write(&path, &page.text).map_err(|error| failed(&path, &error))?;
     }
     Ok(())

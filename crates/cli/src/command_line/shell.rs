@@ -34,7 +34,7 @@ const EXPLANATION: &str =
 For every session, put it where the shell looks for such scripts:
 
   bash        a file in /etc/bash_completion.d
-  zsh         a file that begins with _ in a folder of $fpath, after `autoload -U compinit; compinit` in ~/.zshrc
+  zsh         a file that begins with _ in a directory of $fpath, after `autoload -U compinit; compinit` in ~/.zshrc
   fish        a file in ~/.config/fish/completions with the program's name and .fish
   PowerShell  a file that the profile reads
 ";

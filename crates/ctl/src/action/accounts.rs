@@ -147,10 +147,10 @@ fn without_line_end(text: &str) -> &str {
     text.trim_end_matches(['\r', '\n'])
 }
 
-/// `{folder}/` at the beginning of a path stands for the folder of the users' file.
+/// `{folder}/` at the beginning of a path stands for the directory of the users' file.
 fn password_path(users: &str, file: &str) -> String {
-    let folder = &users[..users.rfind('/').map_or(0, |slash| slash + 1)];
-    file.strip_prefix("{folder}/").map_or_else(|| file.to_owned(), |rest| format!("{folder}{rest}"))
+    let directory = &users[..users.rfind('/').map_or(0, |slash| slash + 1)];
+    file.strip_prefix("{folder}/").map_or_else(|| file.to_owned(), |rest| format!("{directory}{rest}"))
 }
 
 fn read_text(path: &str) -> Result<String, String> {

@@ -6,7 +6,7 @@ use quorate_backup::choice::time;
 use quorate_backup::{key, names, retention};
 use quorate_go_compat::{counted, duration_text};
 use quorate_proto::quoratepb::backup_request::Action;
-use quorate_proto::quoratepb::{BackupMark, BackupOrder, BackupRequest, BackupResponse};
+use quorate_proto::quoratepb::{BackupMark, BackupRequest, BackupResponse, BackupSeries};
 use quorate_store::meta::times::after;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -17,7 +17,7 @@ use quorate_cli::print::write_out;
 use quorate_cli::retention::{Given, describe};
 
 /// How long `start` and `stop` may take, unless a time was set. Both wait for the storage.
-const ORDER_TIMEOUT: Duration = Duration::from_secs(90);
+const SERIES_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// `backup start`
 pub(crate) async fn start(run: Invocation) -> Result<(), Failure> {
@@ -51,10 +51,10 @@ async fn ask(mut run: Invocation, mut request: BackupRequest, given: Option<Give
     // The status also shows soon whether anybody answers at all.
     let mut reply = client.ask(BackupRequest::default()).await?;
     if action != Action::Status {
-        let kept = reply.state.and_then(|state| state.order?.retention).unwrap_or(retention::DEFAULT);
+        let kept = reply.state.and_then(|state| state.series?.retention).unwrap_or(retention::DEFAULT);
         request.retention = given.filter(|given| !given.is_empty()).map(|given| given.over(kept));
         let is_limited = run.values.is_given("command-timeout");
-        let deadline = if is_limited { client.command_deadline() } else { Some(Instant::now() + ORDER_TIMEOUT) };
+        let deadline = if is_limited { client.command_deadline() } else { Some(Instant::now() + SERIES_TIMEOUT) };
         reply = client.call(request, deadline).await?;
     }
 
@@ -67,12 +67,12 @@ async fn ask(mut run: Invocation, mut request: BackupRequest, given: Option<Give
 
 fn told(reply: &BackupResponse, action: Action) -> String {
     let state = reply.state.clone().unwrap_or_default();
-    let (order, mark) = (state.order.unwrap_or_default(), state.mark.unwrap_or_default());
-    if order.url.is_empty() {
+    let (series, mark) = (state.series.unwrap_or_default(), state.mark.unwrap_or_default());
+    if series.url.is_empty() {
         return "There is no backup: `quorate ctl backup start URL` begins one.\n".to_owned();
     }
 
-    let mut lines = settings(&order, &mark);
+    let mut lines = settings(&series, &mark);
     if mark.revision > 0 {
         lines.push(format!(
             "Uploaded: revision {} of {}, by member {:x}",
@@ -81,7 +81,7 @@ fn told(reply: &BackupResponse, action: Action) -> String {
             mark.member
         ));
     }
-    if order.run != 0 && action == Action::Status {
+    if series.run != 0 && action == Action::Status {
         lines.extend(progress(reply, &mark));
     }
     lines.extend(reply.warnings.iter().map(|warning| format!("Warning: {warning}")));
@@ -89,23 +89,23 @@ fn told(reply: &BackupResponse, action: Action) -> String {
 }
 
 /// What was ordered.
-fn settings(order: &BackupOrder, mark: &BackupMark) -> Vec<String> {
-    if order.run == 0 {
-        return vec![format!("Backup to {}: stopped", order.url)];
+fn settings(series: &BackupSeries, mark: &BackupMark) -> Vec<String> {
+    if series.run == 0 {
+        return vec![format!("Backup to {}: stopped", series.url)];
     }
-    let seal = match (order.encrypted, order.key_id) {
+    let seal = match (series.encrypted, series.key_id) {
         (false, _) => "not encrypted".to_owned(),
         (true, 0) => "encrypted".to_owned(),
         (true, key_id) => format!("encrypted with {}", key::describe(key_id)),
     };
     let mut lines = vec![
-        format!("Backup to {}: running since {}, {seal}", order.url, time(order.unix_s)),
-        format!("Order: {}", names::folder(order)),
-        format!("Kept: {}", describe(order.retention.unwrap_or(retention::DEFAULT))),
+        format!("Backup to {}: running since {}, {seal}", series.url, time(series.unix_s)),
+        format!("Order: {}", names::directory(series)),
+        format!("Kept: {}", describe(series.retention.unwrap_or(retention::DEFAULT))),
     ];
 
     let others: Vec<String> =
-        mark.key_ids.iter().filter(|&&id| id != order.key_id).map(|&id| key::describe(id)).collect();
+        mark.key_ids.iter().filter(|&&id| id != series.key_id).map(|&id| key::describe(id)).collect();
     if !others.is_empty() {
         lines.push(format!("Kept moments also need: {}", others.join(", ")));
     }
@@ -114,7 +114,7 @@ fn settings(order: &BackupOrder, mark: &BackupMark) -> Vec<String> {
 
 /// What can be restored, and what is still on its way.
 fn progress(reply: &BackupResponse, mark: &BackupMark) -> Vec<String> {
-    if mark.is_superseded {
+    if mark.is_taken_over {
         return Vec::new();
     }
     // An uploader of release 0.2.0 reads nothing back.
@@ -146,13 +146,13 @@ mod tests {
 
     #[test]
     fn the_state_is_told_in_words() {
-        let order = BackupOrder {
+        let series = BackupSeries {
             url: "/backup".to_owned(),
             run: 5,
             unix_s: 60,
             encrypted: true,
             key_id: 2,
-            ..BackupOrder::default()
+            ..BackupSeries::default()
         };
         let mark = BackupMark {
             member: 0xab,
@@ -165,7 +165,7 @@ mod tests {
             ..BackupMark::default()
         };
         let status = |mark: BackupMark, waiting_entries| {
-            let state = Some(BackupState { order: Some(order.clone()), mark: Some(mark), ..BackupState::default() });
+            let state = Some(BackupState { series: Some(series.clone()), mark: Some(mark), ..BackupState::default() });
             told(
                 &BackupResponse { state, waiting_entries, waiting_since_unix_s: 90, unix_s: 95, warnings: Vec::new() },
                 Action::Status,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
-use quorate_proto::quoratepb::{MomentAnswer, MomentQuestion};
+use quorate_proto::quoratepb::{RevisionAnswer, RevisionQuestion};
 use tokio::time::Instant;
 
 use super::member::MemberWord;
@@ -249,8 +249,8 @@ pub(crate) async fn status(mut run: Invocation) -> Result<(), Failure> {
 
 /// What follows etcd's version where people read it: the release, if the server is ours.
 async fn release(settings: &Arc<Settings>, endpoint: &str) -> String {
-    match ask(settings, endpoint, MomentQuestion { release: true, ..Default::default() }).await {
-        Ok(MomentAnswer { release, .. }) if !release.is_empty() => format!(" (Quorate {release})"),
+    match ask(settings, endpoint, RevisionQuestion { release: true, ..Default::default() }).await {
+        Ok(RevisionAnswer { release, .. }) if !release.is_empty() => format!(" (Quorate {release})"),
         _ => String::new(),
     }
 }

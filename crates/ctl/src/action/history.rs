@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_backup::choice::Target;
-use quorate_go_compat::{Moment, escape, lease_text, quote, word};
+use quorate_go_compat::{Timestamp, escape, lease_text, quote, word};
 use quorate_proto::code::Code;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
@@ -169,7 +169,7 @@ fn has_author(version: &KeyVersion) -> bool {
 }
 
 fn time_of(version: &KeyVersion) -> Option<String> {
-    (version.unix_s != 0).then(|| Moment::of_unix_s(version.unix_s).to_seconds())
+    (version.unix_s != 0).then(|| Timestamp::of_unix_s(version.unix_s).to_seconds())
 }
 
 fn line(version: &KeyVersion) -> String {

@@ -1,7 +1,7 @@
-//! `import`: copies a running etcd into a new member's data folder, and follows its changes until the user types
+//! `import`: copies a running etcd into a new member's data directory, and follows its changes until the user types
 //! `cut over`.
 //!
-//! `quorate_datadir::follow` writes the folder. Invariants: revisions stay those of etcd. The folder either has every
+//! `quorate_datadir::follow` writes the directory. Invariants: revisions stay those of etcd. The directory either has every
 //! change that etcd acknowledged before the import's last request, or does not exist.
 
 mod builder;
@@ -30,7 +30,7 @@ use crate::invocation::Invocation;
 use crate::settings::Settings;
 use quorate_cli::failure::{self, Failure};
 use quorate_cli::interrupt::Interrupt;
-use quorate_cli::new_member::{cluster, folders, next_step, seed_note};
+use quorate_cli::new_member::{cluster, directories, fingerprint_note, next_step};
 use quorate_cli::print::write_out;
 use quorate_go_compat::counted;
 
@@ -38,7 +38,7 @@ use quorate_go_compat::counted;
 const CUT_OVER: &str = "cut over";
 /// Between two looks at etcd's revision and users.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Between two lines that say how far behind the folder is.
+/// Between two lines that say how far behind the directory is.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// When the following ends.
@@ -54,13 +54,13 @@ enum CutOver {
 pub(crate) async fn import(mut run: Invocation) -> Result<(), Failure> {
     if !run.words().is_empty() {
         return Err(Failure::arguments(
-            "import takes no arguments: --endpoints names the etcd, --data-dir the new folder",
+            "import takes no arguments: --endpoints names the etcd, --data-dir the new directory",
         ));
     }
     let cluster = cluster(&run.values).map_err(Failure::failed)?;
-    let folders = folders(&run.values, &format!("{}.quorate", run.values.text("name")));
+    let directories = directories(&run.values, &format!("{}.quorate", run.values.text("name")));
     let cut_over = if run.values.is_set("now") { CutOver::Now } else { CutOver::OnOrder };
-    ensure_vacant(&folders)?;
+    ensure_vacant(&directories)?;
 
     // An etcd that was never reached is not waited for: the address or a certificate may be wrong.
     let settings = Arc::new(Settings { is_quiet: true, speaks_plainly: true, ..Settings::clone(&*run.settings()?) });
@@ -69,7 +69,7 @@ pub(crate) async fn import(mut run: Invocation) -> Result<(), Failure> {
     let mut source = Source::new(client);
 
     let mut interrupt = Interrupt::listen()?;
-    let mut builder = Builder::start(folders.clone(), cluster.clone());
+    let mut builder = Builder::start(directories.clone(), cluster.clone());
     let end = tokio::select! {
         end = copy_and_follow(&mut source, &mut builder, cut_over) => end,
         () = interrupt.wait() => Err(interrupted()),
@@ -80,14 +80,14 @@ pub(crate) async fn import(mut run: Invocation) -> Result<(), Failure> {
         () = interrupt.wait() => return Err(interrupted()),
     };
 
-    let (revision, data) = (built.checkpoint.revision, folders.data.display());
-    let (note, next) = (seed_note(&cluster, &built), next_step(&run.values, &folders));
+    let (revision, data) = (built.checkpoint.revision, directories.data.display());
+    let (note, next) = (fingerprint_note(&cluster, &built), next_step(&run.values, &directories));
     write_out(format!("Cut over at revision {revision}: {data} is ready.\n{note}{next}\n").as_bytes())?;
 
     // A client may have written at the last moment. If etcd is stopped by now, there is nothing to learn.
     match revision::newest(source.client()).await {
         Ok(newest) if newest > revision => Err(Failure::failed(format!(
-            "a client still wrote to the old cluster: {data} lacks {}. Stop the client, remove the folder and import again",
+            "a client still wrote to the old cluster: {data} lacks {}. Stop the client, remove the directory and import again",
             revisions(newest - revision)
         ))),
         _ => Ok(()),

@@ -24,7 +24,7 @@ pub(crate) fn range_of(prefix: &[u8]) -> (Bytes, Bytes) {
 }
 
 /// Returns a prefix with a slash at its end, so that `app` does not take in `apple/`. An empty one stands for all keys.
-pub(crate) fn folder(prefix: &str) -> String {
+pub(crate) fn with_slash(prefix: &str) -> String {
     if prefix.is_empty() || prefix.ends_with('/') { prefix.to_owned() } else { format!("{prefix}/") }
 }
 

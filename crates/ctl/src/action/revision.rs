@@ -4,7 +4,7 @@
 //! Invariant: the revision of a time never includes a later write.
 
 use quorate_proto::etcdserverpb as pb;
-use quorate_proto::quoratepb::{MomentAnswer, MomentQuestion};
+use quorate_proto::quoratepb::{RevisionAnswer, RevisionQuestion};
 
 use crate::client::Client;
 use crate::invocation::Invocation;
@@ -12,7 +12,7 @@ use quorate_backup::choice::time;
 use quorate_cli::failure::Failure;
 use quorate_cli::point::{Point, unix_s};
 use quorate_cli::print::write_out;
-use quorate_go_compat::Moment;
+use quorate_go_compat::Timestamp;
 
 /// `revision`
 pub(crate) async fn revision(mut run: Invocation) -> Result<(), Failure> {
@@ -56,20 +56,20 @@ pub(super) async fn newest(client: &mut Client) -> Result<i64, Failure> {
 
 /// The first time at which the cluster had a revision, if it knows.
 pub(super) async fn time_of(client: &mut Client, revision: i64) -> Option<i64> {
-    let answer = client.ask(MomentQuestion { revision, ..Default::default() }).await.ok()?;
+    let answer = client.ask(RevisionQuestion { revision, ..Default::default() }).await.ok()?;
     Some(answer.unix_s).filter(|&unix_s| unix_s != 0)
 }
 
 async fn at(client: &mut Client, unix_s: i64) -> Result<i64, Failure> {
-    let message = match client.ask(MomentQuestion { unix_s, ..Default::default() }).await? {
-        MomentAnswer { revision: revision @ 1.., .. } => return Ok(revision),
-        MomentAnswer { earlier_unix_s: earlier @ 1.., later_unix_s: later, .. } => format!(
+    let message = match client.ask(RevisionQuestion { unix_s, ..Default::default() }).await? {
+        RevisionAnswer { revision: revision @ 1.., .. } => return Ok(revision),
+        RevisionAnswer { earlier_unix_s: earlier @ 1.., later_unix_s: later, .. } => format!(
             "the cluster has thinned out its notes of that time. Say {} or {}, or use a backup (--backup=URL)",
             time(earlier),
             time(later)
         ),
-        MomentAnswer { oldest_unix_s: oldest @ 1.., .. } => {
-            format!("the oldest revision whose time is known is from {}", Moment::of_unix_s(oldest).for_line())
+        RevisionAnswer { oldest_unix_s: oldest @ 1.., .. } => {
+            format!("the oldest revision whose time is known is from {}", Timestamp::of_unix_s(oldest).for_line())
         }
         _ => "the server does not know when its revisions were written".to_owned(),
     };

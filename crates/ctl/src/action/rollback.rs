@@ -115,13 +115,13 @@ async fn restored(
             return Err(Failure::failed(format!(
                 "that moment is of cluster {:x}, and this is cluster {own_id:x}. {others} To write those values here, add \
                  --backup-order={}",
-                manifest.cluster_id, run_of_moment.folder
+                manifest.cluster_id, run_of_moment.directory
             )));
         }
     }
 
     quorate_cli::restored::print_notes(&outcome);
-    eprintln!("The values are those of {}.", outcome.moment());
+    eprintln!("The values are those of {}.", outcome.restore_point());
     Ok((outcome.reached.revision, Former::Restored(Pages::new(prefix, 0), Box::new(restored))))
 }
 

@@ -21,8 +21,8 @@ pub(crate) async fn completion(run: Invocation) -> Result<(), Failure> {
 /// `man`
 pub(crate) async fn man(run: Invocation) -> Result<(), Failure> {
     let [] = run.exactly("man command accepts no arguments")?;
-    let folder = Path::new(run.values.text("dir"));
+    let directory = Path::new(run.values.text("dir"));
     let pages = manual::pages(run.root, run.program);
-    manual::write(folder, &pages).map_err(Failure::failed)?;
-    write_out(format!("{} manual pages written to {}\n", pages.len(), folder.display()).as_bytes())
+    manual::write(directory, &pages).map_err(Failure::failed)?;
+    write_out(format!("{} manual pages written to {}\n", pages.len(), directory.display()).as_bytes())
 }

@@ -63,7 +63,7 @@ pub(crate) async fn save(mut run: Invocation) -> Result<(), Failure> {
         file.sync_all().map_err(|error| {
             interrupted(format!("could not fsync snapshot: sync {part}: {}", io_text::reason(&error)))
         })?;
-        let keep = std::fs::rename(&part_place, &place).and_then(|()| sync_folder(Path::new(&place)));
+        let keep = std::fs::rename(&part_place, &place).and_then(|()| sync_directory(Path::new(&place)));
         keep.map_err(|error| {
             // In Go's words, which look at the place before the system does.
             let reason = if Path::new(&place).is_dir() { "file exists".to_owned() } else { io_text::reason(&error) };
@@ -148,10 +148,10 @@ pub(super) async fn receive(client: &mut Client, file: &mut File, deadline: Dead
     Ok(version)
 }
 
-/// Makes a new name in a folder last.
-fn sync_folder(path: &Path) -> std::io::Result<()> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+/// Makes a new name in a directory last.
+fn sync_directory(path: &Path) -> std::io::Result<()> {
+    let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
+    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 fn interrupted(message: String) -> Failure {

@@ -7,7 +7,7 @@ use quorate_proto::Message;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request::RequestRange;
 use quorate_proto::method::Method;
-use quorate_proto::quoratepb::{self as own, BackupRequest, BackupResponse, MomentAnswer, MomentQuestion};
+use quorate_proto::quoratepb::{self as own, BackupRequest, BackupResponse, RevisionAnswer, RevisionQuestion};
 
 /// Whether a request may be sent again when the connection broke under it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +94,7 @@ calls! {
     pb::AuthRoleDeleteRequest => pb::AuthRoleDeleteResponse: RoleDelete, Never, needed;
     pb::AuthRoleGrantPermissionRequest => pb::AuthRoleGrantPermissionResponse: RoleGrantPermission, Never, needed;
     pb::AuthRoleRevokePermissionRequest => pb::AuthRoleRevokePermissionResponse: RoleRevokePermission, Never, needed;
-    MomentQuestion => MomentAnswer: Status, UntilDeadline, preferred;
+    RevisionQuestion => RevisionAnswer: Status, UntilDeadline, preferred;
     BackupRequest => BackupResponse: Backup, UntilDeadline, preferred;
     own::ActivityRequest => own::ActivityResponse: Activity, UntilDeadline;
     own::KillRequest => own::KillResponse: Kill, Never;

@@ -25,7 +25,7 @@ pub(super) const OWN_AUTH: Command<Action> = AUTH.children(&[
             "The file is JSON: {\"root\": {\"password-file\": \"root.txt\"}, \"web\": {\"password-file\": \"web.txt\", \
              \"readwrite\": [\"web/\"], \"read\": [\"config/\"]}}. Each user gets a role of its name with exactly these \
              prefixes. Other users and roles stay as they are. The command can be repeated. It sets the \
-             passwords of the file again. In a path, {folder}/ stands for the folder of the file.",
+             passwords of the file again. In a path, {folder}/ stands for the directory of the file.",
         )
         .flags(&[Flag::new("unless-enabled", Kind::Bool, "do nothing if authentication is on already; needs no user")])
         .lesson("PROGRAM --user=root auth apply users.json"),

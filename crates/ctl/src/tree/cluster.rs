@@ -26,7 +26,7 @@ pub(super) const BACKUP: Command<Action> = Command::parent("backup", "Backs the 
     .children(&[
         leaf(
             "start [url]",
-            "Begins to upload every change to s3://, gs://, az:// or a folder that all members have",
+            "Begins to upload every change to s3://, gs://, az:// or a directory that all members have",
             &backup::start,
         )
         .flags(&BACKUP_START_FLAGS)

@@ -7,7 +7,7 @@ use quorate_go_compat::flags::{Flag, Hint, Kind};
 
 const STRIP: Flag = Flag::new("strip", Kind::Text, "take this prefix off the names in the source");
 const TRIM: Flag =
-    Flag::new("trim", Kind::Bool, "read a folder's text files without byte order mark, CR and last line end");
+    Flag::new("trim", Kind::Bool, "read a directory's text files without byte order mark, CR and last line end");
 
 pub(super) const CONFIG: Command<Action> = Command::parent(
     "config",
@@ -21,14 +21,14 @@ const APPLY: Command<Action> = Command {
     words: Hint::File,
     ..leaf(
         "apply <prefix> <source> [options]",
-        "Writes the settings of a file or folder, in one revision",
+        "Writes the settings of a file or directory, in one revision",
         &config::apply,
     )
     .completing(Lookup::Key)
     .long(
         "Writes the settings that differ from the keys below a prefix, in one revision.
 
-The source is a folder, a YAML or JSON file, the output of `consul kv export`, or - for the standard input.
+The source is a directory, a YAML or JSON file, the output of `consul kv export`, or - for the standard input.
 ",
     )
     .flags(&[
@@ -44,7 +44,7 @@ const DIFF: Command<Action> = Command {
     words: Hint::File,
     ..leaf(
         "diff <prefix> <source> [options]",
-        "Compares keys with a file or folder; exit code 1 if they differ",
+        "Compares keys with a file or directory; exit code 1 if they differ",
         &config::diff,
     )
     .completing(Lookup::Key)

@@ -65,7 +65,7 @@ pub(super) const RENDER: Command<Action> =
         .long("Keeps files up to date with the keys below a prefix. SIGHUP starts a round at once.")
         .group(CONCURRENCY)
         .flags(&[
-            Flag::new("to-folder", Kind::Text, "write each key as a file below this folder").offering(Hint::File),
+            Flag::new("to-folder", Kind::Text, "write each key as a file below this directory").offering(Hint::File),
             Flag::new("template", Kind::Text, "render this Jinja template with the keys").offering(Hint::File),
             Flag::new(
                 "to",
@@ -76,7 +76,7 @@ pub(super) const RENDER: Command<Action> =
             Flag::new(
                 "check",
                 Kind::Text,
-                "line for sh that must accept the new file or folder, whose path is $RENDERED",
+                "line for sh that must accept the new file or directory, whose path is $RENDERED",
             ),
             Flag::new("reload", Kind::Text, "line for sh that runs after files have changed"),
             Flag::new("timeout", Kind::Duration, "time after which --check or --reload has failed").or("1m0s"),

@@ -108,7 +108,7 @@ pub(super) const MAKE_MIRROR: Command<Action> = leaf(
 
 pub(super) const MAN: Command<Action> = leaf("man [options]", "Writes manual pages, one for each command", &shell::man)
     .group(UTILITY)
-    .flags(&[Flag::new("dir", Kind::Text, "Folder to write the manual pages to").or("man").offering(Hint::File)])
+    .flags(&[Flag::new("dir", Kind::Text, "Directory to write the manual pages to").or("man").offering(Hint::File)])
     .lesson("PROGRAM man --dir=/usr/local/share/man/man1");
 
 pub(super) const OPTIONS: Command<Action> =

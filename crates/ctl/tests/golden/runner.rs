@@ -61,23 +61,23 @@ impl Program {
 /// A server with one new member, which ends with this value.
 pub(crate) struct Server {
     process: Child,
-    folder: PathBuf,
+    directory: PathBuf,
     pub endpoint: String,
 }
 
 impl Server {
-    /// Starts a server that takes etcd's flags, on free ports, with its data in a new folder.
+    /// Starts a server that takes etcd's flags, on free ports, with its data in a new directory.
     pub(crate) fn start(program: &Program) -> Result<Self, String> {
         let addresses = free_address(1).and_then(|client| Ok((client, free_address(2)?)));
         let (client, peer) = addresses.map_err(|error| error.to_string())?;
         let (endpoint, peer) = (format!("http://{client}"), format!("http://{peer}"));
-        let folder = std::env::temp_dir().join(format!("quorate-golden-{}-{}", std::process::id(), client.port()));
-        std::fs::create_dir_all(&folder).map_err(|error| error.to_string())?;
-        let log = std::fs::File::create(folder.join("log")).map_err(|error| error.to_string())?;
+        let directory = std::env::temp_dir().join(format!("quorate-golden-{}-{}", std::process::id(), client.port()));
+        std::fs::create_dir_all(&directory).map_err(|error| error.to_string())?;
+        let log = std::fs::File::create(directory.join("log")).map_err(|error| error.to_string())?;
         let process = program
             .command()
             .args(["--name", "m0", "--data-dir"])
-            .arg(folder.join("data"))
+            .arg(directory.join("data"))
             .args(["--listen-client-urls", &endpoint, "--advertise-client-urls", &endpoint])
             .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
             .args(["--initial-cluster", &format!("m0={peer}")])
@@ -85,7 +85,7 @@ impl Server {
             .stderr(log)
             .spawn()
             .map_err(|error| format!("{}: {error}", program.words[0]))?;
-        Ok(Self { process, folder, endpoint })
+        Ok(Self { process, directory, endpoint })
     }
 }
 
@@ -93,7 +93,7 @@ impl Drop for Server {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
-        let _ = std::fs::remove_dir_all(&self.folder);
+        let _ = std::fs::remove_dir_all(&self.directory);
     }
 }
 

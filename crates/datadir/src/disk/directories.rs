@@ -11,46 +11,46 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 /// Creates a directory and its missing ancestors with mode 0700, and syncs the parent of each.
-pub fn create_folder_durably(folder: &Path, durability: Durability) -> io::Result<()> {
-    create(CWD, folder, durability)
+pub fn create_directory_durably(directory: &Path, durability: Durability) -> io::Result<()> {
+    create(CWD, directory, durability)
 }
 
-/// Works like [`create_folder_durably`], but fails if the directory exists. So only one of several processes succeeds.
-pub fn create_new_folder_durably(folder: &Path, durability: Durability) -> io::Result<()> {
-    create_new(CWD, folder, durability)
+/// Works like [`create_directory_durably`], but fails if the directory exists. So only one of several processes succeeds.
+pub fn create_new_directory_durably(directory: &Path, durability: Durability) -> io::Result<()> {
+    create_new(CWD, directory, durability)
 }
 
-pub(super) fn create(base: BorrowedFd<'_>, folder: &Path, durability: Durability) -> io::Result<()> {
-    if folder.as_os_str().is_empty() || kind_of(base, folder, AtFlags::empty()).is_ok_and(FileType::is_dir) {
+pub(super) fn create(base: BorrowedFd<'_>, directory: &Path, durability: Durability) -> io::Result<()> {
+    if directory.as_os_str().is_empty() || kind_of(base, directory, AtFlags::empty()).is_ok_and(FileType::is_dir) {
         return Ok(());
     }
-    match create_new(base, folder, durability) {
+    match create_new(base, directory, durability) {
         // Another process was faster, and may not have synced the parent yet.
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => sync_parent(base, folder, durability),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => sync_parent(base, directory, durability),
         created => created,
     }
 }
 
-fn create_new(base: BorrowedFd<'_>, folder: &Path, durability: Durability) -> io::Result<()> {
-    create(base, folder.parent().unwrap_or(Path::new("")), durability)?;
-    mkdirat(base, folder, Mode::RWXU)?;
-    sync_parent(base, folder, durability)
+fn create_new(base: BorrowedFd<'_>, directory: &Path, durability: Durability) -> io::Result<()> {
+    create(base, directory.parent().unwrap_or(Path::new("")), durability)?;
+    mkdirat(base, directory, Mode::RWXU)?;
+    sync_parent(base, directory, durability)
 }
 
-fn sync_parent(base: BorrowedFd<'_>, folder: &Path, durability: Durability) -> io::Result<()> {
-    let parent = folder.parent().filter(|parent| !parent.as_os_str().is_empty());
+fn sync_parent(base: BorrowedFd<'_>, directory: &Path, durability: Durability) -> io::Result<()> {
+    let parent = directory.parent().filter(|parent| !parent.as_os_str().is_empty());
     sync(base, parent.unwrap_or(Path::new(".")), durability)
 }
 
-pub(super) fn sync(base: BorrowedFd<'_>, folder: &Path, durability: Durability) -> io::Result<()> {
+pub(super) fn sync(base: BorrowedFd<'_>, directory: &Path, durability: Durability) -> io::Result<()> {
     match durability {
-        Durability::Synced => File::from(open(base, folder)?).sync_all(),
+        Durability::Synced => File::from(open(base, directory)?).sync_all(),
         Durability::Unsynced => Ok(()),
     }
 }
 
-fn open(base: BorrowedFd<'_>, folder: &Path) -> io::Result<OwnedFd> {
-    Ok(openat(base, folder, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?)
+fn open(base: BorrowedFd<'_>, directory: &Path) -> io::Result<OwnedFd> {
+    Ok(openat(base, directory, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?)
 }
 
 fn kind_of(base: BorrowedFd<'_>, path: &Path, flags: AtFlags) -> io::Result<FileType> {
@@ -58,20 +58,20 @@ fn kind_of(base: BorrowedFd<'_>, path: &Path, flags: AtFlags) -> io::Result<File
 }
 
 /// Returns the names and kinds of everything in a directory. An absent directory is empty.
-pub(super) fn entries(base: BorrowedFd<'_>, folder: &Path) -> io::Result<Vec<(OsString, FileType)>> {
-    let directory = match open(base, folder) {
+pub(super) fn entries(base: BorrowedFd<'_>, directory: &Path) -> io::Result<Vec<(OsString, FileType)>> {
+    let opened = match open(base, directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         opened => opened?,
     };
 
     let mut entries = Vec::new();
-    for entry in Dir::new(directory)? {
+    for entry in Dir::new(opened)? {
         let entry = entry?;
         let name = OsStr::from_bytes(entry.file_name().to_bytes());
         let kind = match entry.file_type() {
             _ if name == "." || name == ".." => continue,
             // Some file systems list names only.
-            FileType::Unknown => kind_of(base, &folder.join(name), AtFlags::SYMLINK_NOFOLLOW)?,
+            FileType::Unknown => kind_of(base, &directory.join(name), AtFlags::SYMLINK_NOFOLLOW)?,
             kind => kind,
         };
         entries.push((name.to_owned(), kind));
@@ -83,17 +83,17 @@ pub(super) fn entries(base: BorrowedFd<'_>, folder: &Path) -> io::Result<Vec<(Os
 /// returns the gravest: `ResourceBusy` means that nothing is in the way but files that are open.
 pub(super) fn remove_tree(
     base: BorrowedFd<'_>,
-    folder: &Path,
+    directory: &Path,
     remove_file: &dyn Fn(&Path) -> io::Result<()>,
 ) -> io::Result<()> {
     // The whole list is read first, because some file systems skip names when others are removed meanwhile.
     let mut outcome = Ok(());
-    for (name, kind) in entries(base, folder)? {
-        let path = folder.join(name);
+    for (name, kind) in entries(base, directory)? {
+        let path = directory.join(name);
         let removed = if kind.is_dir() { remove_tree(base, &path, remove_file) } else { remove_file(&path) };
         outcome = graver(outcome, removed);
     }
-    graver(outcome, unlinkat(base, folder, AtFlags::REMOVEDIR).map_err(io::Error::from))
+    graver(outcome, unlinkat(base, directory, AtFlags::REMOVEDIR).map_err(io::Error::from))
 }
 
 fn graver(first: io::Result<()>, second: io::Result<()>) -> io::Result<()> {

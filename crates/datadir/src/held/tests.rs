@@ -1,7 +1,7 @@
 //! Tests the changes that an operator may make to the directories of a running member, on the real file system.
 
 use super::*;
-use crate::lock::lock_folder;
+use crate::lock::lock_directory;
 use std::process::Command;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ impl DiskTimer for NoTimer {
 /// A member with one open segment and one open log file, in `data` and `log`.
 struct Scene {
     root: PathBuf,
-    held: HeldFolders,
+    held: HeldDirectories,
     segment: Arc<dyn DiskFile>,
     _log: Arc<dyn DiskFile>,
 }
@@ -26,12 +26,12 @@ struct Scene {
 impl Scene {
     fn new(name: &str) -> Self {
         let root = std::env::temp_dir().join(format!("quorate-held-{}-{name}", std::process::id()));
-        let folders = Folders { data: root.join("data"), wal: Some(root.join("log")) };
-        let lock = |folder: &Path| lock_folder(folder, Durability::Unsynced).unwrap();
-        let locks = Locks { member: lock(&folders.member()), wal: folders.wal.as_deref().map(lock) };
-        let held = HeldFolders::open(&folders, locks, Durability::Unsynced, Arc::new(NoTimer)).unwrap();
+        let directories = DataDirectories { data: root.join("data"), wal: Some(root.join("log")) };
+        let lock = |directory: &Path| lock_directory(directory, Durability::Unsynced).unwrap();
+        let locks = Locks { member: lock(&directories.member()), wal: directories.wal.as_deref().map(lock) };
+        let held = HeldDirectories::open(&directories, locks, Durability::Unsynced, Arc::new(NoTimer)).unwrap();
 
-        held.member.create_folder("store/1").unwrap();
+        held.member.create_directory("store/1").unwrap();
         let segment = held.member.create(SEGMENT).unwrap();
         segment.write_at(b"own", 0).unwrap();
         Self { _log: held.wal.create("log/1.wal").unwrap(), root, held, segment }
@@ -68,7 +68,7 @@ fn nothing_is_written_after_someone_else_has_changed_the_directory() {
         // No check has run yet, so the first call must notice the change by itself.
         let (disk, log) = (scene.held.member_disk(), scene.held.wal_disk());
         assert!(disk.create("store/1/CHECKPOINT").is_err() && log.create("log/2.wal").is_err(), "{script}");
-        assert!(disk.create_folder("store/2").is_err() && disk.remove_folder("store").is_err());
+        assert!(disk.create_directory("store/2").is_err() && disk.remove_directory("store").is_err());
         assert!(disk.rename(SEGMENT, "b").is_err() && disk.link(SEGMENT, "b").is_err());
         assert!(disk.remove(SEGMENT).is_err() && scene.held.reserve(1).is_err());
         assert!(scene.held.mark_superseded().is_err());
@@ -95,9 +95,9 @@ fn the_members_own_changes_and_harmless_ones_displace_nothing() {
     let disk = scene.held.member_disk();
     let _copy = disk.create("store/1/a.new").unwrap();
     disk.rename("store/1/a.new", SEGMENT).unwrap();
-    disk.create_folder("store/2").unwrap();
+    disk.create_directory("store/2").unwrap();
     disk.link(SEGMENT, "store/2/a.seg").unwrap();
-    disk.remove_folder("store/1").unwrap();
+    disk.remove_directory("store/1").unwrap();
     let _removed = disk.create("store/2/b.seg").unwrap();
     disk.remove("store/2/b.seg").unwrap();
     scene.held.reserve(4_096).unwrap();

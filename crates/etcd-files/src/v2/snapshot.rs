@@ -141,9 +141,10 @@ impl Snapshot {
     }
 
     fn take_members(&mut self, cluster: &Node) {
-        let ids = |folder: &str| {
-            let folder = cluster.children.as_ref().and_then(|children| children.get(folder));
-            let names = folder.and_then(|folder| folder.children.as_ref()).into_iter().flat_map(BTreeMap::keys);
+        let ids = |directory: &str| {
+            let directory = cluster.children.as_ref().and_then(|children| children.get(directory));
+            let names =
+                directory.and_then(|directory| directory.children.as_ref()).into_iter().flat_map(BTreeMap::keys);
             names.filter_map(|name| u64::from_str_radix(name, 16).ok()).collect()
         };
         (self.members, self.removed) = (ids("members"), ids("removed_members"));

@@ -10,9 +10,9 @@ use super::snapshot::Compared;
 use super::transport::{Task, Transport};
 use super::trust::{Caller, Claim, Sender};
 use super::{
-    CERTIFICATE_HEADER, CLUSTER_HEADER, CLUSTER_LEVEL_HEADER, CONTROL_PATH, ETCD_CLUSTER_HEADER, FROM_HEADER,
-    HEARD_HEADER, HISTORY_HEADER, JOIN_PATH, KEY_HEADER, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER, PROOF_HEADER,
-    PROTOCOL, RECOVERY_PATH, REVERSE_PATH, RUNS_DIGEST, SEED_HEADER, SIGNATURE_HEADER, SNAPSHOT_PATH, STREAM_PATH,
+    CERTIFICATE_HEADER, CLUSTER_HEADER, CLUSTER_LEVEL_HEADER, CONTROL_PATH, ETCD_CLUSTER_HEADER, FINGERPRINT_HEADER,
+    FROM_HEADER, HEARD_HEADER, JOIN_PATH, KEY_HEADER, LEVEL_HEADER, LISTED_HEADER, PROCESS_HEADER, PROOF_HEADER,
+    PROTOCOL, RECOVERY_PATH, REVERSE_PATH, RUNS_DIGEST, SIGNATURE_HEADER, SNAPSHOT_PATH, STREAM_PATH, TIMELINE_HEADER,
     TO_HEADER, URLS_HEADER, VERSION_HEADER, snapshot,
 };
 use crate::membership::{DOUBLED, RECOVERED_BESIDE, REMOVED, SUPERSEDED};
@@ -22,7 +22,7 @@ use http::{Method, Request, StatusCode};
 use hyper::body::Incoming as Body;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_go_compat::Moment;
+use quorate_go_compat::Timestamp;
 use quorate_net::client::connect::settle;
 use quorate_net::listen::Listener;
 use quorate_net::reply::version_text;
@@ -30,7 +30,7 @@ use quorate_net::tls::{Handshakes, Stream};
 use quorate_node::wire;
 use quorate_proto::quoratepb::peer_message;
 use quorate_store::meta::feature_level::FeatureLevel;
-use quorate_store::meta::history::HistoryId;
+use quorate_store::meta::timeline::TimelineId;
 use quorate_timeline::standing::{Certainty, report_to_peer};
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -145,7 +145,7 @@ fn presented(answer: PeerResponse, transport: &Transport) -> PeerResponse {
     let answer =
         with_header(answer, CLUSTER_LEVEL_HEADER, &transport.config().reader.cluster().feature_level().0.to_string());
     let answer = with_header(answer, LEVEL_HEADER, &FeatureLevel::NEWEST.0.to_string());
-    let answer = with_header(answer, SEED_HEADER, &format!("{:x}", transport.seed()));
+    let answer = with_header(answer, FINGERPRINT_HEADER, &format!("{:x}", transport.fingerprint()));
 
     let config = transport.config();
     let answer = with_header(answer, PROCESS_HEADER, &format!("{:x}", config.process));
@@ -179,7 +179,7 @@ fn answer_to(request: Request<Body>, transport: &Transport, origin: Origin) -> P
         (_, "/raft") => with_header(method_not_allowed(), ALLOW, "POST"),
         // What etcd's members ask each other, and health checks ask both.
         (_, "/raft/probing") => {
-            let now = Moment::of(SystemTime::now()).for_line();
+            let now = Timestamp::of(SystemTime::now()).for_line();
             json(format!("{{\"OK\":true,\"Now\":\"{now}\"}}\n"))
         }
         (&Method::GET | &Method::HEAD, "/downgrade/enabled") => {
@@ -261,10 +261,10 @@ fn refused(reason: &str, headers: &http::HeaderMap, transport: &Transport) -> Pe
         REMOVED => (StatusCode::GONE, "rejected stream from remote peer because it was removed"),
         DOUBLED => (StatusCode::CONFLICT, "ignored streaming request"),
         OTHER_CLUSTER => (StatusCode::PRECONDITION_FAILED, "request cluster ID mismatch"),
-        OTHER_SEED => (StatusCode::PRECONDITION_FAILED, "refused a member that started from other data"),
+        OTHER_FINGERPRINT => (StatusCode::PRECONDITION_FAILED, "refused a member that started from other data"),
         SUPERSEDED => (StatusCode::LOCKED, "refused a member with the data from before the recovery"),
         RECOVERED_BESIDE => (StatusCode::FAILED_DEPENDENCY, "refused a member with the data from before the recovery"),
-        OTHER_HISTORY => (StatusCode::PRECONDITION_FAILED, "refused a member with the data of another history"),
+        OTHER_TIMELINE => (StatusCode::PRECONDITION_FAILED, "refused a member with the data of another history"),
         _ => (StatusCode::PRECONDITION_FAILED, "ignored streaming request"),
     };
     log_refusal(message, reason, headers, transport);
@@ -295,25 +295,25 @@ fn release_of(headers: &http::HeaderMap) -> Release {
 const OTHER_CLUSTER: &str = "cluster ID mismatch: the data of one of the two members is another cluster's; a member that is to \
                              join begins with an empty data folder and --initial-cluster-state=existing";
 
-/// To a member whose folder was made of other data. Raft would take both stores for equal, since their logs begin at the same index.
-const OTHER_SEED: &str = "seed mismatch: the two members were restored or imported from different data, or one began without any. \
+/// To a member whose directory was made of other data. Raft would take both stores for equal, since their logs begin at the same index.
+const OTHER_FINGERPRINT: &str = "seed mismatch: the two members were restored or imported from different data, or one began without any. \
                           Keep the members that have \
                           the right data. If they are a majority, replace each other one (`quorate ctl member replace`). If not, stop \
                           all members and restore one snapshot on each machine, or import one member and add the others with empty \
                           data folders";
 
 /// To a member of another founding, restore or recovery. Its ids may be the same, and Raft or a repair would overwrite its data.
-const OTHER_HISTORY: &str = "history mismatch: the data of the two members comes from different foundings, restores or recoveries, \
+const OTHER_TIMELINE: &str = "history mismatch: the data of the two members comes from different foundings, restores or recoveries, \
                              and both keep theirs. `quorate recover --dry-run` shows what each member has. To make a copy for \
                              staging, use `quorate recover --drill` (docs/disaster-recovery.md)";
 
 /// The sender's history. Older releases name none.
-fn history_of(headers: &http::HeaderMap) -> HistoryId {
+fn timeline_of(headers: &http::HeaderMap) -> TimelineId {
     let read = |text: &str| {
         let (id, index) = text.split_once('/')?;
-        Some(HistoryId { id: u64::from_str_radix(id, 16).ok()?, index: u64::from_str_radix(index, 16).ok()? })
+        Some(TimelineId { id: u64::from_str_radix(id, 16).ok()?, index: u64::from_str_radix(index, 16).ok()? })
     };
-    headers.get(HISTORY_HEADER).and_then(|value| read(value.to_str().ok()?)).unwrap_or_default()
+    headers.get(TIMELINE_HEADER).and_then(|value| read(value.to_str().ok()?)).unwrap_or_default()
 }
 
 /// Who sends, if everything about it is right.
@@ -332,24 +332,24 @@ fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Re
     if transport.config().reader.cluster().is_removed(from) {
         return Err(REMOVED);
     }
-    let (own, history) = (transport.history(), history_of(headers));
-    let fits_seed = transport.accepts_seed(id(SEED_HEADER).unwrap_or(0));
+    let (own, timeline) = (transport.timeline(), timeline_of(headers));
+    let fits_fingerprint = transport.accepts_fingerprint(id(FINGERPRINT_HEADER).unwrap_or(0));
     let (verdict, succession) =
         (transport.config().removal.verdict(), transport.config().reader.cluster().succession());
-    match report_to_peer(own.id, verdict, &succession, history.id) {
+    match report_to_peer(own.id, verdict, &succession, timeline.id) {
         Some(Certainty::Certain) => return Err(SUPERSEDED),
         Some(Certainty::Unconfirmed) => return Err(RECOVERED_BESIDE),
         None => {}
     }
     // The advice on seeds is for members that have not run together yet.
-    if !own.fits(history) && (fits_seed || own.id != 0 && history.id != 0) {
-        return Err(OTHER_HISTORY);
+    if !own.fits(timeline) && (fits_fingerprint || own.id != 0 && timeline.id != 0) {
+        return Err(OTHER_TIMELINE);
     }
     if to != transport.config().member_id || matches!(origin, Origin::Reverse { peer } if peer != from) {
         return Err("member ID mismatch");
     }
-    if !fits_seed {
-        return Err(OTHER_SEED);
+    if !fits_fingerprint {
+        return Err(OTHER_FINGERPRINT);
     }
     if release_of(headers).level < transport.config().reader.cluster().feature_level() {
         return Err(TOO_OLD);
@@ -360,7 +360,7 @@ fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Re
     if !transport.greet(from, header(URLS_HEADER).unwrap_or("")) {
         return Err("the sender is not a member of the cluster");
     }
-    transport.note_history(from, history);
+    transport.note_timeline(from, timeline);
     Ok(from)
 }
 

@@ -9,7 +9,7 @@ use crate::tasks::ApplyTask;
 use crate::tasks::queue::Sender;
 use crate::tasks::snapshots::SnapshotRoom;
 use quorate_net::tls::TlsDialer;
-use quorate_store::meta::history::HistoryId;
+use quorate_store::meta::timeline::TimelineId;
 use quorate_store::reader::StoreReader;
 use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub struct PeerConfig {
     /// This member.
     pub member_id: u64,
     /// The history that this member's store and log showed when it started.
-    pub first_history: HistoryId,
+    pub first_timeline: TimelineId,
     /// A number that no other process has.
     pub process: u64,
     /// Where the operator says that this member is reached; may be empty.

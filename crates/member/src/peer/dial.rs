@@ -2,8 +2,8 @@
 
 use super::keyring::Keyring;
 use super::{
-    CERTIFICATE_HEADER, CLUSTER_HEADER, FROM_HEADER, HISTORY_HEADER, KEY_HEADER, LEVEL_HEADER, LISTED_HEADER,
-    PROCESS_HEADER, PROOF_HEADER, PROTOCOL, SEED_HEADER, SIGNATURE_HEADER, TO_HEADER, URLS_HEADER, VERSION_HEADER,
+    CERTIFICATE_HEADER, CLUSTER_HEADER, FINGERPRINT_HEADER, FROM_HEADER, KEY_HEADER, LEVEL_HEADER, LISTED_HEADER,
+    PROCESS_HEADER, PROOF_HEADER, PROTOCOL, SIGNATURE_HEADER, TIMELINE_HEADER, TO_HEADER, URLS_HEADER, VERSION_HEADER,
 };
 use crate::membership::{DOUBLED, RECOVERED_BESIDE, REMOVED, SUPERSEDED};
 use parking_lot::Mutex;
@@ -11,7 +11,7 @@ use quorate_go_compat::urls::Address;
 use quorate_net::client::connect::{ConnectError, classify, host_name, open};
 use quorate_net::tls::{Stream, TlsDialer};
 use quorate_store::meta::feature_level::FeatureLevel;
-use quorate_store::meta::history::HistoryId;
+use quorate_store::meta::timeline::TimelineId;
 use quorate_timeline::standing::Certainty;
 use std::collections::BTreeMap;
 use std::io;
@@ -77,9 +77,9 @@ pub struct Route {
     /// This process.
     pub process: u64,
     /// The seed of this member's store. A link outlives the first entry, which gives a new cluster its seed.
-    pub seed: Arc<AtomicU64>,
+    pub fingerprint: Arc<AtomicU64>,
     /// The same for its history, which gets its id later.
-    pub history: Arc<Mutex<HistoryId>>,
+    pub timeline: Arc<Mutex<TimelineId>>,
     pub own_urls: OwnUrls,
     /// Shows that this member knows the cluster's token.
     pub proof: String,
@@ -166,12 +166,12 @@ pub(super) async fn upgrade(
 ) -> Result<Upgraded, DialError> {
     let host = address.map_or("localhost", host_name);
     let is_encrypted = address.is_some_and(Address::is_encrypted);
-    let HistoryId { id, index } = *route.history.lock();
+    let TimelineId { id, index } = *route.timeline.lock();
     let request = format!(
         "POST {path} HTTP/1.1\r\nHost: {host}\r\nConnection: Upgrade\r\nUpgrade: {PROTOCOL}\r\n\
          {CLUSTER_HEADER}: {:x}\r\n{FROM_HEADER}: {:x}\r\n{TO_HEADER}: {:x}\r\n\
          {PROCESS_HEADER}: {:x}\r\n{URLS_HEADER}: {}\r\n{VERSION_HEADER}: {}\r\n{LEVEL_HEADER}: {}\r\n\
-         {SEED_HEADER}: {:x}\r\n{HISTORY_HEADER}: {id:x}/{index:x}\r\n{PROOF_HEADER}: {}\r\n{more}Content-Length: 0\r\n\r\n",
+         {FINGERPRINT_HEADER}: {:x}\r\n{TIMELINE_HEADER}: {id:x}/{index:x}\r\n{PROOF_HEADER}: {}\r\n{more}Content-Length: 0\r\n\r\n",
         route.cluster_id,
         route.from,
         route.to,
@@ -179,7 +179,7 @@ pub(super) async fn upgrade(
         route.own_urls.all.lock(),
         quorate_net::version::QUORATE,
         FeatureLevel::NEWEST.0,
-        route.seed.load(Relaxed),
+        route.fingerprint.load(Relaxed),
         if is_encrypted { route.proof.as_str() } else { "" },
     );
     let answer = async {

@@ -17,7 +17,7 @@ use super::queue::{Queued, QueuedKind};
 use super::release::{Release, TOO_OLD};
 use super::reminder::Reminder;
 use super::{CONTROL_PATH, PROCESS_HEADER, STREAM_PATH};
-use crate::cluster_clock::{ClusterClock, SteadyReading};
+use crate::cluster_clock::{ClusterClock, MonotonicReading};
 use crate::mailbox::Mailbox;
 use crate::membership::DOUBLED;
 use crate::shutdown::die;
@@ -226,12 +226,12 @@ impl Link {
     pub fn probed(&self, probe: PeerProbe) {
         self.state.lock().heard = Some(Instant::now());
         if !probe.is_answer {
-            let steady = self.cluster_clock.steady_reading(Instant::now());
+            let monotonic = self.cluster_clock.monotonic_reading(Instant::now());
             self.send_probe(PeerProbe {
                 is_answer: true,
                 unix_microseconds: clock::now_microseconds(),
-                steady_origin_microseconds: steady.origin_ns / 1_000,
-                steady_age_microseconds: u64::try_from(steady.age.as_micros()).unwrap_or(u64::MAX),
+                monotonic_origin_microseconds: monotonic.origin_ns / 1_000,
+                monotonic_age_microseconds: u64::try_from(monotonic.age.as_micros()).unwrap_or(u64::MAX),
                 ..probe
             });
         } else if let Some(took) = self.begun.elapsed().checked_sub(Duration::from_micros(probe.sent_microseconds)) {
@@ -240,10 +240,10 @@ impl Link {
             if probe.unix_microseconds != 0 {
                 self.compare_clocks(probe.unix_microseconds, took);
             }
-            if probe.steady_origin_microseconds != 0 {
-                let origin_ns = probe.steady_origin_microseconds.saturating_mul(1_000);
-                let age = Duration::from_micros(probe.steady_age_microseconds);
-                self.cluster_clock.follow_steady(Instant::now(), SteadyReading { origin_ns, age });
+            if probe.monotonic_origin_microseconds != 0 {
+                let origin_ns = probe.monotonic_origin_microseconds.saturating_mul(1_000);
+                let age = Duration::from_micros(probe.monotonic_age_microseconds);
+                self.cluster_clock.follow_monotonic(Instant::now(), MonotonicReading { origin_ns, age });
             }
         }
     }
@@ -424,8 +424,8 @@ impl Link {
                 DialError::Doubled => {
                     if doubled_since.get_or_insert_with(Instant::now).elapsed() > DOUBLED_MAX {
                         die(
-                            "another process runs as this member, from a copy of its data folder: only one of the two may. To have \
-                             one more member, add it and start it with an empty data folder",
+                            "another process runs as this member, from a copy of its data directory: only one of the two may. To have \
+                             one more member, add it and start it with an empty data directory",
                             &format!("member {:x} does not take this one's messages: {DOUBLED}", self.peer),
                         );
                     }

@@ -82,9 +82,9 @@ pub const VERSION_HEADER: &str = "x-quorate-version";
 pub const LEVEL_HEADER: &str = "x-quorate-level";
 /// Header with the member's seed, in hex: the fingerprint of the data that it got from a restore or an import. If the
 /// header is 0 or absent, the seed is unknown.
-pub const SEED_HEADER: &str = "x-quorate-seed";
+pub const FINGERPRINT_HEADER: &str = "x-quorate-seed";
 /// Header with the id of the sender's history and the index that goes with it, in hex and separated by a slash.
-const HISTORY_HEADER: &str = "x-quorate-history";
+const TIMELINE_HEADER: &str = "x-quorate-history";
 /// Response header with the digest of the certificate with which the member connects, if that is not its listener's.
 const CERTIFICATE_HEADER: &str = "x-quorate-certificate";
 /// Response header with the peer URLs of the member table, separated by commas.

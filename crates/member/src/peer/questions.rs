@@ -40,7 +40,7 @@ pub struct Services {
 }
 
 const HASH_PATH: &str = "/members/hashkv";
-const PROMOTION_FOLDER: &str = "/members/promote/";
+const PROMOTION_PREFIX: &str = "/members/promote/";
 /// The largest question lists the members of a cluster.
 const BODY_BYTES_MAX: usize = 64 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -113,7 +113,7 @@ impl Questions {
 
     /// Whether a path is one of theirs.
     pub(super) fn are_at(path: &str) -> bool {
-        path == HASH_PATH || path.starts_with(PROMOTION_FOLDER)
+        path == HASH_PATH || path.starts_with(PROMOTION_PREFIX)
     }
 
     pub(super) async fn answer(&self, request: Request<Body>, transport: &Transport) -> PeerResponse {
@@ -121,7 +121,7 @@ impl Questions {
         if request.method() != wanted {
             return with_header(method_not_allowed(), ALLOW, wanted.as_str());
         }
-        let answer = match request.uri().path().strip_prefix(PROMOTION_FOLDER) {
+        let answer = match request.uri().path().strip_prefix(PROMOTION_PREFIX) {
             Some(id) => self.promote(id, &request, transport).await,
             None => self.hash(request, transport).await,
         };

@@ -12,7 +12,7 @@ use quorate_go_compat::urls::parse as parse_url;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::listen::Listener;
 use quorate_net::socket::{Bound, ListeningSocket};
-use quorate_net::tls::test_certificates::{Authority, Folder, Wanted};
+use quorate_net::tls::test_certificates::{CertificateAuthority, Directory, Wanted};
 use quorate_net::tls::{Endpoint, Protocol, Security, TlsAcceptor, TlsDialer, TlsSettings};
 use quorate_node::api::Input;
 use quorate_proto::etcdserverpb::Member;
@@ -96,7 +96,7 @@ async fn peer_given(id: u64, tls: &TlsSettings, given: impl FnOnce(&str) -> Vec<
         trust: Arc::new(trust),
         keyring: None,
         cluster_id: CLUSTER,
-        first_history: Default::default(),
+        first_timeline: Default::default(),
         member_id: id,
         process: PROCESSES.fetch_add(1, Relaxed),
         given_urls: given(&url),
@@ -229,7 +229,7 @@ fn who_connects_and_says_nothing_keeps_no_member_out() {
     });
 }
 
-/// A copy of a member's folder is started at another address. If both processes were accepted in turns, writes through the real
+/// A copy of a member's directory is started at another address. If both processes were accepted in turns, writes through the real
 /// member would hang. The later process ends and says why.
 #[test]
 fn a_second_process_of_a_member_is_not_heard_while_the_first_one_is_there() {
@@ -482,24 +482,24 @@ fn tools_ask_for_hashes_and_promotions() {
 }
 
 struct Certificates {
-    folder: Folder,
-    authority: Authority,
+    directory: Directory,
+    authority: CertificateAuthority,
 }
 
 impl Certificates {
     fn new(name: &str) -> Self {
-        let (folder, authority) = (Folder::new(name), Authority::new("members"));
-        folder.write("ca.pem", authority.pem());
-        Self { folder, authority }
+        let (directory, authority) = (Directory::new(name), CertificateAuthority::new("members"));
+        directory.write("ca.pem", authority.pem());
+        Self { directory, authority }
     }
 
     /// Settings of a member whose certificate has this common name and these hosts.
     fn settings(&self, common_name: &str, hosts: &[&str]) -> TlsSettings {
         let leaf = self.authority.sign(&Wanted::new(common_name, hosts));
         TlsSettings {
-            cert_file: Some(self.folder.write(&format!("{common_name}.pem"), leaf.certificate)),
-            key_file: Some(self.folder.write(&format!("{common_name}.key"), leaf.key)),
-            trusted_ca_file: Some(self.folder.path().join("ca.pem")),
+            cert_file: Some(self.directory.write(&format!("{common_name}.pem"), leaf.certificate)),
+            key_file: Some(self.directory.write(&format!("{common_name}.key"), leaf.key)),
+            trusted_ca_file: Some(self.directory.path().join("ca.pem")),
             client_cert_auth: true,
             ..TlsSettings::default()
         }

@@ -20,9 +20,9 @@ use quorate_node::wire;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{PeerMessage, RaftMessage, RecordsRequest};
-use quorate_store::meta::history::HistoryId;
+use quorate_store::meta::timeline::TimelineId;
 use quorate_store::reader::StoreReader;
-use quorate_store::store::EMPTY_SEED;
+use quorate_store::store::EMPTY_FINGERPRINT;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -75,9 +75,9 @@ struct Inner {
     peers: Mutex<Peers>,
     own_urls: OwnUrls,
     /// The seed with which all open connections were checked. It changes only under the lock of `peers`.
-    seed: Arc<AtomicU64>,
+    fingerprint: Arc<AtomicU64>,
     /// The history that this member names to its peers. It changes only under the lock of `peers`.
-    history: Arc<Mutex<HistoryId>>,
+    timeline: Arc<Mutex<TimelineId>>,
     /// Whether a member with restored or imported data has connected.
     has_met_data: AtomicBool,
     /// Rate-limits the log messages about refused peers.
@@ -93,7 +93,7 @@ struct Peers {
     /// outdated table could not reply to a leader that it does not know, and would never receive the newer table.
     remotes: BTreeMap<u64, Vec<Address>>,
     /// The histories that the connected members have named.
-    histories: BTreeMap<u64, HistoryId>,
+    timelines: BTreeMap<u64, TimelineId>,
     stopped: bool,
 }
 
@@ -106,16 +106,16 @@ pub struct Transport {
 impl Transport {
     pub(super) fn with_offering(config: PeerConfig, offering: Offering) -> Self {
         let own_urls = OwnUrls::new(config.given_urls.clone());
-        let seed = Arc::new(AtomicU64::new(config.reader.cluster().seed()));
-        let history = Arc::new(Mutex::new(config.first_history));
+        let fingerprint = Arc::new(AtomicU64::new(config.reader.cluster().fingerprint()));
+        let timeline = Arc::new(Mutex::new(config.first_timeline));
         Self {
             inner: Arc::new(Inner {
                 config: Arc::new(config),
                 offering,
                 peers: Mutex::default(),
                 own_urls,
-                seed,
-                history,
+                fingerprint,
+                timeline,
                 has_met_data: AtomicBool::new(false),
                 refusals: Mutex::new(Reminder::new(Duration::ZERO, REFUSAL_INTERVAL)),
                 lending: Arc::new(Semaphore::new(1)),
@@ -134,28 +134,28 @@ impl Transport {
     }
 
     /// Returns the seed that this member sends to its peers.
-    pub(super) fn seed(&self) -> u64 {
-        self.inner.seed.load(Relaxed)
+    pub(super) fn fingerprint(&self) -> u64 {
+        self.inner.fingerprint.load(Relaxed)
     }
 
     /// Returns whether a peer with this seed may connect. The seed 0 matches any seed: a member that joined empty has
     /// no seed until its first snapshot, and older releases send none.
-    pub(super) fn accepts_seed(&self, seed: u64) -> bool {
-        self.inner.has_met_data.fetch_or(seed > EMPTY_SEED, Relaxed);
-        // Compare with the store's seed, which may be newer than `Inner::seed`.
-        let own = self.config().reader.cluster().seed();
-        seed == own || seed == 0 || own == 0
+    pub(super) fn accepts_fingerprint(&self, fingerprint: u64) -> bool {
+        self.inner.has_met_data.fetch_or(fingerprint > EMPTY_FINGERPRINT, Relaxed);
+        // Compare with the store's seed, which may be newer than `Inner::fingerprint`.
+        let own = self.config().reader.cluster().fingerprint();
+        fingerprint == own || fingerprint == 0 || own == 0
     }
 
     /// Returns this member's history.
-    pub(super) fn history(&self) -> HistoryId {
-        let history = self.config().reader.cluster().history();
-        if history.id == 0 { self.config().first_history } else { HistoryId::of(&history, 0) }
+    pub(super) fn timeline(&self) -> TimelineId {
+        let timeline = self.config().reader.cluster().timeline();
+        if timeline.id == 0 { self.config().first_timeline } else { TimelineId::of(&timeline, 0) }
     }
 
     /// Notes the history of a peer that was accepted. It is checked again when this member learns the id of its own.
-    pub(super) fn note_history(&self, from: u64, history: HistoryId) {
-        self.inner.peers.lock().histories.insert(from, history);
+    pub(super) fn note_timeline(&self, from: u64, timeline: TimelineId) {
+        self.inner.peers.lock().timelines.insert(from, timeline);
     }
 
     /// Updates the links to match the member table. It opens links to new members and closes links to removed members.
@@ -177,17 +177,17 @@ impl Transport {
 
         // A snapshot or the first entry gives this member a seed. Peers that were accepted before that must reconnect,
         // so that their seeds are checked.
-        let seed = config.reader.cluster().seed();
-        let may_differ = seed != EMPTY_SEED || self.inner.has_met_data.load(Relaxed);
-        let history = self.history();
-        *self.inner.history.lock() = history;
-        let has_stranger = peers.histories.values().any(|other| !history.fits(*other));
-        if self.inner.seed.swap(seed, Relaxed) != seed && may_differ || has_stranger {
+        let fingerprint = config.reader.cluster().fingerprint();
+        let may_differ = fingerprint != EMPTY_FINGERPRINT || self.inner.has_met_data.load(Relaxed);
+        let timeline = self.timeline();
+        *self.inner.timeline.lock() = timeline;
+        let has_stranger = peers.timelines.values().any(|other| !timeline.fits(*other));
+        if self.inner.fingerprint.swap(fingerprint, Relaxed) != fingerprint && may_differ || has_stranger {
             peers.by_id.clear();
             peers.remotes.clear();
-            peers.histories.clear();
+            peers.timelines.clear();
         }
-        peers.histories.retain(|id, _| !is_removed(*id));
+        peers.timelines.retain(|id, _| !is_removed(*id));
 
         // Close the links to removed members.
         peers.remotes.retain(|id, _| !wanted.contains_key(id) && !is_removed(*id));
@@ -408,15 +408,15 @@ impl Transport {
         let config = &self.inner.config;
         let own_urls = self.inner.own_urls.clone();
         let process = config.process;
-        let (seed, history) = (self.inner.seed.clone(), self.inner.history.clone());
+        let (fingerprint, timeline) = (self.inner.fingerprint.clone(), self.inner.timeline.clone());
         let (proof, references) = (config.trust.token.prove_id(config.member_id), config.trust.references.clone());
         Route {
             cluster_id: config.cluster_id,
             from: config.member_id,
             to,
             process,
-            seed,
-            history,
+            fingerprint,
+            timeline,
             own_urls,
             proof,
             references,

@@ -28,7 +28,7 @@ use quorate_node::api::{Input, NodeStatus};
 use quorate_node::apply::ApplyLoop;
 use quorate_node::wal::Recovered;
 use quorate_node::wal::{self, Wal};
-use quorate_store::meta::history::{HistoryId, named_by};
+use quorate_store::meta::timeline::{TimelineId, named_by};
 use quorate_store::reader::StoreReader;
 use quorate_store::storage::disk::Disk;
 use quorate_store::store::Store;
@@ -102,7 +102,7 @@ impl RunningMember {
             .enable_all()
             .build()
             .context("cannot start the node's runtime")?;
-        let peers = wiring.transport(first_history(&store, &recovered), dialer, trust, node_runtime.handle().clone());
+        let peers = wiring.transport(first_timeline(&store, &recovered), dialer, trust, node_runtime.handle().clone());
         if config.initial_check || integrity::was_broken_alone(&wiring.reader) {
             integrity::check_at_start(&wiring.reader);
         }
@@ -145,21 +145,21 @@ impl RunningMember {
 }
 
 /// The history of a member that starts. Its id may be in the log only, and peers connect before that is applied.
-fn first_history(store: &Store, log: &Recovered) -> HistoryId {
-    let (history, applied_index) = (store.reader().cluster().history(), store.reader().applied_index());
+fn first_timeline(store: &Store, log: &Recovered) -> TimelineId {
+    let (timeline, applied_index) = (store.reader().cluster().timeline(), store.reader().applied_index());
     let commit = log.hard_state.commit.max(applied_index);
     let unapplied =
-        log.entries.iter().filter(|entry| history.id == 0 && (applied_index + 1..=commit).contains(&entry.index));
+        log.entries.iter().filter(|entry| timeline.id == 0 && (applied_index + 1..=commit).contains(&entry.index));
     let mut named =
-        unapplied.filter_map(|entry| Some(HistoryId { id: named_by(entry.data.clone())?, index: entry.index }));
-    named.next().unwrap_or_else(|| HistoryId::of(&history, commit))
+        unapplied.filter_map(|entry| Some(TimelineId { id: named_by(entry.data.clone())?, index: entry.index }));
+    named.next().unwrap_or_else(|| TimelineId::of(&timeline, commit))
 }
 
 impl Wiring<'_> {
     /// Creates the transport, which begins to connect to the members that the store names.
     fn transport(
         &self,
-        first_history: HistoryId,
+        first_timeline: TimelineId,
         dialer: Arc<TlsDialer>,
         trust: Arc<Trust>,
         runtime: Handle,
@@ -170,8 +170,8 @@ impl Wiring<'_> {
         let peers = Transport::new(PeerConfig {
             cluster_id: self.identity.cluster_id,
             member_id: self.identity.member_id,
-            first_history,
-            // The incarnation would not do, because a copy of the data folder has the same one.
+            first_timeline,
+            // The incarnation would not do, because a copy of the data directory has the same one.
             process: rand::random::<u64>().max(1),
             given_urls: self.config.given_peer_urls.clone(),
             frame_bytes_max: FRAME_BYTES_MAX,

@@ -6,7 +6,7 @@ pub(crate) mod snapshots;
 
 use quorate_node::apply::Task;
 use quorate_store::error::DiskError;
-use quorate_store::storage::export::Moment;
+use quorate_store::storage::export::PointInTime;
 use quorate_store::storage::persist::SnapshotSink;
 use quorate_store::storage::revlog::Compressed;
 use tokio::sync::oneshot;
@@ -30,7 +30,7 @@ pub enum StoreWork {
     /// Start to receive a snapshot, and return the sink for its bytes.
     Receive(oneshot::Sender<Result<SnapshotSink, DiskError>>),
     /// Return a point-in-time view of the store, for a backup.
-    Moment(oneshot::Sender<Moment>),
+    PointInTime(oneshot::Sender<PointInTime>),
     /// Reclaim the disk space of all dead records, and reply when that is done.
     Defragment(oneshot::Sender<Defragmented>),
     /// The checkpoint thread has finished the current checkpoint.

@@ -163,9 +163,9 @@ impl ApplyThread {
                     }
                 }
                 Some(Step::Own(StoreWork::Compressed(compressed))) => self.end_compression(*compressed),
-                Some(Step::Own(StoreWork::Moment(answer))) => {
+                Some(Step::Own(StoreWork::PointInTime(answer))) => {
                     // The caller may have stopped waiting.
-                    let _ = answer.send(self.apply_loop.store.moment());
+                    let _ = answer.send(self.apply_loop.store.point_in_time());
                 }
                 Some(Step::Own(StoreWork::Defragment(answer))) => {
                     self.apply_loop.store.defragment();
@@ -362,7 +362,7 @@ impl ApplyThread {
             let took = self.measure(index, &outcome, started);
             self.waiting.followed().applied(outcome.replies.iter().map(|(id, _)| *id), took);
             if let Some(last_id) = outcome.replies.iter().map(|(id, _)| *id).max() {
-                self.waiting.timeline().applied(last_id, started, started + took);
+                self.waiting.command_times().applied(last_id, started, started + took);
             }
 
             leases.append(&mut outcome.leases);
@@ -372,7 +372,7 @@ impl ApplyThread {
                     "feature-level" = level.0,
                     "raised the cluster's feature level: older releases cannot take part"
                 );
-                // Write a checkpoint soon. From now on, an older release must refuse to open this data folder. It can
+                // Write a checkpoint soon. From now on, an older release must refuse to open this data directory. It can
                 // do so only if it finds the new feature level in a checkpoint.
                 self.is_checkpoint_wanted = true;
             }

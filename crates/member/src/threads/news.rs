@@ -26,7 +26,7 @@ impl ApplyThread {
     }
 
     fn log_unrepaired(&self, reason: &str) {
-        let broken = self.apply_loop.store.reader().repair().broken_keys(KEYS_NAMED_MAX);
+        let broken = self.apply_loop.store.reader().repair().corrupt_keys(KEYS_NAMED_MAX);
         let name = |(key, revision): &(Bytes, i64)| {
             format!("{} at revision {revision}", key[..key.len().min(KEY_BYTES_MAX)].escape_ascii())
         };

@@ -215,7 +215,7 @@ impl NodeParts {
         }
         if let Some(last_id) = turn.commands.iter().map(|command| command.id).max() {
             self.waiting.followed().taken(turn.commands.iter().map(|command| command.id));
-            self.waiting.timeline().taken(last_id, Instant::now());
+            self.waiting.command_times().taken(last_id, Instant::now());
             self.node.handle(now_ms, Input::Propose(std::mem::take(&mut turn.commands)));
         }
         if !turn.given_up.is_empty() {
@@ -242,14 +242,14 @@ impl NodeParts {
             }
             Effect::InstallSnapshot(point) => self.to_apply(ApplyTask::Install(point)),
             Effect::LogTooShort { acknowledged, last_index } => die(
-                "this member's log lacks entries that it had acknowledged: its data folder was replaced by an older copy, or \
-                 lost files. Remove the member from the cluster and add it again with an empty data folder (`quorate ctl member \
+                "this member's log lacks entries that it had acknowledged: its data directory was replaced by an older copy, or \
+                 lost files. Remove the member from the cluster and add it again with an empty data directory (`quorate ctl member \
                  replace` does both)",
                 &format!("it has the log up to {last_index}, the leader knows it to have had {acknowledged}"),
             ),
             Effect::LogDiffers { index } => die(
                 "this member's log is not that of its cluster: it was restored from a backup while others went on, or its data \
-                 folder is another cluster's. Remove the member from the cluster and add it again with an empty data folder \
+                 directory is another cluster's. Remove the member from the cluster and add it again with an empty data directory \
                  (`quorate ctl member replace` does both); to begin from a backup, restore it on every member before any starts",
                 &format!("entry {index} is committed here, and the leader does not have it"),
             ),

@@ -4,7 +4,7 @@ use super::certificate::CertificateNames;
 use super::chain::Shown;
 use super::credential::{Credential, are_related};
 use super::failure::{FailureLog, Rejected};
-use super::files::{self, Authorities, TlsError};
+use super::files::{self, CertificateAuthorities, TlsError};
 use super::handshakes::{Cut, Handshakes};
 use super::reload::Reloading;
 use super::remote_address::{self, SystemResolver};
@@ -132,7 +132,7 @@ struct Made {
     /// The server's certificate, with its chain.
     own: Vec<CertificateDer<'static>>,
     /// `None` if the listener asks for no certificate.
-    authorities: Option<Authorities>,
+    authorities: Option<CertificateAuthorities>,
 }
 
 impl TlsAcceptor {
@@ -277,7 +277,7 @@ fn make(
     endpoint: Endpoint,
     settings: &TlsSettings,
     own: Own,
-    authorities: Option<Authorities>,
+    authorities: Option<CertificateAuthorities>,
 ) -> Result<Made, TlsError> {
     let own = own.expect("a listener has a certificate");
     let names = own.cert.first().and_then(CertificateNames::read).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Verifies that a certificate chain leads to a trusted authority, by Go's rules. webpki does most of the work, on the
 //! copies that [`super::relaxed`] makes. It ignores key usages and most fields of a root, so this module checks those.
 
-use super::files::Authorities;
+use super::files::CertificateAuthorities;
 use super::relaxed::{Change, Place, relax};
 use rustls::pki_types::{
     AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm, UnixTime,
@@ -34,7 +34,7 @@ struct Refusal(String);
 pub(super) fn verify(
     leaf: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
-    authorities: &Authorities,
+    authorities: &CertificateAuthorities,
     algorithms: &[&'static dyn SignatureVerificationAlgorithm],
     now: UnixTime,
     shown: Shown,

@@ -2,7 +2,7 @@
 
 use super::certificate::CertificateNames;
 use super::credential::Credential;
-use super::files::{self, Authorities, TlsError};
+use super::files::{self, CertificateAuthorities, TlsError};
 use super::reload::Reloading;
 use super::settings::TlsSettings;
 use super::sources::{Own, Sources};
@@ -121,7 +121,8 @@ impl ToolConfig {
 
         let load = move || {
             let own = read_own(&settings)?;
-            let authorities = verifies(&settings).then(|| Authorities::of_tool(settings.trusted_ca_file.as_deref()));
+            let authorities =
+                verifies(&settings).then(|| CertificateAuthorities::of_tool(settings.trusted_ca_file.as_deref()));
             make(&settings, protocol, own, authorities.transpose()?)
         };
         Reloading::new(files, load).map(Self)
@@ -143,7 +144,7 @@ fn make(
     settings: &TlsSettings,
     protocol: Protocol,
     own: Own,
-    authorities: Option<Authorities>,
+    authorities: Option<CertificateAuthorities>,
 ) -> Result<ClientConfig, TlsError> {
     let provider = Arc::new(suites::provider(settings));
     let verifier = ServerVerifier::new(settings, authorities, provider.clone())?;

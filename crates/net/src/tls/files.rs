@@ -101,7 +101,7 @@ pub(super) fn key_pair(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKe
 
 /// The trusted certificate authorities.
 #[derive(Clone, Debug)]
-pub struct Authorities {
+pub struct CertificateAuthorities {
     pub roots: Arc<RootCertStore>,
     /// The certificates in the file of authorities. If a peer presents one of these itself, it needs no chain.
     pub certificates: HashSet<CertificateDer<'static>>,
@@ -110,7 +110,7 @@ pub struct Authorities {
 }
 
 /// Reads the authorities from a file, or takes the system's if `path` is `None`.
-pub(super) fn authorities(path: Option<&Path>) -> Result<Authorities, TlsError> {
+pub(super) fn authorities(path: Option<&Path>) -> Result<CertificateAuthorities, TlsError> {
     let Some(path) = path else {
         let mut roots = RootCertStore::empty();
         let system = rustls_native_certs::load_native_certs();
@@ -118,16 +118,16 @@ pub(super) fn authorities(path: Option<&Path>) -> Result<Authorities, TlsError> 
             tracing::warn!(error = error.to_string(), "cannot read a certificate authority of the system");
         }
         let signers = system.certs.into_iter().filter(|certificate| roots.add(certificate.clone()).is_ok()).collect();
-        return Ok(Authorities { roots: Arc::new(roots), certificates: HashSet::new(), signers });
+        return Ok(CertificateAuthorities { roots: Arc::new(roots), certificates: HashSet::new(), signers });
     };
     let list = certificates(path, &read(path)?)?;
     if list.is_empty() {
         return Err(TlsError::of_file(path, "holds no PEM certificate"));
     }
-    Authorities::of(list).map_err(|error| TlsError::of_file(path, error))
+    CertificateAuthorities::of(list).map_err(|error| TlsError::of_file(path, error))
 }
 
-impl Authorities {
+impl CertificateAuthorities {
     fn of(list: Vec<CertificateDer<'static>>) -> Result<Self, rustls::Error> {
         let mut roots = RootCertStore::empty();
         list.iter().try_for_each(|certificate| roots.add(certificate.clone()))?;

@@ -1,4 +1,4 @@
-//! Generates the self-signed certificates of `--auto-tls` and `--peer-auto-tls`. They are kept in the data folder, and
+//! Generates the self-signed certificates of `--auto-tls` and `--peer-auto-tls`. They are kept in the data directory, and
 //! renewed shortly before they expire.
 
 use super::certificate::CertificateNames;
@@ -32,12 +32,12 @@ pub(super) fn ensure(generated: &GeneratedCertificate, now: SystemTime) -> Resul
         return Ok(());
     }
     make(generated, now).map_err(|reason| {
-        TlsError::new(format!("cannot make a certificate in {}: {reason}", generated.folder.display()))
+        TlsError::new(format!("cannot make a certificate in {}: {reason}", generated.directory.display()))
     })
 }
 
 fn make(generated: &GeneratedCertificate, now: SystemTime) -> anyhow::Result<()> {
-    // The same bounds as the check of the flag; a folder must not hold a key that nothing can use.
+    // The same bounds as the check of the flag; a directory must not hold a key that nothing can use.
     anyhow::ensure!(
         (1..=VALIDITY_YEARS_MAX).contains(&generated.validity_years),
         "the validity must be 1 to {VALIDITY_YEARS_MAX} years"
@@ -61,13 +61,13 @@ fn make(generated: &GeneratedCertificate, now: SystemTime) -> anyhow::Result<()>
     }
     tracing::warn!(
         "certificate-validity-years" = generated.validity_years,
-        folder = generated.folder.display().to_string(),
+        folder = generated.directory.display().to_string(),
         "automatically generate certificates"
     );
     let key = KeyPair::generate()?;
     let certificate = parameters.self_signed(&key)?;
     let (certificate_path, key_path) = generated.files();
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(&generated.folder)?;
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(&generated.directory)?;
     // The key first: a certificate that was renewed halfway is made again at the next start.
     let _ = fs::remove_file(&certificate_path);
     write_whole(&key_path, &key.serialize_pem(), 0o600)?;
@@ -90,14 +90,14 @@ fn write_whole(path: &Path, text: &str, mode: u32) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tls::test_certificates::Folder;
+    use crate::tls::test_certificates::Directory;
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
     fn a_certificate_is_kept_until_it_is_about_to_expire() {
-        let folder = Folder::new("generated");
+        let directory = Directory::new("generated");
         let generated = GeneratedCertificate {
-            folder: folder.path().join("fixtures/client"),
+            directory: directory.path().join("fixtures/client"),
             hosts: vec!["127.0.0.1".to_owned(), "localhost".to_owned()],
             validity_years: 1,
         };
@@ -121,8 +121,8 @@ mod tests {
         ensure(&generated, now + 364 * DAY + DAY / 2).expect("renewed");
         assert_ne!(read(), first);
 
-        let refused = GeneratedCertificate { validity_years: 0, folder: folder.path().join("none"), ..generated };
+        let refused = GeneratedCertificate { validity_years: 0, directory: directory.path().join("none"), ..generated };
         assert!(ensure(&refused, now).is_err());
-        assert!(!refused.folder.exists());
+        assert!(!refused.directory.exists());
     }
 }

@@ -32,7 +32,7 @@ pub use certificate::CertificateNames;
 pub use credential::Credential;
 pub use dial::{Protocol, TlsDialer, ToolConfig};
 pub use failure::handshake_text;
-pub use files::{Authorities, TlsError};
+pub use files::{CertificateAuthorities, TlsError};
 pub use handshakes::{Handshakes, handshakes_max};
 pub use settings::{GeneratedCertificate, TlsSettings, TlsVersion};
 pub use stream::Stream;

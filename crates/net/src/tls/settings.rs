@@ -45,7 +45,7 @@ pub struct TlsSettings {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GeneratedCertificate {
     /// Holds `cert.pem` and `key.pem`.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// The host names and IP addresses for which the certificate is valid.
     pub hosts: Vec<String>,
     /// The validity, in years of 365 days.
@@ -77,7 +77,7 @@ impl TlsVersion {
 impl GeneratedCertificate {
     /// Returns the paths of the certificate and its key.
     pub fn files(&self) -> (PathBuf, PathBuf) {
-        (self.folder.join("cert.pem"), self.folder.join("key.pem"))
+        (self.directory.join("cert.pem"), self.directory.join("key.pem"))
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Each kind is read again by itself, so a broken key file does not hold back a revocation or the removal of an authority.
 
-use super::files::{self, Authorities, RevokedSerials, TlsError};
+use super::files::{self, CertificateAuthorities, RevokedSerials, TlsError};
 use super::reload::Reloading;
 use super::settings::TlsSettings;
 use parking_lot::Mutex;
@@ -13,12 +13,12 @@ use std::time::Instant;
 /// This side's certificate and key, if it has any.
 pub(super) type Own = Option<Arc<CertifiedKey>>;
 
-type Build<C> = Box<dyn Fn(Own, Option<Authorities>) -> Result<C, TlsError> + Send + Sync>;
+type Build<C> = Box<dyn Fn(Own, Option<CertificateAuthorities>) -> Result<C, TlsError> + Send + Sync>;
 
 /// The files, and the configuration `C` that is built from them.
 pub(super) struct Sources<C> {
     own: Reloading<Own>,
-    authorities: Reloading<Option<Authorities>>,
+    authorities: Reloading<Option<CertificateAuthorities>>,
     revoked: Reloading<RevokedSerials>,
     build: Build<C>,
     built: Mutex<Built<C>>,
@@ -27,7 +27,7 @@ pub(super) struct Sources<C> {
 /// A configuration, and the parts that it was built from.
 struct Built<C> {
     own: Arc<Own>,
-    authorities: Arc<Option<Authorities>>,
+    authorities: Arc<Option<CertificateAuthorities>>,
     config: Arc<C>,
 }
 
@@ -37,7 +37,7 @@ impl<C> Sources<C> {
         settings: &TlsSettings,
         own: Reloading<Own>,
         verifies: bool,
-        build: impl Fn(Own, Option<Authorities>) -> Result<C, TlsError> + Send + Sync + 'static,
+        build: impl Fn(Own, Option<CertificateAuthorities>) -> Result<C, TlsError> + Send + Sync + 'static,
     ) -> Result<Self, TlsError> {
         let path = settings.trusted_ca_file.clone();
         let authorities = Reloading::new(Vec::from_iter(path.clone()), move || {

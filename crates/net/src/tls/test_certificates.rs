@@ -11,14 +11,14 @@ use std::time::{Duration, SystemTime};
 const DAY: Duration = Duration::from_secs(24 * 3600);
 static NUMBERS: AtomicU64 = AtomicU64::new(1);
 
-/// A temporary folder that is removed when it is dropped.
-pub struct Folder(PathBuf);
+/// A temporary directory that is removed when it is dropped.
+pub struct Directory(PathBuf);
 
-impl Folder {
+impl Directory {
     pub fn new(name: &str) -> Self {
         let number = NUMBERS.fetch_add(1, Ordering::Relaxed);
         let path = std::env::temp_dir().join(format!("quorate-tls-{}-{number}-{name}", std::process::id()));
-        std::fs::create_dir_all(&path).expect("folder");
+        std::fs::create_dir_all(&path).expect("directory");
         Self(path)
     }
 
@@ -36,14 +36,14 @@ impl Folder {
     }
 }
 
-impl Drop for Folder {
+impl Drop for Directory {
     fn drop(&mut self) {
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
 
 /// Signs certificates.
-pub struct Authority {
+pub struct CertificateAuthority {
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
@@ -97,7 +97,7 @@ impl<'a> Wanted<'a> {
     }
 }
 
-impl Authority {
+impl CertificateAuthority {
     pub fn new(name: &str) -> Self {
         Self { issuer: CertifiedIssuer::self_signed(Self::parameters(name), key()).expect("signed") }
     }

@@ -1,7 +1,7 @@
 //! Handshakes over real sockets: who is let in, who is not and why, files that change, silence that starves nobody.
 
 use super::failure::handshake_text;
-use super::test_certificates::{Authority, Folder, Leaf, Wanted};
+use super::test_certificates::{CertificateAuthority, Directory, Leaf, Wanted};
 use super::*;
 use crate::socket::{Remote, Socket};
 use rcgen::ExtendedKeyUsagePurpose;
@@ -20,18 +20,18 @@ use tokio_rustls::TlsConnector;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// An authority, a folder that holds it and a server's certificate, and settings that name them.
+/// An authority, a directory that holds it and a server's certificate, and settings that name them.
 struct Room {
-    folder: Folder,
-    authority: Authority,
+    directory: Directory,
+    authority: CertificateAuthority,
     settings: TlsSettings,
 }
 
 impl Room {
     fn new(name: &str) -> Self {
-        let (folder, authority) = (Folder::new(name), Authority::new("authority"));
-        folder.write("ca.pem", authority.pem());
-        let room = Self { folder, authority, settings: TlsSettings::default() };
+        let (directory, authority) = (Directory::new(name), CertificateAuthority::new("authority"));
+        directory.write("ca.pem", authority.pem());
+        let room = Self { directory, authority, settings: TlsSettings::default() };
         let (cert_file, key_file) = room.put(&room.authority.sign(&Wanted::new("server", &["localhost", "127.0.0.1"])));
         let settings = TlsSettings { cert_file: Some(cert_file), key_file: Some(key_file), ..TlsSettings::default() };
         Self { settings, ..room }
@@ -39,14 +39,14 @@ impl Room {
 
     /// As a server's certificate.
     fn put(&self, leaf: &Leaf) -> (std::path::PathBuf, std::path::PathBuf) {
-        (self.folder.write("server.pem", &leaf.certificate), self.folder.write("server.key", &leaf.key))
+        (self.directory.write("server.pem", &leaf.certificate), self.directory.write("server.key", &leaf.key))
     }
 
     /// Settings that demand a certificate.
     fn demanding(&self) -> TlsSettings {
         TlsSettings {
             client_cert_auth: true,
-            trusted_ca_file: Some(self.folder.path().join("ca.pem")),
+            trusted_ca_file: Some(self.directory.path().join("ca.pem")),
             ..self.settings.clone()
         }
     }
@@ -188,7 +188,7 @@ async fn only_good_certificates_are_let_in() {
         assert_eq!(ask(Some(&leaf)).await, Ok("bob x".to_owned()));
 
         assert_eq!(ask(None).await, unwanted("remote error: tls: certificate required"));
-        let stranger = Authority::new("authority").sign(&Wanted::new("alice", &[]));
+        let stranger = CertificateAuthority::new("authority").sign(&Wanted::new("alice", &[]));
         assert!(ask(Some(&stranger)).await.is_err(), "the same name does not make the same authority");
         let day = Duration::from_secs(24 * 3600);
         let late = Wanted { not_after: SystemTime::now() - day, ..Wanted::new("alice", &[]) };
@@ -215,7 +215,7 @@ async fn a_trusted_authority_alone_demands_a_certificate_but_gives_no_name() {
 async fn a_self_signed_certificate_among_the_authorities_is_trusted_as_it_is() {
     let room = Room::new("self");
     let own = Wanted::new("self", &["localhost"]).self_signed();
-    room.folder.write("ca.pem", &own.certificate);
+    room.directory.write("ca.pem", &own.certificate);
     let server = Server::start(Endpoint::Client, &room.demanding()).await;
     let trusts = room.authority.pem();
     assert_eq!(Client::new(&trusts, Some(&own)).ask(&server).await, Ok("self x".to_owned()));
@@ -248,11 +248,11 @@ async fn allowed_hostnames_are_demanded() {
 async fn revocations_count_as_soon_as_they_are_written() {
     let room = Room::new("revoked");
     let (good, bad) = (room.client("good"), room.client("bad"));
-    let crl_file = Some(room.folder.write("list.crl", room.authority.revoke(&[])));
+    let crl_file = Some(room.directory.write("list.crl", room.authority.revoke(&[])));
     let server = Server::start(Endpoint::Client, &TlsSettings { crl_file, ..room.demanding() }).await;
     let trusts = room.authority.pem();
     assert_eq!(Client::new(&trusts, Some(&bad)).ask(&server).await, Ok("bad x".to_owned()));
-    room.folder.write("list.crl", room.authority.revoke(&[&bad.serial]));
+    room.directory.write("list.crl", room.authority.revoke(&[&bad.serial]));
     // Files are looked at every few milliseconds.
     let deadline = tokio::time::Instant::now() + DEADLINE;
     while Client::new(&trusts, Some(&bad)).ask(&server).await.is_ok_and(|line| !line.is_empty()) {
@@ -269,7 +269,7 @@ async fn who_connects_can_tell_a_revoked_certificate() {
     room.put(&shown);
     let server = Server::start(Endpoint::Peer, &room.settings).await;
     for (name, serial, expected) in [("other.crl", &other.serial, false), ("shown.crl", &shown.serial, true)] {
-        let crl_file = Some(room.folder.write(name, room.authority.revoke(&[serial])));
+        let crl_file = Some(room.directory.write(name, room.authority.revoke(&[serial])));
         let dialer = TlsDialer::new(&TlsSettings { crl_file, ..room.demanding() }, Protocol::Http1).expect("settings");
         let socket = Socket::Tcp(TcpStream::connect(server.address).await.expect("connect"));
         let stream = dialer.connect(socket, "127.0.0.1").await.expect("hands are shaken");
@@ -282,12 +282,12 @@ async fn a_new_certificate_is_shown_and_a_broken_one_is_not() {
     let room = Room::new("renewed");
     let server = Server::start(Endpoint::Client, &room.settings).await;
     let old = room.authority.pem();
-    let new_authority = Authority::new("next");
+    let new_authority = CertificateAuthority::new("next");
     let new = new_authority.pem();
     assert!(Client::new(&old, None).ask(&server).await.is_ok());
     assert!(Client::new(&new, None).ask(&server).await.is_err());
 
-    room.folder.write("server.pem", "garbage");
+    room.directory.write("server.pem", "garbage");
     assert!(Client::new(&old, None).ask(&server).await.is_ok(), "the old one stays in use");
     room.put(&new_authority.sign(&Wanted::new("server", &["localhost"])));
     let deadline = tokio::time::Instant::now() + DEADLINE;
@@ -321,33 +321,33 @@ async fn versions_and_suites_are_bounded() {
 #[tokio::test]
 async fn what_is_wrong_with_files_is_told_with_their_names() {
     let room = Room::new("wrong");
-    let folder = room.folder.path().display().to_string();
+    let directory = room.directory.path().display().to_string();
     let told =
         |settings: &TlsSettings| TlsAcceptor::new(Endpoint::Client, settings).err().map(|error| error.to_string());
     let settings = room.demanding();
     assert_eq!(told(&settings), None);
-    let missing = Some(room.folder.path().join("missing"));
-    let no_file = Some(format!("open {folder}/missing: no such file or directory"));
+    let missing = Some(room.directory.path().join("missing"));
+    let no_file = Some(format!("open {directory}/missing: no such file or directory"));
     assert_eq!(told(&TlsSettings { cert_file: missing.clone(), ..settings.clone() }), no_file);
     assert_eq!(told(&TlsSettings { key_file: missing.clone(), ..settings.clone() }), no_file);
     assert_eq!(told(&TlsSettings { trusted_ca_file: missing.clone(), ..settings.clone() }), no_file);
     assert_eq!(told(&TlsSettings { crl_file: missing.clone(), ..settings.clone() }), no_file);
     assert_eq!(
         told(&TlsSettings { key_file: None, ..settings.clone() }),
-        Some(format!("KeyFile and CertFile must both be present[key: , cert: {folder}/server.pem]"))
+        Some(format!("KeyFile and CertFile must both be present[key: , cert: {directory}/server.pem]"))
     );
     assert_eq!(
         told(&TlsSettings { client_cert_file: missing, ..settings.clone() }),
         Some(format!(
-            "ClientKeyFile and ClientCertFile must both be present or both absent: key: , cert: {folder}/missing]"
+            "ClientKeyFile and ClientCertFile must both be present or both absent: key: , cert: {directory}/missing]"
         ))
     );
-    let another = room.folder.write("another.key", room.client("x").key);
+    let another = room.directory.write("another.key", room.client("x").key);
     assert_eq!(
         told(&TlsSettings { key_file: Some(another), ..settings.clone() }),
-        Some(format!("{folder}/server.pem and {folder}/another.key: tls: private key does not match public key"))
+        Some(format!("{directory}/server.pem and {directory}/another.key: tls: private key does not match public key"))
     );
-    let garbage = Some(room.folder.write("garbage", "garbage"));
+    let garbage = Some(room.directory.write("garbage", "garbage"));
     for (settings, expected) in [
         (
             TlsSettings { cert_file: garbage.clone(), ..settings.clone() },
@@ -360,7 +360,7 @@ async fn what_is_wrong_with_files_is_told_with_their_names() {
         (TlsSettings { trusted_ca_file: garbage.clone(), ..settings.clone() }, "holds no PEM certificate"),
         (TlsSettings { crl_file: garbage, ..settings.clone() }, "is no certificate revocation list"),
     ] {
-        assert_eq!(told(&settings), Some(format!("{folder}/garbage: {expected}")));
+        assert_eq!(told(&settings), Some(format!("{directory}/garbage: {expected}")));
     }
 }
 
@@ -410,9 +410,9 @@ async fn plain_talk_on_an_encrypted_port_is_cut_and_on_a_mixed_one_served() {
 
 #[tokio::test]
 async fn a_self_made_certificate_is_served() {
-    let folder = Folder::new("made");
+    let directory = Directory::new("made");
     let generated = GeneratedCertificate {
-        folder: folder.path().join("fixtures/client"),
+        directory: directory.path().join("fixtures/client"),
         hosts: vec!["localhost".to_owned()],
         validity_years: 1,
     };

@@ -5,7 +5,7 @@
 
 use super::certificate::CertificateNames;
 use super::chain::{self, Shown};
-use super::files::{Authorities, TlsError};
+use super::files::{CertificateAuthorities, TlsError};
 use super::relaxed::{Place, relax};
 use super::settings::TlsSettings;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -53,7 +53,7 @@ impl Allowed {
 
 /// Checks that a certificate is trusted for the side that shows it, and returns its names.
 pub(super) fn verify(
-    authorities: &Authorities,
+    authorities: &CertificateAuthorities,
     provider: &CryptoProvider,
     certificate: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
@@ -113,7 +113,7 @@ macro_rules! signatures_by_provider {
 pub(super) struct ClientVerifier {
     /// The names of the authorities, by which a client chooses its certificate.
     subjects: Vec<DistinguishedName>,
-    authorities: Authorities,
+    authorities: CertificateAuthorities,
     allowed: Allowed,
     provider: Arc<CryptoProvider>,
 }
@@ -121,7 +121,7 @@ pub(super) struct ClientVerifier {
 impl ClientVerifier {
     pub(super) fn new(
         settings: &TlsSettings,
-        authorities: Authorities,
+        authorities: CertificateAuthorities,
         provider: Arc<CryptoProvider>,
     ) -> Result<Self, TlsError> {
         Ok(Self { subjects: authorities.roots.subjects(), authorities, allowed: Allowed::new(settings)?, provider })
@@ -151,7 +151,7 @@ impl ClientCertVerifier for ClientVerifier {
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
     /// `None`: members that make their own certificates cannot know each other's. As in etcd, traffic is only encrypted.
-    authorities: Option<Authorities>,
+    authorities: Option<CertificateAuthorities>,
     allowed: Allowed,
     provider: Arc<CryptoProvider>,
 }
@@ -160,7 +160,7 @@ impl ServerVerifier {
     /// Creates a verifier. Without `authorities`, it checks only the allowed names.
     pub(super) fn new(
         settings: &TlsSettings,
-        authorities: Option<Authorities>,
+        authorities: Option<CertificateAuthorities>,
         provider: Arc<CryptoProvider>,
     ) -> Result<Self, TlsError> {
         Ok(Self { authorities, allowed: Allowed::new(settings)?, provider })

@@ -9,7 +9,7 @@
 //!
 //! In both cases the follower forgets its leader. If that leader sends another message, the follower follows it again.
 
-use super::handover::Handover;
+use super::leader_transfer::LeaderTransfer;
 use super::replica::Replica;
 use super::writes::Writes;
 use quorate_proto::quoratepb::RaftMessage;
@@ -79,7 +79,12 @@ impl Failover {
     /// of campaigning against the sender. Raft ignored the request when it arrived, because this member still had a
     /// leader, so the node saved a copy in `pre_vote`. This case arises when a leader falls silent, because
     /// its followers time out at slightly different moments.
-    pub(super) fn tick_consensus(&mut self, replica: &mut Replica, writes: &Writes, handover: &mut Handover) {
+    pub(super) fn tick_consensus(
+        &mut self,
+        replica: &mut Replica,
+        writes: &Writes,
+        leader_transfer: &mut LeaderTransfer,
+    ) {
         // As in etcd, the time that this member needs to fsync its vote does not count towards the election timeout.
         if replica.consensus.has_voted() && writes.is_writing() {
             return;
@@ -91,7 +96,7 @@ impl Failover {
         let transferee = replica.consensus.transferee();
         replica.consensus.tick(asked.is_some());
         if let Some(to) = transferee {
-            handover.extend_transfer(replica, to);
+            leader_transfer.extend_transfer(replica, to);
         }
 
         if let Some(PreVoteRequest { from, message, .. }) = asked {

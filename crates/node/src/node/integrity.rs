@@ -7,7 +7,7 @@
 //! The repair does not involve Raft's log. The member keeps voting and acknowledging entries, so the quorum is not
 //! weakened. A store is replaced only by a store that has applied at least as many entries.
 
-use super::handover::Handover;
+use super::leader_transfer::LeaderTransfer;
 use super::replica::Replica;
 use super::writes::Writes;
 use crate::api::{Effect, SnapshotPoint};
@@ -79,11 +79,11 @@ pub(super) fn is_repair(message: &RaftMessage) -> bool {
 impl Integrity {
     /// Marks the store as broken, proposes a CORRUPT alarm for this member, and asks another member for a replacement
     /// store.
-    pub(super) fn store_broken(&mut self, replica: &mut Replica, handover: &mut Handover, now_ms: u64) {
+    pub(super) fn store_broken(&mut self, replica: &mut Replica, leader_transfer: &mut LeaderTransfer, now_ms: u64) {
         if !std::mem::replace(&mut replica.is_store_broken, true) {
             self.alarm_tick = replica.ticks;
             self.ask_tick = replica.ticks;
-            self.tick_store_repair(replica, handover, now_ms);
+            self.tick_store_repair(replica, leader_transfer, now_ms);
         }
     }
 
@@ -115,9 +115,9 @@ impl Integrity {
 
     /// Runs once per tick. A leader starts a comparison of the members' data if one is due. Every member keeps its
     /// CORRUPT alarm up to date, and requests a replacement for its store if the store is broken.
-    pub(super) fn tick(&mut self, replica: &mut Replica, handover: &mut Handover, now_ms: u64) {
+    pub(super) fn tick(&mut self, replica: &mut Replica, leader_transfer: &mut LeaderTransfer, now_ms: u64) {
         self.open_round(replica, now_ms);
-        self.tick_store_repair(replica, handover, now_ms);
+        self.tick_store_repair(replica, leader_transfer, now_ms);
     }
 
     /// Starts a digest round if this member leads and a round is due. The leader proposes a `DigestCheck` entry. Each
@@ -151,7 +151,7 @@ impl Integrity {
 
     /// Proposes to raise this member's CORRUPT alarm if its store is broken, and to clear the alarm if the store is
     /// intact. Also requests a replacement for a broken store.
-    fn tick_store_repair(&mut self, replica: &mut Replica, handover: &mut Handover, now_ms: u64) {
+    fn tick_store_repair(&mut self, replica: &mut Replica, leader_transfer: &mut LeaderTransfer, now_ms: u64) {
         let election_ticks = replica.config.election_ticks as u64;
         let needs_alarm = replica.is_store_broken || self.is_damaged;
         if needs_alarm != self.is_alarmed && replica.ticks >= self.alarm_tick {
@@ -171,19 +171,19 @@ impl Integrity {
         }
         if replica.is_store_broken && !self.is_repairing() && replica.ticks >= self.ask_tick {
             self.ask_tick = replica.ticks + ASK_ELECTIONS * election_ticks;
-            self.ask_for_repair(replica, handover);
+            self.ask_for_repair(replica, leader_transfer);
         }
     }
 
     /// Asks one other member for a replacement store. Successive calls cycle through the members, starting with the
     /// leader. If this member leads, it also transfers leadership, because it cannot serve clients from a broken store.
-    fn ask_for_repair(&mut self, replica: &mut Replica, handover: &mut Handover) {
+    fn ask_for_repair(&mut self, replica: &mut Replica, leader_transfer: &mut LeaderTransfer) {
         let others = replica.others_leader_first();
         if others.is_empty() {
             return;
         }
 
-        handover.transfer_leader(replica, 0);
+        leader_transfer.transfer_leader(replica, 0);
         let to = others[self.asked % others.len()];
         self.asked += 1;
         replica.send_kind(to, Kind::RepairRequest(RepairRequest { index: replica.applied }));

@@ -3,7 +3,7 @@
 //! Followers do not talk to each other, so a broken link between two of them shows only once one of them leads. The leader
 //! therefore sends a [`LinkTest`] over that link, in both directions. Followers pass it on, and keep no state.
 
-use super::handover::Handover;
+use super::leader_transfer::LeaderTransfer;
 use super::replica::Replica;
 use quorate_proto::quoratepb::LinkTest;
 use quorate_proto::quoratepb::peer_message::Kind;
@@ -26,11 +26,11 @@ pub(super) struct Links {
 
 impl Links {
     /// Tests the links between `successor` and all other members that this leader serves.
-    pub(super) fn test(&mut self, replica: &mut Replica, handover: &Handover, successor: u64) {
+    pub(super) fn test(&mut self, replica: &mut Replica, leader_transfer: &LeaderTransfer, successor: u64) {
         self.returned.retain(|_, tick| is_recent(replica, *tick));
         self.unanswered.retain(|&(one, other), _| are_members(replica, one, other));
 
-        for other in served(replica, handover, successor) {
+        for other in served(replica, leader_transfer, successor) {
             *self.unanswered.entry((successor, other)).or_default() += 1;
             let test = LinkTest { leader: replica.config.id, successor, other, is_answer: false };
             replica.send_kind(successor, Kind::LinkTest(test));
@@ -52,11 +52,11 @@ impl Links {
 
     /// Returns whether all tests of `successor` have returned within the last election timeout. A broken link counts even while its
     /// other member is down, because that member would be cut off after its restart.
-    pub(super) fn reaches_all(&self, replica: &Replica, handover: &Handover, successor: u64) -> bool {
+    pub(super) fn reaches_all(&self, replica: &Replica, leader_transfer: &LeaderTransfer, successor: u64) -> bool {
         let has_returned = |other| self.returned.get(&(successor, other)).is_some_and(|&tick| is_recent(replica, tick));
         let has_broken_link =
             self.unanswered.iter().any(|(&(one, _), &count)| one == successor && count > FAILURES_MAX);
-        !has_broken_link && served(replica, handover, successor).into_iter().all(has_returned)
+        !has_broken_link && served(replica, leader_transfer, successor).into_iter().all(has_returned)
     }
 }
 
@@ -69,9 +69,11 @@ fn is_recent(replica: &Replica, tick: u64) -> bool {
 }
 
 /// Returns the voters, learners and replicas that this leader serves, apart from `successor`.
-fn served(replica: &Replica, handover: &Handover, successor: u64) -> Vec<u64> {
+fn served(replica: &Replica, leader_transfer: &LeaderTransfer, successor: u64) -> Vec<u64> {
     let others = replica.consensus.members().iter().map(|member| member.id);
     others
-        .filter(|&id| id != replica.config.id && id != successor && handover.is_heard(replica, id, SERVED_TIMEOUTS))
+        .filter(|&id| {
+            id != replica.config.id && id != successor && leader_transfer.is_heard(replica, id, SERVED_TIMEOUTS)
+        })
         .collect()
 }

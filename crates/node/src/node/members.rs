@@ -8,7 +8,7 @@
 //! A leader does not propose the entry that removes it from the voters. It hands over first, and its successor proposes
 //! the entry.
 
-use super::handover::Handover;
+use super::leader_transfer::LeaderTransfer;
 use super::leases::Leases;
 use super::replica::Replica;
 use crate::api::{Effect, Refusal};
@@ -53,13 +53,13 @@ enum Decision {
     Propose(Vec<MembersStep>),
     Refuse(Refusal),
     /// The change removes or replaces this leader, so a successor must propose it.
-    HandOver,
+    TransferLeadership,
 }
 
 impl Changes {
     /// Proposes the entry that ends a joint configuration, if one is active. Otherwise proposes the waiting membership
     /// changes, one at a time.
-    pub(super) fn advance(&mut self, replica: &mut Replica, leases: &Leases, handover: &mut Handover) {
+    pub(super) fn advance(&mut self, replica: &mut Replica, leases: &Leases, leader_transfer: &mut LeaderTransfer) {
         let is_wanted = replica.consensus.joint() != Joint::No || replica.proposals.next_change().is_some();
         if !is_wanted || !leases.are_replicated(replica) {
             return;
@@ -86,19 +86,19 @@ impl Changes {
                         refuse_change(replica, id, origin, reason);
                     }
                 }
-                Decision::HandOver => {
-                    self.hand_over_for_change(replica, handover);
+                Decision::TransferLeadership => {
+                    self.transfer_leadership_for_change(replica, leader_transfer);
                     return;
                 }
             }
         }
     }
 
-    fn hand_over_for_change(&mut self, replica: &mut Replica, handover: &mut Handover) {
+    fn transfer_leadership_for_change(&mut self, replica: &mut Replica, leader_transfer: &mut LeaderTransfer) {
         let retry_ticks = 2 * replica.config.election_ticks as u64;
         if self.handed_over.is_none_or(|tick| replica.ticks >= tick + retry_ticks) {
             self.handed_over = Some(replica.ticks);
-            handover.transfer_leader(replica, 0);
+            leader_transfer.transfer_leader(replica, 0);
         }
     }
 
@@ -107,19 +107,23 @@ impl Changes {
     /// During the replacement, the cluster is in a joint configuration, and this leader is only among the old voters.
     /// The transfer starts after `JOINT_TICKS` in that state. The next leader proposes the entry that ends the joint
     /// configuration.
-    pub(super) fn hand_over_when_replaced(&mut self, replica: &mut Replica, handover: &mut Handover) {
+    pub(super) fn transfer_leadership_when_replaced(
+        &mut self,
+        replica: &mut Replica,
+        leader_transfer: &mut LeaderTransfer,
+    ) {
         if replica.consensus.joint() != Joint::Goes || !replica.consensus.can_change_members() {
             self.goes_since = None;
         } else if replica.ticks >= *self.goes_since.get_or_insert(replica.ticks) + JOINT_TICKS {
-            self.hand_over_for_change(replica, handover);
+            self.transfer_leadership_for_change(replica, leader_transfer);
         }
     }
 
     /// Promotes a learner that is marked for automatic promotion, once it has all entries that were committed one
     /// election timeout ago. If the learner replaces a voter, the same change removes that voter.
-    pub(super) fn promote_caught_up(&mut self, replica: &mut Replica, handover: &Handover, now_ms: u64) {
+    pub(super) fn promote_caught_up(&mut self, replica: &mut Replica, leader_transfer: &LeaderTransfer, now_ms: u64) {
         self.led_ticks += 1;
-        let Some(caught_up) = handover.caught_up_index() else { return };
+        let Some(caught_up) = leader_transfer.caught_up_index() else { return };
 
         if !replica.consensus.can_change_members() || replica.proposals.next_change().is_some() {
             return;
@@ -131,7 +135,7 @@ impl Changes {
         let is_silent = |voter: u64| {
             voter != replica.config.id
                 && self.led_ticks > replica.config.election_ticks as u64
-                && !handover.is_heard(replica, voter, 2)
+                && !leader_transfer.is_heard(replica, voter, 2)
         };
         let is_ready = |&(id, voter): &(u64, u64)| {
             let has_caught_up =
@@ -158,16 +162,18 @@ fn decide_change(replica: &Replica, change: &MemberChange) -> Decision {
     };
 
     match change.action() {
-        Action::Remove if id == replica.config.id && members.check(change).is_ok() => return Decision::HandOver,
+        Action::Remove if id == replica.config.id && members.check(change).is_ok() => {
+            return Decision::TransferLeadership;
+        }
         // This change promotes a learner and removes this leader, so the next leader must propose it. But if this
         // leader is the only voter, no other member can lead yet. It then proposes the change itself, and
-        // `hand_over_when_replaced` transfers leadership afterwards.
+        // `transfer_leadership_when_replaced` transfers leadership afterwards.
         Action::Promote
             if change.replaces == replica.config.id
                 && members.check(change).is_ok()
                 && !replica.consensus.is_sole_voter() =>
         {
-            return Decision::HandOver;
+            return Decision::TransferLeadership;
         }
         // The check at commit time refuses it with the lasting reason, however far behind it is.
         Action::Promote if members.get(id).is_some_and(|member| member.is_replica) => {}

@@ -5,7 +5,7 @@
 //! rounds, and for twice as many after each transfer to it. A round lasts one election timeout. The voter must also reach
 //! every member that the leader serves, or the transfer would cut that member off.
 
-use super::handover::Handover;
+use super::leader_transfer::LeaderTransfer;
 use super::links::Links;
 use super::replica::Replica;
 use crate::api::Effect;
@@ -71,19 +71,19 @@ impl Priority {
     }
 
     /// Watches the voters of a higher priority, and hands over when one has proven itself. Runs once per tick.
-    pub(super) fn tick(&mut self, replica: &mut Replica, handover: &mut Handover) {
+    pub(super) fn tick(&mut self, replica: &mut Replica, leader_transfer: &mut LeaderTransfer) {
         if !replica.role.leads {
             return;
         }
         let round = round_of(replica);
         if replica.ticks.is_multiple_of(replica.config.election_ticks as u64) {
-            self.end_round(replica, handover);
+            self.end_round(replica, leader_transfer);
         }
 
         let is_chosen =
             self.chosen.is_some_and(|chosen| chosen.term == replica.role.term && round < chosen.until_round);
         let is_free = !is_chosen && replica.consensus.joint() == Joint::No && replica.consensus.can_change_members();
-        let Some(to) = self.best_proven(replica, handover).filter(|_| is_free) else {
+        let Some(to) = self.best_proven(replica, leader_transfer).filter(|_| is_free) else {
             self.probe = None;
             return;
         };
@@ -91,36 +91,37 @@ impl Priority {
         // In a quiet cluster, a disk that hangs looks like one that keeps up. Only a new entry tells them apart.
         match self.probe {
             None => self.probe = replica.consensus.propose(Bytes::new()).then(|| replica.consensus.last_index()),
-            Some(index) if handover.has_applied(to, index) => {
+            Some(index) if leader_transfer.has_applied(to, index) => {
                 let transfers = self.transfers.entry(to).or_default();
                 *transfers = Transfers { count: transfers.count + 1, last_round: round };
                 self.streaks.remove(&to);
-                handover.transfer_leader(replica, to);
+                leader_transfer.transfer_leader(replica, to);
                 replica.effects.push(Effect::Yielding { to });
             }
             Some(_) => {}
         }
     }
 
-    fn end_round(&mut self, replica: &mut Replica, handover: &Handover) {
+    fn end_round(&mut self, replica: &mut Replica, leader_transfer: &LeaderTransfer) {
         self.transfers.retain(|_, transfers| round_of(replica) < transfers.last_round + MEMORY_ROUNDS);
 
-        let is_preferred = |&id: &u64| handover.priority_if_current(replica, id) > Some(replica.config.leader_priority);
+        let is_preferred =
+            |&id: &u64| leader_transfer.priority_if_current(replica, id) > Some(replica.config.leader_priority);
         let preferred = replica.consensus.other_voters().into_iter().filter(is_preferred);
         self.streaks = preferred.map(|id| (id, self.streaks.get(&id).map_or(1, |rounds| rounds + 1))).collect();
 
         for &id in self.streaks.keys() {
-            self.links.test(replica, handover, id);
+            self.links.test(replica, leader_transfer, id);
         }
     }
 
     /// Returns the voter of the highest priority among those that have kept up for long enough, and reach all members.
-    fn best_proven(&self, replica: &Replica, handover: &Handover) -> Option<u64> {
+    fn best_proven(&self, replica: &Replica, leader_transfer: &LeaderTransfer) -> Option<u64> {
         let is_proven = |&(id, rounds): &(&u64, &u64)| {
             let doublings = self.transfers.get(id).map_or(0, |transfers| transfers.count.min(DOUBLINGS_MAX));
-            *rounds >= PROOF_ROUNDS << doublings && self.links.reaches_all(replica, handover, *id)
+            *rounds >= PROOF_ROUNDS << doublings && self.links.reaches_all(replica, leader_transfer, *id)
         };
         let proven = self.streaks.iter().filter(is_proven).map(|(&id, _)| id);
-        proven.max_by_key(|&id| handover.priority_if_current(replica, id))
+        proven.max_by_key(|&id| leader_transfer.priority_if_current(replica, id))
     }
 }

@@ -13,9 +13,9 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch, FeatureLevelSet};
 use quorate_store::storage::revlog::RevLogConfig;
+use quorate_store::store::builder::StoreBuilder;
 use quorate_store::store::record_repair::Examined;
 use quorate_store::store::salvage::Salvage;
-use quorate_store::store::seed::StoreSeed;
 use quorate_store::store::{Bootstrap, StoreConfig};
 use quorate_testing::{MemoryDisk, SeededRandom};
 use std::collections::BTreeMap;
@@ -57,7 +57,7 @@ impl Lone {
         let config = WalConfig { segment_bytes: 16 << 10, sync: true, keeps_spares: true, mark_seed: 1 };
         let (wal, _) = Wal::open(disk.handle(), "wal", config, Identity { cluster_id: 1, member_id: 1 }).unwrap();
         let mut lone = Self { store: open(&disk), disk, wal, models: vec![Model::new(); 2] };
-        lone.commit(Operation::FeatureLevelSet(FeatureLevelSet { level: 3, history: 0 }));
+        lone.commit(Operation::FeatureLevelSet(FeatureLevelSet { level: 3, timeline: 0 }));
         lone
     }
 
@@ -159,7 +159,7 @@ impl Lone {
         let salvage = Salvage::open(disk.handle(), "store").expect(case);
         let log = SalvagedLog::read(&disk.fork(), "wal", salvage.checkpoint()).expect(case);
         let new = MemoryDisk::new();
-        let mut seed = StoreSeed::begin(new.handle(), "store", CONFIG.revlog).unwrap();
+        let mut seed = StoreBuilder::begin(new.handle(), "store", CONFIG.revlog).unwrap();
         let replay = salvage.copy(&log.batches, &mut |record| seed.append_record(&record)).expect(case);
         seed.finish(salvage.checkpoint().clone()).unwrap();
         let mut store = open(&new);
@@ -355,7 +355,7 @@ fn a_wrong_bit_in_a_name_changes_no_key() {
         lone.write(&key(0), false, true, vec![put(&key(2), "undamaged"), put(&key(3), "old")]);
         lone.write(&key(0), false, true, vec![last]);
         lone.settle(0);
-        lone.disk.remove_folder("wal").unwrap();
+        lone.disk.remove_directory("wal").unwrap();
 
         lone.damage(".seg", b"key/03", |bytes| bytes[5] ^= 1);
         assert_eq!(lone.recover(&lone.disk, "").0, Losses { rebuilt: 1, ..Losses::default() });

@@ -251,7 +251,7 @@ fn a_copy_of_a_read_index_request_confirms_no_later_read() {
     assert_eq!(cluster.member(1).reads_ready, [2]);
 }
 
-/// A process that starts from an older copy of its data folder gets an incarnation that is lower than or equal to the
+/// A process that starts from an older copy of its data directory gets an incarnation that is lower than or equal to the
 /// previous one.
 #[test]
 fn forwards_of_a_process_with_an_old_incarnation_are_taken() {

@@ -1,7 +1,7 @@
 //! Held segments: old segment files that the write-ahead log no longer needs, but that a continuous backup has yet to
 //! read.
 //!
-//! A held segment stays in the log's folder under another name. It is never written to, and recovery ignores it. When
+//! A held segment stays in the log's directory under another name. It is never written to, and recovery ignores it. When
 //! the held segments together exceed a size limit, the oldest are deleted first.
 
 use super::Sealed;
@@ -24,13 +24,14 @@ pub(super) struct Held {
 }
 
 impl Held {
-    /// Lists the old segments in `folder` that an earlier process kept for the backup.
-    pub(super) fn find(disk: &dyn Disk, folder: &str) -> Result<Self, DiskError> {
-        let in_folder = |error| DiskError::io(folder, error);
+    /// Lists the old segments in `directory` that an earlier process kept for the backup.
+    pub(super) fn find(disk: &dyn Disk, directory: &str) -> Result<Self, DiskError> {
+        let in_directory = |error| DiskError::io(directory, error);
         let mut segments = VecDeque::new();
-        for name in disk.list(folder).map_err(in_folder)? {
+        for name in disk.list(directory).map_err(in_directory)? {
             let Some((sequence, index_max)) = numbers(&name) else { continue };
-            let file_bytes = disk.open(&format!("{folder}/{name}")).and_then(|file| file.len()).map_err(in_folder)?;
+            let file_bytes =
+                disk.open(&format!("{directory}/{name}")).and_then(|file| file.len()).map_err(in_directory)?;
             segments.push_back(Sealed { sequence, file_bytes, index_max });
         }
         Ok(Self { segments, from: None, bytes_max: 0 })
@@ -44,30 +45,30 @@ impl Held {
 
     /// Takes a segment out of the log and keeps it for the backup, by renaming its file to a `.held` file.
     ///
-    /// The caller must sync the folder before it removes another segment. Otherwise a crash could undo this rename but
+    /// The caller must sync the directory before it removes another segment. Otherwise a crash could undo this rename but
     /// keep the later removal, which would leave a gap in the log.
-    pub(super) fn take(&mut self, disk: &dyn Disk, folder: &str, path: &str, segment: Sealed) -> io::Result<()> {
-        disk.rename(path, &format!("{folder}/{}", name(&segment)))?;
+    pub(super) fn take(&mut self, disk: &dyn Disk, directory: &str, path: &str, segment: Sealed) -> io::Result<()> {
+        disk.rename(path, &format!("{directory}/{}", name(&segment)))?;
         self.segments.push_back(segment);
-        self.release(disk, folder)
+        self.release(disk, directory)
     }
 
     /// Sets which old segments to keep for the backup, and deletes the others.
     ///
     /// - `from` is the first entry that the backup needs. The oldest segments are deleted if they end before it.
     /// - `bytes_max` limits the total size of the kept segments. Above this limit, the oldest are deleted too.
-    pub(super) fn want(&mut self, disk: &dyn Disk, folder: &str, from: u64, bytes_max: u64) -> io::Result<()> {
+    pub(super) fn want(&mut self, disk: &dyn Disk, directory: &str, from: u64, bytes_max: u64) -> io::Result<()> {
         self.from = Some(from);
         self.bytes_max = bytes_max;
-        self.release(disk, folder)
+        self.release(disk, directory)
     }
 
-    fn release(&mut self, disk: &dyn Disk, folder: &str) -> io::Result<()> {
+    fn release(&mut self, disk: &dyn Disk, directory: &str) -> io::Result<()> {
         let Some(from) = self.from else { return Ok(()) };
         while let Some(oldest) = self.segments.front()
             && (oldest.index_max < from || self.bytes() > self.bytes_max)
         {
-            disk.remove(&format!("{folder}/{}", name(oldest)))?;
+            disk.remove(&format!("{directory}/{}", name(oldest)))?;
             self.segments.pop_front();
         }
         Ok(())

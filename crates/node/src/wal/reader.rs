@@ -25,7 +25,7 @@ const BLOCK_BYTES: u64 = 256 << 10;
 /// A cursor that reads committed entries from a log that is being written.
 pub struct LogReader {
     disk: Arc<dyn Disk>,
-    folder: String,
+    directory: String,
     place: Option<Place>,
     /// Index of the next entry to return.
     next: u64,
@@ -58,8 +58,8 @@ struct Block {
 }
 
 impl Place {
-    fn open(disk: &dyn Disk, folder: &str, sequence: u64, name: &str) -> Result<Self, DiskError> {
-        let path = format!("{folder}/{name}");
+    fn open(disk: &dyn Disk, directory: &str, sequence: u64, name: &str) -> Result<Self, DiskError> {
+        let path = format!("{directory}/{name}");
         let read = || {
             let file = disk.open(&path)?;
             let head = read_exact_at(&*file, 0, SEGMENT_HEADER_BYTES)?;
@@ -118,9 +118,9 @@ impl Place {
 }
 
 impl LogReader {
-    /// Creates a reader for the log that a [`super::Wal`] writes in `folder`.
-    pub fn new(disk: Arc<dyn Disk>, folder: &str) -> Self {
-        Self { disk, folder: folder.to_owned(), place: None, next: 0, entries: VecDeque::new(), committed: 0 }
+    /// Creates a reader for the log that a [`super::Wal`] writes in `directory`.
+    pub fn new(disk: Arc<dyn Disk>, directory: &str) -> Self {
+        Self { disk, directory: directory.to_owned(), place: None, next: 0, entries: VecDeque::new(), committed: 0 }
     }
 
     /// Returns consecutive entries, beginning at the index `from`. If that entry is gone from the log, begins at the
@@ -173,13 +173,13 @@ impl LogReader {
         if records.is_none() {
             // This segment has no further frame, so look for the next segment file. Its sequence number may be more
             // than one higher, because the writer may have deleted segments that this reader has not read yet.
-            let segments = segments(&*self.disk, &self.folder)?;
+            let segments = segments(&*self.disk, &self.directory)?;
             let Some((&sequence, name)) = segments.range(place.sequence + 1..).next() else { return Ok(false) };
             // Read the current segment once more. Since the first attempt, the writer may have added a last frame to it
             // and then created the next segment.
             records = place.next()?;
             if records.is_none() {
-                self.place = Some(Place::open(&*self.disk, &self.folder, sequence, name)?);
+                self.place = Some(Place::open(&*self.disk, &self.directory, sequence, name)?);
                 return Ok(true);
             }
         }
@@ -235,14 +235,14 @@ impl LogReader {
         self.next = from;
         self.committed = 0;
 
-        for (&sequence, name) in segments(&*self.disk, &self.folder)?.iter().rev() {
-            let mut place = Place::open(&*self.disk, &self.folder, sequence, name)?;
+        for (&sequence, name) in segments(&*self.disk, &self.directory)?.iter().rev() {
+            let mut place = Place::open(&*self.disk, &self.directory, sequence, name)?;
             let Some(records) = place.next()? else { continue };
             let before = records.iter().find_map(|record| match record {
                 ReadRecord::Position { index, .. } => Some(*index),
                 _ => None,
             });
-            self.place = Some(Place::open(&*self.disk, &self.folder, sequence, name)?);
+            self.place = Some(Place::open(&*self.disk, &self.directory, sequence, name)?);
             if before.is_some_and(|index| index < from) {
                 break;
             }
@@ -253,8 +253,8 @@ impl LogReader {
 
 /// Returns the file names of all segments by sequence number. This includes the old segments that are kept only for the
 /// backup (see the module `held`).
-fn segments(disk: &dyn Disk, folder: &str) -> Result<BTreeMap<u64, String>, DiskError> {
-    let names = disk.list(folder).map_err(|error| DiskError::io(folder, error))?;
+fn segments(disk: &dyn Disk, directory: &str) -> Result<BTreeMap<u64, String>, DiskError> {
+    let names = disk.list(directory).map_err(|error| DiskError::io(directory, error))?;
     let sequence = |name: &str| sequence_of(name).or_else(|| held::numbers(name).map(|(sequence, _)| sequence));
     Ok(names.into_iter().filter_map(|name| Some((sequence(&name)?, name))).collect())
 }

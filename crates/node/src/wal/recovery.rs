@@ -25,7 +25,7 @@ use std::sync::Arc;
 pub(super) struct LogFiles {
     pub(super) recovered: Recovered,
     pub(super) sealed: Vec<Sealed>,
-    /// The newest segment, or `None` if the folder has no log.
+    /// The newest segment, or `None` if the directory has no log.
     pub(super) active: Option<Active>,
     pub(super) spares: Vec<Spare>,
     pub(super) next_frame: u64,
@@ -54,12 +54,12 @@ struct Replayed {
     end: u64,
 }
 
-/// Returns the cluster id and member id from the oldest segment that has a valid header, or `None` if the folder has no
+/// Returns the cluster id and member id from the oldest segment that has a valid header, or `None` if the directory has no
 /// log.
-pub(super) fn identity_of(disk: &dyn Disk, folder: &str) -> Result<Option<Identity>, DiskError> {
+pub(super) fn identity_of(disk: &dyn Disk, directory: &str) -> Result<Option<Identity>, DiskError> {
     let mut damage = None;
-    for sequence in sequences(disk, folder)? {
-        let path = segment_path(folder, sequence);
+    for sequence in sequences(disk, directory)? {
+        let path = segment_path(directory, sequence);
         let mut bytes = [0; SEGMENT_HEADER_BYTES];
         disk.open(&path).and_then(|file| file.read_at(&mut bytes, 0)).map_err(|error| DiskError::io(&path, error))?;
         match decode_header(&path, &bytes) {
@@ -77,10 +77,10 @@ pub(super) fn decode_header(path: &str, bytes: &[u8]) -> Result<SegmentHeader, D
     })
 }
 
-/// Replays a folder's whole log, and checks that it contains all committed entries.
-pub(super) fn recover(disk: &dyn Disk, folder: &str, identity: Identity) -> Result<LogFiles, DiskError> {
+/// Replays a directory's whole log, and checks that it contains all committed entries.
+pub(super) fn recover(disk: &dyn Disk, directory: &str, identity: Identity) -> Result<LogFiles, DiskError> {
     let mut found = LogFiles { next_frame: 1, ..LogFiles::default() };
-    replay_all(disk, folder, identity, 0, &mut found)?;
+    replay_all(disk, directory, identity, 0, &mut found)?;
 
     let last = found.recovered.last().index;
     let commit = found.recovered.hard_state.commit;
@@ -88,7 +88,7 @@ pub(super) fn recover(disk: &dyn Disk, folder: &str, identity: Identity) -> Resu
         && commit > last
     {
         let what = format!("the log ends at entry {last}, but {commit} are committed");
-        return Err(DiskError::corrupt(segment_path(folder, active.sequence), active.offset, what));
+        return Err(DiskError::corrupt(segment_path(directory, active.sequence), active.offset, what));
     }
     Ok(found)
 }
@@ -108,12 +108,12 @@ pub(super) struct Salvaged {
 /// If the store has applied all entries of the damaged segments, the result is the log after those segments. Otherwise
 /// the result is the log before the first damage. Replay can start at any segment, because each one begins with the
 /// index and term of the entry before it.
-pub(super) fn salvage(disk: &dyn Disk, folder: &str, identity: Identity, applied_index: u64) -> Salvaged {
+pub(super) fn salvage(disk: &dyn Disk, directory: &str, identity: Identity, applied_index: u64) -> Salvaged {
     let mut before_damage = None;
     let mut damage = None;
-    for sequence in sequences(disk, folder).unwrap_or_default() {
+    for sequence in sequences(disk, directory).unwrap_or_default() {
         let mut found = LogFiles::default();
-        match replay_all(disk, folder, identity, sequence, &mut found) {
+        match replay_all(disk, directory, identity, sequence, &mut found) {
             // The replayed log is usable if no entries are missing between `applied_index` and its start. It must also
             // have at least one record, because otherwise its start and Raft's hard state are unknown.
             Ok(()) if found.has_records && found.recovered.start.index <= applied_index => {
@@ -131,13 +131,13 @@ pub(super) fn salvage(disk: &dyn Disk, folder: &str, identity: Identity, applied
 
 /// Reads a damaged log as the stretches of whole frames between its damaged places. The last stretch is empty unless it reaches
 /// the end of the log. The term of a stretch's start may be unknown.
-pub(crate) fn stretches(disk: &dyn Disk, folder: &str, identity: Identity) -> Result<Vec<Recovered>, DiskError> {
+pub(crate) fn stretches(disk: &dyn Disk, directory: &str, identity: Identity) -> Result<Vec<Recovered>, DiskError> {
     let (mut stretches, mut found) = (Vec::new(), LogFiles::default());
     let mut cut = |found: &mut LogFiles| stretches.push(std::mem::take(found).recovered);
     let (mut is_continued, mut newest_frame) = (false, 0);
-    for sequence in sequences(disk, folder)? {
+    for sequence in sequences(disk, directory)? {
         // A reused file whose header is broken may hold only the frames of its former life.
-        let segment = load_damaged(disk, folder, sequence, identity)?;
+        let segment = load_damaged(disk, directory, sequence, identity)?;
         let Some(segment) = segment.filter(|segment| segment.header.first_frame > newest_frame) else {
             cut(&mut found);
             continue;
@@ -177,28 +177,28 @@ pub(crate) fn stretches(disk: &dyn Disk, folder: &str, identity: Identity) -> Re
     Ok(stretches)
 }
 
-/// Returns the sequence numbers of the segments in `folder`, in ascending order.
-pub(super) fn sequences(disk: &dyn Disk, folder: &str) -> Result<Vec<u64>, DiskError> {
-    let names = disk.list(folder).map_err(|error| DiskError::io(folder, error))?;
+/// Returns the sequence numbers of the segments in `directory`, in ascending order.
+pub(super) fn sequences(disk: &dyn Disk, directory: &str) -> Result<Vec<u64>, DiskError> {
+    let names = disk.list(directory).map_err(|error| DiskError::io(directory, error))?;
     Ok(names.iter().filter_map(|name| sequence_of(name)).collect())
 }
 
 /// Replays the segments from `from_sequence` on, in order.
 fn replay_all(
     disk: &dyn Disk,
-    folder: &str,
+    directory: &str,
     identity: Identity,
     from_sequence: u64,
     found: &mut LogFiles,
 ) -> Result<(), DiskError> {
-    let in_folder = |error| DiskError::io(folder, error);
-    // The previous process may have created or renamed files and crashed before it synced the folder. Sync the folder,
+    let in_directory = |error| DiskError::io(directory, error);
+    // The previous process may have created or renamed files and crashed before it synced the directory. Sync the directory,
     // so that a later power cut cannot remove files that this recovery relies on.
-    disk.sync_dir(folder).map_err(in_folder)?;
-    let names = disk.list(folder).map_err(in_folder)?;
+    disk.sync_dir(directory).map_err(in_directory)?;
+    let names = disk.list(directory).map_err(in_directory)?;
 
     for name in names.iter().filter(|name| name.ends_with(".spare")) {
-        let path = format!("{folder}/{name}");
+        let path = format!("{directory}/{name}");
         let open = || {
             let file = disk.open(&path)?;
             file.forget_cached();
@@ -213,7 +213,7 @@ fn replay_all(
     let mut previous: Option<Replayed> = None;
     for (position, &sequence) in sequences.iter().enumerate() {
         let is_last = position + 1 == sequences.len();
-        let segment = load(disk, folder, sequence, identity, is_last)?;
+        let segment = load(disk, directory, sequence, identity, is_last)?;
 
         match &previous {
             None => found.next_frame = segment.header.first_frame,
@@ -248,8 +248,14 @@ fn replay_all(
 
 /// Reads a segment into memory. Fails if its header shows that the file was renamed or truncated, or that it belongs to
 /// another member or cluster.
-fn load(disk: &dyn Disk, folder: &str, sequence: u64, identity: Identity, is_last: bool) -> Result<Segment, DiskError> {
-    let path = segment_path(folder, sequence);
+fn load(
+    disk: &dyn Disk,
+    directory: &str,
+    sequence: u64,
+    identity: Identity,
+    is_last: bool,
+) -> Result<Segment, DiskError> {
+    let path = segment_path(directory, sequence);
     let (file, bytes) = read_file(disk, &path, is_last).map_err(|error| DiskError::io(&path, error))?;
 
     let header = decode_header(&path, &bytes)?;
@@ -266,7 +272,7 @@ fn load(disk: &dyn Disk, folder: &str, sequence: u64, identity: Identity, is_las
             io::ErrorKind::InvalidInput,
             format!(
                 "this is the log of member {:x} of cluster {:x}, but this member is {:x} of cluster {:x}: use its own \
-                 data folder",
+                 data directory",
                 header.identity.member_id, header.identity.cluster_id, identity.member_id, identity.cluster_id
             ),
         );
@@ -278,16 +284,16 @@ fn load(disk: &dyn Disk, folder: &str, sequence: u64, identity: Identity, is_las
 /// Works like [`load`], but accepts a file that is cut or has a broken header. Returns `None` if its frames cannot be recognized.
 fn load_damaged(
     disk: &dyn Disk,
-    folder: &str,
+    directory: &str,
     sequence: u64,
     identity: Identity,
 ) -> Result<Option<Segment>, DiskError> {
-    match load(disk, folder, sequence, identity, false) {
+    match load(disk, directory, sequence, identity, false) {
         Err(DiskError::Corrupt { .. }) => {}
         loaded => return loaded.map(Some),
     }
 
-    let path = segment_path(folder, sequence);
+    let path = segment_path(directory, sequence);
     let (file, bytes) = read_file(disk, &path, false).map_err(|error| DiskError::io(&path, error))?;
     let header =
         SegmentHeader::decode(&bytes).ok().or_else(|| SegmentHeader::of_first_frame(&bytes, identity, sequence));

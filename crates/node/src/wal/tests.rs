@@ -384,7 +384,7 @@ fn a_segment_without_a_frame_does_not_lose_the_vote() {
     let (mut wal, _) = open(&disk).expect("a new log opens");
     let hard_state = HardState { term: 4, vote: 2, commit: 0 };
     wal.append(&[Persist { hard_state: Some(hard_state), ..entries_of(1, 1, 1, 700) }]).expect("the disk works");
-    // The disk halts after the header write, its sync, the rename and the folder sync, just before the frame is
+    // The disk halts after the header write, its sync, the rename and the directory sync, just before the frame is
     // written.
     disk.halt_after(4);
     assert!(wal.append(&[entries_of(2, 1, 1, 500)]).is_err());

@@ -23,7 +23,7 @@ pub(super) static FLAGS: &[Flag] = &[
     Flag::new("cert", Kind::Text, "certificate shown to the members; it must have no common name, which would be every client's user"),
     Flag::new("cert-file", Kind::Text, "certificate shown to clients"),
     Flag::new("client-crl-file", Kind::Text, "revocation list for clients' certificates"),
-    Flag::new("data-dir", Kind::Text, "folder of the self-made certificate").or("default.proxy"),
+    Flag::new("data-dir", Kind::Text, "directory of the self-made certificate").or("default.proxy"),
     Flag::new("debug", Kind::Bool, "log more"),
     Flag::new("dial-keepalive-time", Kind::Duration, "interval of pings to a member while something is asked of it (0: none)").or("10s"),
     Flag::new("dial-keepalive-timeout", Kind::Duration, "longest wait for the answer to such a ping").or("20s"),
@@ -197,11 +197,11 @@ fn client_tls(flags: &Values) -> Result<TlsSettings, String> {
     if !flags.is_set("auto-tls") {
         return Ok(common);
     }
-    let folder = flags.text("data-dir");
+    let directory = flags.text("data-dir");
     let listen = flags.text("listen-addr");
     let host = listen.rsplit_once(':').map_or(listen, |(host, _)| host);
     let generated = GeneratedCertificate {
-        folder: PathBuf::from(folder).join("fixtures").join("proxy"),
+        directory: PathBuf::from(directory).join("fixtures").join("proxy"),
         hosts: vec![host.trim_start_matches('[').trim_end_matches(']').to_owned()],
         validity_years,
     };

@@ -14,7 +14,7 @@ pub use rules::Rules;
 use allowance::Allowance;
 use anyhow::Context;
 use parking_lot::{Condvar, Mutex};
-use quorate_go_compat::Moment;
+use quorate_go_compat::Timestamp;
 use quorate_telemetry::logging::{LogRotation, RotatingFile};
 use quorate_telemetry::metrics::Metrics;
 use std::fs::OpenOptions;
@@ -154,7 +154,7 @@ impl AuditLog {
     }
 
     fn append(&self, fields: &[u8]) {
-        let time = Moment::of(SystemTime::now()).for_line();
+        let time = Timestamp::of(SystemTime::now()).for_line();
         let mut buffer = self.buffer.lock();
         if buffer.lines.len() + fields.len() > BUFFER_BYTES_MAX {
             return self.drop_line(&mut buffer);
@@ -189,7 +189,7 @@ impl AuditLog {
     fn count_dropped(&self, buffer: &mut Buffer) {
         if buffer.dropped > 0 {
             let fields = format!(",\"event\":\"dropped\",\"lines\":{}", std::mem::take(&mut buffer.dropped));
-            self.put_line(buffer, &Moment::of(SystemTime::now()).for_line(), fields.as_bytes());
+            self.put_line(buffer, &Timestamp::of(SystemTime::now()).for_line(), fields.as_bytes());
         }
     }
 

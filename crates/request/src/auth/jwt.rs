@@ -4,8 +4,8 @@
 //! the keys ([`super::jwt_key`]). Invariant: nothing of a token is believed before its signature is good under the one
 //! method that was configured.
 
+use crate::auth::clock::ClockReading;
 use crate::auth::jwt_key::{IssueError, JwtKey};
-use crate::auth::moment::Moment;
 use crate::auth::sessions::{Session, Sessions, Use};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -31,7 +31,7 @@ impl JwtTokens {
     }
 
     /// A new token.
-    pub(crate) fn issue(&self, session: &Session, now: Moment) -> Result<String, IssueError> {
+    pub(crate) fn issue(&self, session: &Session, now: ClockReading) -> Result<String, IssueError> {
         let header = json!({ "alg": self.key.method().name(), "typ": "JWT" });
         let expires_ms = now.wall_ms.saturating_add(u64::try_from(self.ttl.as_millis()).unwrap_or(u64::MAX));
         let claims = json!({ "exp": expires_ms / 1_000, "revision": session.revision, "username": &*session.name });
@@ -45,20 +45,20 @@ impl JwtTokens {
     }
 
     /// What a good token says; `None`: forged, malformed, or not valid at this moment.
-    pub(crate) fn check(&self, token: &[u8], now: Moment) -> Option<Session> {
+    pub(crate) fn check(&self, token: &[u8], now: ClockReading) -> Option<Session> {
         let key = Bytes::new();
-        let known = self.sessions.find(&key, token, now.steady, Use::Leaves);
+        let known = self.sessions.find(&key, token, now.monotonic, Use::Leaves);
         if known.is_some() {
             return known;
         }
         // Without the lock: others' tokens are looked up while a signature is checked.
         let (session, left) = self.read(token, now)?;
-        self.sessions.enter(&key, token, session.clone(), now.steady + left);
+        self.sessions.enter(&key, token, session.clone(), now.monotonic + left);
         Some(session)
     }
 
     /// A token's claims, and for how long they hold at the least.
-    fn read(&self, token: &[u8], now: Moment) -> Option<(Session, Duration)> {
+    fn read(&self, token: &[u8], now: ClockReading) -> Option<(Session, Duration)> {
         let last = token.iter().rposition(|&byte| byte == b'.')?;
         let (message, signature) = (&token[..last], URL_SAFE_NO_PAD.decode(&token[last + 1..]).ok()?);
         let first = message.iter().position(|&byte| byte == b'.')?;

@@ -7,6 +7,7 @@
 //! auth state.
 
 mod checks;
+mod clock;
 mod credentials;
 mod ecdsa;
 mod identity;
@@ -14,17 +15,16 @@ mod jwt;
 mod jwt_key;
 mod lines;
 mod logins;
-mod moment;
 pub mod options;
 mod passwords;
 mod sessions;
 mod simple;
 mod tokens;
 
+pub use clock::ClockReading;
 pub(crate) use credentials::Credentials;
 pub use identity::{Identity, Standing};
 pub use jwt_key::IssueError;
-pub use moment::Moment;
 pub use passwords::{PasswordError, Passwords};
 pub use sessions::Session;
 pub use simple::KEY_BYTES as TOKEN_KEY_BYTES;

@@ -6,7 +6,7 @@
 //! (the caller compares [`Session::revision`] with the user's), and when authentication is turned off, which takes the key
 //! away.
 
-use crate::auth::moment::{ClusterTime, Moment};
+use crate::auth::clock::{ClockReading, ClusterTime};
 use crate::auth::sessions::{Session, Sessions, Use};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -47,7 +47,7 @@ struct Body<'a> {
 impl Body<'_> {
     /// Only the time of day is left for a token from before a restart of all members. A token from the near future is fresh, since
     /// clocks differ a little; the age of one from the far future is unknown.
-    fn age(&self, now: Moment) -> Duration {
+    fn age(&self, now: ClockReading) -> Duration {
         Duration::from_millis(match (self.cluster, now.cluster) {
             (Some(issued), Some(now)) if issued.origin_ms == now.origin_ms => now.age_ms.abs_diff(issued.age_ms),
             _ => now.wall_ms.abs_diff(self.issued_ms),
@@ -62,7 +62,7 @@ impl SimpleTokens {
     }
 
     /// A new token for a user whose password was checked at an auth revision.
-    pub(crate) fn issue(&self, key: &Bytes, session: &Session, now: Moment) -> String {
+    pub(crate) fn issue(&self, key: &Bytes, session: &Session, now: ClockReading) -> String {
         let mut body = Vec::with_capacity(HEAD_BYTES + CLUSTER_TIME_BYTES + session.name.len());
         body.push(if now.cluster.is_some() { FORMAT_2 } else { FORMAT_1 });
         body.extend_from_slice(&session.revision.to_be_bytes());
@@ -82,7 +82,7 @@ impl SimpleTokens {
     }
 
     /// A member that starts cut off judges tokens by its own wall clock. It judges them again when it gets the cluster's clock.
-    fn follow_clock(&self, now: Moment) {
+    fn follow_clock(&self, now: ClockReading) {
         if let Some(ClusterTime { origin_ms, .. }) = now.cluster
             && self.origin_ms.load(Ordering::Relaxed) != origin_ms
             && self.origin_ms.swap(origin_ms, Ordering::Relaxed) != 0
@@ -92,9 +92,9 @@ impl SimpleTokens {
     }
 
     /// What a good token says; `None`: forged, or over.
-    pub(crate) fn check(&self, key: &Bytes, token: &[u8], now: Moment) -> Option<Session> {
+    pub(crate) fn check(&self, key: &Bytes, token: &[u8], now: ClockReading) -> Option<Session> {
         self.follow_clock(now);
-        let known = self.sessions.find(key, token, now.steady, Use::Renews(self.ttl));
+        let known = self.sessions.find(key, token, now.monotonic, Use::Renews(self.ttl));
         if known.is_some() {
             return known;
         }
@@ -106,7 +106,7 @@ impl SimpleTokens {
             return None;
         }
         let session = Session { name: said.name.into(), revision: said.revision };
-        self.sessions.enter(key, token, session.clone(), now.steady + self.ttl);
+        self.sessions.enter(key, token, session.clone(), now.monotonic + self.ttl);
         Some(session)
     }
 }
@@ -145,10 +145,10 @@ mod tests {
 
     const TTL: Duration = Duration::from_secs(300);
 
-    fn moments() -> impl Fn(u64) -> Moment {
+    fn moments() -> impl Fn(u64) -> ClockReading {
         let begin = Instant::now();
-        move |seconds| Moment {
-            steady: begin + Duration::from_secs(seconds),
+        move |seconds| ClockReading {
+            monotonic: begin + Duration::from_secs(seconds),
             wall_ms: 1_000_000 + seconds * 1_000,
             cluster: Some(ClusterTime { origin_ms: 7, age_ms: seconds * 1_000 }),
         }
@@ -217,20 +217,20 @@ mod tests {
     }
 
     #[test]
-    fn the_time_of_day_counts_only_for_a_token_of_another_steady_clock() {
+    fn the_time_of_day_counts_only_for_a_token_of_another_monotonic_clock() {
         let at = moments();
         let key = Bytes::from_static(&[7; KEY_BYTES]);
-        let is_good = |issued: Moment, now: Moment| {
+        let is_good = |issued: ClockReading, now: ClockReading| {
             let token = SimpleTokens::new(TTL).issue(&key, &session(), issued);
             SimpleTokens::new(TTL).check(&key, token.as_bytes(), now).is_some()
         };
-        assert!(is_good(at(0), Moment { wall_ms: 0, ..at(299) }));
-        assert!(!is_good(at(0), Moment { wall_ms: at(0).wall_ms, ..at(300) }));
+        assert!(is_good(at(0), ClockReading { wall_ms: 0, ..at(299) }));
+        assert!(!is_good(at(0), ClockReading { wall_ms: at(0).wall_ms, ..at(300) }));
 
         let restarted = Some(ClusterTime { origin_ms: 8, age_ms: 0 });
-        for issued in [at(0), Moment { cluster: None, ..at(0) }] {
-            assert!(is_good(issued, Moment { cluster: restarted, ..at(299) }));
-            assert!(!is_good(issued, Moment { cluster: restarted, ..at(300) }));
+        for issued in [at(0), ClockReading { cluster: None, ..at(0) }] {
+            assert!(is_good(issued, ClockReading { cluster: restarted, ..at(299) }));
+            assert!(!is_good(issued, ClockReading { cluster: restarted, ..at(300) }));
         }
     }
 
@@ -241,7 +241,7 @@ mod tests {
         let token = SimpleTokens::new(TTL).issue(&key, &session(), at(0));
         let restarted = SimpleTokens::new(TTL);
         let alone =
-            Moment { wall_ms: at(0).wall_ms, cluster: Some(ClusterTime { origin_ms: 8, age_ms: 0 }), ..at(900) };
+            ClockReading { wall_ms: at(0).wall_ms, cluster: Some(ClusterTime { origin_ms: 8, age_ms: 0 }), ..at(900) };
         assert!(restarted.check(&key, token.as_bytes(), alone).is_some());
         assert_eq!(restarted.check(&key, token.as_bytes(), at(901)), None);
     }

@@ -1,10 +1,10 @@
 //! The kind of tokens that was chosen, and who a token stands for.
 
+use crate::auth::clock::ClockReading;
 use crate::auth::identity::{Identity, Standing};
 use crate::auth::jwt::JwtTokens;
 use crate::auth::jwt_key::IssueError;
 use crate::auth::jwt_key::JwtKey;
-use crate::auth::moment::Moment;
 use crate::auth::options::TokenOptions;
 use crate::auth::sessions::Session;
 use crate::auth::simple::{SimpleTokens, claimed_revision};
@@ -46,7 +46,7 @@ impl Tokens {
     }
 
     /// A new token for a user whose password was checked. `key` is the auth state's, where one is needed.
-    pub fn issue(&self, key: Option<&Bytes>, session: &Session, now: Moment) -> Result<String, IssueError> {
+    pub fn issue(&self, key: Option<&Bytes>, session: &Session, now: ClockReading) -> Result<String, IssueError> {
         match self {
             Self::Simple(tokens) => Ok(tokens.issue(key.ok_or(IssueError::Failed)?, session, now)),
             Self::Jwt(tokens) => tokens.issue(session, now),
@@ -55,7 +55,7 @@ impl Tokens {
     }
 
     /// Who a token stands for.
-    pub(crate) fn identify(&self, token: &[u8], view: &AuthView, now: Moment) -> Result<Identity, Unidentified> {
+    pub(crate) fn identify(&self, token: &[u8], view: &AuthView, now: ClockReading) -> Result<Identity, Unidentified> {
         match self {
             Self::Simple(tokens) => {
                 let checked = view.token_key().and_then(|key| tokens.check(key, token, now));

@@ -59,7 +59,7 @@ pub trait Document: Sized {
     /// What messages call it.
     const NOUN: &str;
     /// The directory of all documents of the kind.
-    const FOLDER: &[u8];
+    const DIRECTORY: &[u8];
 
     fn from_stored(text: &[u8]) -> Result<Self, Malformed>;
     fn to_stored(&self) -> String;
@@ -67,13 +67,13 @@ pub trait Document: Sized {
     /// A document's path; `None` for what is no name, so that none leads elsewhere.
     fn path(name: &str) -> Option<Bytes> {
         let is_name = !name.is_empty() && name != "." && name != ".." && !name.contains('/');
-        is_name.then(|| [Self::FOLDER, b"/", name.as_bytes()].concat().into())
+        is_name.then(|| [Self::DIRECTORY, b"/", name.as_bytes()].concat().into())
     }
 }
 
 impl Document for User {
     const NOUN: &str = "User";
-    const FOLDER: &[u8] = b"/2/users";
+    const DIRECTORY: &[u8] = b"/2/users";
 
     fn from_stored(text: &[u8]) -> Result<Self, Malformed> {
         Self::read(text).map(Self::with_root_role)
@@ -86,7 +86,7 @@ impl Document for User {
 
 impl Document for Role {
     const NOUN: &str = "Role";
-    const FOLDER: &[u8] = b"/2/roles";
+    const DIRECTORY: &[u8] = b"/2/roles";
 
     fn from_stored(text: &[u8]) -> Result<Self, Malformed> {
         Self::read(text)
@@ -114,21 +114,21 @@ impl Lookup<'_> {
         Some((image.value?, image.modified_index))
     }
 
-    fn names(self, folder: &[u8]) -> Vec<String> {
-        let (_, found) = self.0.reader().v2().get(folder, false, now_ns(self.0));
+    fn names(self, directory: &[u8]) -> Vec<String> {
+        let (_, found) = self.0.reader().v2().get(directory, false, now_ns(self.0));
         let children = found.map(|image| image.children).unwrap_or_default();
-        let name = |path: &[u8]| String::from_utf8_lossy(&path[folder.len() + 1..]).into_owned();
+        let name = |path: &[u8]| String::from_utf8_lossy(&path[directory.len() + 1..]).into_owned();
         children.iter().map(|child| name(&child.path)).collect()
     }
 
     /// Ascending.
     pub fn users(self) -> Vec<String> {
-        self.names(User::FOLDER)
+        self.names(User::DIRECTORY)
     }
 
     /// Ascending, root's among them.
     pub fn roles(self) -> Vec<String> {
-        let mut names = self.names(Role::FOLDER);
+        let mut names = self.names(Role::DIRECTORY);
         names.push(ROOT.to_owned());
         names.sort();
         names

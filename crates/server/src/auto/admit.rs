@@ -11,7 +11,7 @@ use quorate_proto::quoratepb::{JoinReply, JoinRequest, RunningCluster};
 use quorate_store::error::Error;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::members::{Membership, share_url};
-use quorate_store::store::EMPTY_SEED;
+use quorate_store::store::EMPTY_FINGERPRINT;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
@@ -57,8 +57,8 @@ impl Admitter {
             members: reader.cluster().members(),
             heard: self.peers.heard(),
             // The status has the term 0 until the node has reported.
-            is_unelected: self.handle.status().term == reader.cluster().history().first_term.max(FOUNDING_TERM),
-            is_seeded: reader.cluster().seed() > EMPTY_SEED,
+            is_unelected: self.handle.status().term == reader.cluster().timeline().first_term.max(FOUNDING_TERM),
+            has_initial_data: reader.cluster().fingerprint() > EMPTY_FINGERPRINT,
             admitted_id,
             refusal,
         }
@@ -81,7 +81,7 @@ impl Admitter {
         }
 
         // A recovery gives votes to replicas, whose flags stay as they were.
-        let is_heir = self.handle.reader().cluster().history().is_recovery && table.vote_of(&sender).is_some();
+        let is_heir = self.handle.reader().cluster().timeline().is_recovery && table.vote_of(&sender).is_some();
         let mut arrival = Member { is_replica: request.wants_replica_place && !is_heir, ..sender };
 
         // The process draws its id, so that a repeated question gets the same answer. A member that was added by hand has one already.

@@ -22,7 +22,7 @@ use quorate_proto::quoratepb::{BackupManifest, JoinReply, JoinRequest};
 use quorate_recover::Desk;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_timeline::DRILL_ADVICE;
-use quorate_timeline::census::{Census, Place, Verdict};
+use quorate_timeline::census::{Census, FirstStart, Verdict};
 use quorate_uploader::holds_cluster;
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +57,7 @@ pub(crate) async fn find_place(
     cluster_id: u64,
     ports: Ports,
     dialer: &TlsDialer,
-) -> Place {
+) -> FirstStart {
     let own = Member {
         id: rand::random(),
         name: config.cluster.name.clone(),
@@ -102,7 +102,7 @@ pub(crate) async fn find_place(
 }
 
 /// Asks each member again and again. A member that hangs delays no question to another.
-async fn ask_all(census: &Mutex<Census>, request: &JoinRequest, dialer: &TlsDialer) -> Place {
+async fn ask_all(census: &Mutex<Census>, request: &JoinRequest, dialer: &TlsDialer) -> FirstStart {
     let ask_one = async |index: usize, pause: Duration| {
         sleep(pause).await;
         let (urls, request) = {
@@ -145,7 +145,7 @@ async fn ask_all(census: &Mutex<Census>, request: &JoinRequest, dialer: &TlsDial
 }
 
 /// Lets the census found a cluster once the time of listening is over and the backup is known not to hold this cluster.
-async fn clear_founding(census: &Mutex<Census>, backup: &str, cluster_id: u64, token_hash: u64) -> Place {
+async fn clear_founding(census: &Mutex<Census>, backup: &str, cluster_id: u64, token_hash: u64) -> FirstStart {
     let listened = Instant::now() + LISTENING;
     while let Some(objection) = backup_objection(backup, cluster_id, token_hash).await {
         census.lock().object(Some(objection));
@@ -205,7 +205,7 @@ pub(crate) async fn has_lost_its_data(config: &Config) -> bool {
 }
 
 /// Logs what the member waits for: soon after it changes, and now and then.
-async fn log_wait(census: &Mutex<Census>) -> Place {
+async fn log_wait(census: &Mutex<Census>) -> FirstStart {
     let (mut logged, mut logged_at) = (String::new(), Instant::now());
     sleep(LISTENING).await;
     loop {

@@ -1,4 +1,4 @@
-//! From folders to an open store and log: those of before, or new ones for a new cluster or a member that joins one.
+//! From directories to an open store and log: those of before, or new ones for a new cluster or a member that joins one.
 
 use super::room::{self, make_room};
 use crate::auto::{self, Ports};
@@ -8,26 +8,26 @@ use anyhow::{Context, Error, bail, ensure};
 use quorate_config::{Config, Finding, InitialClusterState};
 use quorate_datadir::adopt;
 use quorate_datadir::disk::Durability;
-use quorate_datadir::held::{HeldFolders, Locks};
-use quorate_datadir::layout::{Folders, REVISION_LOG, STORE, WAL_SEGMENT_BYTES};
-use quorate_datadir::lock::lock_folder_while;
+use quorate_datadir::held::{HeldDirectories, Locks};
+use quorate_datadir::layout::{DataDirectories, REVISION_LOG, STORE, WAL_SEGMENT_BYTES};
+use quorate_datadir::lock::lock_directory_while;
 use quorate_datadir::reading_disk::ReadingDisk;
 use quorate_member::Storage;
 use quorate_net::tls::TlsDialer;
 use quorate_node::wal::{self, Wal, WalConfig};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{Checkpoint, ConfState, LeaseRecord};
-use quorate_recover::next_order;
+use quorate_recover::next_series;
 use quorate_store::auth::Act;
 use quorate_store::error::{DiskError, advice};
-use quorate_store::meta::history;
+use quorate_store::meta::timeline;
 use quorate_store::reader::StoreStats;
 use quorate_store::storage::disk::Disk;
-use quorate_store::storage::persist::StoreFolder;
-use quorate_store::store::seed::amend;
+use quorate_store::storage::persist::StoreDirectory;
+use quorate_store::store::builder::amend;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_telemetry::metrics::Metrics;
-use quorate_timeline::census::{Beginning, Place};
+use quorate_timeline::census::{Beginning, FirstStart};
 use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
@@ -41,9 +41,9 @@ fn durability(config: &Config) -> Durability {
     if config.unsafe_no_fsync { Durability::Unsynced } else { Durability::Synced }
 }
 
-/// The store's checkpoint, without a change to the folder. What is wrong with the store is told when it is opened for use.
-fn read_checkpoint(folders: &Folders) -> Option<Checkpoint> {
-    StoreFolder::open(Arc::new(ReadingDisk::new(folders.member())), STORE).ok()?.1
+/// The store's checkpoint, without a change to the directory. What is wrong with the store is told when it is opened for use.
+fn read_checkpoint(directories: &DataDirectories) -> Option<Checkpoint> {
+    StoreDirectory::open(Arc::new(ReadingDisk::new(directories.member())), STORE).ok()?.1
 }
 
 /// Adds what to do to an error that is due to damaged files.
@@ -51,26 +51,26 @@ pub(super) fn with_advice(config: &Config, error: Error) -> Error {
     if !matches!(error.downcast_ref(), Some(DiskError::Corrupt { .. })) {
         return error;
     }
-    let members = read_checkpoint(&config.folders).map_or(0, |checkpoint| checkpoint.members.len());
+    let members = read_checkpoint(&config.directories).map_or(0, |checkpoint| checkpoint.members.len());
     Error::msg(format!("{error:#}. The file was changed or the disk is failing; {}", advice(members)))
 }
 
-/// The leases of a folder on which no member has run, with the times that they had left in etcd. A later process must not use
+/// The leases of a directory on which no member has run, with the times that they had left in etcd. A later process must not use
 /// these times: it may have forgotten a renewal.
-fn imported_leases(folders: &Folders) -> Option<Vec<LeaseRecord>> {
-    let is_first = folders.has_store() && !folders.has_begun();
-    is_first.then(|| read_checkpoint(folders)).flatten().map(|checkpoint| checkpoint.leases)
+fn imported_leases(directories: &DataDirectories) -> Option<Vec<LeaseRecord>> {
+    let is_first = directories.has_store() && !directories.has_begun();
+    is_first.then(|| read_checkpoint(directories)).flatten().map(|checkpoint| checkpoint.leases)
 }
 
 /// Refuses a store without its log, but for what a first start left that was killed.
-fn ensure_never_ran(folders: &Folders) -> anyhow::Result<()> {
-    let Some(checkpoint) = read_checkpoint(folders) else { return Ok(()) };
+fn ensure_never_ran(directories: &DataDirectories) -> anyhow::Result<()> {
+    let Some(checkpoint) = read_checkpoint(directories) else { return Ok(()) };
     ensure!(
-        checkpoint.applied_index == 0 && !folders.has_begun(),
+        checkpoint.applied_index == 0 && !directories.has_begun(),
         "{} has a store, but there is no log in {}. Is that the --wal-dir that the member ran with, and its disk mounted? Only if the log is \
          lost: {}",
-        folders.data.display(),
-        folders.wal_folder().display(),
+        directories.data.display(),
+        directories.wal_directory().display(),
         advice(checkpoint.members.len())
     );
     Ok(())
@@ -78,14 +78,14 @@ fn ensure_never_ran(folders: &Folders) -> anyhow::Result<()> {
 
 /// Refuses settings with which no member can begin, before anything is written.
 pub(super) fn ensure_can_begin(config: &Config) -> anyhow::Result<()> {
-    let folders = config.folders.clone();
-    folders.ensure_readable()?;
-    if adopt::is_due(&folders) {
+    let directories = config.directories.clone();
+    directories.ensure_readable()?;
+    if adopt::is_due(&directories) {
         return Ok(());
     }
 
-    folders.ensure_usable()?;
-    let is_new = !folders.has_log() && !folders.has_store();
+    directories.ensure_usable()?;
+    let is_new = !directories.has_log() && !directories.has_store();
     if is_new && config.cluster.is_replica {
         return config.cluster.verify_replica().map_err(Error::msg);
     }
@@ -107,26 +107,26 @@ fn verify_auto(config: &Config) -> anyhow::Result<()> {
     if is_newcomer { Ok(()) } else { config.cluster.verify_bootstrap().map_err(Error::msg) }
 }
 
-/// Creates the folders and keeps every other process out of them while the answer lives.
-pub(super) fn lock_folders(config: &Config) -> anyhow::Result<Locks> {
-    let member = lock(config, &config.folders.member())?;
-    Ok(Locks { member, wal: config.folders.wal.as_deref().map(|folder| lock(config, folder)).transpose()? })
+/// Creates the directories and keeps every other process out of them while the answer lives.
+pub(super) fn lock_directories(config: &Config) -> anyhow::Result<Locks> {
+    let member = lock(config, &config.directories.member())?;
+    Ok(Locks { member, wal: config.directories.wal.as_deref().map(|directory| lock(config, directory)).transpose()? })
 }
 
 /// Opens the locked directories. All later writes of the member go through the result.
-pub(super) fn hold_folders(config: &Config, locks: Locks, metrics: &Metrics) -> anyhow::Result<HeldFolders> {
-    HeldFolders::open(&config.folders, locks, durability(config), metrics.wal_times.clone())
+pub(super) fn hold_directories(config: &Config, locks: Locks, metrics: &Metrics) -> anyhow::Result<HeldDirectories> {
+    HeldDirectories::open(&config.directories, locks, durability(config), metrics.wal_times.clone())
 }
 
-/// Waits as etcd does until another process lets go of a folder: an old container may outlive the beginning of the new one.
-fn lock(config: &Config, folder: &Path) -> anyhow::Result<File> {
+/// Waits as etcd does until another process lets go of a directory: an old container may outlive the beginning of the new one.
+fn lock(config: &Config, directory: &Path) -> anyhow::Result<File> {
     let mut is_told = false;
-    lock_folder_while(folder, durability(config), &mut |waited| {
+    lock_directory_while(directory, durability(config), &mut |waited| {
         if waited >= LOCK_SILENCE && !is_told {
             is_told = true;
             tracing::warn!(
-                "path" = folder.display().to_string(),
-                "another process uses this folder; waiting for its end. If two members are meant to run here, give each its own \
+                "path" = directory.display().to_string(),
+                "another process uses this directory; waiting for its end. If two members are meant to run here, give each its own \
                  --data-dir"
             );
         }
@@ -137,14 +137,14 @@ fn lock(config: &Config, folder: &Path) -> anyhow::Result<File> {
 /// The ids and the first store of a member without data.
 type Start = (wal::Identity, Bootstrap);
 
-/// Asks the other members before anything is written, if the data folder is new. Scripts take a folder that is not empty for a
+/// Asks the other members before anything is written, if the data directory is new. Scripts take a directory that is not empty for a
 /// member's, and start it without the flags for joining. So a failed join must leave nothing.
 pub(super) fn find_start_first(
     config: &Config,
     runtime: &Runtime,
     dialer: &TlsDialer,
 ) -> anyhow::Result<Option<Start>> {
-    let is_new = !config.folders.member().exists() && !config.folders.has_log();
+    let is_new = !config.directories.member().exists() && !config.directories.has_log();
     match config.cluster.initial_cluster_state {
         _ if !is_new || !matches!(config.cluster.finding, Finding::Listed) => Ok(None),
         InitialClusterState::New => begin_cluster(config, runtime, dialer),
@@ -165,20 +165,20 @@ pub(super) struct Data {
 pub(super) fn open_data(
     config: &Config,
     start: Option<Start>,
-    held: &HeldFolders,
+    held: &HeldDirectories,
     runtime: &Runtime,
     dialer: &TlsDialer,
     ports: &dyn Fn() -> anyhow::Result<Ports>,
 ) -> anyhow::Result<Data> {
-    let folders = config.folders.clone();
-    let member_folder = folders.member();
-    let (wal_root, wal_name) = folders.wal_parts();
+    let directories = config.directories.clone();
+    let member_directory = directories.member();
+    let (wal_root, wal_name) = directories.wal_parts();
     let (member_disk, wal_disk) = (held.member_disk(), held.wal_disk());
     let kept_identity = Wal::identity_of(&*wal_disk, &wal_name).context("cannot read the log's first segment")?;
     let has_wal = kept_identity.is_some();
-    let has_store = folders.has_store();
+    let has_store = directories.has_store();
     if has_store && !has_wal {
-        ensure_never_ran(&folders)?;
+        ensure_never_ran(&directories)?;
     }
     tracing::info!("{} local member", if has_wal { "restarting" } else { "starting" });
     let mut bootstrap = Bootstrap::default();
@@ -198,23 +198,23 @@ pub(super) fn open_data(
         bail!(
             "there is a log in {}, but no store in {}. Is this the --data-dir that the member ran with, and its disk mounted? Only if the \
              store is lost: {}",
-            folders.wal_folder().display(),
-            folders.member().display(),
+            directories.wal_directory().display(),
+            directories.member().display(),
             advice(0)
         );
     }
-    let imported_leases = imported_leases(&folders);
+    let imported_leases = imported_leases(&directories);
     // The store writes when it is opened, too.
-    let keeps_spares = make_room(&folders);
+    let keeps_spares = make_room(&directories);
     let store_config = StoreConfig { revlog: REVISION_LOG };
     let initial_members = bootstrap.members.clone();
     let opened = match config.cluster.force_new_cluster {
         true => Store::open(member_disk.clone(), "store", store_config, bootstrap),
         false => Store::open_to_repair(member_disk.clone(), "store", store_config, bootstrap),
     };
-    let in_member_folder = || format!("in {}", member_folder.display());
-    let mut store = opened.with_context(in_member_folder)?;
-    for damaged in store.repair_files().with_context(in_member_folder)? {
+    let in_member_directory = || format!("in {}", member_directory.display());
+    let mut store = opened.with_context(in_member_directory)?;
+    for damaged in store.repair_files().with_context(in_member_directory)? {
         if let DiskError::Corrupt { path, what, .. } = damaged {
             tracing::warn!(
                 "path" = path,
@@ -226,7 +226,7 @@ pub(super) fn open_data(
     ensure!(
         store.position().members.iter().next().is_some(),
         "{} has a store that names no members: its newest CHECKPOINT is missing; {}",
-        member_folder.display(),
+        member_directory.display(),
         advice(0)
     );
     let sync = !config.unsafe_no_fsync;
@@ -242,26 +242,26 @@ pub(super) fn open_data(
             "a file of the log was damaged, of which nothing was needed any more: it was removed. Look at the disk"
         );
     }
-    folders.mark_begun()?;
-    if let Err(error) = folders.mark_for_scripts() {
+    directories.mark_begun()?;
+    if let Err(error) = directories.mark_for_scripts() {
         tracing::warn!(
             error = format!("{error:#}"),
-            "start scripts that are written for etcd may take this folder for empty"
+            "start scripts that are written for etcd may take this directory for empty"
         );
     }
     let applied = (position.applied_index, position.applied_term);
     recovered.check_whole(&wal_name, applied, position.received_index).with_context(in_wal_root)?;
     if config.cluster.force_new_cluster && has_wal {
         force_new_cluster(&store, &mut wal, &mut recovered, identity).context("--force-new-cluster")?;
-        store = begin_history(config, store, &recovered, member_disk).context("--force-new-cluster")?;
-        folders.unmark_superseded()?;
+        store = begin_timeline(config, store, &recovered, member_disk).context("--force-new-cluster")?;
+        directories.unmark_superseded()?;
     }
     let incarnation = wal.next_incarnation().with_context(in_wal_root)?;
     if !keeps_spares {
         // The store needs the room more than followers that lag, who get a snapshot then.
         wal.truncate(position.applied_index).with_context(in_wal_root)?;
     }
-    let is_superseded = folders.is_superseded();
+    let is_superseded = directories.is_superseded();
     let storage = Storage {
         disk: held.member_disk(),
         store,
@@ -297,7 +297,7 @@ impl Data {
 
         // The first checkpoint must not release entries that the backup still lacks.
         let reader = storage.store.reader();
-        let free_bytes = room::free_bytes(&config.folders.wal_folder());
+        let free_bytes = room::free_bytes(&config.directories.wal_directory());
         let (from, bytes_max) = quorate_uploader::wanted_log(&reader.backup(), config.backup.hold_bytes, free_bytes);
         storage.wal.hold(from, bytes_max)?;
 
@@ -312,7 +312,7 @@ fn log_unlike_flag(config: &Config, own: Option<&Member>) {
     if let Some(own) = own.filter(|own| own.is_replica != config.cluster.is_replica) {
         tracing::warn!(
             advice =
-                "to change that, remove it from the cluster and start it with an empty data folder (docs/sites.md)",
+                "to change that, remove it from the cluster and start it with an empty data directory (docs/sites.md)",
             "this member is {} replica, whatever --quorate-replica says",
             if own.is_replica { "a" } else { "no" }
         );
@@ -332,7 +332,7 @@ fn log_defragmentation(threshold_megabytes: u64, stats: &StoreStats) {
 }
 
 /// The start of a member that the settings name as one of the first.
-fn as_founder(config: &Config, beginning: Beginning) -> (wal::Identity, Bootstrap) {
+fn as_initial_member(config: &Config, beginning: Beginning) -> (wal::Identity, Bootstrap) {
     let (members, cluster_id) = config.cluster.first_members();
     let own = members.iter().find(|member| member.name == config.cluster.name).expect("only a first member founds");
     let identity = wal::Identity { cluster_id, member_id: own.id };
@@ -358,13 +358,13 @@ fn as_added(cluster_id: u64, member_id: u64, members: Vec<Member>) -> (wal::Iden
 /// `--initial-cluster-state=new`. `None`: the backup holds this cluster, so the member waits for `quorate recover`.
 fn begin_cluster(config: &Config, runtime: &Runtime, dialer: &TlsDialer) -> anyhow::Result<Option<Start>> {
     config.cluster.verify_bootstrap().map_err(Error::msg)?;
-    let (identity, _) = as_founder(config, Beginning::Empty);
+    let (identity, _) = as_initial_member(config, Beginning::Empty);
     let beginning =
         runtime.block_on(join::check_new(&config.cluster, dialer, identity.member_id, identity.cluster_id))?;
     match beginning {
         None => join_cluster(config, runtime, dialer).map(Some),
         Some(Beginning::Empty) if runtime.block_on(auto::has_lost_its_data(config)) => Ok(None),
-        Some(beginning) => Ok(Some(as_founder(config, beginning))),
+        Some(beginning) => Ok(Some(as_initial_member(config, beginning))),
     }
 }
 
@@ -383,16 +383,17 @@ async fn find_place(
     verify_auto(config)?;
 
     // A start that was killed before it made its log left an empty store, which names the members of that attempt.
-    let folders = config.folders.clone();
-    if read_checkpoint(&folders).is_some_and(|checkpoint| checkpoint.applied_index == 0) && !folders.has_begun() {
-        let store = folders.member().join(STORE);
+    let directories = config.directories.clone();
+    if read_checkpoint(&directories).is_some_and(|checkpoint| checkpoint.applied_index == 0) && !directories.has_begun()
+    {
+        let store = directories.member().join(STORE);
         std::fs::remove_dir_all(&store).with_context(|| format!("cannot remove {}", store.display()))?;
     }
 
     let (first, cluster_id) = config.cluster.first_members();
     Ok(match auto::find_place(config, first, cluster_id, ports()?, dialer).await {
-        Place::Founder(beginning) => as_founder(config, beginning),
-        Place::Added { cluster_id, member_id, members } => as_added(cluster_id, member_id, members),
+        FirstStart::InitialMember(beginning) => as_initial_member(config, beginning),
+        FirstStart::Added { cluster_id, member_id, members } => as_added(cluster_id, member_id, members),
     })
 }
 
@@ -412,7 +413,7 @@ fn force_new_cluster(
                 "cluster-id" = format!("{:x}", identity.cluster_id),
                 "local-member-id" = format!("{:x}", identity.member_id),
                 "commit-index" = recovered.hard_state.commit,
-                "forced a new cluster of this member alone; the others' folders must not be started again. If they had later \
+                "forced a new cluster of this member alone; the others' directories must not be started again. If they had later \
                  writes, clients that kept running can miss changes, and a lock can get two holders: restart those clients. \
                  `quorate recover` protects them, and `quorate recover --drill` makes a harmless copy (docs/disaster-recovery.md)"
             );
@@ -422,7 +423,7 @@ fn force_new_cluster(
 }
 
 /// Applies the whole log of a member that is alone, and begins a history behind it. The log keeps the term.
-fn begin_history(
+fn begin_timeline(
     config: &Config,
     mut store: Store,
     log: &wal::Recovered,
@@ -434,9 +435,9 @@ fn begin_history(
     }
     store.close()?;
 
-    let beginning = history::Beginning { backup: Some(next_order(config, None)), ..history::Beginning::default() };
+    let beginning = timeline::Beginning { backup: Some(next_series(config, None)), ..timeline::Beginning::default() };
     amend(disk.clone(), STORE, |checkpoint| {
-        history::begin(checkpoint, &beginning).expect("the revision is not raised")
+        timeline::begin(checkpoint, &beginning).expect("the revision is not raised")
     })?;
     Ok(Store::open(disk, STORE, StoreConfig { revlog: REVISION_LOG }, Bootstrap::default())?)
 }

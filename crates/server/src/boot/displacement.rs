@@ -1,7 +1,7 @@
 //! Notices that someone has removed, moved or replaced the files of the running member, and says so.
 //! [`quorate_datadir::held`] has the rule.
 
-use quorate_datadir::held::HeldFolders;
+use quorate_datadir::held::HeldDirectories;
 use quorate_net::beat;
 use std::time::Duration;
 use tokio::task::spawn_blocking;
@@ -17,7 +17,7 @@ const ADVICE: &str = "if that was intended, as in a restore or a reset, stop thi
                       that changes under a member\" in docs/operations.md)";
 
 /// Returns when the member is displaced, and logs that.
-pub(super) async fn noticed(held: &HeldFolders) {
+pub(super) async fn noticed(held: &HeldDirectories) {
     while held.change().is_none() {
         beat::next(CHECK_INTERVAL).await;
         let held = held.clone();
@@ -32,7 +32,7 @@ pub(super) async fn noticed(held: &HeldFolders) {
 }
 
 /// Checks all files before a member writes its last ones. Returns whether it is displaced.
-pub(super) async fn check_before_stop(held: &HeldFolders) -> bool {
+pub(super) async fn check_before_stop(held: &HeldDirectories) -> bool {
     let checking = held.clone();
     let _ = timeout(LAST_CHECK_TIMEOUT, spawn_blocking(move || checking.check_all().is_some())).await;
     held.change().is_some()

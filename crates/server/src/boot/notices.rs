@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// A state that lasts less than this may not be logged.
 const CHANGES_INTERVAL: Duration = Duration::from_millis(500);
-/// As in etcd. Counting reads a folder with an entry for each connection.
+/// As in etcd. Counting reads a directory with an entry for each connection.
 const FILES_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 /// Logs alarms and the cluster's version when they change, by a command or by a snapshot.

@@ -178,7 +178,7 @@ pub(super) async fn become_ready(
 
 /// What a person who started a member wants to know.
 fn greeting_text(config: &Config) -> String {
-    let data_dir = std::path::absolute(&config.folders.data).unwrap_or_else(|_| config.folders.data.clone());
+    let data_dir = std::path::absolute(&config.directories.data).unwrap_or_else(|_| config.directories.data.clone());
     let url = config.clients.advertise_urls.first().map(String::as_str).unwrap_or_default();
     let program = std::env::args_os().next().unwrap_or_default();
     let program = program.to_string_lossy();

@@ -4,8 +4,8 @@
 //! So the member keeps a file that is given up then, and made again once there is room. Without it the disk's last bytes would go
 //! to whatever was written last.
 
-use quorate_datadir::held::HeldFolders;
-use quorate_datadir::layout::{Folders, WAL_SEGMENT_BYTES};
+use quorate_datadir::held::HeldDirectories;
+use quorate_datadir::layout::{DataDirectories, WAL_SEGMENT_BYTES};
 use quorate_net::beat;
 use std::fs::{read_dir, remove_file};
 use std::io;
@@ -20,53 +20,53 @@ const MADE_BYTES_MIN: u64 = 1 << 20;
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Whether the log may keep a segment ready. If not, the reserve is given up.
-pub(super) fn make_room(folders: &Folders) -> bool {
-    let log_folder = folders.wal_folder();
-    let has_room = has_room_for(&log_folder, &log_folder, 0);
+pub(super) fn make_room(directories: &DataDirectories) -> bool {
+    let log_directory = directories.wal_directory();
+    let has_room = has_room_for(&log_directory, &log_directory, 0);
     if !has_room {
         tracing::warn!(
-            "path" = log_folder.display().to_string(),
-            "free-bytes" = free_bytes(&log_folder),
+            "path" = log_directory.display().to_string(),
+            "free-bytes" = free_bytes(&log_directory),
             "the disk is nearly full: compact, delete keys, or make room"
         );
     }
-    let member_folder = folders.member();
-    if !has_room_for(&member_folder, &log_folder, 0) && free_bytes(&member_folder) >= MADE_BYTES_MIN {
+    let member_directory = directories.member();
+    if !has_room_for(&member_directory, &log_directory, 0) && free_bytes(&member_directory) >= MADE_BYTES_MIN {
         // One that is not there cannot help.
-        let _ = remove_file(folders.reserve());
+        let _ = remove_file(directories.reserve());
     }
     has_room
 }
 
 /// Sees to it that there is a reserve whenever the disk has room for one, for as long as the member runs.
-pub(super) async fn keep_reserve(folders: Folders, held: HeldFolders) {
+pub(super) async fn keep_reserve(directories: DataDirectories, held: HeldDirectories) {
     loop {
-        let (folders, held) = (folders.clone(), held.clone());
+        let (directories, held) = (directories.clone(), held.clone());
         // A file system that cannot promise room has no reserve.
-        let _ = tokio::task::spawn_blocking(move || reserve(&folders, &held)).await;
+        let _ = tokio::task::spawn_blocking(move || reserve(&directories, &held)).await;
         beat::next(LOOK_INTERVAL).await;
     }
 }
 
-fn reserve(folders: &Folders, held: &HeldFolders) -> io::Result<()> {
-    let is_there = folders.reserve().metadata().is_ok_and(|file| file.len() == RESERVE_BYTES);
-    if is_there || !has_room_for(&folders.member(), &folders.wal_folder(), RESERVE_BYTES) {
+fn reserve(directories: &DataDirectories, held: &HeldDirectories) -> io::Result<()> {
+    let is_there = directories.reserve().metadata().is_ok_and(|file| file.len() == RESERVE_BYTES);
+    if is_there || !has_room_for(&directories.member(), &directories.wal_directory(), RESERVE_BYTES) {
         return Ok(());
     }
     held.reserve(RESERVE_BYTES)
 }
 
-/// Whether a folder's disk could take the log once more, a new segment, and `more`.
-fn has_room_for(folder: &Path, log_folder: &Path, more: u64) -> bool {
-    let files = read_dir(log_folder).into_iter().flatten().flatten();
+/// Whether a directory's disk could take the log once more, a new segment, and `more`.
+fn has_room_for(directory: &Path, log_directory: &Path, more: u64) -> bool {
+    let files = read_dir(log_directory).into_iter().flatten().flatten();
     let log_files = files.filter(|file| file.path().extension().is_some_and(|extension| extension == "wal"));
     let log_bytes: u64 = log_files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
-    free_bytes(folder) >= log_bytes + WAL_SEGMENT_BYTES + more
+    free_bytes(directory) >= log_bytes + WAL_SEGMENT_BYTES + more
 }
 
 /// What is free for this process; a disk that does not say has enough.
-pub(super) fn free_bytes(folder: &Path) -> u64 {
-    quorate_datadir::disk::free_bytes(folder).unwrap_or(u64::MAX)
+pub(super) fn free_bytes(directory: &Path) -> u64 {
+    quorate_datadir::disk::free_bytes(directory).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
@@ -74,25 +74,26 @@ mod tests {
     use super::*;
     use quorate_datadir::disk::Durability;
     use quorate_datadir::held::Locks;
-    use quorate_datadir::lock::lock_folder;
+    use quorate_datadir::lock::lock_directory;
     use quorate_telemetry::metrics::Metrics;
     use std::fs::File;
 
     #[test]
     fn a_reserve_is_made_once_and_anew_after_half_of_it_was() {
-        let folder = std::env::temp_dir().join(format!("quorate-reserve-{}", std::process::id()));
-        let folders = Folders::new(&folder);
-        let locks = Locks { member: lock_folder(&folders.member(), Durability::Unsynced).unwrap(), wal: None };
-        let held = HeldFolders::open(&folders, locks, Durability::Unsynced, Metrics::new().wal_times.clone()).unwrap();
+        let directory = std::env::temp_dir().join(format!("quorate-reserve-{}", std::process::id()));
+        let directories = DataDirectories::new(&directory);
+        let locks = Locks { member: lock_directory(&directories.member(), Durability::Unsynced).unwrap(), wal: None };
+        let held =
+            HeldDirectories::open(&directories, locks, Durability::Unsynced, Metrics::new().wal_times.clone()).unwrap();
         for _ in 0..2 {
-            reserve(&folders, &held).unwrap();
-            assert_eq!(folders.reserve().metadata().unwrap().len(), RESERVE_BYTES);
+            reserve(&directories, &held).unwrap();
+            assert_eq!(directories.reserve().metadata().unwrap().len(), RESERVE_BYTES);
         }
-        File::options().write(true).open(folders.reserve()).unwrap().set_len(RESERVE_BYTES / 2).unwrap();
-        reserve(&folders, &held).unwrap();
-        assert_eq!(folders.reserve().metadata().unwrap().len(), RESERVE_BYTES);
-        assert!(make_room(&folders), "the disk of this test has room");
-        assert!(folders.reserve().exists());
-        std::fs::remove_dir_all(folder).unwrap();
+        File::options().write(true).open(directories.reserve()).unwrap().set_len(RESERVE_BYTES / 2).unwrap();
+        reserve(&directories, &held).unwrap();
+        assert_eq!(directories.reserve().metadata().unwrap().len(), RESERVE_BYTES);
+        assert!(make_room(&directories), "the disk of this test has room");
+        assert!(directories.reserve().exists());
+        std::fs::remove_dir_all(directory).unwrap();
     }
 }

@@ -81,9 +81,10 @@ pub(super) fn log(config: &Config) {
         "quorate-version" = quorate_net::version::QUORATE,
         "etcd-version" = quorate_net::version::reported(),
         name = config.cluster.name.as_str(),
-        "data-dir" = config.folders.data.display().to_string(),
-        "wal-dir" = config.folders.wal.as_deref().map(|folder| folder.display().to_string()).unwrap_or_default(),
-        "member-initialized" = config.folders.data.join("member").is_dir(),
+        "data-dir" = config.directories.data.display().to_string(),
+        "wal-dir" =
+            config.directories.wal.as_deref().map(|directory| directory.display().to_string()).unwrap_or_default(),
+        "member-initialized" = config.directories.data.join("member").is_dir(),
         "heartbeat-interval" = milliseconds(config.consensus.heartbeat_interval_ms),
         "election-timeout" = milliseconds(config.consensus.election_timeout_ms),
         "snapshot-count" = config.consensus.snapshot_count,

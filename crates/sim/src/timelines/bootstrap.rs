@@ -4,7 +4,7 @@ use super::World;
 use super::machine::{CLUSTER_ID, Disk, configured};
 use quorate_proto::quoratepb::join_reply::State;
 use quorate_proto::quoratepb::{Checkpoint, JoinReply, RunningCluster};
-use quorate_timeline::census::{Census, Place, Verdict};
+use quorate_timeline::census::{Census, FirstStart, Verdict};
 
 impl World {
     pub(super) fn take_census(&mut self) {
@@ -22,7 +22,7 @@ impl World {
                 self.exchange(index, other);
             }
 
-            if let Verdict::Begin(Place::Founder(_)) = self.census(index).verdict() {
+            if let Verdict::Begin(FirstStart::InitialMember(_)) = self.census(index).verdict() {
                 self.check_bootstrap(index);
                 let state =
                     Checkpoint { members: (1..=3).map(configured).collect(), revision: 1, ..Checkpoint::default() };

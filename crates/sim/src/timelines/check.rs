@@ -62,8 +62,8 @@ impl Witness {
 /// The timelines that serve, and back up where they can write.
 fn reachable(world: &World) -> BTreeSet<u64> {
     let writers = world.machines.iter().filter(|machine| world.destination.can_write(machine.zone));
-    let disks = writers.filter_map(|machine| machine.serving()).filter(|disk| disk.order().run != 0);
-    disks.map(|disk| disk.history().id).filter(|&timeline| world.destination.is_running(timeline)).collect()
+    let disks = writers.filter_map(|machine| machine.serving()).filter(|disk| disk.series().run != 0);
+    disks.map(|disk| disk.timeline().id).filter(|&timeline| world.destination.is_running(timeline)).collect()
 }
 
 impl World {
@@ -87,7 +87,7 @@ impl World {
     /// A member stops only for a recovery that was entitled to replace its timeline.
     pub(super) fn check_stop(&mut self, index: usize, verdict: Verdict) {
         let machine = &self.machines[index];
-        let timeline = machine.disk.as_ref().map_or(0, |disk| disk.history().id);
+        let timeline = machine.disk.as_ref().map_or(0, |disk| disk.timeline().id);
         let allowed = self.checker.allowed.get(&timeline).copied().unwrap_or_default();
         let (label, is_staging) = (machine.label(), machine.zone == Zone::Staging);
         self.require(is_staging || verdict <= allowed, "copy", || {
@@ -102,7 +102,7 @@ impl World {
         let highest = &mut self.checker.highest[usize::from(machine.zone == Zone::Staging)];
         *highest = (highest.0.max(disk.term), highest.1.max(disk.state.revision));
 
-        let is_harmless = !self.checker.drills.contains(&disk.cluster_id) || disk.order().run == 0;
+        let is_harmless = !self.checker.drills.contains(&disk.cluster_id) || disk.series().run == 0;
         self.require(is_harmless, "drill", || "a drill writes to the backup".to_owned());
     }
 
@@ -114,7 +114,7 @@ impl World {
 
         // The recovery that made the taken timeline has announced what it lost of its parent. Kept data has no samples.
         let others =
-            plan.candidates.iter().filter(|other| other.timeline() != taken.history().parent && !request.is_undo);
+            plan.candidates.iter().filter(|other| other.timeline() != taken.timeline().parent && !request.is_undo);
         let known: BTreeSet<_> = others.flat_map(|other| self.data_of(index, other).writes()).collect();
         let dropped = known.difference(&writes).filter(|(unix_s, _)| *unix_s < promised_s).count();
         self.require(dropped == 0, "kept", || format!("{dropped} writes are dropped unannounced"));
@@ -145,7 +145,7 @@ impl World {
         // The operator has made a real cluster of the drill's data.
         self.checker.drills.remove(&built.cluster_id);
 
-        let parent = built.history().parent;
+        let parent = built.timeline().parent;
         let was_alive = witness.can_ask && witness.reachable.contains(&parent);
         self.require(request.fences(parent) || !was_alive, "life", || {
             "the old cluster served, and could be asked".to_owned()
@@ -153,7 +153,7 @@ impl World {
 
         let disks =
             self.machines.iter().flat_map(|machine| [&machine.disk, &machine.kept, &machine.snapshot]).flatten();
-        for timeline in disks.map(|disk| disk.history().id) {
+        for timeline in disks.map(|disk| disk.timeline().id) {
             let verdict = match self.destination.is_running(timeline) {
                 _ if !is_staging || request.fences(timeline) => Verdict::Fence,
                 true if witness.can_ask && !witness.reachable.contains(&timeline) => Verdict::Fence,
@@ -188,7 +188,7 @@ impl World {
 
     /// Completes the debt of a recovery with the id that its first leader has drawn.
     pub(super) fn name_heir(&mut self, builder: usize) {
-        let timeline = self.machines[builder].disk.as_ref().map_or(0, |disk| disk.history().id);
+        let timeline = self.machines[builder].disk.as_ref().map_or(0, |disk| disk.timeline().id);
         self.checker.debts.iter_mut().filter(|(_, new)| *new == 0).for_each(|(_, new)| *new = timeline);
     }
 

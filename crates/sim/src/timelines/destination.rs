@@ -52,14 +52,14 @@ impl Destination {
     pub(super) fn is_running(&self, timeline: u64) -> bool {
         self.series
             .values()
-            .rfind(|series| series.data.history().id == timeline)
+            .rfind(|series| series.data.timeline().id == timeline)
             .is_some_and(|series| !series.has_ended)
     }
 
     /// Uploads a cluster's data, unless the series has entries that the cluster lacks.
     pub(super) fn upload(&mut self, zone: Zone, data: &Disk, unix_s: i64, has_ended: bool) {
-        let folder = names::folder(&data.order());
-        let known = self.series.get(&folder);
+        let directory = names::directory(&data.series());
+        let known = self.series.get(&directory);
         let is_news = known.is_none_or(|series| has_ended || series.data.log.len() < data.log.len());
         if !self.can_write(zone) || !is_news || known.is_some_and(|series| !data.log.starts_with(&series.data.log)) {
             return;
@@ -67,13 +67,13 @@ impl Destination {
 
         let written = BackupManifest {
             cluster_id: data.cluster_id,
-            history: Some(data.history()),
+            timeline: Some(data.timeline()),
             index: data.log.len() as u64,
             has_ended,
             answers_claims: true,
             ..BackupManifest::default()
         };
-        manifest::write(self.open(zone).expect("it can write"), &folder, &written).expect("it can write");
-        self.series.insert(folder, Series { data: data.clone(), unix_s, has_ended });
+        manifest::write(self.open(zone).expect("it can write"), &directory, &written).expect("it can write");
+        self.series.insert(directory, Series { data: data.clone(), unix_s, has_ended });
     }
 }

@@ -3,8 +3,8 @@
 use super::World;
 use super::destination::Access;
 use super::machine::{Machine, Zone};
-use super::serving::set_order;
-use quorate_proto::quoratepb::BackupOrder;
+use super::serving::set_series;
+use quorate_proto::quoratepb::BackupSeries;
 use quorate_timeline::notice;
 
 const ZONES: [Zone; 3] = [Zone::First, Zone::Second, Zone::Staging];
@@ -72,18 +72,18 @@ impl World {
     fn toggle_backup(&mut self) {
         let serving = (0..5).find_map(|index| Some((index, self.machines[index].serving()?.clone())));
         let Some((index, mut data)) = serving else { return };
-        let (zone, order) = (self.machines[index].zone, data.order());
+        let (zone, series) = (self.machines[index].zone, data.series());
         self.checker.forget_debts();
 
-        if order.run != 0 {
+        if series.run != 0 {
             self.destination.upload(zone, &data, self.now_s, true);
-            set_order(&mut data, BackupOrder { run: 0, ..order });
+            set_series(&mut data, BackupSeries { run: 0, ..series });
         } else if self.destination.can_write(zone) {
-            notice::withdraw(self.destination.open(zone).expect("it can write"), data.history().id)
+            notice::withdraw(self.destination.open(zone).expect("it can write"), data.timeline().id)
                 .expect("it can write");
-            self.start_backup(&mut data, order.flag_url);
+            self.start_backup(&mut data, series.flag_url);
         }
-        self.note(format!("backup runs: {}", data.order().run != 0));
+        self.note(format!("backup runs: {}", data.series().run != 0));
         self.machines[index].disk = Some(data);
     }
 

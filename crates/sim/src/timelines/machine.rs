@@ -2,7 +2,7 @@
 
 use super::destination::URL;
 use quorate_proto::etcdserverpb::Member;
-use quorate_proto::quoratepb::{BackupOrder, Checkpoint, History, Holding, LogEntry, Succession};
+use quorate_proto::quoratepb::{BackupSeries, Checkpoint, Holding, LogEntry, Succession, Timeline};
 use quorate_timeline::census::Census;
 use quorate_timeline::compare::sample;
 use quorate_timeline::notice::Lookout;
@@ -33,16 +33,16 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    pub(super) fn history(&self) -> History {
-        self.state.history.unwrap_or_default()
+    pub(super) fn timeline(&self) -> Timeline {
+        self.state.timeline.unwrap_or_default()
     }
 
     pub(super) fn succession(&self) -> Succession {
         self.state.succession.clone().unwrap_or_default()
     }
 
-    pub(super) fn order(&self) -> BackupOrder {
-        self.state.backup.as_ref().and_then(|backup| backup.order.clone()).unwrap_or_default()
+    pub(super) fn series(&self) -> BackupSeries {
+        self.state.backup.as_ref().and_then(|backup| backup.series.clone()).unwrap_or_default()
     }
 
     pub(super) fn last_term(&self) -> u64 {
@@ -65,7 +65,7 @@ impl Disk {
     /// Describes it, with samples of the entries at `indexes`.
     pub(super) fn holding(&self, indexes: &[u64]) -> Holding {
         Holding {
-            history: Some(self.history()),
+            timeline: Some(self.timeline()),
             revision: self.state.revision,
             index: self.log.len() as u64,
             term: self.last_term(),

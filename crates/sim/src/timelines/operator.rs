@@ -7,7 +7,7 @@ use super::{Plant, World};
 use quorate_backup::catalog::survey;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{Destination, Holding, Inquiry, RecoveryPlan, RecoveryReply, RecoverySource};
-use quorate_store::meta::history::{NextOrder, begin};
+use quorate_store::meta::timeline::{NextSeries, begin};
 use quorate_timeline::compare::sample_indexes;
 use quorate_timeline::course::{Course, choose, ensure_lost};
 use quorate_timeline::inquiry::{Inquest, visit};
@@ -136,7 +136,7 @@ impl World {
     fn describe(&self, index: usize, indexes: &[u64]) -> RecoveryReply {
         let machine = &self.machines[index];
         let (disk, process) = (machine.disk.as_ref(), machine.process.as_ref().expect("it runs"));
-        let (order, is_superseded) = (disk.map(Disk::order).unwrap_or_default(), process.verdict >= Verdict::Wait);
+        let (series, is_superseded) = (disk.map(Disk::series).unwrap_or_default(), process.verdict >= Verdict::Wait);
         let holding = |disk: &Disk| Holding {
             is_doubtful: is_superseded,
             confirmed_unix_s: process.led_s.filter(|_| machine.member.is_replica).unwrap_or(0),
@@ -152,8 +152,8 @@ impl World {
             is_superseded,
             is_auto: true,
             can_inquire: true,
-            is_backup_running: order.run != 0,
-            backup_url: if order.url.is_empty() { machine.flag_url.clone() } else { order.url },
+            is_backup_running: series.run != 0,
+            backup_url: if series.url.is_empty() { machine.flag_url.clone() } else { series.url },
             configured_backup_url: machine.flag_url.clone(),
             ..RecoveryReply::default()
         }
@@ -182,7 +182,7 @@ impl World {
         let found = seen.iter().find(can_read).zip(self.destination.series.values().next_back());
         let (member, series) = found.ok_or("the backup cannot be used")?;
         let holding = Holding { unix_s: series.unix_s, is_doubtful: series.has_ended, ..series.data.holding(indexes) };
-        let source = RecoverySource { place: URL.to_owned(), ..RecoverySource::default() };
+        let source = RecoverySource { destination: URL.to_owned(), ..RecoverySource::default() };
         Ok(Some(Candidate { member, source: Some(source), holding: self.planted(holding) }))
     }
 
@@ -222,13 +222,13 @@ impl World {
         let known = self.destination.open(machine.zone).and_then(|storage| survey(storage).ok()).unwrap_or_default();
         let url = plan.chosen.is_backup().then(|| URL.to_owned());
         let next =
-            NextOrder { run: self.random.bits().max(1), unix_s: self.now_s, url, flag_url: machine.flag_url.clone() };
+            NextSeries { run: self.random.bits().max(1), unix_s: self.now_s, url, flag_url: machine.flag_url.clone() };
         let mut beginning = plan::beginning(&order, &known, next);
         beginning.loss.iter_mut().filter(|_| self.plant == Some(Plant::NoClock)).for_each(|loss| loss.unix_s = 0);
         begin(&mut data.state, &beginning).expect("the revision is small");
 
         let own = Member { id: self.random.bits(), is_replica: false, ..machine.member.clone() };
-        let (member_id, term) = (own.id, data.history().first_term);
+        let (member_id, term) = (own.id, data.timeline().first_term);
         let invited = order.invited.iter().map(|member| votes::placeholder(member, self.random.bits()));
         data.state.members = invited.chain([own]).collect();
         Disk { cluster_id, member_id, term, is_marked: false, ..data }
@@ -249,7 +249,7 @@ impl World {
 
         let invited = votes::invited(placeless(&seen, serving), &votes::after_joining(&seen, serving));
         let places = Vec::from_iter(invited.iter().map(|member| votes::placeholder(member, self.random.bits())));
-        let same = |disk: &&mut Disk| disk.history().id == serving.timeline().id;
+        let same = |disk: &&mut Disk| disk.timeline().id == serving.timeline().id;
         for disk in self.machines.iter_mut().filter_map(|machine| machine.disk.as_mut()).filter(same) {
             disk.state.members.extend(places.iter().cloned());
         }

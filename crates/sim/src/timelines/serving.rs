@@ -3,7 +3,7 @@
 use super::machine::Disk;
 use super::{Plant, START_S, World};
 use quorate_proto::etcdserverpb::Member;
-use quorate_proto::quoratepb::{BackupOrder, BackupState, LogEntry};
+use quorate_proto::quoratepb::{BackupSeries, BackupState, LogEntry};
 use quorate_store::meta::backup::successor;
 use quorate_store::meta::members::share_url;
 use quorate_timeline::notice::{self, Lookout};
@@ -14,14 +14,14 @@ impl World {
     pub(super) fn greet_peers(&mut self) {
         for index in 0..self.machines.len() {
             let Some(own) = self.machines[index].active() else { continue };
-            let (timeline, cluster_id) = (own.history().id, own.cluster_id);
+            let (timeline, cluster_id) = (own.timeline().id, own.cluster_id);
             let peers: Vec<usize> =
                 own.state.members.iter().filter_map(|member| self.find(index, &member.name)).collect();
 
             for peer in peers.into_iter().filter(|&peer| peer != index) {
                 let machine = &self.machines[peer];
                 let Some(disk) = machine.disk.as_ref().filter(|disk| disk.cluster_id == cluster_id) else { continue };
-                let (name, its) = (machine.member.name.clone(), disk.history().id);
+                let (name, its) = (machine.member.name.clone(), disk.timeline().id);
                 let report = report_to_peer(
                     its,
                     machine.process.as_ref().expect("it runs").verdict,
@@ -45,7 +45,7 @@ impl World {
         for index in 0..self.machines.len() {
             let machine = &mut self.machines[index];
             let (Some(disk), Some(process)) = (&machine.disk, &mut machine.process) else { continue };
-            let (run, timeline, storage) = (disk.order().run, disk.history().id, self.destination.open(machine.zone));
+            let (run, timeline, storage) = (disk.series().run, disk.timeline().id, self.destination.open(machine.zone));
             if run == 0 || timeline == 0 || process.verdict == Verdict::Fence {
                 continue;
             }
@@ -104,7 +104,7 @@ impl World {
             let is_follower = |index: &usize| {
                 let disk = self.machines[*index].active().expect("it is active");
                 let is_listed = data.state.members.iter().any(|member| member.id == disk.member_id);
-                let fits = disk.history().id == data.history().id || disk.log.is_empty();
+                let fits = disk.timeline().id == data.timeline().id || disk.log.is_empty();
                 *index == leader
                     || self.reaches(leader, *index) && disk.cluster_id == data.cluster_id && is_listed && fits
             };
@@ -130,13 +130,13 @@ impl World {
                 1 + group.iter().filter_map(|&index| Some(self.machines[index].active()?.term)).max().unwrap_or(0);
             append(&mut data, Vec::new());
         }
-        let history = data.state.history.get_or_insert_default();
-        if history.id == 0 {
-            (history.id, history.named_index) = (self.random.bits().max(1), data.log.len() as u64);
+        let timeline = data.state.timeline.get_or_insert_default();
+        if timeline.id == 0 {
+            (timeline.id, timeline.named_index) = (self.random.bits().max(1), data.log.len() as u64);
         }
 
         let flag_url = self.machines[leader].flag_url.clone();
-        if !flag_url.is_empty() && data.order().flag_url != flag_url {
+        if !flag_url.is_empty() && data.series().flag_url != flag_url {
             self.start_backup(&mut data, flag_url);
         }
         if self.random.permille(self.write_permille) {
@@ -153,7 +153,7 @@ impl World {
             (process.has_leader, process.led_s) = (true, Some(self.now_s));
         }
         self.check_serving(leader);
-        if data.order().run != 0 {
+        if data.series().run != 0 {
             self.destination.upload(self.machines[leader].zone, &data, self.now_s, false);
         }
     }
@@ -180,14 +180,14 @@ impl World {
     }
 
     pub(super) fn start_backup(&mut self, data: &mut Disk, flag_url: String) {
-        let next = successor(&data.order(), self.random.bits().max(1), self.now_s);
-        let order = BackupOrder { url: super::destination::URL.to_owned(), flag_url, ..next };
-        set_order(data, order);
+        let next = successor(&data.series(), self.random.bits().max(1), self.now_s);
+        let series = BackupSeries { url: super::destination::URL.to_owned(), flag_url, ..next };
+        set_series(data, series);
     }
 }
 
-pub(super) fn set_order(data: &mut Disk, order: BackupOrder) {
-    data.state.backup = Some(BackupState { order: Some(order), ..BackupState::default() });
+pub(super) fn set_series(data: &mut Disk, series: BackupSeries) {
+    data.state.backup = Some(BackupState { series: Some(series), ..BackupState::default() });
     append(data, Vec::new());
 }
 

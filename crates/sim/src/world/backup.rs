@@ -18,7 +18,7 @@ use quorate_backup::storage::ObjectStorage;
 use quorate_node::api::Input;
 use quorate_node::wal::LogReader;
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{BackupOrder, Command, TimeMark};
+use quorate_proto::quoratepb::{BackupSeries, Command, TimeMark};
 use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::StoreConfig;
 use quorate_testing::MemoryDisk;
@@ -95,15 +95,15 @@ impl World {
         let process = self.process(member);
         let mut view = process.reader.backup();
         let leads = process.status.leader == member as u64 + 1;
-        if leads && view.state.order.is_none() {
-            let order = BackupOrder { run: self.backups.run, url: "sim".to_owned(), ..BackupOrder::default() };
-            return self.tell(member, command(Operation::BackupOrder(Box::new(order))));
+        if leads && view.state.series.is_none() {
+            let series = BackupSeries { run: self.backups.run, url: "sim".to_owned(), ..BackupSeries::default() };
+            return self.tell(member, command(Operation::BackupSeries(Box::new(series))));
         }
         if leads && process.reader.revision() > process.reader.times().marked_revision() {
             self.tell(member, command(Operation::TimeMark(TimeMark { unix_s, ..TimeMark::default() })));
         }
-        let (seed, Some((order, _))) = (self.backups.random.below(u64::MAX), view.running()) else { return };
-        let order = order.clone();
+        let (seed, Some((series, _))) = (self.backups.random.below(u64::MAX), view.running()) else { return };
+        let series = series.clone();
         let process = self.process(member);
         if ships_all {
             view.applied.index = process.node.status().last_index;
@@ -119,7 +119,7 @@ impl World {
             };
             Shipper::new(
                 own,
-                order.clone(),
+                series.clone(),
                 LogReader::new(process.log_disk.clone(), "wal"),
                 StdRng::seed_from_u64(seed),
             )
@@ -129,7 +129,7 @@ impl World {
         let proposal = shipper.turn(now, &view, &storage).proposal;
         if shipper.wants_copy(now) {
             let press = &mut Press { key: None, random: StdRng::seed_from_u64(seed) };
-            let written = base::write(&storage, &order, 1, &process.apply_loop.store.moment(), unix_s, press);
+            let written = base::write(&storage, &series, 1, &process.apply_loop.store.point_in_time(), unix_s, press);
             shipper.copied(now, written.map(drop).map_err(|error| error.to_string()));
         }
         if let Some(operation) = proposal {
@@ -156,7 +156,7 @@ impl World {
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         let marks = processes.filter_map(|process| process.reader.backup().state.mark);
         let Some(mark) = marks.max_by_key(|mark| (mark.sequence, mark.index)) else { return Ok(()) };
-        if mark.is_superseded {
+        if mark.is_taken_over {
             return Err(Violation::new(NAME, "the cluster takes its own backup for another's".to_owned()));
         }
 

@@ -102,7 +102,7 @@ impl World {
             }
         }
         if !self.are_all_back() {
-            return Err(Violation::new("members", "a member that lost its folder has not got its vote back"));
+            return Err(Violation::new("members", "a member that lost its directory has not got its vote back"));
         }
         // Of a record that nobody can read any more a watcher is told that it is broken.
         let is_readable = |machine: &Machine| {

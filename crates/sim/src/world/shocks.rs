@@ -33,13 +33,13 @@ enum Shock {
     HangStores,
     /// Every disk hangs for longer than the lease's TTL, while a client renews it.
     HangAllDisks,
-    /// The last member stops, its folder is copied, and it starts again.
-    CopyFolder,
+    /// The last member stops, its directory is copied, and it starts again.
+    CopyDirectory,
     RestartLast,
     /// Hands leadership to this member.
     Lead(usize),
     /// The last member starts from the copy.
-    RestoreFolder,
+    RestoreDirectory,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -59,7 +59,7 @@ pub(super) struct Shocks {
     planned: Vec<Shock>,
     stage: Stage,
     copy: Option<MemoryDisk>,
-    /// The member that runs from an older copy of its folder: it may end with a complaint instead of serving.
+    /// The member that runs from an older copy of its directory: it may end with a complaint instead of serving.
     pub(super) restored: Option<usize>,
 }
 
@@ -85,7 +85,7 @@ impl Shocks {
         }
         if random.permille(250) {
             // A leader knows how much each follower had, and sends one with less away. A new term makes it forget.
-            planned.extend([Lead(0), CopyFolder, RestartLast, Lead(1), RestoreFolder]);
+            planned.extend([Lead(0), CopyDirectory, RestartLast, Lead(1), RestoreDirectory]);
         }
 
         planned.reverse();
@@ -156,18 +156,20 @@ impl World {
                 return self.hang(Thread::Apply, [leader].into_iter().chain(others).take(count / 2).collect());
             }
             Shock::HangAllDisks => drop(self.hang(Thread::Disk, (0..count).collect())),
-            Shock::CopyFolder | Shock::RestartLast | Shock::RestoreFolder => self.restart_last(shock, leader, last),
+            Shock::CopyDirectory | Shock::RestartLast | Shock::RestoreDirectory => {
+                self.restart_last(shock, leader, last)
+            }
         }
         Vec::new()
     }
 
     fn restart_last(&mut self, shock: Shock, leader: usize, last: usize) {
         self.end_for_now(last, End::Stopped);
-        if shock == Shock::CopyFolder {
+        if shock == Shock::CopyDirectory {
             self.shocks.copy = Some(self.machines[last].disk.fork());
         }
-        if shock == Shock::RestoreFolder {
-            self.machines[last].disk = self.shocks.copy.take().expect("a folder is copied before it is restored");
+        if shock == Shock::RestoreDirectory {
+            self.machines[last].disk = self.shocks.copy.take().expect("a directory is copied before it is restored");
             self.shocks.restored = Some(last);
             if leader != last {
                 self.tell(leader, Input::TransferLeader { to: 1 });
@@ -199,7 +201,7 @@ impl World {
             return self.end_shock();
         }
 
-        let restart_us = if shock == Shock::RestoreFolder { self.scenario.progress_us_max() } else { 0 };
+        let restart_us = if shock == Shock::RestoreDirectory { self.scenario.progress_us_max() } else { 0 };
         let service_us = since_us + restart_us + self.scenario.progress_us_max();
         let lease_us = service_us + self.scenario.lease_ttl_s_min() as u64 * 1_100_000;
         if !self.live_check.all_served() && self.now_us > service_us {

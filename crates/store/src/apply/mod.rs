@@ -201,8 +201,8 @@ impl<'a> Applier<'a> {
                 self.state.times.note(self.state.revision, mark.unix_s);
                 Ok(ReplyBody::Done)
             }
-            Some(Operation::BackupOrder(order)) => {
-                self.state.backup.begin(order, self.index);
+            Some(Operation::BackupSeries(series)) => {
+                self.state.backup.begin(series, self.index);
                 Ok(ReplyBody::Done)
             }
             Some(Operation::BackupMark(mark)) => {
@@ -430,8 +430,8 @@ impl<'a> Applier<'a> {
             self.outcome.feature_level = Some(level);
             self.outcome.members_changed = true;
         }
-        if request.history != 0 && self.state.history.id == 0 {
-            (self.state.history.id, self.state.history.named_index) = (request.history, self.index);
+        if request.timeline != 0 && self.state.timeline.id == 0 {
+            (self.state.timeline.id, self.state.timeline.named_index) = (request.timeline, self.index);
             self.outcome.members_changed = true;
         }
         Ok(ReplyBody::Done)
@@ -467,7 +467,7 @@ impl<'a> Applier<'a> {
         ReplyBody::V2(Box::new(answer))
     }
 
-    /// Removes the v2 keys and folders whose deadline has passed at `request.time_ns`.
+    /// Removes the v2 keys and directories whose deadline has passed at `request.time_ns`.
     ///
     /// The leader read that time from its clock in the Raft term `request.term`. If the command's log entry has a
     /// different term, nothing is removed. A key also stays if its deadline has since been moved past that time.
@@ -553,7 +553,7 @@ fn touches_data(operation: &Operation) -> bool {
         | Operation::DigestCheck(_)
         | Operation::DigestReport(_)
         | Operation::TimeMark(_)
-        | Operation::BackupOrder(_)
+        | Operation::BackupSeries(_)
         | Operation::BackupTrial(_)
         | Operation::BackupReport(_)
         | Operation::BackupMark(_) => false,

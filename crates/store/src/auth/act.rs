@@ -121,7 +121,7 @@ impl<'a> Act<'a> {
             | Operation::DigestCheck(_)
             | Operation::DigestReport(_)
             | Operation::TimeMark(_)
-            | Operation::BackupOrder(_)
+            | Operation::BackupSeries(_)
             | Operation::BackupTrial(_)
             | Operation::BackupReport(_)
             | Operation::BackupMark(_) => Self::Members,

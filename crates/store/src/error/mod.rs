@@ -153,11 +153,11 @@ pub fn advice(members: usize) -> &'static str {
             "restore a backup (docs/backup.md), unless other members hold the data (docs/operations.md, \"Damaged data\")"
         }
         1 => {
-            "this is the only member, so keep its folder: `etcdutl recover` makes a new one of all that can be read, and names \
+            "this is the only member, so keep its directory: `etcdutl recover` makes a new one of all that can be read, and names \
              what is lost. Or restore a backup"
         }
         _ => {
-            "remove this member from its cluster and add it again with an empty data folder (`quorate ctl member replace` does \
+            "remove this member from its cluster and add it again with an empty data directory (`quorate ctl member replace` does \
              both). If the other members are lost, `etcdutl recover` makes a new cluster of all that can be read"
         }
     }

@@ -4,7 +4,7 @@
 
 use crate::meta::times::SKEW_S_MAX;
 use quorate_proto::quoratepb::{
-    BackupMark, BackupOrder, BackupReport, BackupState, BackupTrial, History, RepeatedSpan, TimeSpan,
+    BackupMark, BackupReport, BackupSeries, BackupState, BackupTrial, RepeatedSpan, TimeSpan, Timeline,
 };
 
 /// A restart or a takeover leaves the clock unwatched for less than this, s.
@@ -51,18 +51,18 @@ pub fn note_set_back(mark: &mut BackupMark, expected_s: i64, now_s: i64) {
 
 /// The order after `last`, in the same lineage if `last` names one. A restore takes the order with the latest time, so that must
 /// rise even if the clocks were set back.
-pub fn successor(last: &BackupOrder, run: u64, unix_s: i64) -> BackupOrder {
+pub fn successor(last: &BackupSeries, run: u64, unix_s: i64) -> BackupSeries {
     let lineage = if last.lineage == 0 { run } else { last.lineage };
-    BackupOrder { run, lineage, unix_s: unix_s.max(last.unix_s.saturating_add(1)), ..last.clone() }
+    BackupSeries { run, lineage, unix_s: unix_s.max(last.unix_s.saturating_add(1)), ..last.clone() }
 }
 
 /// A stopped order that hands the settings of `last` to a new history.
-pub(crate) fn bequest(last: &BackupOrder) -> BackupOrder {
+pub(crate) fn bequest(last: &BackupSeries) -> BackupSeries {
     let parent = if last.lineage == 0 { last.run } else { last.lineage };
     let mut ancestors = last.ancestors.clone();
     ancestors.extend(Some(parent).filter(|&parent| parent != 0));
     ancestors.drain(..ancestors.len().saturating_sub(ANCESTORS_MAX));
-    BackupOrder { run: 0, lineage: 0, ancestors, ..last.clone() }
+    BackupSeries { run: 0, lineage: 0, ancestors, ..last.clone() }
 }
 
 /// The backup.
@@ -96,16 +96,16 @@ pub struct BackupView {
     /// Whether all members keep the sequence and the tokens of marks: the cluster has feature level 3.
     pub has_tokens: bool,
     /// The cluster's history.
-    pub history: History,
+    pub timeline: Timeline,
     /// The fingerprint of the data that the cluster began with.
-    pub seed: u64,
+    pub fingerprint: u64,
 }
 
 impl BackupView {
     /// The running order and its mark; `None`: nothing is to be uploaded.
-    pub fn running(&self) -> Option<(&BackupOrder, &BackupMark)> {
-        let BackupState { order: Some(order), mark: Some(mark), .. } = &self.state else { return None };
-        (order.run != 0).then_some((order, mark))
+    pub fn running(&self) -> Option<(&BackupSeries, &BackupMark)> {
+        let BackupState { series: Some(series), mark: Some(mark), .. } = &self.state else { return None };
+        (series.run != 0).then_some((series, mark))
     }
 
     /// Whether a mark stands behind all changes of data.
@@ -122,39 +122,39 @@ impl Backup {
 
     /// `None`: there was never one.
     pub(crate) fn record(&self) -> Option<BackupState> {
-        (self.0.order.is_some() || self.0.trial.is_some()).then(|| self.0.clone())
+        (self.0.series.is_some() || self.0.trial.is_some()).then(|| self.0.clone())
     }
 
     /// An order counts from its own entry on. `index`: that entry.
-    pub(crate) fn begin(&mut self, order: &BackupOrder, index: u64) {
-        let current = self.0.order.as_ref().map_or(0, |order| order.run);
+    pub(crate) fn begin(&mut self, series: &BackupSeries, index: u64) {
+        let current = self.0.series.as_ref().map_or(0, |series| series.run);
         // Of one that stops, or that changes only how long things are kept, what was uploaded stays known.
-        if order.run != 0 && order.run != current {
+        if series.run != 0 && series.run != current {
             // The new order prunes the earlier ones, so it must know which of their time nobody has watched.
             let BackupMark { mut unwatched, checked_unix_s, .. } = self.0.mark.take().unwrap_or_default();
-            let watched_s = self.0.order.as_ref().map_or(0, |last| last.unix_s).max(checked_unix_s);
+            let watched_s = self.0.series.as_ref().map_or(0, |last| last.unix_s).max(checked_unix_s);
             if watched_s != 0 {
-                note_unwatched(&mut unwatched, watched_s, order.unix_s);
+                note_unwatched(&mut unwatched, watched_s, series.unix_s);
             }
-            self.0.mark = Some(BackupMark { run: order.run, index, unwatched, ..BackupMark::default() });
+            self.0.mark = Some(BackupMark { run: series.run, index, unwatched, ..BackupMark::default() });
             self.0.reports.clear();
         }
-        self.0.order = Some(order.clone());
+        self.0.series = Some(series.clone());
     }
 
     /// Takes the word of a member, unless it is of another order, or behind what is known.
     pub(crate) fn mark(&mut self, mark: &BackupMark) {
         // While members are upgraded one by one, an order may come to some that pass over it.
-        if self.0.order.is_none() {
-            self.0.order.clone_from(&mark.order);
+        if self.0.series.is_none() {
+            self.0.series.clone_from(&mark.series);
         }
-        let (order, current) = (&self.0.order, &self.0.mark);
-        let is_of_order = order.as_ref().is_some_and(|order| order.run != 0 && order.run == mark.run);
+        let (series, current) = (&self.0.series, &self.0.mark);
+        let is_of_order = series.as_ref().is_some_and(|series| series.run != 0 && series.run == mark.run);
         let follows = |current: &BackupMark| {
             current.index <= mark.index && (current.sequence == 0 || current.sequence < mark.sequence)
         };
         if is_of_order && current.as_ref().is_none_or(follows) {
-            self.0.mark = Some(BackupMark { order: None, ..mark.clone() });
+            self.0.mark = Some(BackupMark { series: None, ..mark.clone() });
         }
     }
 
@@ -164,10 +164,10 @@ impl Backup {
 
     /// Keeps each member's newest report on the trial, and on the order.
     pub(crate) fn report(&mut self, report: &BackupReport, is_member: impl Fn(u64) -> bool) {
-        let BackupState { order, reports, trial, .. } = &mut self.0;
-        let reports = match (trial, order) {
+        let BackupState { series, reports, trial, .. } = &mut self.0;
+        let reports = match (trial, series) {
             (Some(trial), _) if trial.id == report.subject => &mut trial.reports,
-            (_, Some(order)) if order.run == report.subject => reports,
+            (_, Some(series)) if series.run == report.subject => reports,
             _ => return,
         };
         reports.retain(|kept| kept.member != report.member && is_member(kept.member));
@@ -183,19 +183,19 @@ mod tests {
     fn marks_count_for_their_order_and_never_go_back() {
         let mut backup = Backup::default();
         let mark = |run, index| BackupMark { run, index, member: 7, ..BackupMark::default() };
-        let order = |run| BackupOrder { run, url: "file:///b".to_owned(), ..BackupOrder::default() };
+        let series = |run| BackupSeries { run, url: "file:///b".to_owned(), ..BackupSeries::default() };
         backup.mark(&mark(1, 5));
         assert_eq!(backup.record(), None);
         let mut upgraded = Backup::default();
-        upgraded.mark(&BackupMark { order: Some(order(1)), ..mark(1, 12) });
-        backup.begin(&order(1), 10);
+        upgraded.mark(&BackupMark { series: Some(series(1)), ..mark(1, 12) });
+        backup.begin(&series(1), 10);
         for ignored in [mark(2, 20), mark(1, 9)] {
             backup.mark(&ignored);
             assert_eq!(backup.0.mark.as_ref().map(|mark| (mark.index, mark.member)), Some((10, 0)));
         }
         backup.mark(&mark(1, 12));
         assert_eq!(backup, upgraded, "whoever missed the order learns it from a mark");
-        backup.begin(&order(1), 15);
+        backup.begin(&series(1), 15);
         assert_eq!(backup.0.mark, Some(mark(1, 12)), "the same order once more goes on");
         assert_eq!(Backup::load(backup.record().as_ref()), backup);
         let running = |backup: &Backup| {
@@ -203,10 +203,10 @@ mod tests {
             view.running().is_some()
         };
         assert!(running(&backup));
-        backup.begin(&order(0), 16);
+        backup.begin(&series(0), 16);
         backup.mark(&mark(1, 17));
         assert!(!running(&backup) && backup.0.mark == Some(mark(1, 12)));
-        backup.begin(&order(3), 18);
+        backup.begin(&series(3), 18);
         assert_eq!(backup.0.mark.as_ref().map(|mark| mark.index), Some(18));
     }
 
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn a_new_order_is_later_than_the_last_whatever_the_clock_says() {
-        let last = BackupOrder { unix_s: 5_000, lineage: 7, key_id: 9, ..BackupOrder::default() };
+        let last = BackupSeries { unix_s: 5_000, lineage: 7, key_id: 9, ..BackupSeries::default() };
         let next = [1_000, 5_000, 9_000].map(|unix_s| successor(&last, 8, unix_s));
         assert_eq!(
             next.map(|next| (next.unix_s, next.lineage, next.key_id)),
@@ -235,7 +235,7 @@ mod tests {
     #[test]
     fn of_two_marks_that_follow_the_same_one_the_first_counts() {
         let mut backup = Backup::default();
-        backup.begin(&BackupOrder { run: 1, ..BackupOrder::default() }, 10);
+        backup.begin(&BackupSeries { run: 1, ..BackupSeries::default() }, 10);
         for (member, sequence) in [(7, 1), (8, 1), (8, 0)] {
             backup.mark(&BackupMark { run: 1, index: 10, member, sequence, ..BackupMark::default() });
         }

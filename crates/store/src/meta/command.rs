@@ -48,7 +48,7 @@ pub fn classify(operation: &Operation) -> (Kind, Footprint<'_>) {
         Operation::DowngradeSet(_) => (Kind::DowngradeInfoSet, Footprint::Nothing),
         Operation::AuthTokenKeySet(_)
         | Operation::BackupMark(_)
-        | Operation::BackupOrder(_)
+        | Operation::BackupSeries(_)
         | Operation::BackupReport(_)
         | Operation::BackupTrial(_)
         | Operation::DigestCheck(_)

@@ -25,7 +25,7 @@ impl FeatureLevel {
     pub fn of(operation: &Operation) -> Self {
         match operation {
             // Release 0.2.0 knows backup orders, but cannot be told from 0.1.0 by its level.
-            Operation::BackupOrder(_) => Self::V0_3,
+            Operation::BackupSeries(_) => Self::V0_3,
             Operation::BackupTrial(_) | Operation::BackupReport(_) | Operation::V2Shift(_) => Self::V0_3,
             Operation::LimitChange(_) => Self::V0_3,
             Operation::MemberChange(change) if change.member.as_ref().is_some_and(|member| member.is_replica) => {

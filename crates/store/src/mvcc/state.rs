@@ -9,12 +9,12 @@ use crate::error::{DiskError, Error};
 use crate::kv::range::KeyRange;
 use crate::meta::backup::{Backup, Boundary};
 use crate::meta::feature_level::FeatureLevel;
-use crate::meta::history::PAUSE_LEASE;
 use crate::meta::integrity::Round;
 use crate::meta::lease::Leases;
 use crate::meta::limits::Limits;
 use crate::meta::members::Membership;
 use crate::meta::quota::LEASE_BYTES;
+use crate::meta::timeline::PAUSE_LEASE;
 use crate::meta::times::Times;
 use crate::mvcc::compaction_hashes::CompactionHashes;
 use crate::mvcc::known_counts::KnownCounts;
@@ -28,7 +28,7 @@ use parking_lot::RwLock;
 use quorate_proto::etcdserverpb::{AlarmMember, AlarmType};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{History, Succession};
+use quorate_proto::quoratepb::{Succession, Timeline};
 use quorate_proto::shape;
 use quorate_proto::shape::MVCCPB_KEYVALUE;
 use std::collections::BTreeSet;
@@ -110,11 +110,11 @@ pub(crate) struct State {
     /// to detect whether their data differs.
     pub(crate) digest: u64,
     /// A fingerprint of the data with which the cluster started after a restore or an import. Members compare it when
-    /// they connect, to refuse a peer that started with other data. See [`crate::reader::ClusterReader::seed`] for its
+    /// they connect, to refuse a peer that started with other data. See [`crate::reader::ClusterReader::fingerprint`] for its
     /// special values.
-    pub(crate) seed: u64,
+    pub(crate) fingerprint: u64,
     /// The history that this store belongs to.
-    pub(crate) history: History,
+    pub(crate) timeline: Timeline,
     /// The histories and voters that this history has replaced, if a recovery began it.
     pub(crate) succession: Option<Succession>,
     /// The revision of the empty record that etcd's `snapshot restore --bump-revision` writes to raise the revision, or
@@ -371,7 +371,7 @@ impl State {
 
     /// Returns whether a lease is left from a history that lost writes. Its holder must not believe in it any longer.
     pub(crate) fn is_frozen(&self, id: i64) -> bool {
-        let frozen = self.history.frozen_leases;
+        let frozen = self.timeline.frozen_leases;
         frozen != 0 && self.leases.get(id).is_some_and(|lease| lease.renewals <= frozen)
     }
 

@@ -5,7 +5,7 @@ use crate::meta::downgrade;
 use crate::meta::feature_level::FeatureLevel;
 use crate::mvcc::state::Core;
 use quorate_proto::etcdserverpb::Member;
-use quorate_proto::quoratepb::{History, Succession};
+use quorate_proto::quoratepb::{Succession, Timeline};
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Reads the cluster's members, versions and origin. Each call sees the newest applied state.
@@ -36,14 +36,14 @@ impl ClusterReader<'_> {
     }
 
     /// Returns the cluster's seed: a fingerprint of the restored or imported data with which the cluster started.
-    /// Returns `EMPTY_SEED` if the cluster started without data, and 0 if this store does not know the seed.
-    pub fn seed(&self) -> u64 {
-        self.core.state.read().seed
+    /// Returns `EMPTY_FINGERPRINT` if the cluster started without data, and 0 if this store does not know the seed.
+    pub fn fingerprint(&self) -> u64 {
+        self.core.state.read().fingerprint
     }
 
     /// Returns the history that the store belongs to.
-    pub fn history(&self) -> History {
-        self.core.state.read().history
+    pub fn timeline(&self) -> Timeline {
+        self.core.state.read().timeline
     }
 
     /// Returns whom this history has replaced. It is empty unless a recovery began the history.

@@ -10,12 +10,12 @@ use quorate_proto::quoratepb::Checkpoint;
 
 /// The store as it was.
 #[derive(Clone)]
-pub struct Moment {
+pub struct PointInTime {
     pub(crate) snapshot: BuiltSnapshot,
     pub(crate) pruned_revision: i64,
 }
 
-impl Moment {
+impl PointInTime {
     /// Everything but the records.
     pub fn checkpoint(&self) -> &Checkpoint {
         &self.snapshot.checkpoint

@@ -29,14 +29,14 @@ const FRAME_BYTES: usize = 256 << 10;
 /// Exporting a leaf uses this many bytes of a step's budget, in addition to the bytes that it yields.
 const LEAF_COST_BYTES: usize = 4 << 10;
 
-fn path_of(folder: &str) -> String {
-    format!("{folder}/INDEX")
+fn path_of(directory: &str) -> String {
+    format!("{directory}/INDEX")
 }
 
 /// An index file that is being written. The index must not be pruned or relocated until the last step.
 pub(crate) struct IndexWriter {
     disk: Arc<dyn Disk>,
-    folder: String,
+    directory: String,
     file: Arc<dyn DiskFile>,
     pub(crate) coverage: Coverage,
     export: Export,
@@ -48,14 +48,14 @@ pub(crate) struct IndexWriter {
 
 impl IndexWriter {
     /// Begins a file that covers all sealed segments. Every version that is not in the index must be marked dead.
-    pub(crate) fn begin(disk: Arc<dyn Disk>, folder: String, log: &RevLog) -> io::Result<Self> {
-        let file = disk.create(&format!("{folder}/{UNFINISHED_NAME}"))?;
+    pub(crate) fn begin(disk: Arc<dyn Disk>, directory: String, log: &RevLog) -> io::Result<Self> {
+        let file = disk.create(&format!("{directory}/{UNFINISHED_NAME}"))?;
         file.write_at(HEADER, 0)?;
 
         let mut frame = vec![0; FRAME_HEAD_BYTES];
         let coverage = log.describe_sealed(&mut frame);
         let (export, written) = (Export::new(), HEADER_BYTES as u64);
-        let mut writer = Self { disk, folder, file, coverage, export, frame, written, checksum: 0 };
+        let mut writer = Self { disk, directory, file, coverage, export, frame, written, checksum: 0 };
         writer.write_frame().map(|()| writer)
     }
 
@@ -92,24 +92,24 @@ impl IndexWriter {
     /// Syncs the finished file and replaces the previous one. The new file is of use only with a checkpoint that lists
     /// all covered segments, so the caller first makes such a checkpoint durable.
     pub(crate) fn publish(self) {
-        let Self { disk, folder, file, .. } = self;
-        let rename = || disk.rename(&format!("{folder}/{UNFINISHED_NAME}"), &path_of(&folder));
+        let Self { disk, directory, file, .. } = self;
+        let rename = || disk.rename(&format!("{directory}/{UNFINISHED_NAME}"), &path_of(&directory));
         if file.sync().and_then(|()| rename()).is_err() {
-            remove_unused(&*disk, &folder);
+            remove_unused(&*disk, &directory);
         }
     }
 }
 
 /// Removes the files that no start reads. If that fails, they only take space.
-pub(crate) fn remove_unused(disk: &dyn Disk, folder: &str) {
+pub(crate) fn remove_unused(disk: &dyn Disk, directory: &str) {
     for name in [UNFINISHED_NAME, OBSOLETE_NAME] {
-        let _ = disk.remove(&format!("{folder}/{name}"));
+        let _ = disk.remove(&format!("{directory}/{name}"));
     }
 }
 
 /// Returns the size of the published file, whether or not it is valid.
-pub(crate) fn file_bytes(disk: &dyn Disk, folder: &str) -> u64 {
-    disk.open(&path_of(folder)).and_then(|file| file.len()).unwrap_or(0)
+pub(crate) fn file_bytes(disk: &dyn Disk, directory: &str) -> u64 {
+    disk.open(&path_of(directory)).and_then(|file| file.len()).unwrap_or(0)
 }
 
 /// An index file that is being read.
@@ -120,8 +120,8 @@ pub(crate) struct IndexReader {
 
 impl IndexReader {
     /// Opens a file and reads its first frame. Returns `None` unless the file covers the first of `references`.
-    pub(crate) fn open(disk: &dyn Disk, folder: &str, references: &[SegmentRef]) -> Option<Self> {
-        let file = disk.open(&path_of(folder)).ok()?;
+    pub(crate) fn open(disk: &dyn Disk, directory: &str, references: &[SegmentRef]) -> Option<Self> {
+        let file = disk.open(&path_of(directory)).ok()?;
         if read_exact_at(&*file, 0, HEADER_BYTES).ok()? != HEADER {
             return None;
         }

@@ -34,10 +34,10 @@ pub(crate) struct Loaded {
 }
 
 impl Loading {
-    /// Begins to load the segments in `folder`. This takes only the leases from the checkpoint.
-    pub(crate) fn begin(disk: Arc<dyn Disk>, folder: &str, checkpoint: &Checkpoint) -> Self {
+    /// Begins to load the segments in `directory`. This takes only the leases from the checkpoint.
+    pub(crate) fn begin(disk: Arc<dyn Disk>, directory: &str, checkpoint: &Checkpoint) -> Self {
         Self {
-            log: Opening::new(disk, folder),
+            log: Opening::new(disk, directory),
             index: KeyIndex::new(),
             leases: Leases::load(&checkpoint.leases, checkpoint.lease_count),
             unclaimed: 0,
@@ -46,15 +46,15 @@ impl Loading {
     }
 
     /// Loads all segments of a checkpoint, with the help of the index file if it is valid.
-    pub(crate) fn all(disk: &Arc<dyn Disk>, folder: &str, checkpoint: &Checkpoint) -> Result<Self, DiskError> {
-        index_file::remove_unused(&**disk, folder);
-        let loading = Self::from_index_file(disk, folder, checkpoint);
-        loading.unwrap_or_else(|| Self::begin(disk.clone(), folder, checkpoint)).read_uncovered(checkpoint)
+    pub(crate) fn all(disk: &Arc<dyn Disk>, directory: &str, checkpoint: &Checkpoint) -> Result<Self, DiskError> {
+        index_file::remove_unused(&**disk, directory);
+        let loading = Self::from_index_file(disk, directory, checkpoint);
+        loading.unwrap_or_else(|| Self::begin(disk.clone(), directory, checkpoint)).read_uncovered(checkpoint)
     }
 
-    fn from_index_file(disk: &Arc<dyn Disk>, folder: &str, checkpoint: &Checkpoint) -> Option<Self> {
-        let reader = IndexReader::open(&**disk, folder, &checkpoint.segments)?;
-        let Self { mut log, mut leases, mut unclaimed, .. } = Self::begin(disk.clone(), folder, checkpoint);
+    fn from_index_file(disk: &Arc<dyn Disk>, directory: &str, checkpoint: &Checkpoint) -> Option<Self> {
+        let reader = IndexReader::open(&**disk, directory, &checkpoint.segments)?;
+        let Self { mut log, mut leases, mut unclaimed, .. } = Self::begin(disk.clone(), directory, checkpoint);
         log.open_described(&reader.description, &checkpoint.segments)?;
 
         let mut attach = |key: &[u8], lease: i64| {

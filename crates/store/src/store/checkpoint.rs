@@ -12,13 +12,13 @@ use crate::storage::index_file::{self, IndexWriter};
 use crate::storage::persist::replace_checkpoint;
 use crate::storage::revlog::Syncing;
 use crate::store::Store;
-use quorate_proto::quoratepb::{Checkpoint, History, SegmentRef};
+use quorate_proto::quoratepb::{Checkpoint, SegmentRef, Timeline};
 use std::sync::Arc;
 
 /// A checkpoint that has begun. Any thread may write it.
 pub struct CheckpointWriting {
     disk: Arc<dyn Disk>,
-    folder: String,
+    directory: String,
     segments: Syncing,
     /// The checkpoint without its list of segments, which `write` fills in.
     checkpoint: Checkpoint,
@@ -30,7 +30,7 @@ impl CheckpointWriting {
     /// Makes the checkpoint durable. Returns the applied index that it covers.
     pub fn write(self) -> Result<u64, DiskError> {
         let checkpoint = Checkpoint { segments: self.segments.finish()?, ..self.checkpoint };
-        replace_checkpoint(&*self.disk, &self.folder, &checkpoint)?;
+        replace_checkpoint(&*self.disk, &self.directory, &checkpoint)?;
         if let Some(index) = self.index {
             index.publish();
         }
@@ -61,7 +61,7 @@ impl Store {
         self.is_checkpoint_under_way = true;
         self.bytes_since_checkpoint = 0;
         let index = self.saving.written.take();
-        Ok(CheckpointWriting { disk: self.disk.clone(), folder: self.home.folder(), segments, checkpoint, index })
+        Ok(CheckpointWriting { disk: self.disk.clone(), directory: self.home.directory(), segments, checkpoint, index })
     }
 
     /// Ends a checkpoint, given the result of writing it. The next steps of [`Store::maintain`] delete the obsolete
@@ -76,7 +76,7 @@ impl Store {
         let index = written?;
         self.log.release_files();
         self.home.remove_leftovers()?;
-        self.index_file_bytes = index_file::file_bytes(&*self.disk, &self.home.folder());
+        self.index_file_bytes = index_file::file_bytes(&*self.disk, &self.home.directory());
         Ok(index)
     }
 
@@ -139,8 +139,8 @@ impl Store {
             cluster_version: state.cluster_version.clone(),
             downgrade_target: state.downgrade_target.clone(),
             digest: state.digest,
-            seed: state.seed,
-            history: Some(state.history).filter(|history| *history != History::default()),
+            fingerprint: state.fingerprint,
+            timeline: Some(state.timeline).filter(|timeline| *timeline != Timeline::default()),
             succession: state.succession.clone(),
             bump_marker: state.bump_marker,
             live_bytes: self.log.live_bytes(),

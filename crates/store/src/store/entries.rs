@@ -1,6 +1,6 @@
 //! Applies the entries of the log in order, and publishes each one's changes. [`crate::apply`] decides what a command does.
 
-use super::{EMPTY_SEED, Store};
+use super::{EMPTY_FINGERPRINT, Store};
 use crate::apply::outcome::{Outcome, Reply, ReplyBody};
 use crate::apply::{AppliedCompaction, Applier};
 use crate::error::{DiskError, Error};
@@ -183,9 +183,9 @@ impl Store {
             let mut state = self.core.state.write();
             (state.applied_index, state.applied_term, state.entry_begun) = (index, term, None);
             // Only a cluster that started without data has an entry 1. The log of a restored or imported cluster begins
-            // at a later index. So set `seed`, the fingerprint of the cluster's initial data, to "empty".
-            if index == 1 && state.seed == 0 {
-                state.seed = EMPTY_SEED;
+            // at a later index. So set `fingerprint`, the fingerprint of the cluster's initial data, to "empty".
+            if index == 1 && state.fingerprint == 0 {
+                state.fingerprint = EMPTY_FINGERPRINT;
             }
             state.revision
         };

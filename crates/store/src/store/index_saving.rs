@@ -71,7 +71,7 @@ impl Store {
                 self.saving.covered.clone_from(&writer.coverage.fingerprints);
                 self.saving.written = Some(writer);
             }
-            Err(_) => remove_unused(&*self.disk, &self.home.folder()),
+            Err(_) => remove_unused(&*self.disk, &self.home.directory()),
         }
         true
     }
@@ -87,7 +87,7 @@ impl Store {
         }
 
         if self.saving.writing.take().is_some() {
-            remove_unused(&*self.disk, &self.home.folder());
+            remove_unused(&*self.disk, &self.home.directory());
         }
     }
 
@@ -111,9 +111,9 @@ impl Store {
             let index = &self.core.state.read().index;
             IndexSaving { appended: index.appended(), compacted: index.compacted(), ..IndexSaving::default() }
         };
-        match IndexWriter::begin(self.disk.clone(), self.home.folder(), &self.log) {
+        match IndexWriter::begin(self.disk.clone(), self.home.directory(), &self.log) {
             Ok(writer) => self.saving.writing = Some(writer),
-            Err(_) => remove_unused(&*self.disk, &self.home.folder()),
+            Err(_) => remove_unused(&*self.disk, &self.home.directory()),
         }
         self.saving.writing.is_some()
     }

@@ -4,7 +4,7 @@
 //! candidate, and the record's checksum decides.
 
 use crate::storage::key_index::Version;
-use crate::storage::revlog::{Broken, RECORD_OVERHEAD, Record, Salvaged, value_range};
+use crate::storage::revlog::{CorruptRecord, RECORD_OVERHEAD, Record, Salvaged, value_range};
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::etcdserverpb::TxnRequest;
@@ -41,7 +41,7 @@ impl<'a> LoggedValues<'a> {
     pub(super) fn rebuild(&self, items: &[Salvaged]) -> BTreeMap<u32, Record> {
         let (mut rebuilt, mut searches) = (BTreeMap::new(), BTreeMap::new());
         for item in items.iter().rev() {
-            let Salvaged::Broken(broken) = item else { continue };
+            let Salvaged::CorruptRecord(broken) = item else { continue };
             let (left, misses) = searches.entry(&broken.key).or_insert_with(|| (self.candidates(&broken.key), 0));
 
             // The damage may have spared the value or the author.
@@ -109,21 +109,21 @@ fn note_txn(txn: TxnRequest, note: &mut dyn FnMut(Bytes, Bytes)) {
 }
 
 /// Returns a record with zeros for its value and its author. It has the broken one's length, so commands cost the same with it.
-pub(super) fn placeholder(broken: &Broken) -> Record {
+pub(super) fn placeholder(broken: &CorruptRecord) -> Record {
     let version = Version::from(&broken.entry);
     let value_bytes =
         if version.is_deletion() { 0 } else { version.stored_bytes(&broken.key) as usize - broken.key.len() };
     record_with(broken, &vec![0; value_bytes], vec![0; version.location.author_bytes.saturating_sub(1).into()].into())
 }
 
-fn record_with(broken: &Broken, value: &[u8], author: Bytes) -> Record {
+fn record_with(broken: &CorruptRecord, value: &[u8], author: Bytes) -> Record {
     let (version, mut key_value) = (Version::from(&broken.entry), Vec::new());
     version.put_key_value(&mut key_value, &broken.key, value);
     Record { revision: version.revision(), deletion: version.is_deletion(), key_value: key_value.into(), author }
 }
 
 /// Returns the bytes that lie where a broken record had its value and its author.
-fn remains_of(broken: &Broken) -> Candidate {
+fn remains_of(broken: &CorruptRecord) -> Candidate {
     let payload = RECORD_OVERHEAD + usize::from(broken.entry.location.author_bytes);
     let value = value_range(&placeholder(broken).key_value);
     let part = |range: std::ops::Range<usize>| broken.bytes.slice_ref(broken.bytes.get(range).unwrap_or_default());

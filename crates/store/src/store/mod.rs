@@ -4,6 +4,7 @@
 //! that index. At startup, the store discards everything that was written after the latest checkpoint, and the later
 //! entries are applied again from the Raft log. So the applied index always matches the data, even after a crash.
 
+pub mod builder;
 pub mod checkpoint;
 mod entries;
 mod index_saving;
@@ -12,7 +13,6 @@ mod maintenance;
 mod open;
 pub mod record_repair;
 pub mod salvage;
-pub mod seed;
 
 use crate::meta::feature_level::FeatureLevel;
 use crate::meta::members::Membership;
@@ -20,9 +20,9 @@ use crate::mvcc::compaction::Compaction;
 use crate::mvcc::state::Core;
 use crate::reader::StoreReader;
 use crate::storage::disk::Disk;
-use crate::storage::export::Moment;
+use crate::storage::export::PointInTime;
 pub use crate::storage::persist::BuiltSnapshot;
-use crate::storage::persist::StoreFolder;
+use crate::storage::persist::StoreDirectory;
 use crate::storage::revlog::{RevLog, RevLogConfig};
 use crate::watch::WatchHub;
 use entries::Unfinished;
@@ -39,7 +39,7 @@ pub const FIRST_REVISION: i64 = 1;
 ///
 /// A *seed* identifies a cluster's initial data. The seed of a restored or imported cluster is a fingerprint of that
 /// data, and never equals this value.
-pub const EMPTY_SEED: u64 = 1;
+pub const EMPTY_FINGERPRINT: u64 = 1;
 
 /// Settings that may differ between members.
 #[derive(Clone, Copy, Debug)]
@@ -84,7 +84,7 @@ pub struct Position {
 pub struct Store {
     pub(crate) disk: Arc<dyn Disk>,
     config: StoreConfig,
-    pub(crate) home: StoreFolder,
+    pub(crate) home: StoreDirectory,
     pub(crate) log: RevLog,
     pub(crate) core: Arc<Core>,
     hub: WatchHub,
@@ -135,8 +135,8 @@ impl Store {
     }
 
     /// Returns a snapshot of the current state for a backup.
-    pub fn moment(&self) -> Moment {
-        Moment { snapshot: self.snapshot(), pruned_revision: self.core.pruned_revision.load(Acquire) }
+    pub fn point_in_time(&self) -> PointInTime {
+        PointInTime { snapshot: self.snapshot(), pruned_revision: self.core.pruned_revision.load(Acquire) }
     }
 
     /// Quarantines the store: no data may be served to clients until a snapshot is installed. Readers report `reason`,

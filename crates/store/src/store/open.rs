@@ -19,7 +19,7 @@ use crate::storage::health::Health;
 use crate::storage::index_file;
 use crate::storage::key_index::KeyIndex;
 use crate::storage::loading::{Loaded, Loading};
-use crate::storage::persist::{Received, SnapshotSink, StoreFolder};
+use crate::storage::persist::{Received, SnapshotSink, StoreDirectory};
 use crate::storage::revlog::RevLog;
 use crate::v2;
 use crate::watch::WatchHub;
@@ -39,7 +39,7 @@ enum OnBroken {
 }
 
 impl Store {
-    /// Opens the store in the folder `root`, or creates a new store there.
+    /// Opens the store in the directory `root`, or creates a new store there.
     pub fn open(disk: Arc<dyn Disk>, root: &str, config: StoreConfig, bootstrap: Bootstrap) -> Result<Self, DiskError> {
         Self::open_or(disk, root, config, bootstrap, OnBroken::Refuse)
     }
@@ -65,7 +65,7 @@ impl Store {
         bootstrap: Bootstrap,
         on_broken: OnBroken,
     ) -> Result<Self, DiskError> {
-        let (home, checkpoint) = StoreFolder::open(disk.clone(), root)?;
+        let (home, checkpoint) = StoreDirectory::open(disk.clone(), root)?;
         let is_new = checkpoint.is_none();
         if is_new {
             home.ensure_new()?;
@@ -80,13 +80,14 @@ impl Store {
             ..Checkpoint::default()
         });
 
-        let loaded = Loading::all(&disk, &home.folder(), &checkpoint).and_then(|loading| loading.finish(config.revlog));
+        let loaded =
+            Loading::all(&disk, &home.directory(), &checkpoint).and_then(|loading| loading.finish(config.revlog));
         let (Loaded { log, index, leases, covered }, broken) = match loaded {
             Ok(loaded) => (loaded, None),
             Err(error @ DiskError::Corrupt { .. })
                 if on_broken == OnBroken::Quarantine && checkpoint.members.len() > 1 =>
             {
-                let log = RevLog::without_records(disk.clone(), &home.folder(), config.revlog, &checkpoint.segments);
+                let log = RevLog::without_records(disk.clone(), &home.directory(), config.revlog, &checkpoint.segments);
                 let leases = Leases::load(&checkpoint.leases, checkpoint.lease_count);
                 (Loaded { log, index: KeyIndex::new(), leases, covered: Vec::new() }, Some(error))
             }
@@ -116,7 +117,7 @@ impl Store {
         });
         let hub = WatchHub::new(core.clone(), revision);
         let mut store = Self {
-            index_file_bytes: index_file::file_bytes(&*disk, &home.folder()),
+            index_file_bytes: index_file::file_bytes(&*disk, &home.directory()),
             disk,
             config,
             home,
@@ -160,7 +161,7 @@ impl Store {
         Ok(damaged)
     }
 
-    /// Begins to receive a snapshot into a separate folder. The current store stays in use.
+    /// Begins to receive a snapshot into a separate directory. The current store stays in use.
     pub fn receive(&self) -> Result<SnapshotSink, DiskError> {
         self.home.receive(self.log.view(), self.core.health.is_sound())
     }
@@ -177,7 +178,7 @@ impl Store {
         self.home.promote(&received)?;
         let Received { checkpoint, loading, .. } = received;
         let read_now =
-            || Loading::begin(self.disk.clone(), &self.home.folder(), &checkpoint).read_uncovered(&checkpoint);
+            || Loading::begin(self.disk.clone(), &self.home.directory(), &checkpoint).read_uncovered(&checkpoint);
         let Loaded { log, index, leases, .. } = loading.map_or_else(read_now, Ok)?.finish(self.config.revlog)?;
         let state = state_of(&checkpoint, &log, index, leases);
         let revision = state.revision;
@@ -240,8 +241,8 @@ fn state_of(checkpoint: &Checkpoint, log: &RevLog, index: KeyIndex, leases: Leas
         auth: Arc::new(AuthView::load(checkpoint.auth.as_ref())),
         v2: v2::Tree::load(checkpoint.v2.as_ref()),
         digest: checkpoint.digest,
-        seed: checkpoint.seed,
-        history: checkpoint.history.unwrap_or_default(),
+        fingerprint: checkpoint.fingerprint,
+        timeline: checkpoint.timeline.unwrap_or_default(),
         succession: checkpoint.succession.clone(),
         bump_marker: checkpoint.bump_marker,
         applied_index: checkpoint.applied_index,

@@ -80,7 +80,7 @@ impl Repair<'_> {
     pub fn examine(&self) -> Examined {
         let installs = self.reader.core.installs.load(Acquire);
         let suspects: Vec<_> = self.reader.core.state.read().view.suspects().cloned().collect();
-        let found = self.find_broken(&suspects);
+        let found = self.find_corrupt(&suspects);
 
         let mut known = self.reader.core.health.wanted.lock();
         if self.reader.core.installs.load(Acquire) != installs {
@@ -107,7 +107,7 @@ impl Repair<'_> {
 
     /// Reads the live records of some segments, and returns the broken ones, or `None` if they are too many. A segment whose
     /// footer is broken gets a substitute.
-    fn find_broken(&self, suspects: &[Arc<Segment>]) -> Option<BTreeMap<Revision, Wanted>> {
+    fn find_corrupt(&self, suspects: &[Arc<Segment>]) -> Option<BTreeMap<Revision, Wanted>> {
         if suspects.iter().any(|segment| segment.condition().is_foreign()) {
             return None;
         }
@@ -176,7 +176,7 @@ impl Repair<'_> {
     }
 
     /// Returns the key and the revision of the first `count` damaged records.
-    pub fn broken_keys(&self, count: usize) -> Vec<(Bytes, i64)> {
+    pub fn corrupt_keys(&self, count: usize) -> Vec<(Bytes, i64)> {
         self.reader
             .core
             .health

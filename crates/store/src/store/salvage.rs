@@ -19,7 +19,7 @@ use crate::kv::revision::Revision;
 use crate::storage::disk::{Disk, DiskFile};
 use crate::storage::index_file::IndexReader;
 use crate::storage::key_index::{KeyIndex, substitute_footer};
-use crate::storage::persist::StoreFolder;
+use crate::storage::persist::StoreDirectory;
 use crate::storage::revlog::{Footer, Record, Salvaged, salvage, segment_path, value_range};
 use bytes::Bytes;
 use quorate_proto::quoratepb::{Checkpoint, SegmentRef};
@@ -30,7 +30,7 @@ use std::sync::Arc;
 /// A store that may be damaged. Its files are open, so they stay readable if a running member removes them.
 pub struct Salvage {
     disk: Arc<dyn Disk>,
-    folder: String,
+    directory: String,
     checkpoint: Checkpoint,
     /// The file of each segment, unless it is gone.
     files: Vec<Option<Arc<dyn DiskFile>>>,
@@ -39,24 +39,25 @@ pub struct Salvage {
 impl Salvage {
     /// Opens the store below `root`. One copy of its checkpoint must be whole.
     pub fn open(disk: Arc<dyn Disk>, root: &str) -> Result<Self, DiskError> {
-        let (home, checkpoint) = StoreFolder::open(disk.clone(), root)?;
-        let folder = home.folder();
-        let checkpoint = checkpoint.ok_or_else(|| DiskError::corrupt(&folder, 0, "the file CHECKPOINT is missing"))?;
+        let (home, checkpoint) = StoreDirectory::open(disk.clone(), root)?;
+        let directory = home.directory();
+        let checkpoint =
+            checkpoint.ok_or_else(|| DiskError::corrupt(&directory, 0, "the file CHECKPOINT is missing"))?;
 
         let open = |reference: &SegmentRef| {
-            let path = segment_path(&folder, reference.id);
+            let path = segment_path(&directory, reference.id);
             match disk.open(&path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
                 opened => opened.map(Some).map_err(|error| DiskError::io(path, error)),
             }
         };
         let files = checkpoint.segments.iter().map(open).collect::<Result<_, _>>()?;
-        Ok(Self { disk, folder, checkpoint, files })
+        Ok(Self { disk, directory, checkpoint, files })
     }
 
     /// Returns whether the store below `root` has made no checkpoint since it was opened here.
     pub fn is_current(&self, root: &str) -> bool {
-        StoreFolder::open(self.disk.clone(), root).is_ok_and(|(_, now)| now.as_ref() == Some(&self.checkpoint))
+        StoreDirectory::open(self.disk.clone(), root).is_ok_and(|(_, now)| now.as_ref() == Some(&self.checkpoint))
     }
 
     /// Returns everything of the store except its records.
@@ -76,7 +77,7 @@ impl Salvage {
         let (mut last, newest, mut closed_gaps) = (Revision::default(), self.checkpoint.revision, 0);
 
         for (position, (reference, file)) in self.checkpoint.segments.iter().zip(&self.files).enumerate() {
-            let path = segment_path(&self.folder, reference.id);
+            let path = segment_path(&self.directory, reference.id);
             let substitute = || {
                 let (index, _) = saved_index.as_ref().filter(|(_, covered)| position < *covered)?;
                 Some(footer_from(index, reference.id))
@@ -89,13 +90,15 @@ impl Salvage {
             for item in items {
                 let record = match item {
                     Salvaged::Record(record) => record,
-                    Salvaged::Broken(broken) => rebuilt.remove(&broken.entry.location.offset).unwrap_or_else(|| {
-                        let record = placeholder(&broken);
-                        if !value_range(&record.key_value).is_empty() {
-                            placeholders.push((broken.key, record.revision));
-                        }
-                        record
-                    }),
+                    Salvaged::CorruptRecord(broken) => {
+                        rebuilt.remove(&broken.entry.location.offset).unwrap_or_else(|| {
+                            let record = placeholder(&broken);
+                            if !value_range(&record.key_value).is_empty() {
+                                placeholders.push((broken.key, record.revision));
+                            }
+                            record
+                        })
+                    }
                     Salvaged::Gap { offset, bytes } => {
                         losses.gaps.push(Gap {
                             path: path.clone(),
@@ -119,7 +122,7 @@ impl Salvage {
 
     /// Returns the saved key index and the number of segments that it covers.
     fn read_index(&self) -> Option<(KeyIndex, usize)> {
-        let reader = IndexReader::open(&*self.disk, &self.folder, &self.checkpoint.segments)?;
+        let reader = IndexReader::open(&*self.disk, &self.directory, &self.checkpoint.segments)?;
         let covered = reader.description.fingerprints().len();
         Some((reader.read(&mut |_, _| {})?, covered))
     }

@@ -327,8 +327,8 @@ fn large_events_are_sent_as_measured_although_a_compaction_comes_between() {
     }
 }
 
-/// Stores 100 keys in each of 100 folders, and returns the operation that deletes them all.
-fn fill_folders(world: &mut World) -> Operation {
+/// Stores 100 keys in each of 100 prefixes, and returns the operation that deletes them all.
+fn fill_prefixes(world: &mut World) -> Operation {
     let put = |number| Operation::Put(PutRequest { key: format!("f{number:04}").into(), ..PutRequest::default() });
     world.apply((0..10_000).map(put).collect());
     Operation::DeleteRange(DeleteRangeRequest { key: "f".into(), range_end: "g".into(), prev_kv: false })
@@ -341,10 +341,10 @@ fn narrow_stream(hub: &WatchHub) -> WatchStream {
 #[test]
 fn watchers_of_the_parts_of_a_large_deletion_do_not_fall_behind() {
     let mut world = World::new(&mut SeededRandom::new(1));
-    let (deletion, hub) = (fill_folders(&mut world), world.store.reader().watch_hub().clone());
+    let (deletion, hub) = (fill_prefixes(&mut world), world.store.reader().watch_hub().clone());
     let (of_parts, of_all) = (narrow_stream(&hub), narrow_stream(&hub));
-    for folder in 0..100 {
-        of_parts.create(watching(KeyRange::of_prefix(format!("f{folder:02}").as_bytes()), 0)).unwrap();
+    for prefix in 0..100 {
+        of_parts.create(watching(KeyRange::of_prefix(format!("f{prefix:02}").as_bytes()), 0)).unwrap();
         of_all.create(watching(KeyRange::of_prefix(b"f"), 0)).unwrap();
     }
     world.apply(vec![deletion]);
@@ -357,7 +357,7 @@ fn watchers_of_the_parts_of_a_large_deletion_do_not_fall_behind() {
 #[test]
 fn watchers_that_resume_one_after_the_other_share_a_large_deletion() {
     let mut world = World::new(&mut SeededRandom::new(1));
-    let (deletion, hub) = (fill_folders(&mut world), world.store.reader().watch_hub().clone());
+    let (deletion, hub) = (fill_prefixes(&mut world), world.store.reader().watch_hub().clone());
     world.apply(vec![deletion]);
     let resume = |puts_before: i64| {
         let stream = narrow_stream(&hub);

@@ -96,7 +96,7 @@ fn a_broken_record_that_is_dead_costs_nothing() {
     zero(&damaged, 16..200);
 
     let mut member = damaged.copy().unwrap();
-    assert_eq!(member.store.moment().records().unwrap().map(Result::unwrap).count(), 101);
+    assert_eq!(member.store.point_in_time().records().unwrap().map(Result::unwrap).count(), 101);
     assert_eq!(member.store.reader().repair().examine(), Examined::Whole);
     member.maintain().unwrap();
     assert!(member.copy().unwrap().scrub());

@@ -149,7 +149,7 @@ fn a_file_of_another_store_is_found_and_none_of_it_is_recovered() {
     assert!(!restarted.scrub() && other.scrub());
     assert_eq!(restarted.store.reader().repair().examine(), Examined::TooMany);
     assert!(restarted.keys_at(0).is_err());
-    assert!(restarted.store.moment().records().unwrap().any(|record| record.is_err()));
+    assert!(restarted.store.point_in_time().records().unwrap().any(|record| record.is_err()));
 }
 
 #[test]

@@ -12,12 +12,12 @@ use quorate_store::error::{DiskError, Error};
 use quorate_store::mvcc::scrub::Scrubbed;
 use quorate_store::storage::persist::{Known, offer};
 use quorate_store::storage::revlog::RevLogConfig;
+use quorate_store::store::builder::StoreBuilder;
 use quorate_store::store::salvage::{Losses, Salvage};
-use quorate_store::store::seed::StoreSeed;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_testing::{MemoryDisk, SeededRandom};
 
-pub(crate) const RAISE: Operation = Operation::FeatureLevelSet(FeatureLevelSet { level: 3, history: 0 });
+pub(crate) const RAISE: Operation = Operation::FeatureLevelSet(FeatureLevelSet { level: 3, timeline: 0 });
 pub(crate) const LEASES: [i64; 2] = [7, i64::MAX];
 
 pub(crate) struct Member {
@@ -51,7 +51,7 @@ impl Member {
     pub(crate) fn recover(&self) -> (Losses, Vec<KeyValue>) {
         let (salvage, disk) = (Salvage::open(self.disk.handle(), "store").unwrap(), MemoryDisk::new());
         let config = RevLogConfig { segment_bytes: self.segment_bytes, buffer_bytes: 4_096 };
-        let mut seed = StoreSeed::begin(disk.handle(), "store", config).unwrap();
+        let mut seed = StoreBuilder::begin(disk.handle(), "store", config).unwrap();
         let replay = salvage.copy(&[], &mut |record| seed.append_record(&record)).unwrap();
         seed.finish(salvage.checkpoint().clone()).unwrap();
 

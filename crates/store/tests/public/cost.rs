@@ -172,10 +172,10 @@ fn last_keys_keep_their_old_price_in_entries_of_level_3() {
     let (mut member, write) = (Member::with_keys(1_000, 1), write(vec![], vec![last]));
     let little = Some(Cost { work: 10_000, stored: 1_000 });
 
-    member.apply(Operation::FeatureLevelSet(FeatureLevelSet { level: 3, history: 0 }), None).unwrap();
+    member.apply(Operation::FeatureLevelSet(FeatureLevelSet { level: 3, timeline: 0 }), None).unwrap();
     assert_eq!(member.cost(&write).unwrap().work, 2 * 1_024 + 1_000 * 4 * (128 + 6));
     assert_eq!(member.apply(write.clone(), little), Err(Error::OverAllowance));
 
-    member.apply(Operation::FeatureLevelSet(FeatureLevelSet { level: 4, history: 1 }), None).unwrap();
+    member.apply(Operation::FeatureLevelSet(FeatureLevelSet { level: 4, timeline: 1 }), None).unwrap();
     assert_eq!(member.apply(write, little), Ok(()));
 }

@@ -20,7 +20,7 @@ use quorate_store::kv::range::KeyRange;
 use quorate_store::kv::revision::Revision;
 use quorate_store::reader::Turn;
 use quorate_store::storage::revlog::RevLogConfig;
-use quorate_store::store::seed::StoreSeed;
+use quorate_store::store::builder::StoreBuilder;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_store::watch::{Delivery, StreamLimits, WatchSpec, WatchStream};
 use quorate_testing::{HostileContents, MemoryDisk, SeededRandom};
@@ -166,7 +166,7 @@ struct Bench {
 /// Makes a store of the model's changes, as an import does.
 fn seed_store(disk: &Arc<MemoryDisk>, changes: &[Change]) {
     let config = RevLogConfig { segment_bytes: 1_500, buffer_bytes: 300 };
-    let mut seed = StoreSeed::begin(disk.clone(), "store", config).unwrap();
+    let mut seed = StoreBuilder::begin(disk.clone(), "store", config).unwrap();
     for change in changes {
         seed.append(Revision { main: change.main, sub: 0 }, false, &change.kv.encode_to_vec()).unwrap();
     }

@@ -32,7 +32,7 @@ impl Member {
 
     fn new() -> Self {
         let mut member = Self::open(Arc::new(MemoryDisk::new()));
-        member.apply(Operation::FeatureLevelSet(FeatureLevelSet { level: 3, history: 0 })).unwrap();
+        member.apply(Operation::FeatureLevelSet(FeatureLevelSet { level: 3, timeline: 0 })).unwrap();
         member
     }
 
@@ -195,7 +195,7 @@ fn a_version_keeps_its_author_as_long_as_it_is_kept() {
 fn no_author_is_stored_below_the_feature_level() {
     let mut member = Member::open(Arc::new(MemoryDisk::new()));
     member.apply(Operation::Put(put("k", 1))).unwrap();
-    assert!(member.store.moment().records().unwrap().all(|record| record.unwrap().author.is_empty()));
+    assert!(member.store.point_in_time().records().unwrap().all(|record| record.unwrap().author.is_empty()));
 }
 
 #[test]

@@ -170,7 +170,7 @@ fn on_nfs_a_store_is_replaced_while_it_is_read() {
         apply(&mut receiver, index, put(&format!("old{index}"), &value));
     }
     receiver.checkpoint().unwrap();
-    let backup = receiver.moment();
+    let backup = receiver.point_in_time();
     let mut sink = receiver.receive().unwrap();
     let mut source = sender.snapshot().source().unwrap();
     while let Some(piece) = source.next().unwrap() {
@@ -179,12 +179,12 @@ fn on_nfs_a_store_is_replaced_while_it_is_read() {
     receiver.install(sink.finish().unwrap()).unwrap();
     assert_eq!(receiver.reader().stats().digest, sender.reader().stats().digest);
     receiver.checkpoint().unwrap();
-    assert_eq!(disk.list_folders("store").unwrap().len(), 2, "the backup reads on");
+    assert_eq!(disk.list_directories("store").unwrap().len(), 2, "the backup reads on");
     let mut records = backup.records().unwrap();
     assert_eq!(records.by_ref().map(Result::unwrap).count(), 199);
     drop((records, backup));
     receiver.checkpoint().unwrap();
-    assert_eq!(disk.list_folders("store").unwrap().len(), 1);
+    assert_eq!(disk.list_directories("store").unwrap().len(), 1);
 }
 
 /// The apply thread stops its background work when a step reports that nothing is left, and a physical compaction waits for that work.

@@ -9,7 +9,7 @@ use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Checkpoint, Command, CommandBatch};
 use quorate_store::kv::revision::Revision;
 use quorate_store::storage::revlog::RevLogConfig;
-use quorate_store::store::seed::StoreSeed;
+use quorate_store::store::builder::StoreBuilder;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_testing::MemoryDisk;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ fn open(disk: &Arc<MemoryDisk>) -> Store {
 /// A store as an import makes it: ten keys, every second of which names the lease, though none has a record.
 fn imported() -> Arc<MemoryDisk> {
     let disk = Arc::new(MemoryDisk::new());
-    let mut seed = StoreSeed::begin(disk.clone(), "store", CONFIG).unwrap();
+    let mut seed = StoreBuilder::begin(disk.clone(), "store", CONFIG).unwrap();
     for main in 2..12 {
         let lease = if main % 2 == 0 { LEASE } else { 0 };
         let (key, value) = (format!("k{main:02}").into(), "imported".into());

@@ -7,7 +7,7 @@
 use crate::logging::LogRotation;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use quorate_go_compat::Moment;
+use quorate_go_compat::Timestamp;
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
@@ -126,27 +126,27 @@ fn parts(path: &Path) -> (String, String) {
     }
 }
 
-fn folder(path: &Path) -> PathBuf {
+fn directory(path: &Path) -> PathBuf {
     match path.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder.to_owned(),
+        Some(directory) if !directory.as_os_str().is_empty() => directory.to_owned(),
         _ => PathBuf::from("."),
     }
 }
 
 fn name_aside(path: &Path, now: SystemTime) -> PathBuf {
     let (before, after) = parts(path);
-    folder(path).join(format!("{before}{}{after}", Moment::of(now).for_file_name()))
+    directory(path).join(format!("{before}{}{after}", Timestamp::of(now).for_file_name()))
 }
 
 /// Files set aside, oldest first: their names sort by time.
 fn aside(path: &Path) -> io::Result<Vec<String>> {
     let (before, after) = parts(path);
     let mut names = Vec::new();
-    for entry in fs::read_dir(folder(path))? {
+    for entry in fs::read_dir(directory(path))? {
         let Ok(name) = entry?.file_name().into_string() else { continue };
         let plain = name.strip_suffix(COMPRESSED).unwrap_or(&name);
         let time = plain.strip_prefix(&before).and_then(|rest| rest.strip_suffix(&after));
-        if time.is_some_and(Moment::is_for_file_name) {
+        if time.is_some_and(Timestamp::is_for_file_name) {
             names.push(name);
         }
     }
@@ -156,26 +156,26 @@ fn aside(path: &Path) -> io::Result<Vec<String>> {
 
 /// Removes what is too old or too much, compresses the rest if that is wanted.
 fn tidy(path: &Path, rotation: &LogRotation, now: SystemTime) -> io::Result<()> {
-    let folder = folder(path);
+    let directory = directory(path);
     let mut names = aside(path)?;
     if rotation.files_max > 0 {
         for name in names.drain(..names.len().saturating_sub(rotation.files_max)) {
-            fs::remove_file(folder.join(name))?;
+            fs::remove_file(directory.join(name))?;
         }
     }
     if rotation.days_max > 0 {
         let days = u32::try_from(rotation.days_max).unwrap_or(u32::MAX);
         let oldest = DAY.checked_mul(days).and_then(|age| now.checked_sub(age)).unwrap_or(SystemTime::UNIX_EPOCH);
         let (before, _) = parts(path);
-        let oldest = format!("{before}{}", Moment::of(oldest).for_file_name());
+        let oldest = format!("{before}{}", Timestamp::of(oldest).for_file_name());
         let too_old = names.partition_point(|name| name.as_str() < oldest.as_str());
         for name in names.drain(..too_old) {
-            fs::remove_file(folder.join(name))?;
+            fs::remove_file(directory.join(name))?;
         }
     }
     if rotation.compress {
         for name in names.iter().filter(|name| !name.ends_with(COMPRESSED)) {
-            compress(&folder.join(name))?;
+            compress(&directory.join(name))?;
         }
     }
     Ok(())
@@ -207,18 +207,18 @@ mod tests {
     use std::io::Read;
     use std::time::UNIX_EPOCH;
 
-    struct Folder(PathBuf);
+    struct Directory(PathBuf);
 
-    impl Folder {
+    impl Directory {
         fn new(name: &str) -> Self {
-            let folder = std::env::temp_dir().join(format!("quorate-rotation-{}-{name}", std::process::id()));
-            let _ = fs::remove_dir_all(&folder);
-            fs::create_dir(&folder).expect("folder");
-            Self(folder)
+            let directory = std::env::temp_dir().join(format!("quorate-rotation-{}-{name}", std::process::id()));
+            let _ = fs::remove_dir_all(&directory);
+            fs::create_dir(&directory).expect("directory");
+            Self(directory)
         }
         fn names(&self) -> Vec<String> {
             let mut names: Vec<String> = fs::read_dir(&self.0)
-                .expect("folder")
+                .expect("directory")
                 .map(|entry| entry.expect("entry").file_name().into_string().expect("text"))
                 .collect();
             names.sort();
@@ -226,7 +226,7 @@ mod tests {
         }
     }
 
-    impl Drop for Folder {
+    impl Drop for Directory {
         fn drop(&mut self) {
             let _ = fs::remove_dir_all(&self.0);
         }
@@ -240,17 +240,20 @@ mod tests {
 
     #[test]
     fn a_full_file_is_set_aside_with_whole_lines() {
-        let folder = Folder::new("aside");
-        let path = folder.0.join("etcd.log");
+        let directory = Directory::new("aside");
+        let path = directory.0.join("etcd.log");
         let mut file = RotatingFile::open(path.clone(), ROTATION).expect("open");
         for (line, second) in [("one\n", 0), ("two\n", 1), ("three\n", 2), ("longer than all\n", 3)] {
             file.write(line.as_bytes(), at(second)).expect("write");
         }
         assert_eq!(
-            folder.names(),
+            directory.names(),
             ["etcd-2026-11-21T14-30-03.000.log", "etcd-2026-11-21T14-30-04.000.log", "etcd.log"]
         );
-        assert_eq!(fs::read_to_string(folder.0.join("etcd-2026-11-21T14-30-03.000.log")).expect("text"), "one\ntwo\n");
+        assert_eq!(
+            fs::read_to_string(directory.0.join("etcd-2026-11-21T14-30-03.000.log")).expect("text"),
+            "one\ntwo\n"
+        );
         assert_eq!(fs::read_to_string(&path).expect("text"), "longer than all\n");
         let mut again = RotatingFile::open(path.clone(), ROTATION).expect("open");
         assert_eq!(again.bytes, 16, "a file that exists counts");
@@ -261,10 +264,10 @@ mod tests {
     /// Collectors of logs run as other users: they must be able to read the next file, too.
     #[test]
     fn who_may_read_a_file_may_read_the_next() {
-        let folder = Folder::new("mode");
-        let path = folder.0.join("etcd.log");
+        let directory = Directory::new("mode");
+        let path = directory.0.join("etcd.log");
         let mode = |path: &Path| fs::metadata(path).expect("a file").permissions().mode() & 0o777;
-        let plain = folder.0.join("plain");
+        let plain = directory.0.join("plain");
         fs::write(&plain, "").expect("write");
         let mut file = RotatingFile::open(path.clone(), ROTATION).expect("open");
         assert_eq!(mode(&path), mode(&plain) & 0o644, "as the umask has it");
@@ -274,20 +277,20 @@ mod tests {
         file.write(b"another one\n", at(1)).expect("write");
         assert_eq!((mode(&path), aside(&path).expect("names").len()), (0o660, 1));
         tidy(&path, &LogRotation { compress: true, ..ROTATION }, at(2)).expect("tidy");
-        let packed = folder.0.join(&aside(&path).expect("names")[0]);
+        let packed = directory.0.join(&aside(&path).expect("names")[0]);
         assert!(packed.extension().is_some_and(|end| end == "gz"), "{packed:?}");
         assert_eq!(mode(&packed), 0o660);
     }
 
     #[test]
     fn what_is_too_much_or_too_old_goes() {
-        let folder = Folder::new("tidy");
-        let path = folder.0.join("etcd.log");
+        let directory = Directory::new("tidy");
+        let path = directory.0.join("etcd.log");
         for seconds in [0, 3600, 90_000, 180_000] {
             fs::write(name_aside(&path, at(seconds)), "a line\n").expect("write");
         }
         for other in ["etcd-other.log", "etcd.log", "etcd-2026-11-21T14-30-01.000.txt"] {
-            fs::write(folder.0.join(other), "").expect("write");
+            fs::write(directory.0.join(other), "").expect("write");
         }
         tidy(&path, &LogRotation { files_max: 3, ..ROTATION }, at(180_000)).expect("tidy");
         assert_eq!(aside(&path).expect("names").len(), 3);
@@ -295,10 +298,10 @@ mod tests {
         let names = aside(&path).expect("names");
         assert_eq!(names, ["etcd-2026-11-22T15-30-01.000.log.gz", "etcd-2026-11-23T16-30-01.000.log.gz"]);
         let mut text = String::new();
-        GzDecoder::new(File::open(folder.0.join(&names[0])).expect("open")).read_to_string(&mut text).expect("gzip");
+        GzDecoder::new(File::open(directory.0.join(&names[0])).expect("open")).read_to_string(&mut text).expect("gzip");
         assert_eq!(text, "a line\n");
         tidy(&path, &LogRotation { files_max: 1, compress: true, ..ROTATION }, at(180_000)).expect("tidy");
         assert_eq!(aside(&path).expect("names"), ["etcd-2026-11-23T16-30-01.000.log.gz"]);
-        assert_eq!(folder.names().len(), 4, "files of other names stay");
+        assert_eq!(directory.names().len(), 4, "files of other names stay");
     }
 }

@@ -22,9 +22,9 @@ const COLUMNS: [&str; 6] = ["time", "requests", "failed", "latency", "sync", "by
 
 /// The rows, the oldest first.
 #[derive(Debug, Default)]
-pub struct History(Mutex<VecDeque<[Value; COLUMNS.len()]>>);
+pub struct MetricsHistory(Mutex<VecDeque<[Value; COLUMNS.len()]>>);
 
-impl History {
+impl MetricsHistory {
     /// As JSON. Times are Unix seconds, requests are counted per second, latencies are the 99th percentile in seconds.
     pub fn text(&self) -> String {
         let rows = self.0.lock();
@@ -93,13 +93,14 @@ fn percentile_99(before: &[(f64, u64)], after: &[(f64, u64)]) -> Option<f64> {
 }
 
 /// Adds a row every ten seconds for as long as the member runs, and looks how much room there is on the disk of its data.
-pub async fn keep(metrics: Arc<Metrics>, reader: StoreReader, folder: PathBuf) {
+pub async fn keep(metrics: Arc<Metrics>, reader: StoreReader, directory: PathBuf) {
     let mut before = Totals::of(&metrics);
     loop {
         // On a thread that may wait: a disk that hangs holds nothing else up.
-        let folder = folder.clone();
-        let free =
-            tokio::task::spawn_blocking(move || rustix::fs::statvfs(&folder).map(|disk| disk.f_bavail * disk.f_frsize));
+        let directory = directory.clone();
+        let free = tokio::task::spawn_blocking(move || {
+            rustix::fs::statvfs(&directory).map(|disk| disk.f_bavail * disk.f_frsize)
+        });
         if let Ok(Ok(bytes)) = free.await {
             metrics.counts.disk_free_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
         }
@@ -137,7 +138,7 @@ mod tests {
 
     #[test]
     fn an_hour_is_kept() {
-        let history = History::default();
+        let history = MetricsHistory::default();
         for time in 0..=ROWS_MAX {
             history.add([json!(time), json!(0.5), json!(0), Value::Null, json!(0.001), json!(1)]);
         }

@@ -204,7 +204,7 @@ pub struct Metrics {
     /// Promotions through this member that were refused.
     pub refused_promotions: RefusedPromotions,
     /// What the last hour was like.
-    pub history: history::History,
+    pub history: history::MetricsHistory,
     /// By page and check; both are names of this program.
     pub health_checks: Mutex<BTreeMap<(&'static str, &'static str), HealthCheck>>,
 }
@@ -269,7 +269,7 @@ impl Metrics {
             scrapes: Counter::default(),
             spans: SpanCounters::default(),
             wal_latest_microseconds: Gauge::default(),
-            history: history::History::default(),
+            history: history::MetricsHistory::default(),
             health_checks: Mutex::default(),
         }
     }

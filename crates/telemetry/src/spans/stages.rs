@@ -103,7 +103,7 @@ impl Drop for OpenStage {
 
 /// Moments of one command; 0: not reached, or at another member.
 #[derive(Clone, Copy, Debug)]
-struct Moments {
+struct Instants {
     handed_on: u64,
     taken: u64,
     applying: u64,
@@ -114,7 +114,7 @@ struct Moments {
 #[derive(Debug, Default)]
 pub struct FollowedCommands {
     count: AtomicUsize,
-    moments: Mutex<HashMap<u64, Moments>>,
+    moments: Mutex<HashMap<u64, Instants>>,
 }
 
 impl FollowedCommands {
@@ -126,7 +126,7 @@ impl FollowedCommands {
         if moments.len() >= COMMANDS_MAX {
             return None;
         }
-        moments.insert(id, Moments { handed_on, taken: 0, applying: 0, applied: 0 });
+        moments.insert(id, Instants { handed_on, taken: 0, applying: 0, applied: 0 });
         self.count.store(moments.len(), Ordering::Release);
         drop(moments);
         Some(Box::new(FollowedCommand { commands: self.clone(), stages, id }))
@@ -146,7 +146,7 @@ impl FollowedCommands {
         });
     }
 
-    fn record(&self, ids: impl IntoIterator<Item = u64>, note: impl Fn(&mut Moments, u64)) {
+    fn record(&self, ids: impl IntoIterator<Item = u64>, note: impl Fn(&mut Instants, u64)) {
         if self.count.load(Ordering::Acquire) == 0 {
             return;
         }
@@ -174,7 +174,7 @@ impl Drop for FollowedCommand {
         let moments = all.remove(&self.id);
         self.commands.count.store(all.len(), Ordering::Release);
         drop(all);
-        let Some(Moments { handed_on, taken, applying, applied }) = moments else { return };
+        let Some(Instants { handed_on, taken, applying, applied }) = moments else { return };
         let mut known = self.stages.known.lock();
         known.event(PROPOSED, handed_on);
         known.event(ANSWERED, now);

@@ -5,9 +5,9 @@ use quorate_disk::{Disk, DiskFile, read_exact_at};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-fn disk_with_folder() -> MemoryDisk {
+fn disk_with_directory() -> MemoryDisk {
     let disk = MemoryDisk::new();
-    disk.create_folder("data").unwrap();
+    disk.create_directory("data").unwrap();
     disk
 }
 
@@ -23,7 +23,7 @@ fn create_durable(disk: &MemoryDisk, path: &str, contents: &[u8]) -> Arc<dyn Dis
 fn unsynced_sectors_survive_in_any_subset() {
     let mut outcomes = BTreeSet::new();
     for seed in 0..300 {
-        let disk = disk_with_folder();
+        let disk = disk_with_directory();
         let file = create_durable(&disk, "data/a", &[1; 3 * SECTOR_BYTES]);
         file.write_at(&[2; 3 * SECTOR_BYTES], 0).unwrap();
         disk.crash(seed);
@@ -40,7 +40,7 @@ fn unsynced_sectors_survive_in_any_subset() {
 fn unsynced_growth_may_leave_any_length() {
     let lengths: BTreeSet<usize> = (0..300)
         .map(|seed| {
-            let disk = disk_with_folder();
+            let disk = disk_with_directory();
             let file = create_durable(&disk, "data/a", b"abc");
             file.write_at(&[9; 1_200], 3).unwrap();
             disk.crash(seed);
@@ -56,7 +56,7 @@ fn unsynced_growth_may_leave_any_length() {
 fn unsynced_names_survive_or_not_and_a_rename_is_whole() {
     let mut outcomes = BTreeSet::new();
     for seed in 0..100 {
-        let disk = disk_with_folder();
+        let disk = disk_with_directory();
         create_durable(&disk, "data/a", b"old");
         let file = disk.create("data/b").unwrap();
         file.write_at(b"new", 0).unwrap();
@@ -73,7 +73,7 @@ fn unsynced_names_survive_or_not_and_a_rename_is_whole() {
 
 #[test]
 fn a_fault_strikes_once_and_a_halt_stays() {
-    let disk = disk_with_folder();
+    let disk = disk_with_directory();
     let file = create_durable(&disk, "data/a", b"abc");
     disk.fail_after(1);
     file.write_at(b"x", 0).unwrap();
@@ -92,7 +92,7 @@ fn a_fault_strikes_once_and_a_halt_stays() {
 
 #[test]
 fn a_removed_file_stays_readable_through_its_handle_only() {
-    let disk = disk_with_folder();
+    let disk = disk_with_directory();
     let file = create_durable(&disk, "data/a", b"abc");
     disk.remove("data/a").unwrap();
     disk.sync_dir("data").unwrap();
@@ -105,15 +105,15 @@ fn a_removed_file_stays_readable_through_its_handle_only() {
 }
 
 #[test]
-fn a_removed_folder_is_gone_for_good_once_the_one_above_is_synced() {
+fn a_removed_directory_is_gone_for_good_once_the_one_above_is_synced() {
     let mut came_back = BTreeSet::new();
     for seed in 0..40 {
-        let disk = disk_with_folder();
-        disk.create_folder("data/old").unwrap();
+        let disk = disk_with_directory();
+        disk.create_directory("data/old").unwrap();
         disk.create("data/old/a").unwrap();
         disk.sync_dir("data/old").unwrap();
-        disk.remove_folder("data/old").unwrap();
-        assert!(disk.list_folders("data").unwrap().is_empty());
+        disk.remove_directory("data/old").unwrap();
+        assert!(disk.list_directories("data").unwrap().is_empty());
         let synced = disk.fork();
         synced.sync_dir("data").unwrap();
         synced.crash(seed);
@@ -126,9 +126,9 @@ fn a_removed_folder_is_gone_for_good_once_the_one_above_is_synced() {
 
 /// What an NFS client does with a file that is removed while it is open.
 #[test]
-fn on_nfs_a_removed_open_file_keeps_a_name_and_its_folder() {
+fn on_nfs_a_removed_open_file_keeps_a_name_and_its_directory() {
     let disk = MemoryDisk::nfs();
-    disk.create_folder("data").unwrap();
+    disk.create_directory("data").unwrap();
     let busy = |outcome: std::io::Result<()>| outcome.unwrap_err().kind() == std::io::ErrorKind::ResourceBusy;
     let open = create_durable(&disk, "data/a", b"abc");
     drop(create_durable(&disk, "data/b", b"abc"));
@@ -136,18 +136,18 @@ fn on_nfs_a_removed_open_file_keeps_a_name_and_its_folder() {
     let [left, other] = &disk.paths()[..] else { panic!("{:?}", disk.paths()) };
     assert!(left.starts_with("data/.nfs") && other == "data/b");
     assert!(busy(disk.remove(left)));
-    assert!(busy(disk.remove_folder("data")));
+    assert!(busy(disk.remove_directory("data")));
     assert_eq!(disk.paths(), [&left[..]], "what is not open goes");
     disk.sync_dir("data").unwrap();
     let crashed = disk.fork();
     crashed.crash(1);
     assert_eq!(crashed.paths(), [&left[..]], "no client remembers it");
-    crashed.remove_folder("data").unwrap();
+    crashed.remove_directory("data").unwrap();
     assert_eq!(open.len().unwrap(), 3);
     drop(open);
     assert!(disk.paths().is_empty());
-    disk.remove_folder("data").unwrap();
-    assert!(disk.list_folders("").unwrap().is_empty());
+    disk.remove_directory("data").unwrap();
+    assert!(disk.list_directories("").unwrap().is_empty());
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn synced_bytes_and_names_survive_every_loss() {
     for seed in 0..200 {
         let disk = MemoryDisk::seeded(seed);
         let handle = disk.handle();
-        handle.create_folder("a/b").unwrap();
+        handle.create_directory("a/b").unwrap();
         let file = handle.create("a/b/f").unwrap();
         file.write_at(&[7; 2000], 100).unwrap();
         file.sync().unwrap();

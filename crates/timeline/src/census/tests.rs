@@ -3,7 +3,7 @@
 use super::*;
 
 const CLUSTER: u64 = 7;
-const FOUNDS: Verdict = Verdict::Begin(Place::Founder(Beginning::Empty));
+const FOUNDS: Verdict = Verdict::Begin(FirstStart::InitialMember(Beginning::Empty));
 
 fn member(id: u64) -> Member {
     Member { id, name: format!("m{id}"), peer_ur_ls: vec![format!("http://m{id}:2380")], ..Member::default() }
@@ -102,8 +102,8 @@ fn empty_members_do_not_outvote_one_that_has_data() {
 
     one.hear_reply(1, true, running(3, |cluster| cluster.is_unelected = true));
     assert_eq!(one.verdict(), FOUNDS);
-    one.hear_reply(1, true, running(3, |cluster| (cluster.is_unelected, cluster.is_seeded) = (true, true)));
-    assert_eq!(one.verdict(), Verdict::Begin(Place::Founder(Beginning::FromSnapshot)));
+    one.hear_reply(1, true, running(3, |cluster| (cluster.is_unelected, cluster.has_initial_data) = (true, true)));
+    assert_eq!(one.verdict(), Verdict::Begin(FirstStart::InitialMember(Beginning::FromSnapshot)));
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn a_member_that_was_added_by_hand_takes_its_id_unless_it_has_run() {
         assert_eq!(fourth.verdict(), Verdict::Wait, "member {id} is silent");
         fourth.hear_reply(id as usize - 1, true, running(id, added));
     }
-    assert!(matches!(fourth.verdict(), Verdict::Begin(Place::Added { member_id: 4, .. })));
+    assert!(matches!(fourth.verdict(), Verdict::Begin(FirstStart::Added { member_id: 4, .. })));
     fourth.hear_reply(1, true, running(2, |cluster| cluster.heard.push(4)));
     assert_eq!(fourth.verdict(), Verdict::Wait);
 }

@@ -1,7 +1,7 @@
 //! `quorate backup`: lists, verifies, restores and prunes a continuous backup. `quorate ctl backup` starts one.
 //!
 //! Invariants: only `prune` changes the backup, and it can show first what it would remove. A restore leaves either a
-//! folder with the wanted moment, or none.
+//! directory with the wanted moment, or none.
 
 mod prune;
 mod tree;
@@ -9,7 +9,7 @@ mod verify;
 
 pub(super) use tree::ROOT;
 
-use super::folders::{client_warning, cluster, folders, next_step, path, revision_bump};
+use super::directories::{client_warning, cluster, directories, next_step, path, revision_bump};
 use quorate_backup::catalog::{Run, survey};
 use quorate_backup::choice::{owner, time};
 use quorate_cli::failure::Failure;
@@ -21,12 +21,12 @@ use quorate_datadir::from_backup::RestorePoint;
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::{counted, size_text};
 use quorate_object_storage::{Objects, Purpose, open};
-use quorate_store::meta::history::Beginning;
+use quorate_store::meta::timeline::Beginning;
 
 /// The command path that help and errors show.
 pub(super) const PROGRAM: &str = "quorate backup";
 
-const WANTED: &str = "say where the backup is: s3://BUCKET/FOLDER, gs://, az:// or a folder";
+const WANTED: &str = "say where the backup is: s3://BUCKET/PREFIX, gs://, az:// or a directory";
 
 /// The place that the only word names, and its orders.
 fn surveyed(values: &Values) -> Result<(Objects, Vec<Run>), Failure> {
@@ -48,7 +48,7 @@ fn chosen(values: &Values, words: usize) -> Result<RestorePoint, Failure> {
 pub(super) fn list(values: &Values) -> Result<(), Failure> {
     let (_, runs) = surveyed(values)?;
     for run in &runs {
-        println!("{}  {}", run.folder, size_text(run.objects.values().map(|object| object.bytes).sum()));
+        println!("{}  {}", run.directory, size_text(run.objects.values().map(|object| object.bytes).sum()));
         if let Some(manifest) = &run.manifest {
             let seal = if manifest.key_id == 0 {
                 "not encrypted".to_owned()
@@ -86,8 +86,8 @@ pub(super) fn list(values: &Values) -> Result<(), Failure> {
 pub(super) fn restore(values: &Values) -> Result<(), Failure> {
     let revision_bump = revision_bump(values)?;
     let cluster = cluster(values)?;
-    let folders = folders(values, &format!("{}.etcd", values.text("name")));
-    ensure_vacant(&folders)?;
+    let directories = directories(values, &format!("{}.etcd", values.text("name")));
+    ensure_vacant(&directories)?;
     let mut found = chosen(values, 1)?;
     found.accepts_differences = values.is_set("accept-differences");
 
@@ -96,14 +96,15 @@ pub(super) fn restore(values: &Values) -> Result<(), Failure> {
         Some(total) => progress.report_of(bytes, total),
         None => progress.tell(bytes),
     };
-    let (built, outcome) = found.build(&folders, &cluster, beginning, &mut |note| eprintln!("{note}"), &mut report)?;
+    let (built, outcome) =
+        found.build(&directories, &cluster, beginning, &mut |note| eprintln!("{note}"), &mut report)?;
     drop(progress);
 
     print_notes(&outcome);
-    let (url, data) = (&values.words[0], folders.data.display());
+    let (url, data) = (&values.words[0], directories.data.display());
     println!("Restored {url} into {data}: revision {}", built.checkpoint.revision);
-    println!("It holds {}.", outcome.moment());
-    println!("{}", next_step(values, &folders));
+    println!("It holds {}.", outcome.restore_point());
+    println!("{}", next_step(values, &directories));
     eprintln!("{}", client_warning(revision_bump));
     Ok(())
 }
@@ -123,6 +124,6 @@ pub(super) fn export(values: &Values) -> Result<(), Failure> {
 
     let revision = outcome.reached.revision;
     println!("Wrote revision {revision} to {file}: restore it with etcdutl or `quorate utl snapshot restore`");
-    println!("It holds {}.", outcome.moment());
+    println!("It holds {}.", outcome.restore_point());
     Ok(())
 }

@@ -19,7 +19,7 @@ const FOR_EVER: BackupRetention = BackupRetention { all_s: i64::MAX, hourly_s: i
 pub(super) fn prune(values: &Values) -> Result<(), Failure> {
     let given = Given::read(values).map_err(Failure::arguments)?;
     let ((storage, runs), now_s) = (surveyed(values)?, now_s());
-    let chosen: Vec<&Run> = runs.iter().filter(|run| run.folder.starts_with(values.text("order"))).collect();
+    let chosen: Vec<&Run> = runs.iter().filter(|run| run.directory.starts_with(values.text("order"))).collect();
     if !given.is_empty() && chosen.iter().any(|run| has_rival(&chosen, run.lineage(), now_s)) {
         let message =
             "several clusters back up to this place: choose an order with --order, as `quorate backup list` shows it";
@@ -33,13 +33,14 @@ pub(super) fn prune(values: &Values) -> Result<(), Failure> {
         if noted.is_none() && !given.is_complete() {
             eprintln!(
                 "{} does not say how long it is kept. Give --keep, --keep-hourly and --keep-daily to prune it.",
-                run.folder
+                run.directory
             );
         }
 
         // The last moment of a cluster stays, unless the user knows better. An order without a copy has none.
-        let succeeds =
-            |other: &Run| other.folder > run.folder && (run.manifest.is_none() || other.lineage() == run.lineage());
+        let succeeds = |other: &Run| {
+            other.directory > run.directory && (run.manifest.is_none() || other.lineage() == run.lineage())
+        };
         let is_newest = !runs.iter().any(|other| succeeds(other) && !other.sound().bases.is_empty());
         let is_heard = run
             .manifest
@@ -47,7 +48,7 @@ pub(super) fn prune(values: &Values) -> Result<(), Failure> {
             .is_some_and(|manifest| !manifest.has_ended && now_s - manifest.covered_unix_s <= SILENCE_S_MAX);
         let is_running = match values.text("running") {
             "" => is_newest || is_heard,
-            running => run.folder.starts_with(running) || is_heard,
+            running => run.directory.starts_with(running) || is_heard,
         };
         let names = superfluous(run, is_running, &given.over(noted.unwrap_or(FOR_EVER)), now_s);
         bytes += names.iter().filter_map(|name| run.objects.get(name)).map(|object| object.bytes).sum::<u64>();

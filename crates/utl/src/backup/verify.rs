@@ -38,7 +38,7 @@ pub(super) fn verify(values: &Values) -> Result<(), Failure> {
         counted(restored.store().reader().stats().keys, "key"),
         counted(outcome.reached.compared, "moment")
     );
-    println!("It is {}.", outcome.moment());
+    println!("It is {}.", outcome.restore_point());
     flaws.lines.iter().for_each(|line| println!("{line}"));
     match flaws.unknown_damage {
         0 => Ok(()),
@@ -57,8 +57,12 @@ struct Flaws {
 impl Flaws {
     fn look_at(&mut self, found: &RestorePoint, run: &Run) -> anyhow::Result<()> {
         let manifest = run.manifest.clone().unwrap_or_default();
-        if run.folder != found.plan.run.folder && !key::fits(found.key.as_ref(), manifest.key_id) {
-            self.lines.push(format!("Order {} was not read: it needs {}.", run.folder, key::describe(manifest.key_id)));
+        if run.directory != found.plan.run.directory && !key::fits(found.key.as_ref(), manifest.key_id) {
+            self.lines.push(format!(
+                "Order {} was not read: it needs {}.",
+                run.directory,
+                key::describe(manifest.key_id)
+            ));
             return Ok(());
         }
 
@@ -66,7 +70,7 @@ impl Flaws {
         let sound = run.only(|path| !damaged.contains_key(path));
         self.lines.extend(gaps(&sound));
         if sound.bases.is_empty() && !run.logs.is_empty() {
-            self.lines.push(format!("Order {} has no whole copy of the store.", run.folder));
+            self.lines.push(format!("Order {} has no whole copy of the store.", run.directory));
         }
         self.lines.extend(damaged.iter().map(|(name, reason)| format!("{name}: {reason}")));
         self.unknown_damage += damaged.keys().filter(|name| !manifest.damaged.contains(name)).count() as u64;
@@ -78,7 +82,7 @@ impl Flaws {
 fn damaged(found: &RestorePoint, run: &Run) -> anyhow::Result<BTreeMap<String, String>> {
     let (base, logs) = (found.plan.base, found.plan.run.behind(found.plan.base.index));
     let was_read = |name: &Name| match name {
-        _ if run.folder != found.plan.run.folder => false,
+        _ if run.directory != found.plan.run.directory => false,
         Name::Base(other) => *other == base,
         Name::Log(log) => logs.binary_search(log).is_ok(),
     };
@@ -96,7 +100,7 @@ fn damage_of(found: &RestorePoint, run: &Run, object: &Listed) -> anyhow::Result
     match ReadBack::new(object.clone(), found.key.clone()).finish(&*found.storage) {
         Ok(verdict) => Ok(verdict.err().map(|reason| reason.to_string())),
         // The members may have joined or pruned it meanwhile.
-        Err(_) if found.storage.list(&run.folder)?.iter().all(|listed| listed.name != object.name) => Ok(None),
+        Err(_) if found.storage.list(&run.directory)?.iter().all(|listed| listed.name != object.name) => Ok(None),
         Err(error) => Ok(Some(error.to_string())),
     }
 }

@@ -6,7 +6,7 @@ mod buckets;
 mod pages;
 
 use super::action::{Action, run};
-use super::folders::{io_text, path};
+use super::directories::{io_text, path};
 use quorate_cli::command_line::tree::Command;
 use quorate_cli::failure::Failure;
 use quorate_datadir::import::ensure_stopped;
@@ -106,7 +106,7 @@ fn open(values: &Values, more: impl RangeBounds<usize>) -> Result<(Reader, &[Str
         return Err(Failure::failed(format!("wrong number of arguments ({}): see --help", values.words.len())));
     };
     if path(name).is_dir() {
-        return Err(Failure::failed(format!("{name} is a folder: give a file, such as one from `snapshot save`")));
+        return Err(Failure::failed(format!("{name} is a directory: give a file, such as one from `snapshot save`")));
     }
     let file = ReadingFile::open(&path(name)).map_err(|error| match error.kind() {
         ErrorKind::NotFound => Failure::failed(format!("source database file {name:?} doesn't exist")),

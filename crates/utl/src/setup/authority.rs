@@ -5,23 +5,23 @@
 //! because the key file always holds the key of the first authority.
 
 use super::certificate::{Certificate, new_authority};
-use super::folder::{Authorities, Files, Folder, LEAVES, Port};
+use super::directory::{CertificateAuthorities, Directory, Files, LEAVES, Port};
 use quorate_cli::failure::Failure;
 use quorate_cli::new_member::path;
 use quorate_go_compat::flags::Values;
 
-fn chosen(values: &Values) -> Result<(Folder, Port), Failure> {
-    let wanted = || Failure::arguments("name the folder, and whose authority it is: members or clients");
-    let [folder, word] = &values.words[..] else { return Err(wanted()) };
+fn chosen(values: &Values) -> Result<(Directory, Port), Failure> {
+    let wanted = || Failure::arguments("name the directory, and whose authority it is: members or clients");
+    let [directory, word] = &values.words[..] else { return Err(wanted()) };
     let port = [Port::Client, Port::Peer].into_iter().find(|port| port.word() == word).ok_or_else(wanted)?;
-    Ok((Folder::open(path(folder))?, port))
+    Ok((Directory::open(path(directory))?, port))
 }
 
 /// `cert authority add`
 pub(super) fn add(values: &Values) -> Result<(), Failure> {
-    let (folder, port) = chosen(values)?;
-    let old = folder.authorities(port)?;
-    let is_first = folder.signing_port(port) != port;
+    let (directory, port) = chosen(values)?;
+    let old = directory.authorities(port)?;
+    let is_first = directory.signing_port(port) != port;
 
     let mut files = Files::default();
     let is_under_way = old.all.len() > 1 && !is_first;
@@ -32,8 +32,8 @@ pub(super) fn add(values: &Values) -> Result<(), Failure> {
         files.add(port.key_file(), if is_first { new.key } else { new.key + &old.signer.key() });
         new.certificate + &old.pem()
     };
-    distribute(&folder, port, &bundle, &mut files)?;
-    folder.replace(&files)?;
+    distribute(&directory, port, &bundle, &mut files)?;
+    directory.replace(&files)?;
 
     let (file, whom) = (port.authorities_file(), port.word());
     match is_under_way {
@@ -49,9 +49,9 @@ pub(super) fn add(values: &Values) -> Result<(), Failure> {
 }
 
 /// The authorities of a port at which a replacement is under way.
-fn under_way(folder: &Folder, port: Port) -> Result<Authorities, Failure> {
-    let authorities = folder.authorities(port)?;
-    if folder.signing_port(port) != port || authorities.all.len() == 1 {
+fn under_way(directory: &Directory, port: Port) -> Result<CertificateAuthorities, Failure> {
+    let authorities = directory.authorities(port)?;
+    if directory.signing_port(port) != port || authorities.all.len() == 1 {
         let reason = format!("the {} have no old authority: begin with `quorate cert authority add`", port.word());
         return Err(Failure::failed(reason));
     }
@@ -59,13 +59,18 @@ fn under_way(folder: &Folder, port: Port) -> Result<Authorities, Failure> {
 }
 
 /// The certificates of a port that an old authority has signed, each with its path without the ending.
-fn outdated(folder: &Folder, port: Port, authorities: &Authorities) -> anyhow::Result<Vec<(String, Certificate)>> {
+fn outdated(
+    directory: &Directory,
+    port: Port,
+    authorities: &CertificateAuthorities,
+) -> anyhow::Result<Vec<(String, Certificate)>> {
     let mut found = Vec::new();
-    for holder in folder.holders()? {
-        let leaves = LEAVES.iter().filter(|(_, of)| folder.signing_port(*of) == port);
-        for stem in leaves.map(|(leaf, _)| format!("{holder}/{leaf}")).filter(|stem| folder.has(&format!("{stem}.crt")))
+    for holder in directory.holders()? {
+        let leaves = LEAVES.iter().filter(|(_, of)| directory.signing_port(*of) == port);
+        for stem in
+            leaves.map(|(leaf, _)| format!("{holder}/{leaf}")).filter(|stem| directory.has(&format!("{stem}.crt")))
         {
-            let certificate = folder.leaf(&format!("{stem}.crt"), authorities)?;
+            let certificate = directory.leaf(&format!("{stem}.crt"), authorities)?;
             if !certificate.is_signed_by(&authorities.all[0]) {
                 found.push((stem, certificate));
             }
@@ -77,14 +82,14 @@ fn outdated(folder: &Folder, port: Port, authorities: &Authorities) -> anyhow::R
 /// `cert authority renew`. The certificates keep their dates, and those of the other port stay as their holders have
 /// them.
 pub(super) fn renew(values: &Values) -> Result<(), Failure> {
-    let (folder, port) = chosen(values)?;
-    let authorities = under_way(&folder, port)?;
+    let (directory, port) = chosen(values)?;
+    let authorities = under_way(&directory, port)?;
 
     let mut files = Files::default();
-    for (stem, old) in outdated(&folder, port, &authorities)? {
+    for (stem, old) in outdated(&directory, port, &authorities)? {
         files.add_pair(&stem, authorities.signer.issue(&old.holder(), old.not_after())?);
     }
-    folder.replace(&files)?;
+    directory.replace(&files)?;
 
     println!("The new authority has signed all certificates that the old one had signed.");
     println!("Copy the .crt and .key files to {}. Only then run `quorate cert authority retire`.", receivers(port));
@@ -93,17 +98,17 @@ pub(super) fn renew(values: &Values) -> Result<(), Failure> {
 
 /// `cert authority retire`
 pub(super) fn retire(values: &Values) -> Result<(), Failure> {
-    let (folder, port) = chosen(values)?;
-    let authorities = under_way(&folder, port)?;
-    if let Some((stem, _)) = outdated(&folder, port, &authorities)?.first() {
+    let (directory, port) = chosen(values)?;
+    let authorities = under_way(&directory, port)?;
+    if let Some((stem, _)) = outdated(&directory, port, &authorities)?.first() {
         let reason = "is not signed by the new authority: run `quorate cert authority renew`, and copy the files first";
-        return Err(Failure::failed(format!("{}.crt {reason}", folder.show(stem))));
+        return Err(Failure::failed(format!("{}.crt {reason}", directory.show(stem))));
     }
 
     // An authority that only the peer port trusts makes members, and this one has signed for clients.
     let (newest, old) = authorities.all.split_first().expect("a file has at least one");
-    if port == Port::Client && folder.has_peer_authority() {
-        let of_peers = folder.certificates(Port::Peer.authorities_file())?;
+    if port == Port::Client && directory.has_peer_authority() {
+        let of_peers = directory.certificates(Port::Peer.authorities_file())?;
         if of_peers.iter().any(|trusted| old.iter().any(|old| trusted.is_signed_by(old))) {
             return Err(Failure::failed(
                 "the members still trust this authority, so its clients would pass for members: retire it for the members first",
@@ -113,8 +118,8 @@ pub(super) fn retire(values: &Values) -> Result<(), Failure> {
 
     let mut files = Files::default();
     files.add(port.key_file(), authorities.signer.key());
-    distribute(&folder, port, &newest.pem(), &mut files)?;
-    folder.replace(&files)?;
+    distribute(&directory, port, &newest.pem(), &mut files)?;
+    directory.replace(&files)?;
 
     println!("The {} have only the new authority.", port.word());
     println!("Copy {} to {}.", port.authorities_file(), receivers(port));
@@ -125,9 +130,9 @@ pub(super) fn retire(values: &Values) -> Result<(), Failure> {
 }
 
 /// Adds the copies of a port's authorities, and then the original, which marks the step as done.
-fn distribute(folder: &Folder, port: Port, bundle: &str, files: &mut Files) -> anyhow::Result<()> {
-    for holder in folder.holders()? {
-        if port == Port::Client || folder.has(&format!("{holder}/peer.crt")) {
+fn distribute(directory: &Directory, port: Port, bundle: &str, files: &mut Files) -> anyhow::Result<()> {
+    for holder in directory.holders()? {
+        if port == Port::Client || directory.has(&format!("{holder}/peer.crt")) {
             files.add(format!("{holder}/{}", port.authorities_file()), bundle);
         }
     }

@@ -2,8 +2,8 @@
 //!
 //! Invariant: no key is ever replaced, because the backup cannot be read without it.
 
+use super::directory::{Directory, Files};
 use super::document::Entry;
-use super::folder::{Files, Folder};
 use super::sources::Sources;
 use anyhow::{anyhow, ensure};
 use quorate_backup::key::Key;
@@ -44,13 +44,18 @@ impl Wanted {
     }
 }
 
-/// Enters the wanted backup in the sources, and gives each member's subfolder a copy of the keys and the credentials.
-pub(super) fn set_up(folder: &Folder, sources: &mut Sources, wanted: Wanted, files: &mut Files) -> anyhow::Result<()> {
-    let mut keys = find_keys(folder, sources)?;
+/// Enters the wanted backup in the sources, and gives each member's subdirectory a copy of the keys and the credentials.
+pub(super) fn set_up(
+    directory: &Directory,
+    sources: &mut Sources,
+    wanted: Wanted,
+    files: &mut Files,
+) -> anyhow::Result<()> {
+    let mut keys = find_keys(directory, sources)?;
     let needs_key = wanted.key.is_some() || wanted.url.is_some();
     if let Some(given) = wanted.key {
         let is_same = is_same_key(keys.entry(KEY_FILE.to_owned()).or_insert_with(|| given.clone()), &given);
-        ensure!(is_same, "{} holds another key than --backup-key, and no key is overwritten", folder.show(KEY_FILE));
+        ensure!(is_same, "{} holds another key than --backup-key, and no key is overwritten", directory.show(KEY_FILE));
     }
 
     if let Some(url) = wanted.url {
@@ -82,10 +87,10 @@ pub(super) fn set_up(folder: &Folder, sources: &mut Sources, wanted: Wanted, fil
     for (name, key) in &keys {
         let copies = sources.members.iter().map(|member| format!("{}/{name}", member.name));
         for file in [name.clone()].into_iter().chain(copies) {
-            if !folder.has(&file) {
+            if !directory.has(&file) {
                 files.add(file, key);
-            } else if !is_same_key(&folder.bytes(&file)?, key) {
-                let [copy, original] = [&file, name].map(|file| folder.show(file));
+            } else if !is_same_key(&directory.bytes(&file)?, key) {
+                let [copy, original] = [&file, name].map(|file| directory.show(file));
                 sources.warnings.push(format!("{copy} differs from {original}, and stays. A new key needs a new name"));
             }
         }
@@ -94,27 +99,27 @@ pub(super) fn set_up(folder: &Folder, sources: &mut Sources, wanted: Wanted, fil
     let own_directory = format!("{}/", sources.config_dir());
     let named = sources.shared.document.string(KEY_SETTING).and_then(|file| file.strip_prefix(&own_directory));
     if let Some(name) = named.filter(|name| is_key_file(name) && !keys.contains_key(*name)) {
-        sources.warnings.push(format!("the settings name the key {name}. Copy it to {}", folder.show(name)));
+        sources.warnings.push(format!("the settings name the key {name}. Copy it to {}", directory.show(name)));
     }
 
-    if folder.has_file(CREDENTIALS_FILE) {
-        let credentials = folder.read(CREDENTIALS_FILE)?;
+    if directory.has_file(CREDENTIALS_FILE) {
+        let credentials = directory.read(CREDENTIALS_FILE)?;
         for member in &sources.members {
-            files.update(folder, format!("{}/{CREDENTIALS_FILE}", member.name), &credentials);
+            files.update(directory, format!("{}/{CREDENTIALS_FILE}", member.name), &credentials);
         }
     }
     Ok(())
 }
 
-/// Returns the keys by the names of their files. In a directory of release 0.4.0, only subfolders may have them.
-fn find_keys(folder: &Folder, sources: &Sources) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
-    let subfolders = sources.members.iter().filter(|member| folder.has(&member.name));
+/// Returns the keys by the names of their files. In a directory of release 0.4.0, only subdirectories may have them.
+fn find_keys(directory: &Directory, sources: &Sources) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
+    let subdirectories = sources.members.iter().filter(|member| directory.has(&member.name));
     let mut keys = BTreeMap::new();
-    for prefix in [String::new()].into_iter().chain(subfolders.map(|member| format!("{}/", member.name))) {
-        for name in folder.names(&prefix)? {
+    for prefix in [String::new()].into_iter().chain(subdirectories.map(|member| format!("{}/", member.name))) {
+        for name in directory.names(&prefix)? {
             let file = format!("{prefix}{name}");
-            if is_key_file(&name) && folder.has_file(&file) {
-                keys.entry(name).or_insert(folder.bytes(&file)?);
+            if is_key_file(&name) && directory.has_file(&file) {
+                keys.entry(name).or_insert(directory.bytes(&file)?);
             }
         }
     }

@@ -1,8 +1,8 @@
-//! `quorate init`: writes the folder of a new cluster, or generates the members' files in a folder that exists.
+//! `quorate init`: writes the directory of a new cluster, or generates the members' files in a directory that exists.
 
 use super::backup::{self, Wanted};
 use super::certificate::new_authority;
-use super::folder::{Authorities, Files, Folder, Port};
+use super::directory::{CertificateAuthorities, Directory, Files, Port};
 use super::installed::compare;
 use super::issue::{add_member, add_user, end_of_validity, is_issued};
 use super::member::{Listed, Member, ensure_distinct, shared_settings};
@@ -16,12 +16,12 @@ use quorate_go_compat::{hex, shell_word};
 const ROOT: &str = "root";
 const USERS_FILE: &str = "users.json";
 const PASSWORD_FILE: &str = "root/password";
-const USAGE: &str = "name a folder and the members: quorate init FOLDER m1=HOST m2=HOST m3=HOST";
+const USAGE: &str = "name a directory and the members: quorate init DIRECTORY m1=HOST m2=HOST m3=HOST";
 
 pub(super) fn init(values: &Values) -> Result<(), Failure> {
-    let (folder, members) = match &values.words[..] {
-        [folder, members @ ..] if path(folder).is_dir() || !members.is_empty() && !folder.contains('=') => {
-            (path(folder), members)
+    let (directory, members) = match &values.words[..] {
+        [directory, members @ ..] if path(directory).is_dir() || !members.is_empty() && !directory.contains('=') => {
+            (path(directory), members)
         }
         _ => return Err(Failure::arguments(USAGE)),
     };
@@ -33,46 +33,46 @@ pub(super) fn init(values: &Values) -> Result<(), Failure> {
     let backup = Wanted::read(values)?;
 
     if let Some(name) = values.given("compare") {
-        return Ok(compare(&Folder::open(folder)?, name)?);
+        return Ok(compare(&Directory::open(directory)?, name)?);
     }
     if members.is_empty() {
-        return refresh(&Folder::open(folder)?, backup, values);
+        return refresh(&Directory::open(directory)?, backup, values);
     }
 
     let (sources, files) = first_files(&members, values)?;
-    let folder = Folder::create(folder)?;
-    if members.iter().all(|member| is_issued(&folder, member)) {
-        return refresh(&folder, backup, values);
+    let directory = Directory::create(directory)?;
+    if members.iter().all(|member| is_issued(&directory, member)) {
+        return refresh(&directory, backup, values);
     }
-    create(&folder, sources, files, backup, values)
+    create(&directory, sources, files, backup, values)
 }
 
 /// Completes and writes the files of a new cluster.
 fn create(
-    folder: &Folder,
+    directory: &Directory,
     mut sources: Sources,
     mut files: Files,
     backup: Wanted,
     values: &Values,
 ) -> Result<(), Failure> {
-    folder.ensure_new(&files)?;
-    update::plan(folder, &mut sources, backup, &mut files)?;
-    folder.write_new(&files)?;
+    directory.ensure_new(&files)?;
+    update::plan(directory, &mut sources, backup, &mut files)?;
+    directory.write_new(&files)?;
 
     let names: Vec<&str> = sources.members.iter().map(|member| member.name.as_str()).collect();
     let config_dir = values.text("config-dir");
-    let secrets = if folder.has(backup::KEY_FILE) { "authorities and of the backup" } else { "authorities" };
+    let secrets = if directory.has(backup::KEY_FILE) { "authorities and of the backup" } else { "authorities" };
     print!(
-        "Wrote a folder for each member: {names}. The next steps:\n\
-         1. Copy the files of each member's folder to {config_dir} on its machine, and start the member there.\n\
+        "Wrote a directory for each member: {names}. The next steps:\n\
+         1. Copy the files of each member's directory to {config_dir} on its machine, and start the member there.\n\
          2. Turn on users:\n     . {environment}\n     quorate ctl auth apply {users}\n\
-         3. Keep {folder} safe, and away from the members. It holds the keys of the {secrets}, and root's password.\n\
+         3. Keep {directory} safe, and away from the members. It holds the keys of the {secrets}, and root's password.\n\
          Change settings only in {shared} and in each member's {OWN_FILE}, and not on the machines.\n",
         names = names.join(", "),
-        environment = shell_word(&folder.show(ENVIRONMENT_FILE)),
-        users = shell_word(&folder.show(USERS_FILE)),
-        folder = values.words[0],
-        shared = folder.show(SHARED_FILE),
+        environment = shell_word(&directory.show(ENVIRONMENT_FILE)),
+        users = shell_word(&directory.show(USERS_FILE)),
+        directory = values.words[0],
+        shared = directory.show(SHARED_FILE),
     );
     if names.len() < 3 {
         eprintln!("Warning: a cluster of fewer than three members stops when one of them fails.");
@@ -80,9 +80,9 @@ fn create(
     Ok(())
 }
 
-/// Generates the members' files in a folder that exists.
-fn refresh(folder: &Folder, backup: Wanted, values: &Values) -> Result<(), Failure> {
-    let (mut sources, mut files) = (Sources::load(folder)?, Files::default());
+/// Generates the members' files in a directory that exists.
+fn refresh(directory: &Directory, backup: Wanted, values: &Values) -> Result<(), Failure> {
+    let (mut sources, mut files) = (Sources::load(directory)?, Files::default());
     if sources.members.is_empty() {
         return Err(Failure::arguments(format!("{} holds no member's settings; {USAGE}", values.words[0])));
     }
@@ -92,15 +92,18 @@ fn refresh(folder: &Folder, backup: Wanted, values: &Values) -> Result<(), Failu
         [("config-dir", Some(sources.config_dir())), ("data-dir", sources.shared.document.string("data-dir"))];
     for (flag, present) in present {
         if values.given(flag).is_some_and(|given| present.map(path) != Some(path(given))) {
-            let file = folder.show(SHARED_FILE);
+            let file = directory.show(SHARED_FILE);
             return Err(Failure::failed(format!("{file} exists with another --{flag}, and nothing is overwritten")));
         }
     }
 
-    update::plan(folder, &mut sources, backup, &mut files)?;
-    update::write(folder, &sources, &files)?;
+    update::plan(directory, &mut sources, backup, &mut files)?;
+    update::write(directory, &sources, &files)?;
     if files.paths().contains(&backup::KEY_FILE) {
-        println!("Keep a copy of {} elsewhere: nobody can read the backup without it.", folder.show(backup::KEY_FILE));
+        println!(
+            "Keep a copy of {} elsewhere: nobody can read the backup without it.",
+            directory.show(backup::KEY_FILE)
+        );
     }
     Ok(())
 }
@@ -114,7 +117,10 @@ fn first_files(members: &[Member], values: &Values) -> Result<(Sources, Files), 
     let mut taken = vec![ROOT, ENVIRONMENT_FILE, USERS_FILE, SHARED_FILE, MEMBERS_FILE, SCRIPT_FILE, backup::KEY_FILE];
     taken.extend(ports.iter().flat_map(|port| [port.authorities_file(), port.key_file()]));
     if let Some(member) = members.iter().find(|member| taken.contains(&member.name.as_str())) {
-        return Err(Failure::arguments(format!("no member can be named {}: the folder needs that name", member.name)));
+        return Err(Failure::arguments(format!(
+            "no member can be named {}: the directory needs that name",
+            member.name
+        )));
     }
 
     let mut files = Files::default();
@@ -122,7 +128,7 @@ fn first_files(members: &[Member], values: &Values) -> Result<(Sources, Files), 
         let pair = new_authority(port.word())?;
         files.add(port.key_file(), &pair.key);
         files.add(port.authorities_file(), &pair.certificate);
-        Authorities::of_new(&pair)
+        CertificateAuthorities::of_new(&pair)
     });
     let (clients, peers) = (clients?, peers?);
 
@@ -144,7 +150,7 @@ fn secret() -> String {
     hex(&rand::random::<[u8; 16]>())
 }
 
-/// The script finds its own folder, so the folder may be moved, or be written from a container.
+/// The script finds its own directory, so the directory may be moved, or be written from a container.
 fn environment(cluster: &[Listed]) -> String {
     format!(
         "# Makes `quorate ctl` and etcdctl act as root. In bash or zsh: . FOLDER/env\n\

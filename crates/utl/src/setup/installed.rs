@@ -1,7 +1,7 @@
 //! `quorate init --compare`: what a member would lose if the directory replaced the configuration on its machine.
 
+use super::directory::Directory;
 use super::document::Document;
-use super::folder::Folder;
 use super::member::relist;
 use super::sources::{EDITED_FILE, OWN_FILE, SHARED_FILE, Sources, distinct, is_generated};
 use anyhow::{Context, anyhow, ensure};
@@ -13,19 +13,19 @@ use std::path::Path;
 const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
 /// Fails with every reason not to replace the configuration on standard input, because one flag overrides them all.
-pub(super) fn compare(folder: &Folder, name: &str) -> anyhow::Result<()> {
+pub(super) fn compare(directory: &Directory, name: &str) -> anyhow::Result<()> {
     let mut bytes = Vec::new();
     std::io::stdin().take(CONFIG_BYTES_MAX).read_to_end(&mut bytes)?;
     let text = saved::text(&bytes).map_err(|error| anyhow!("the file on the machine of {name}: {error}"))?;
     let installed = Document::read(&text).with_context(|| format!("the file on the machine of {name}"))?;
 
-    let sources = Sources::load(folder)?;
-    let member = sources.find(name).with_context(|| format!("{} is no member's directory", folder.show(name)))?;
+    let sources = Sources::load(directory)?;
+    let member = sources.find(name).with_context(|| format!("{} is no member's directory", directory.show(name)))?;
     let wanted = member.config(&sources.shared);
 
     let mut objections = Vec::new();
-    if !folder.has_held(name, &bytes)? {
-        objections.extend(foreign_settings(folder, &sources, name, &text, [installed.clone(), wanted.clone()])?);
+    if !directory.has_held(name, &bytes)? {
+        objections.extend(foreign_settings(directory, &sources, name, &text, [installed.clone(), wanted.clone()])?);
     }
     for key in ["data-dir", "wal-dir"] {
         let [old, new] = [&installed, &wanted].map(|config| config.string(key));
@@ -43,7 +43,7 @@ pub(super) fn compare(folder: &Folder, name: &str) -> anyhow::Result<()> {
 
 /// Describes a file that this directory has not written, unless the directory has all of its settings.
 fn foreign_settings(
-    folder: &Folder,
+    directory: &Directory,
     sources: &Sources,
     name: &str,
     text: &str,
@@ -60,12 +60,12 @@ fn foreign_settings(
     let mut known = vec![wanted];
     if !is_generated(text) {
         // The machine may have got a file that was edited in this directory, or that release 0.4.0 wrote.
-        if let Some(earlier) = folder.read_if_present(&format!("{name}/{EDITED_FILE}"))? {
+        if let Some(earlier) = directory.read_if_present(&format!("{name}/{EDITED_FILE}"))? {
             known.push(Document::read(&earlier)?);
         }
 
         // Such a file need not name the members that were added after it was copied.
-        let cluster = sources.listed(folder)?;
+        let cluster = sources.listed(directory)?;
         for document in known.iter_mut().chain([&mut installed]) {
             relist(document, &cluster);
         }
@@ -82,8 +82,8 @@ fn foreign_settings(
             "the configuration on the machine of {name} {origin}, and differs in {}. \
              Enter the values that you want to keep in {} or {}",
             keys.join(", "),
-            folder.show(SHARED_FILE),
-            folder.show(&format!("{name}/{OWN_FILE}")),
+            directory.show(SHARED_FILE),
+            directory.show(&format!("{name}/{OWN_FILE}")),
         )
     }))
 }

@@ -1,9 +1,9 @@
-//! `quorate cert user`, `member` and `renew`: the certificates in the subfolders.
+//! `quorate cert user`, `member` and `renew`: the certificates in the subdirectories.
 
 use super::backup::Wanted;
 use super::certificate::{DAY, Holder};
+use super::directory::{CertificateAuthorities, Directory, Files, LEAVES, Port};
 use super::document::{Document, Entry};
-use super::folder::{Authorities, Files, Folder, LEAVES, Port};
 use super::member::{Member, NAME_CHARS_MAX};
 use super::sources::{CONFIG_FILE, Sources};
 use super::update;
@@ -23,17 +23,17 @@ pub(super) fn end_of_validity(values: &Values) -> Result<SystemTime, Failure> {
         .ok_or_else(|| Failure::arguments(format!("--days must be 1 to {DAYS_MAX}")))
 }
 
-/// Adds the subfolder of a client. `user` is the name in its certificate.
+/// Adds the subdirectory of a client. `user` is the name in its certificate.
 pub(super) fn add_user(
     files: &mut Files,
-    subfolder: &str,
+    subdirectory: &str,
     user: &str,
-    clients: &Authorities,
+    clients: &CertificateAuthorities,
     not_after: SystemTime,
 ) -> anyhow::Result<()> {
     let holder = Holder { name: user.to_owned(), hosts: Vec::new(), usages: vec![ClientAuth] };
-    files.add(format!("{subfolder}/{}", Port::Client.authorities_file()), clients.pem());
-    files.add_pair(&format!("{subfolder}/client"), clients.signer.issue(&holder, not_after)?);
+    files.add(format!("{subdirectory}/{}", Port::Client.authorities_file()), clients.pem());
+    files.add_pair(&format!("{subdirectory}/client"), clients.signer.issue(&holder, not_after)?);
     Ok(())
 }
 
@@ -41,8 +41,8 @@ pub(super) fn add_user(
 pub(super) fn add_member(
     files: &mut Files,
     member: &Member,
-    clients: &Authorities,
-    peers: Option<&Authorities>,
+    clients: &CertificateAuthorities,
+    peers: Option<&CertificateAuthorities>,
     not_after: SystemTime,
 ) -> anyhow::Result<()> {
     let name = &member.name;
@@ -67,27 +67,29 @@ pub(super) fn add_member(
 
 /// `cert user`
 pub(super) fn user(values: &Values) -> Result<(), Failure> {
-    let [folder, name] = &values.words[..] else { return Err(Failure::arguments("name the folder and the user")) };
+    let [directory, name] = &values.words[..] else {
+        return Err(Failure::arguments("name the directory and the user"));
+    };
     let is_odd = name.starts_with('.') || name.contains(|letter: char| "/=".contains(letter) || letter.is_control());
     if is_odd || !(1..=NAME_CHARS_MAX).contains(&name.chars().count()) {
         return Err(Failure::arguments(format!(
-            "{name:?} is no name for a user's folder: use up to 64 characters, without '/', '=' or a leading '.'"
+            "{name:?} is no name for a user's directory: use up to 64 characters, without '/', '=' or a leading '.'"
         )));
     }
 
-    let (folder, mut files) = (Folder::open(path(folder))?, Files::default());
+    let (directory, mut files) = (Directory::open(path(directory))?, Files::default());
     let user = if values.is_set("password-login") { "" } else { name };
-    add_user(&mut files, name, user, &folder.authorities(Port::Client)?, end_of_validity(values)?)?;
-    if folder.certificates(&format!("{name}/client.crt")).is_ok_and(|found| found[0].holder().name == user) {
+    add_user(&mut files, name, user, &directory.authorities(Port::Client)?, end_of_validity(values)?)?;
+    if directory.certificates(&format!("{name}/client.crt")).is_ok_and(|found| found[0].holder().name == user) {
         println!(
             "{} exists, and nothing was changed. `quorate cert renew` issues a new certificate.",
-            folder.show(name)
+            directory.show(name)
         );
         return Ok(());
     }
-    folder.write_new(&files)?;
+    directory.write_new(&files)?;
 
-    println!("Wrote {}: ca.crt, client.crt and client.key.", folder.show(name));
+    println!("Wrote {}: ca.crt, client.crt and client.key.", directory.show(name));
     match user {
         "" => println!("The certificate names no user, so its client logs in with a password."),
         user => {
@@ -97,77 +99,77 @@ pub(super) fn user(values: &Values) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns whether the folder has certificates for this member's name and all of its hosts.
-pub(super) fn is_issued(folder: &Folder, member: &Member) -> bool {
-    let hosts = folder.certificates(&format!("{}/peer.crt", member.name)).map(|found| found[0].holder().hosts);
+/// Returns whether the directory has certificates for this member's name and all of its hosts.
+pub(super) fn is_issued(directory: &Directory, member: &Member) -> bool {
+    let hosts = directory.certificates(&format!("{}/peer.crt", member.name)).map(|found| found[0].holder().hosts);
     hosts.is_ok_and(|hosts| member.hosts.iter().all(|host| hosts.contains(host)))
 }
 
-/// `cert member`: adds a member, or sets the role and the priority of one that the folder has.
+/// `cert member`: adds a member, or sets the role and the priority of one that the directory has.
 pub(super) fn member(values: &Values) -> Result<(), Failure> {
-    let [folder, word] = &values.words[..] else {
-        return Err(Failure::arguments("name the folder and one member, such as m4=10.0.0.4"));
+    let [directory, word] = &values.words[..] else {
+        return Err(Failure::arguments("name the directory and one member, such as m4=10.0.0.4"));
     };
     if !matches!(values.given("role"), None | Some("voter" | "replica")) {
         return Err(Failure::arguments("--role must be voter or replica"));
     }
-    let (folder, mut files) = (Folder::open(path(folder))?, Files::default());
-    let mut sources = Sources::load(&folder)?;
+    let (directory, mut files) = (Directory::open(path(directory))?, Files::default());
+    let mut sources = Sources::load(&directory)?;
 
     let named = sources.find(word).is_none().then(|| Member::parse(word)).transpose().map_err(Failure::arguments)?;
     let name = named.as_ref().map_or(word, |member| &member.name).clone();
-    let new = named.filter(|member| !is_issued(&folder, member));
+    let new = named.filter(|member| !is_issued(&directory, member));
     if let Some(member) = &new {
-        if folder.has(&format!("{name}/peer.crt")) {
+        if directory.has(&format!("{name}/peer.crt")) {
             return Err(Failure::failed(format!(
                 "{} exists, and nothing is overwritten. `quorate cert renew {} {word}` adds hosts to its certificates",
-                folder.show(&name),
+                directory.show(&name),
                 values.words[0]
             )));
         }
-        let clients = folder.authorities(Port::Client)?;
-        let peers = folder.has_peer_authority().then(|| folder.authorities(Port::Peer)).transpose()?;
+        let clients = directory.authorities(Port::Client)?;
+        let peers = directory.has_peer_authority().then(|| directory.authorities(Port::Peer)).transpose()?;
         add_member(&mut files, member, &clients, peers.as_ref(), end_of_validity(values)?)?;
-        folder.ensure_new(&files)?;
+        directory.ensure_new(&files)?;
     }
 
     if sources.members.is_empty() {
-        return write_certificates_alone(&folder, &name, &files, values);
+        return write_certificates_alone(&directory, &name, &files, values);
     }
     match &new {
         Some(member) => sources.add(member),
         None if sources.find(&name).is_none() => {
-            return Err(Failure::failed(format!("{} exists, but has no settings for {name}", folder.show(&name))));
+            return Err(Failure::failed(format!("{} exists, but has no settings for {name}", directory.show(&name))));
         }
         None => {}
     }
 
     let has_new_role = set_role_and_priority(&mut sources, &name, values);
-    update::plan(&folder, &mut sources, Wanted::default(), &mut files)?;
+    update::plan(&directory, &mut sources, Wanted::default(), &mut files)?;
     let is_replica = sources.find(&name).is_some_and(|member| is_replica(&member.config(&sources.shared)));
     if new.is_some() {
-        folder.write_new(&files.take_subfolder(&name))?;
+        directory.write_new(&files.take_subdirectory(&name))?;
         let role = if is_replica { "replica" } else { "voter" };
-        println!("Wrote {}. The member joins as a {role} when it starts.", folder.show(&name));
+        println!("Wrote {}. The member joins as a {role} when it starts.", directory.show(&name));
     } else if has_new_role {
         let text = "the role counts only when a member joins. If it has joined, remove it and start it without data";
         sources.warnings.push(text.to_owned());
     }
-    Ok(update::write(&folder, &sources, &files)?)
+    Ok(update::write(&directory, &sources, &files)?)
 }
 
-/// A folder of `make.sh` has no settings.
-fn write_certificates_alone(folder: &Folder, name: &str, files: &Files, values: &Values) -> Result<(), Failure> {
+/// A directory of `make.sh` has no settings.
+fn write_certificates_alone(directory: &Directory, name: &str, files: &Files, values: &Values) -> Result<(), Failure> {
     if let Some(flag) = ["role", "priority"].into_iter().find(|flag| values.is_given(flag)) {
         return Err(Failure::failed(format!("--{flag} needs a directory of `quorate init`, which holds the settings")));
     }
 
-    folder.write_new(files)?;
-    let written = folder.show(name);
+    directory.write_new(files)?;
+    let written = directory.show(name);
     match files.paths().is_empty() {
         true => println!("{written} exists, and nothing was changed."),
         false => println!(
-            "Wrote the certificates in {written}. It has no {CONFIG_FILE}, because no other member's folder has one."
+            "Wrote the certificates in {written}. It has no {CONFIG_FILE}, because no other member's directory has one."
         ),
     }
     Ok(())
@@ -199,36 +201,37 @@ fn is_replica(config: &Document) -> bool {
 
 /// `cert renew`
 pub(super) fn renew(values: &Values) -> Result<(), Failure> {
-    let [folder, chosen @ ..] = &values.words[..] else { return Err(Failure::arguments("name the folder")) };
-    let (folder, not_after) = (Folder::open(path(folder))?, end_of_validity(values)?);
-    let (clients, peers) = (folder.authorities(Port::Client)?, folder.authorities(Port::Peer)?);
+    let [directory, chosen @ ..] = &values.words[..] else { return Err(Failure::arguments("name the directory")) };
+    let (directory, not_after) = (Directory::open(path(directory))?, end_of_validity(values)?);
+    let (clients, peers) = (directory.authorities(Port::Client)?, directory.authorities(Port::Peer)?);
 
-    let mut holders = folder.holders()?;
-    let extended = chosen.iter().filter(|word| word.contains('=') && !folder.has(word)).map(|word| Member::parse(word));
+    let mut holders = directory.holders()?;
+    let extended =
+        chosen.iter().filter(|word| word.contains('=') && !directory.has(word)).map(|word| Member::parse(word));
     let extended = extended.collect::<Result<Vec<_>, _>>().map_err(Failure::arguments)?;
-    if let Some(other) = extended.iter().find(|member| !folder.has(&format!("{}/peer.crt", member.name))) {
-        return Err(Failure::failed(format!("{} is no folder of a member", folder.show(&other.name))));
+    if let Some(other) = extended.iter().find(|member| !directory.has(&format!("{}/peer.crt", member.name))) {
+        return Err(Failure::failed(format!("{} is no directory of a member", directory.show(&other.name))));
     }
     let plain =
-        chosen.iter().filter(|word| !word.contains('=') || folder.has(word)).map(|name| name.trim_end_matches('/'));
+        chosen.iter().filter(|word| !word.contains('=') || directory.has(word)).map(|name| name.trim_end_matches('/'));
     let chosen: Vec<&str> = plain.chain(extended.iter().map(|member| member.name.as_str())).collect();
     if let Some(unknown) = chosen.iter().find(|name| !holders.iter().any(|holder| holder == *name)) {
-        return Err(Failure::failed(format!("{} is no folder of a member or a user", folder.show(unknown))));
+        return Err(Failure::failed(format!("{} is no directory of a member or a user", directory.show(unknown))));
     }
     holders.retain(|holder| chosen.is_empty() || chosen.contains(&holder.as_str()));
     if holders.is_empty() {
-        return Err(Failure::failed(format!("{} holds no folder of a member or a user", folder.show(""))));
+        return Err(Failure::failed(format!("{} holds no directory of a member or a user", directory.show(""))));
     }
 
     let mut files = Files::default();
     for (holder, (leaf, port)) in holders.iter().flat_map(|holder| LEAVES.map(|leaf| (holder, leaf))) {
         let file = format!("{holder}/{leaf}.crt");
-        if !folder.has(&file) {
+        if !directory.has(&file) {
             continue;
         }
 
         let authorities = if port == Port::Peer { &peers } else { &clients };
-        let mut names = folder.leaf(&file, authorities)?.holder();
+        let mut names = directory.leaf(&file, authorities)?.holder();
         for host in extended.iter().filter(|member| member.name == *holder).flat_map(|member| &member.hosts) {
             if !names.hosts.contains(host) {
                 names.hosts.push(host.clone());
@@ -236,9 +239,9 @@ pub(super) fn renew(values: &Values) -> Result<(), Failure> {
         }
         files.add_pair(&format!("{holder}/{leaf}"), authorities.signer.issue(&names, not_after)?);
     }
-    folder.replace(&files)?;
+    directory.replace(&files)?;
 
     println!("Renewed the certificates and keys of {}.", holders.join(", "));
-    println!("Copy the .crt and .key files of each folder to its machine. Members need no restart.");
+    println!("Copy the .crt and .key files of each directory to its machine. Members need no restart.");
     Ok(())
 }

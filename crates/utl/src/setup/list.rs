@@ -1,7 +1,7 @@
 //! `quorate cert list`: what expires when.
 
 use super::certificate::{Certificate, DAY};
-use super::folder::Folder;
+use super::directory::Directory;
 use quorate_cli::failure::Failure;
 use quorate_cli::new_member::path;
 use quorate_go_compat::flags::Values;
@@ -9,26 +9,27 @@ use quorate_go_compat::{counted, time_text};
 use std::time::SystemTime;
 
 pub(super) fn list(values: &Values) -> Result<(), Failure> {
-    let [folder] = &values.words[..] else { return Err(Failure::arguments("name one folder")) };
-    let folder = Folder::open(path(folder))?;
+    let [directory] = &values.words[..] else { return Err(Failure::arguments("name one directory")) };
+    let directory = Directory::open(path(directory))?;
 
-    // A subfolder's copy of an authority would only repeat its line.
-    let mut files = folder.names("")?;
+    // A subdirectory's copy of an authority would only repeat its line.
+    let mut files = directory.names("")?;
     let own = files.clone();
-    for holder in folder.holders()? {
-        let names = folder.names(&holder)?.into_iter().filter(|name| !(name.ends_with("ca.crt") && own.contains(name)));
+    for holder in directory.holders()? {
+        let names =
+            directory.names(&holder)?.into_iter().filter(|name| !(name.ends_with("ca.crt") && own.contains(name)));
         files.extend(names.map(|name| format!("{holder}/{name}")));
     }
 
     let (mut found, mut unreadable) = (Vec::new(), Vec::new());
     for file in files.iter().filter(|file| file.ends_with(".crt")) {
-        match folder.certificates(file) {
+        match directory.certificates(file) {
             Ok(certificates) => found.extend(certificates.into_iter().map(|certificate| (file, certificate))),
             Err(error) => unreadable.push(format!("{error:#}")),
         }
     }
     if found.is_empty() && unreadable.is_empty() {
-        return Err(Failure::failed(format!("{} holds no .crt file", folder.show(""))));
+        return Err(Failure::failed(format!("{} holds no .crt file", directory.show(""))));
     }
 
     found.sort_by_key(|(_, certificate)| certificate.names.not_after / DAY.as_secs().cast_signed());

@@ -1,10 +1,10 @@
-//! `quorate init` and `quorate cert`: the folder from which an operator sets up a cluster, and the certificates in it.
+//! `quorate init` and `quorate cert`: the directory from which an operator sets up a cluster, and the certificates in it.
 //!
 //! ```text
 //! ca.crt, ca.key            the authority of the client port
 //! peer-ca.crt, peer-ca.key  the authority of the peer port; without it, the first one signs for both ports
 //! cluster.yaml              the settings of all members
-//! backup.key, environment   the key and the credentials of the backup; each member's subfolder has copies
+//! backup.key, environment   the key and the credentials of the backup; each member's subdirectory has copies
 //! env, machines.sh          the operator's shell scripts; the second one finds the machines in members.txt
 //! MEMBER/                   member.yaml with its own settings, and the generated quorate.yaml;
 //!                           ca.crt, peer-ca.crt, server.crt, server.key, peer.crt, peer.key;
@@ -12,14 +12,14 @@
 //! USER/                     ca.crt, client.crt, client.key
 //! ```
 //!
-//! `deploy/certificates/make.sh` writes a part of this layout, so `cert` works on its folders, too. Invariants: no key
-//! of an authority enters a subfolder, and only `renew` and `authority` replace a certificate or a key.
+//! `deploy/certificates/make.sh` writes a part of this layout, so `cert` works on its directories, too. Invariants: no key
+//! of an authority enters a subdirectory, and only `renew` and `authority` replace a certificate or a key.
 
 mod authority;
 mod backup;
 mod certificate;
+mod directory;
 mod document;
-mod folder;
 mod init;
 mod installed;
 mod issue;

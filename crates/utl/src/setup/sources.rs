@@ -4,8 +4,8 @@
 //! loses no edit. A three-way comparison with the version that was last generated finds the edited keys, which then
 //! move into the sources. A directory of release 0.4.0 has no such version, so all of its keys move.
 
+use super::directory::{Directory, Files};
 use super::document::{Document, Entry};
-use super::folder::{Files, Folder};
 use super::member::{Listed, Member, ensure_distinct, relist};
 use anyhow::{Context, ensure};
 use quorate_go_compat::hex;
@@ -64,9 +64,9 @@ impl Source {
         Self { document, read: None }
     }
 
-    fn load(folder: &Folder, file: &str, warnings: &mut Vec<String>) -> anyhow::Result<Self> {
-        let Some(text) = folder.read_if_present(file)? else { return Ok(Self::default()) };
-        let document = parse(folder, file, &text, warnings)?;
+    fn load(directory: &Directory, file: &str, warnings: &mut Vec<String>) -> anyhow::Result<Self> {
+        let Some(text) = directory.read_if_present(file)? else { return Ok(Self::default()) };
+        let document = parse(directory, file, &text, warnings)?;
         Ok(Self { read: Some(document.text()), document })
     }
 
@@ -79,16 +79,16 @@ impl Source {
 }
 
 impl MemberSource {
-    /// Returns `None` for a user's subfolder, and for a copy of a member's subfolder under another name.
-    fn load(folder: &Folder, name: &str, warnings: &mut Vec<String>) -> anyhow::Result<Option<Self>> {
+    /// Returns `None` for a user's subdirectory, and for a copy of a member's subdirectory under another name.
+    fn load(directory: &Directory, name: &str, warnings: &mut Vec<String>) -> anyhow::Result<Option<Self>> {
         let [own, config, base] = [OWN_FILE, CONFIG_FILE, BASE_FILE].map(|file| format!("{name}/{file}"));
-        let own = Source::load(folder, &own, warnings)?;
+        let own = Source::load(directory, &own, warnings)?;
 
         // Without the shared file, the keys of the members' files are all that is left.
-        let base = folder.read_if_present(&base)?.filter(|_| folder.has(SHARED_FILE) && own.read.is_some());
-        let edited = match folder.read_if_present(&config)?.filter(|text| Some(text) != base.as_ref()) {
+        let base = directory.read_if_present(&base)?.filter(|_| directory.has(SHARED_FILE) && own.read.is_some());
+        let edited = match directory.read_if_present(&config)?.filter(|text| Some(text) != base.as_ref()) {
             Some(text) => {
-                let keys = parse(folder, &config, split_header(&text).map_or(&text, |(_, rest)| rest), warnings)?;
+                let keys = parse(directory, &config, split_header(&text).map_or(&text, |(_, rest)| rest), warnings)?;
                 Some((text, keys))
             }
             None => None,
@@ -113,18 +113,18 @@ impl Sources {
     }
 
     /// Reads the sources, and moves the edits of generated files into them. A directory of `make.sh` has no members.
-    pub(super) fn load(folder: &Folder) -> anyhow::Result<Self> {
+    pub(super) fn load(directory: &Directory) -> anyhow::Result<Self> {
         let (mut members, mut warnings) = (Vec::new(), Vec::new());
-        let shared = Source::load(folder, SHARED_FILE, &mut warnings)?;
-        for name in folder.holders()? {
-            members.extend(MemberSource::load(folder, &name, &mut warnings)?);
+        let shared = Source::load(directory, SHARED_FILE, &mut warnings)?;
+        for name in directory.holders()? {
+            members.extend(MemberSource::load(directory, &name, &mut warnings)?);
         }
 
         let mut sources = Self { shared, members, warnings };
         let edited = sources.members.iter().filter_map(|member| Some([&member.edited.as_ref()?.1, &member.base]));
         let mut adopted = Vec::new();
         for key in distinct(edited.flatten().flat_map(Document::keys)) {
-            if sources.adopt(folder, &key)? {
+            if sources.adopt(directory, &key)? {
                 adopted.push(key);
             }
         }
@@ -132,7 +132,7 @@ impl Sources {
         if sources.shared.read.is_none() && !sources.members.is_empty() {
             sources.warnings.push(format!(
                 "the settings have moved to {} and to each member's {OWN_FILE}. Edit those files from now on",
-                folder.show(SHARED_FILE)
+                directory.show(SHARED_FILE)
             ));
         } else if !adopted.is_empty() {
             sources.warnings.push(format!(
@@ -144,7 +144,7 @@ impl Sources {
     }
 
     /// Moves the edits of one key into the sources. Returns whether there were any.
-    fn adopt(&mut self, folder: &Folder, key: &str) -> anyhow::Result<bool> {
+    fn adopt(&mut self, directory: &Directory, key: &str) -> anyhow::Result<bool> {
         let (mut wanted, mut is_edited) = (Vec::new(), false);
         for member in &self.members {
             let config = member.config(&self.shared);
@@ -156,7 +156,7 @@ impl Sources {
                 edited.is_none() || source == base || key == MEMBER_LIST,
                 "{} has another {key} than {SHARED_FILE} and {OWN_FILE}, and both were changed. Give them the same value, \
                  or delete the generated file",
-                folder.show(&format!("{}/{CONFIG_FILE}", member.name))
+                directory.show(&format!("{}/{CONFIG_FILE}", member.name))
             );
             is_edited |= edited.is_some();
             wanted.push(edited.unwrap_or(&config).entry(key).cloned());
@@ -220,9 +220,9 @@ impl Sources {
     }
 
     /// Returns the members in the order of their names, with their URLs.
-    pub(super) fn listed(&self, folder: &Folder) -> anyhow::Result<Vec<Listed>> {
+    pub(super) fn listed(&self, directory: &Directory) -> anyhow::Result<Vec<Listed>> {
         let read = |member: &MemberSource| {
-            let file = || folder.show(&format!("{}/{OWN_FILE}", member.name));
+            let file = || directory.show(&format!("{}/{OWN_FILE}", member.name));
             Listed::read(&member.name, &member.config(&self.shared)).with_context(file)
         };
         let mut cluster = self.members.iter().map(read).collect::<anyhow::Result<Vec<_>>>()?;
@@ -242,8 +242,8 @@ impl Sources {
     /// Adds the sources and the generated files that differ from those in the directory.
     ///
     /// Their order lets an interrupted command be repeated: an edit is in the sources before its file is replaced.
-    pub(super) fn generate(&mut self, folder: &Folder, files: &mut Files) -> anyhow::Result<()> {
-        let cluster = self.listed(folder)?;
+    pub(super) fn generate(&mut self, directory: &Directory, files: &mut Files) -> anyhow::Result<()> {
+        let cluster = self.listed(directory)?;
         let mut dropped = relist(&mut self.shared.document, &cluster);
         for member in &mut self.members {
             dropped.extend(relist(&mut member.own.document, &cluster));
@@ -264,16 +264,16 @@ impl Sources {
 
             let keys = member.config(&self.shared).bare_text();
             let text = format!("{HEADER}{}\n{keys}", checksum(&keys));
-            files.update(folder, file(CONFIG_FILE), &text);
-            files.update(folder, file(BASE_FILE), &text);
+            files.update(directory, file(CONFIG_FILE), &text);
+            files.update(directory, file(BASE_FILE), &text);
         }
         Ok(())
     }
 }
 
-fn parse(folder: &Folder, file: &str, text: &str, warnings: &mut Vec<String>) -> anyhow::Result<Document> {
-    let document = Document::read(text).with_context(|| folder.show(file))?;
-    let warning = |key: &String| format!("{} has {key} more than once. The last value counts", folder.show(file));
+fn parse(directory: &Directory, file: &str, text: &str, warnings: &mut Vec<String>) -> anyhow::Result<Document> {
+    let document = Document::read(text).with_context(|| directory.show(file))?;
+    let warning = |key: &String| format!("{} has {key} more than once. The last value counts", directory.show(file));
     warnings.extend(document.repeated.iter().map(warning));
     Ok(document)
 }

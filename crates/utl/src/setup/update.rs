@@ -1,7 +1,7 @@
 //! Brings everything that is derived from a cluster's settings up to date, after any command that may change them.
 
 use super::backup::{self, Wanted};
-use super::folder::{Files, Folder};
+use super::directory::{Directory, Files};
 use super::member::Listed;
 use super::sources::Sources;
 use quorate_go_compat::shell_word;
@@ -13,39 +13,44 @@ pub(super) const MEMBERS_FILE: &str = "members.txt";
 const ENDPOINTS_EXPORT: &str = "export ETCDCTL_ENDPOINTS=";
 
 /// Adds the files that are missing or outdated.
-pub(super) fn plan(folder: &Folder, sources: &mut Sources, backup: Wanted, files: &mut Files) -> anyhow::Result<()> {
-    backup::set_up(folder, sources, backup, files)?;
-    sources.generate(folder, files)?;
+pub(super) fn plan(
+    directory: &Directory,
+    sources: &mut Sources,
+    backup: Wanted,
+    files: &mut Files,
+) -> anyhow::Result<()> {
+    backup::set_up(directory, sources, backup, files)?;
+    sources.generate(directory, files)?;
 
     // The operator may have adapted the script.
-    if !folder.has(SCRIPT_FILE) {
-        let directory = Some(sources.config_dir()).filter(|path| path.starts_with('/')).unwrap_or("/etc/quorate");
-        let line = format!("quorate_etc={}", shell_word(directory));
+    if !directory.has(SCRIPT_FILE) {
+        let config_dir = Some(sources.config_dir()).filter(|path| path.starts_with('/')).unwrap_or("/etc/quorate");
+        let line = format!("quorate_etc={}", shell_word(config_dir));
         files.add(SCRIPT_FILE, include_str!("machines.sh").replacen("quorate_etc=/etc/quorate", &line, 1));
     }
 
-    let cluster = sources.listed(folder)?;
+    let cluster = sources.listed(directory)?;
     let line = |member: &Listed| {
         format!("{} {} {}\n", member.name, member.host, member.client_urls.split(',').next().unwrap_or_default())
     };
     let members: String = cluster.iter().map(line).collect();
 
     // The operator may have chosen other endpoints, so they change only with the members.
-    let has_other_members = match folder.read_if_present(MEMBERS_FILE)? {
+    let has_other_members = match directory.read_if_present(MEMBERS_FILE)? {
         Some(present) => present != members,
-        None => sources.members.iter().any(|member| !folder.has(&member.name)),
+        None => sources.members.iter().any(|member| !directory.has(&member.name)),
     };
-    if let Some(script) = folder.read_if_present(ENVIRONMENT_FILE)?.filter(|_| has_other_members) {
+    if let Some(script) = directory.read_if_present(ENVIRONMENT_FILE)?.filter(|_| has_other_members) {
         let line = |line: &str| if line.starts_with(ENDPOINTS_EXPORT) { endpoints_line(&cluster) } else { line.to_owned() } + "\n";
-        files.update(folder, ENVIRONMENT_FILE.to_owned(), &script.lines().map(line).collect::<String>());
+        files.update(directory, ENVIRONMENT_FILE.to_owned(), &script.lines().map(line).collect::<String>());
     }
-    files.update(folder, MEMBERS_FILE.to_owned(), &members);
+    files.update(directory, MEMBERS_FILE.to_owned(), &members);
     Ok(())
 }
 
-/// Writes the planned files into a folder that exists, and tells the operator.
-pub(super) fn write(folder: &Folder, sources: &Sources, files: &Files) -> anyhow::Result<()> {
-    folder.replace(files)?;
+/// Writes the planned files into a directory that exists, and tells the operator.
+pub(super) fn write(directory: &Directory, sources: &Sources, files: &Files) -> anyhow::Result<()> {
+    directory.replace(files)?;
     for warning in &sources.warnings {
         eprintln!("Warning: {warning}.");
     }
@@ -55,7 +60,10 @@ pub(super) fn write(folder: &Folder, sources: &Sources, files: &Files) -> anyhow
         println!("The members' files are up to date.");
     } else {
         println!("Updated {}.", paths.join(", "));
-        println!("To bring the change to the running members: . {} && rollout", shell_word(&folder.show(SCRIPT_FILE)));
+        println!(
+            "To bring the change to the running members: . {} && rollout",
+            shell_word(&directory.show(SCRIPT_FILE))
+        );
     }
     Ok(())
 }

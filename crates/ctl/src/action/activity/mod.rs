@@ -10,7 +10,7 @@ pub(crate) mod slow;
 mod survey;
 pub(crate) mod usage;
 
-use quorate_go_compat::Moment;
+use quorate_go_compat::Timestamp;
 use quorate_proto::code::Code;
 use serde_json::Value;
 
@@ -52,7 +52,7 @@ fn explained(error: CallError) -> Failure {
 }
 
 fn time_text(unix_s: i64) -> String {
-    Moment::of_unix_s(unix_s).to_seconds()
+    Timestamp::of_unix_s(unix_s).to_seconds()
 }
 
 /// Returns a number of seconds in its two largest units, such as `3h12m`.

@@ -18,7 +18,7 @@ use super::source::Source;
 use super::{is_configuration, stored, warn};
 use crate::action::change::{Change, transaction};
 use crate::action::make_mirror::is_too_much;
-use crate::action::pages::{folder, range_of};
+use crate::action::pages::{range_of, with_slash};
 use crate::client::Client;
 use crate::invocation::{Invocation, OWN_PROGRAM};
 use quorate_cli::failure::{CallError, Failure};
@@ -85,9 +85,9 @@ enum Obstacle {
 
 /// `config diff`
 pub(crate) async fn diff(mut run: Invocation) -> Result<(), Failure> {
-    let [prefix, source] = run.exactly("config diff takes a prefix of keys, and a file or folder")?;
+    let [prefix, source] = run.exactly("config diff takes a prefix of keys, and a file or directory")?;
     let differs = async {
-        let goal = Goal::read(&folder(&prefix), &source, &run.values)?;
+        let goal = Goal::read(&with_slash(&prefix), &source, &run.values)?;
         let plan = goal.plan(&mut run.client().await?.0).await?;
         if let Some(key) = &plan.leased {
             warn(&format!("{} is on a lease of another program, so `config apply` would refuse it.", quote(key)));
@@ -105,8 +105,8 @@ pub(crate) async fn diff(mut run: Invocation) -> Result<(), Failure> {
 
 /// `config apply`
 pub(crate) async fn apply(mut run: Invocation) -> Result<(), Failure> {
-    let [prefix, source] = run.exactly("config apply takes a prefix of keys, and a file or folder")?;
-    let prefix = folder(&prefix);
+    let [prefix, source] = run.exactly("config apply takes a prefix of keys, and a file or directory")?;
+    let prefix = with_slash(&prefix);
     if prefix.is_empty() && run.values.is_set("prune") {
         return Err(Failure::arguments("--prune with an empty prefix would delete all other keys; name a prefix"));
     }

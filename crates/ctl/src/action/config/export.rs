@@ -7,7 +7,7 @@ use quorate_go_compat::{counted, is_printable, quote, word};
 use serde_json::{Value, json};
 
 use super::{Settings, is_configuration, stored};
-use crate::action::pages::folder;
+use crate::action::pages::with_slash;
 use crate::invocation::Invocation;
 use quorate_cli::failure::Failure;
 use quorate_cli::print::{Format, write_out};
@@ -27,7 +27,7 @@ enum Branch<'a> {
 /// `config export`
 pub(crate) async fn export(mut run: Invocation) -> Result<(), Failure> {
     let [prefix] = run.exactly("config export takes a prefix of keys")?;
-    let prefix = word::bytes(&folder(&prefix));
+    let prefix = word::bytes(&with_slash(&prefix));
     if !matches!(run.values.text("format"), "yaml" | "json" | "consul") {
         return Err(Failure::arguments("--format is yaml, json or consul"));
     }

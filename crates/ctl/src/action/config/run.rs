@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::is_configuration;
 use super::variables::{Rules, Variables};
 use crate::action::live::Live;
-use crate::action::pages::folder;
+use crate::action::pages::with_slash;
 use crate::action::quiet::Quiet;
 use crate::invocation::Invocation;
 use quorate_cli::child::{self, ChildFault, Stop};
@@ -37,7 +37,7 @@ pub(crate) async fn run(mut run: Invocation) -> Result<(), Failure> {
         [prefix, command @ ..]
             if !prefix.is_empty() && !command.is_empty() && run.values.words_before_dashes == Some(1) =>
         {
-            (folder(prefix), command.to_vec())
+            (with_slash(prefix), command.to_vec())
         }
         _ => return Err(Failure::arguments("config run takes a prefix of keys, and a command after --")),
     };

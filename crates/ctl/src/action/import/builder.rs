@@ -1,6 +1,6 @@
-//! The handle by which the async tasks of an import feed the thread that writes the new folder.
+//! The handle by which the async tasks of an import feed the thread that writes the new directory.
 //!
-//! The thread runs `quorate_datadir::follow`. When [`Builder::finish`] returns, the folder is complete or removed.
+//! The thread runs `quorate_datadir::follow`. When [`Builder::finish`] returns, the directory is complete or removed.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use quorate_datadir::build::Built;
 use quorate_datadir::follow::{Change, End, Feed, Next, follow};
 use quorate_datadir::initial_cluster::NewCluster;
-use quorate_datadir::layout::Folders;
+use quorate_datadir::layout::DataDirectories;
 use quorate_proto::quoratepb::Checkpoint;
 use tokio::sync::{mpsc, oneshot};
 
@@ -16,7 +16,7 @@ use quorate_cli::failure::Failure;
 
 /// Replies of the watch that wait for the disk, at the most.
 const REPLIES_WAITING_MAX: usize = 16;
-/// The thread's reason to remove the folder when it gets no more orders.
+/// The thread's reason to remove the directory when it gets no more orders.
 const GIVEN_UP: &str = "the import was given up";
 
 /// What the thread is told.
@@ -40,18 +40,18 @@ pub(super) struct Builder {
 }
 
 impl Builder {
-    pub(super) fn start(folders: Folders, cluster: NewCluster) -> Self {
+    pub(super) fn start(directories: DataDirectories, cluster: NewCluster) -> Self {
         let (orders, taken_orders) = mpsc::channel(REPLIES_WAITING_MAX);
         let (told_steps, steps) = mpsc::unbounded_channel();
         let (result, built) = oneshot::channel();
         std::thread::spawn(move || {
             let mut feed = Channels { orders: taken_orders, steps: told_steps };
-            let _ = result.send(follow(&folders, &cluster, &mut feed));
+            let _ = result.send(follow(&directories, &cluster, &mut feed));
         });
         Self { orders, steps, built }
     }
 
-    /// Waits until the folder belongs to this process, and returns the path for the snapshot.
+    /// Waits until the directory belongs to this process, and returns the path for the snapshot.
     pub(super) async fn claimed(&mut self) -> Result<PathBuf, Failure> {
         match self.steps.recv().await {
             Some(Step::Claimed(path)) => Ok(path),
@@ -79,7 +79,7 @@ impl Builder {
         ended()
     }
 
-    /// Finishes the folder, or removes it if `end` is an error.
+    /// Finishes the directory, or removes it if `end` is an error.
     pub(super) async fn finish(self, end: Result<End, Failure>) -> Result<Built, Failure> {
         let failure = match end {
             Ok(end) => self.order(Order::Apply(Next::End(end))).await.err(),
@@ -101,7 +101,7 @@ impl Builder {
 
 /// Stands for the thread's own error until [`Builder::finish`] fetches that.
 fn ended() -> Failure {
-    Failure::failed("the folder was not finished")
+    Failure::failed("the directory was not finished")
 }
 
 /// The thread's ends of the channels.

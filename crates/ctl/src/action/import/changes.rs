@@ -1,6 +1,6 @@
-//! The watch that passes etcd's changes on to the new folder, and how far it is.
+//! The watch that passes etcd's changes on to the new directory, and how far it is.
 //!
-//! Invariant: the folder gets every revision whole, and exactly once.
+//! Invariant: the directory gets every revision whole, and exactly once.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -29,7 +29,7 @@ const SILENCE: Duration = Duration::from_secs(3);
 /// What the watch waits for, in messages.
 const CHANGES: &str = "its changes";
 
-/// How far the folder and etcd are.
+/// How far the directory and etcd are.
 pub(super) struct Position {
     cluster_id: u64,
     /// The newest revision that was passed on.
@@ -53,7 +53,7 @@ impl Position {
         }
     }
 
-    /// The newest revision of the folder.
+    /// The newest revision of the directory.
     pub(super) fn copied(&self) -> i64 {
         *self.copied.borrow()
     }
@@ -63,12 +63,12 @@ impl Position {
         self.last_put.get()
     }
 
-    /// Waits until the folder has this revision.
+    /// Waits until the directory has this revision.
     pub(super) async fn reach(&self, revision: i64) {
         self.copied.subscribe().wait_for(|copied| *copied >= revision).await.expect("the sender is held here");
     }
 
-    /// Refuses other events of the folder's newest revision than it has: etcd was restored, and has used that number
+    /// Refuses other events of the directory's newest revision than it has: etcd was restored, and has used that number
     /// again.
     fn compare(&self, events: &[Event]) -> Result<(), Failure> {
         let of = |revision: i64| -> BTreeSet<u64> {
@@ -86,7 +86,7 @@ impl Position {
         Ok(())
     }
 
-    /// Asks a quorum for the newest revision. Refuses an etcd whose history is not the folder's.
+    /// Asks a quorum for the newest revision. Refuses an etcd whose history is not the directory's.
     pub(super) async fn look(&self, client: &mut Client) -> Result<pb::ResponseHeader, Setback> {
         let copied = self.copied();
         let header = catch_up(client).await?;
@@ -125,7 +125,7 @@ async fn watch_once(
     builder: &Builder,
     silence: Duration,
 ) -> Result<String, Failure> {
-    // The watch repeats the newest revision of the folder. Older releases of etcd leave out the deletions of the first revision if
+    // The watch repeats the newest revision of the directory. Older releases of etcd leave out the deletions of the first revision if
     // that one is compacted.
     let (key, range_end) = range_of(b"");
     let create = pb::WatchCreateRequest { key, range_end, start_revision: position.copied(), ..Default::default() };

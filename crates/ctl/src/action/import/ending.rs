@@ -26,7 +26,7 @@ const CHECKPOINT_INTERVAL_S: i64 = 300;
 /// What etcd has told of each lease.
 type Times = BTreeMap<i64, pb::LeaseTimeToLiveResponse>;
 
-/// Waits until the folder has etcd's newest revision, and returns the rest of the state.
+/// Waits until the directory has etcd's newest revision, and returns the rest of the state.
 pub(super) async fn find(
     source: &mut Source,
     position: &Position,

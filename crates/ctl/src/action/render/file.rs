@@ -17,7 +17,7 @@ pub(super) struct File {
     template: PathBuf,
     /// The absolute path of the file, without symbolic links.
     path: PathBuf,
-    /// The path of the new file while it is checked. It is in the same folder, from which programs resolve relative
+    /// The path of the new file while it is checked. It is in the same directory, from which programs resolve relative
     /// includes. Its name is hidden from patterns such as `*.conf`, and ends in the file's, since some checks go by the
     /// extension.
     candidate: PathBuf,
@@ -74,7 +74,7 @@ impl File {
             return Ok(());
         }
 
-        // The file leaves the hidden folder only when it has its permissions.
+        // The file leaves the hidden directory only when it has its permissions.
         let new = self.staging.clear()?.join(name);
         permissions
             .write(&self.staging, name, &new, content.as_bytes())

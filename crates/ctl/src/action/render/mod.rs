@@ -1,11 +1,11 @@
-//! `render`: keeps a file, or a folder of files, up to date with the keys below a prefix.
+//! `render`: keeps a file, or a directory of files, up to date with the keys below a prefix.
 //!
 //! Each round starts from the keys of one revision. It writes the new files under other names, lets the user's command
 //! check them, renames them, and then runs the user's command that reloads the service. A round that changes no byte
 //! runs neither command. A round that fails leaves the old files, and is repeated.
 
+mod directory;
 mod file;
-mod folder;
 mod permissions;
 mod staging;
 mod template;
@@ -25,8 +25,8 @@ use super::pages;
 use super::quiet::Quiet;
 use crate::client::Client;
 use crate::invocation::Invocation;
+use directory::Directory;
 use file::File;
-use folder::Folder;
 use permissions::Permissions;
 use quorate_cli::failure::Failure;
 use quorate_cli::interrupt::Interrupt;
@@ -46,13 +46,13 @@ type Keys<'a> = [(&'a [u8], &'a [u8])];
 /// The files that the flags name.
 enum Place {
     File { template: PathBuf, to: PathBuf },
-    Folder { path: PathBuf, prunes: bool },
+    Directory { path: PathBuf, prunes: bool },
 }
 
 /// The files that are kept up to date.
 enum Target {
     File(File),
-    Folder(Folder),
+    Directory(Directory),
 }
 
 /// Everything that a round works with, except the keys.
@@ -76,7 +76,7 @@ struct Commands {
 /// `render`
 pub(crate) async fn render(mut run: Invocation) -> Result<(), Failure> {
     let [prefix] = run.exactly("render takes a prefix of keys")?;
-    let prefix = pages::folder(&prefix);
+    let prefix = pages::with_slash(&prefix);
     let quiet = Quiet::read(&run.values)?;
     let mode = run.values.given("mode").map(permissions::parse_mode).transpose().map_err(Failure::arguments)?;
 
@@ -84,7 +84,7 @@ pub(crate) async fn render(mut run: Invocation) -> Result<(), Failure> {
     let is_once = run.values.is_set("once");
     let given = |name| run.values.given(name).map(|path| PathBuf::from(word::os_string(path)));
     let place = match (given("to-folder"), given("template"), given("to")) {
-        (Some(path), None, None) => Place::Folder { path, prunes },
+        (Some(path), None, None) => Place::Directory { path, prunes },
         _ if prunes => return Err(Failure::arguments("--prune needs --to-folder, and no template")),
         (None, Some(template), Some(to)) => Place::File { template, to },
         (None, Some(template), None) if is_once && given("check").or(given("reload")).or(given("mode")).is_none() => {
@@ -160,16 +160,16 @@ impl Job {
     async fn round(&mut self, live: &Live) -> Result<(), String> {
         let Self { prefix, place, target, permissions, commands } = self;
 
-        // The hidden folder, and with it the lock, is gone if its parent was removed. A link may also lead elsewhere by now.
+        // The hidden directory, and with it the lock, is gone if its parent was removed. A link may also lead elsewhere by now.
         if !target.staging().is_intact() || resolve(place.path()) != target.path() {
             *target = place.open(prefix)?;
         }
 
-        // After an error there is no reload, since a folder may be half changed.
+        // After an error there is no reload, since a directory may be half changed.
         let keys = live.below(prefix);
         let skipped = match target {
             Target::File(file) => file.update(&keys, permissions, commands).await.map(|()| None)?,
-            Target::Folder(folder) => folder.update(&keys, permissions, commands).await?,
+            Target::Directory(directory) => directory.update(&keys, permissions, commands).await?,
         };
 
         let errors: Vec<String> =
@@ -178,7 +178,7 @@ impl Job {
     }
 }
 
-/// Returns the absolute path at the end of all symbolic links. The file or folder there need not exist.
+/// Returns the absolute path at the end of all symbolic links. The file or directory there need not exist.
 fn resolve(path: &Path) -> PathBuf {
     let mut path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     for _ in 0..LINKS_MAX {
@@ -193,14 +193,14 @@ fn resolve(path: &Path) -> PathBuf {
 impl Place {
     fn path(&self) -> &Path {
         match self {
-            Self::File { to: path, .. } | Self::Folder { path, .. } => path,
+            Self::File { to: path, .. } | Self::Directory { path, .. } => path,
         }
     }
 
     fn open(&self, prefix: &str) -> Result<Target, String> {
         match self {
             Self::File { template, to } => File::open(template.clone(), to, prefix).map(Target::File),
-            Self::Folder { path, prunes } => Folder::open(path, prefix, *prunes).map(Target::Folder),
+            Self::Directory { path, prunes } => Directory::open(path, prefix, *prunes).map(Target::Directory),
         }
     }
 }
@@ -209,14 +209,14 @@ impl Target {
     fn path(&self) -> &Path {
         match self {
             Self::File(file) => file.path(),
-            Self::Folder(folder) => folder.path(),
+            Self::Directory(directory) => directory.path(),
         }
     }
 
     fn staging(&self) -> &Staging {
         match self {
             Self::File(file) => file.staging(),
-            Self::Folder(folder) => folder.staging(),
+            Self::Directory(directory) => directory.staging(),
         }
     }
 }
@@ -238,7 +238,7 @@ impl Commands {
         Ok(Self { check: line("check")?, reload: line("reload")?, timeout, is_ending })
     }
 
-    /// Lets `--check` decide on a new file or folder.
+    /// Lets `--check` decide on a new file or directory.
     async fn check(&self, rendered: &Path) -> Result<(), String> {
         let Some(line) = &self.check else { return Ok(()) };
         let variables = [("RENDERED", word::argument(rendered.as_os_str()))];

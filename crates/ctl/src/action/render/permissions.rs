@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::staging::{Staging, mark_of};
 
-/// The note in the hidden folder.
+/// The note in the hidden directory.
 const NOTE: &str = "permissions";
 /// The most files that are remembered although no key asks for them.
 const GONE_MAX: usize = 4_096;

@@ -1,4 +1,4 @@
-//! The hidden folder in which `render` prepares files and keeps its notes.
+//! The hidden directory in which `render` prepares files and keeps its notes.
 //!
 //! It lies beside the files, so that a rename moves them into place in one step. Only one process at a time can use it.
 //! A marker in it says that files have changed and the service was not reloaded, so a reload is not lost when the
@@ -12,21 +12,21 @@ use std::path::{Path, PathBuf};
 use quorate_go_compat::{hex, io_text};
 use sha2::{Digest, Sha256};
 
-/// The beginning of the names of these folders.
+/// The beginning of the names of these directories.
 pub(super) const HIDDEN: &str = ".quorate-render-";
-/// The folder for new files, and the marker of a reload that is due.
+/// The directory for new files, and the marker of a reload that is due.
 const NEW: &str = "new";
 const RELOAD: &str = "reload";
 const MARK_BYTES: usize = 16;
 
-/// A hidden folder that this process has locked.
+/// A hidden directory that this process has locked.
 pub(super) struct Staging {
     path: PathBuf,
     lock: File,
 }
 
 impl Staging {
-    /// Opens the hidden folder in `parent` for one job. Jobs with different names can share a parent.
+    /// Opens the hidden directory in `parent` for one job. Jobs with different names can share a parent.
     pub(super) fn open(parent: &Path, job: &[u8]) -> Result<Self, String> {
         let path = parent.join(format!("{HIDDEN}{}", hex(&Sha256::digest(job)[..6])));
 
@@ -37,7 +37,7 @@ impl Staging {
         }
         let found = fs::symlink_metadata(&path).map_err(|error| failed("open", &path, &error))?;
         if !found.is_dir() || found.uid() != rustix::process::geteuid().as_raw() {
-            return Err(format!("{} is not a folder of this user: run as its owner, or remove it", path.display()));
+            return Err(format!("{} is not a directory of this user: run as its owner, or remove it", path.display()));
         }
 
         let lock = File::open(&path).map_err(|error| failed("open", &path, &error))?;
@@ -50,7 +50,7 @@ impl Staging {
         }
     }
 
-    /// Returns whether the folder that was locked is still at its path.
+    /// Returns whether the directory that was locked is still at its path.
     pub(super) fn is_intact(&self) -> bool {
         let identity = |found: Metadata| (found.dev(), found.ino());
         fs::symlink_metadata(&self.path).ok().map(identity) == self.lock.metadata().ok().map(identity)
@@ -60,9 +60,9 @@ impl Staging {
         &self.path
     }
 
-    /// Returns the folder of the job's files.
+    /// Returns the directory of the job's files.
     pub(super) fn parent(&self) -> &Path {
-        self.path.parent().expect("it was opened in a folder")
+        self.path.parent().expect("it was opened in a directory")
     }
 
     /// Replaces a note in one step, unless it has this content.
@@ -81,12 +81,12 @@ impl Staging {
         written.map_err(|error| failed("write", &note, &error))
     }
 
-    /// Returns the path of a note in the hidden folder.
+    /// Returns the path of a note in the hidden directory.
     pub(super) fn note(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
 
-    /// Returns an empty folder for new files.
+    /// Returns an empty directory for new files.
     pub(super) fn clear(&self) -> Result<PathBuf, String> {
         let new = self.path.join(NEW);
         match fs::remove_dir_all(&new) {

@@ -4,7 +4,7 @@ use super::*;
 use crate::peer::dial::Reference;
 use crate::peer::keyring::Keyring;
 use quorate_net::socket::{Remote, Socket};
-use quorate_net::tls::test_certificates::{Authority, Folder, Leaf, Wanted};
+use quorate_net::tls::test_certificates::{CertificateAuthority, Directory, Leaf, Wanted};
 use quorate_net::tls::{Endpoint, Protocol, TlsDialer, TlsSettings};
 use quorate_testing::MemoryDisk;
 use tokio::net::UnixStream;
@@ -13,11 +13,11 @@ const LISTED: &str = "https://m1.test:2380";
 const UNLISTED: &str = "https://app.test:2380";
 
 /// The settings of a port that shows `own`, and asks for certificates of `trusted` unless that is empty.
-fn port(folder: &Folder, name: &str, own: &Leaf, trusted: &str) -> TlsSettings {
+fn port(directory: &Directory, name: &str, own: &Leaf, trusted: &str) -> TlsSettings {
     TlsSettings {
-        cert_file: Some(folder.write(&format!("{name}.crt"), &own.certificate)),
-        key_file: Some(folder.write(&format!("{name}.key"), &own.key)),
-        trusted_ca_file: (!trusted.is_empty()).then(|| folder.write(&format!("{name}-ca.crt"), trusted)),
+        cert_file: Some(directory.write(&format!("{name}.crt"), &own.certificate)),
+        key_file: Some(directory.write(&format!("{name}.key"), &own.key)),
+        trusted_ca_file: (!trusted.is_empty()).then(|| directory.write(&format!("{name}-ca.crt"), trusted)),
         skip_client_san_verification: true,
         ..TlsSettings::default()
     }
@@ -36,8 +36,8 @@ fn trust(token: &str, peer: &TlsSettings, client: &TlsSettings) -> Trust {
 }
 
 fn caller(trust: &Trust, leaf: &Leaf) -> Caller {
-    let folder = Folder::new("caller");
-    let settings = TlsSettings { trusts_everybody: true, ..port(&folder, "caller", leaf, "") };
+    let directory = Directory::new("caller");
+    let settings = TlsSettings { trusts_everybody: true, ..port(&directory, "caller", leaf, "") };
     let dialer = TlsDialer::new(&settings, Protocol::Http1).unwrap();
 
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
@@ -79,9 +79,9 @@ fn for_clients_only<'a>(hosts: &'a [&'a str]) -> Wanted<'a> {
 
 #[test]
 fn a_client_certificate_of_a_shared_authority_makes_no_member() {
-    let (folder, authority) = (Folder::new("shared"), Authority::new("both"));
+    let (directory, authority) = (Directory::new("shared"), CertificateAuthority::new("both"));
     let own = authority.sign(&Wanted::new("m1", &["m1.test"]));
-    let both = port(&folder, "both", &own, &authority.pem());
+    let both = port(&directory, "both", &own, &authority.pem());
     let secret = trust("secret", &both, &both);
     assert_eq!(secret.exposure(), Some(Exposure::SharedAuthority));
 
@@ -114,9 +114,10 @@ fn a_client_certificate_of_a_shared_authority_makes_no_member() {
 #[test]
 fn an_own_authority_or_an_allowed_name_needs_no_token() {
     // The two authorities have one name, as those of two runs of a script do.
-    let (folder, peers, clients) = (Folder::new("own"), Authority::new("same"), Authority::new("same"));
-    let peer = port(&folder, "peer", &peers.sign(&Wanted::new("m1", &["m1.test"])), &peers.pem());
-    let client = port(&folder, "client", &clients.sign(&Wanted::new("m1", &["m1.test"])), &clients.pem());
+    let (directory, peers, clients) =
+        (Directory::new("own"), CertificateAuthority::new("same"), CertificateAuthority::new("same"));
+    let peer = port(&directory, "peer", &peers.sign(&Wanted::new("m1", &["m1.test"])), &peers.pem());
+    let client = port(&directory, "client", &clients.sign(&Wanted::new("m1", &["m1.test"])), &clients.pem());
     let named = TlsSettings { allowed_common_names: vec!["app".to_owned()], ..peer.clone() };
 
     for trust in [trust("secret", &peer, &client), trust("secret", &named, &peer)] {
@@ -128,8 +129,8 @@ fn an_own_authority_or_an_allowed_name_needs_no_token() {
 
 #[test]
 fn a_member_at_a_new_host_proves_itself_with_its_key() {
-    let (folder, authority) = (Folder::new("moved"), Authority::new("both"));
-    let port = port(&folder, "peer", &authority.sign(&Wanted::new("m1", &["m1.test"])), &authority.pem());
+    let (directory, authority) = (Directory::new("moved"), CertificateAuthority::new("both"));
+    let port = port(&directory, "peer", &authority.sign(&Wanted::new("m1", &["m1.test"])), &authority.pem());
     let trust = trust("etcd-cluster", &port, &port);
     let [moved, client] =
         ["moved.test", "app.test"].map(|host| caller(&trust, &authority.sign(&Wanted::new("m", &[host]))));
@@ -151,12 +152,13 @@ fn a_member_at_a_new_host_proves_itself_with_its_key() {
 
 #[test]
 fn a_separate_certificate_of_a_retired_authority_is_told() {
-    let (folder, present, retired) = (Folder::new("retired"), Authority::new("present"), Authority::new("retired"));
-    let peer = port(&folder, "peer", &present.sign(&Wanted::new("m1", &["m1.test"])), &present.pem());
+    let (directory, present, retired) =
+        (Directory::new("retired"), CertificateAuthority::new("present"), CertificateAuthority::new("retired"));
+    let peer = port(&directory, "peer", &present.sign(&Wanted::new("m1", &["m1.test"])), &present.pem());
     let trust = Trust { client_tls: None, ..trust("secret", &peer, &peer) };
 
     for (signer, expected) in [(&present, &[][..]), (&retired, &[UNTRUSTED_OWN])] {
-        let own = port(&folder, "separate", &signer.sign(&for_clients_only(&[])), "");
+        let own = port(&directory, "separate", &signer.sign(&for_clients_only(&[])), "");
         let settings = TlsSettings { client_cert_file: own.cert_file, client_key_file: own.key_file, ..peer.clone() };
         assert_eq!(trust.warnings(&TlsDialer::new(&settings, Protocol::Http1).unwrap()), expected);
     }
@@ -164,7 +166,7 @@ fn a_separate_certificate_of_a_retired_authority_is_told() {
 
 #[test]
 fn authorities_that_are_related_count_as_shared() {
-    let (root, other) = (Authority::new("root"), Authority::new("other"));
+    let (root, other) = (CertificateAuthority::new("root"), CertificateAuthority::new("other"));
     let middle = root.intermediate("middle");
     let low = middle.intermediate("low");
 
@@ -176,9 +178,9 @@ fn authorities_that_are_related_count_as_shared() {
         ("clients far below", root.pem(), low.pem(), &low, low.pem() + &middle.pem(), false),
         ("no client certificates", root.pem(), String::new(), &root, String::new(), true),
     ] {
-        let (folder, own) = (Folder::new("related"), root.sign(&Wanted::new("m1", &["m1.test"])));
+        let (directory, own) = (Directory::new("related"), root.sign(&Wanted::new("m1", &["m1.test"])));
         let trust =
-            trust("secret", &port(&folder, "peer", &own, &of_peers), &port(&folder, "client", &own, &of_clients));
+            trust("secret", &port(&directory, "peer", &own, &of_peers), &port(&directory, "client", &own, &of_clients));
         let mut leaf = signer.sign(&for_clients_only(&[]));
         leaf.certificate.push_str(&chain);
 

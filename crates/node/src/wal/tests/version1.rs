@@ -30,7 +30,7 @@ fn header(sequence: u64, first_frame: u64) -> Vec<u8> {
 /// Builds a version 1 log of two segments with one entry each. The bytes `rest` follow the frame in the second segment.
 fn old_log(rest: &[u8]) -> (MemoryDisk, Model) {
     let disk = MemoryDisk::new();
-    disk.create_folder("wal").expect("the disk works");
+    disk.create_directory("wal").expect("the disk works");
     let hard_state = HardState { term: 1, vote: 1, commit: 1 };
     let entries = [entry(1, 1, 100), entry(2, 1, 50)];
     let opening = |index, term| [Record::Position { index, term }, Record::HardState(hard_state)];

@@ -19,8 +19,8 @@ const ED25519: &[u8] = file!("ed25519.pem");
 const ED25519_PUBLIC: &[u8] = file!("ed25519.pub.pem");
 const SECRET: &[u8] = b"a secret of some length";
 
-fn at(wall_ms: u64) -> Moment {
-    Moment { steady: Instant::now(), wall_ms, cluster: None }
+fn at(wall_ms: u64) -> ClockReading {
+    ClockReading { monotonic: Instant::now(), wall_ms, cluster: None }
 }
 
 fn session() -> Session {
@@ -90,9 +90,10 @@ fn a_token_ends_at_its_time() {
     }
     let tokens = tokens("HS256", b"", SECRET);
     let begin = Instant::now();
-    let token = tokens.issue(&session(), Moment { steady: begin, wall_ms: 5_000, cluster: None }).expect("a token");
-    let later = |seconds: u64| Moment {
-        steady: begin + Duration::from_secs(seconds),
+    let token =
+        tokens.issue(&session(), ClockReading { monotonic: begin, wall_ms: 5_000, cluster: None }).expect("a token");
+    let later = |seconds: u64| ClockReading {
+        monotonic: begin + Duration::from_secs(seconds),
         wall_ms: 5_000 + seconds * 1_000,
         cluster: None,
     };

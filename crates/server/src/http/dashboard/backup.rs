@@ -53,21 +53,21 @@ async fn status(server: &ServerState, origin: Origin, token: Option<HeaderValue>
 /// Returns the fields that the page shows. `BackupReply` in dashboard/script/types.d.ts describes them.
 fn summary(reply: BackupResponse) -> Value {
     let state = reply.state.unwrap_or_default();
-    let (order, mark) = (state.order.unwrap_or_default(), state.mark.unwrap_or_default());
-    let kept = order.retention.unwrap_or(retention::DEFAULT);
+    let (series, mark) = (state.series.unwrap_or_default(), state.mark.unwrap_or_default());
+    let kept = series.retention.unwrap_or(retention::DEFAULT);
     let uploaded = (mark.revision > 0)
         .then(|| serde_json::json!({ "revision": mark.revision.to_string(), "unix_s": after(mark.unix_s) }));
 
     // Like `ctl backup status`, the page promises only restore points that the uploader has read back.
-    let is_sound = order.run != 0 && mark.base_index != 0 && mark.problem.is_empty();
+    let is_sound = series.run != 0 && mark.base_index != 0 && mark.problem.is_empty();
     let oldest = mark.proven.filter(|_| is_sound);
     let oldest =
         oldest.map(|copy| serde_json::json!({ "revision": copy.revision.to_string(), "unix_s": after(copy.unix_s) }));
 
     serde_json::json!({
-        "url": order.url,
-        "running": order.run != 0,
-        "encrypted": order.encrypted,
+        "url": series.url,
+        "running": series.run != 0,
+        "encrypted": series.encrypted,
         "kept": { "all_s": kept.all_s, "hourly_s": kept.hourly_s, "daily_s": kept.daily_s },
         "uploader": mark.member.to_string(),
         "checked_unix_s": mark.checked_unix_s,

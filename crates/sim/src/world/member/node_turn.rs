@@ -41,7 +41,7 @@ impl World {
         let is_due = is_time && process.status.leader == process.status.id;
         if is_due && process.reader.cluster().feature_level() < FeatureLevel::NEWEST {
             let operation =
-                Some(Operation::FeatureLevelSet(FeatureLevelSet { level: FeatureLevel::NEWEST.0, history: 1 }));
+                Some(Operation::FeatureLevelSet(FeatureLevelSet { level: FeatureLevel::NEWEST.0, timeline: 1 }));
             self.tell(member, Input::Propose(vec![Command { id: 0, operation, ..Command::default() }]));
         }
     }

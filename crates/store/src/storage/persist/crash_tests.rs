@@ -1,7 +1,7 @@
 //! The power goes at every single operation of a random workload: what is found afterwards is exactly the state of the
 //! latest durable checkpoint, or of the one that was being written.
 
-use super::{Known, SnapshotSource, StoreFolder, offer};
+use super::{Known, SnapshotSource, StoreDirectory, offer};
 use crate::error::DiskError;
 use crate::kv::range::KeyRange;
 use crate::kv::revision::Revision;
@@ -26,7 +26,7 @@ type Contents = Vec<(Vec<u8>, Vec<(Version, Bytes)>)>;
 /// A store in small: what the layers above do with the log, the index and the checkpoints.
 struct MiniStore {
     disk: Arc<dyn Disk>,
-    home: StoreFolder,
+    home: StoreDirectory,
     log: RevLog,
     index: KeyIndex,
     revision: i64,
@@ -45,9 +45,9 @@ struct Witness {
     latest: u64,
 }
 
-fn open_log(disk: &Arc<dyn Disk>, folder: &str, checkpoint: &Checkpoint) -> Result<(RevLog, KeyIndex), DiskError> {
+fn open_log(disk: &Arc<dyn Disk>, directory: &str, checkpoint: &Checkpoint) -> Result<(RevLog, KeyIndex), DiskError> {
     let mut index = KeyIndex::new();
-    let mut log = RevLog::open(disk.clone(), folder, CONFIG, &checkpoint.segments, &mut |entry| {
+    let mut log = RevLog::open(disk.clone(), directory, CONFIG, &checkpoint.segments, &mut |entry| {
         index.append(entry.key, Version::from(&entry));
     })?;
     index.prune(
@@ -64,9 +64,9 @@ impl MiniStore {
     fn open(disk: &MemoryDisk, seed: u64) -> Result<Self, DiskError> {
         let hostile = HostileContents::new(seed).with_files_of(disk);
         let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-        let (home, checkpoint) = StoreFolder::open(disk.clone(), "data")?;
+        let (home, checkpoint) = StoreDirectory::open(disk.clone(), "data")?;
         let checkpoint = checkpoint.unwrap_or(Checkpoint { revision: 1, ..Checkpoint::default() });
-        let (log, index) = open_log(&disk, &home.folder(), &checkpoint)?;
+        let (log, index) = open_log(&disk, &home.directory(), &checkpoint)?;
         let Checkpoint { revision, compact_revision, applied_index: applied, .. } = checkpoint;
         Ok(Self { disk, home, log, index, revision, compact_revision, applied, begun: None, hostile })
     }
@@ -194,7 +194,7 @@ impl MiniStore {
         let received = sink.finish()?;
         let checkpoint = received.checkpoint.clone();
         self.home.promote(&received)?;
-        (self.log, self.index) = open_log(&self.disk, &self.home.folder(), &checkpoint)?;
+        (self.log, self.index) = open_log(&self.disk, &self.home.directory(), &checkpoint)?;
         Ok(())
     }
 

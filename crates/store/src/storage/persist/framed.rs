@@ -72,9 +72,9 @@ pub(super) fn aside(name: &str) -> String {
     format!("{name}.new")
 }
 
-/// Replaces a file: written aside, synced, renamed, its folder synced.
-pub(super) fn replace(disk: &dyn Disk, folder: &str, name: &str, kind: Kind, body: &[u8]) -> Result<(), DiskError> {
-    let (path, new) = (format!("{folder}/{name}"), format!("{folder}/{}", aside(name)));
+/// Replaces a file: written aside, synced, renamed, its directory synced.
+pub(super) fn replace(disk: &dyn Disk, directory: &str, name: &str, kind: Kind, body: &[u8]) -> Result<(), DiskError> {
+    let (path, new) = (format!("{directory}/{name}"), format!("{directory}/{}", aside(name)));
     let write = || {
         let file = disk.create(&new)?;
         file.write_at(&encode(kind, body), 0)?;
@@ -82,7 +82,7 @@ pub(super) fn replace(disk: &dyn Disk, folder: &str, name: &str, kind: Kind, bod
     };
     write().map_err(|error| DiskError::io(&new, error))?;
     disk.rename(&new, &path).map_err(|error| DiskError::io(&path, error))?;
-    disk.sync_dir(folder).map_err(|error| DiskError::io(folder, error))
+    disk.sync_dir(directory).map_err(|error| DiskError::io(directory, error))
 }
 
 /// The body of a file; `None` when there is no such file.

@@ -1,7 +1,7 @@
-//! Generations: whole states of the store, each in a folder, one of them current.
+//! Generations: whole states of the store, each in a directory, one of them current.
 //!
 //! Owns the names below the root and when each may go. Does not own what a checkpoint means. Invariant: `CURRENT` names
-//! a folder that is durable; every generation but the first has had a checkpoint from its beginning.
+//! a directory that is durable; every generation but the first has had a checkpoint from its beginning.
 
 use super::framed::{self, Kind};
 use super::snapshot::{Received, SnapshotSink};
@@ -24,9 +24,9 @@ const CHECKPOINT_COPY: &str = "CHECKPOINT.copy";
 const CHECKPOINT_KIND: Kind = Kind { magic: *b"QCKP", version: 2 };
 const FIRST_GENERATION: u64 = 1;
 
-/// The store's folder: `CURRENT` names the generation in use, each generation is a folder with its segments and its
+/// The store's directory: `CURRENT` names the generation in use, each generation is a directory with its segments and its
 /// checkpoint. A snapshot from another member is written as a new generation and becomes current by one rename.
-pub struct StoreFolder {
+pub struct StoreDirectory {
     disk: Arc<dyn Disk>,
     root: String,
     generation: u64,
@@ -39,28 +39,28 @@ pub struct StoreFolder {
     damaged: Vec<DiskError>,
 }
 
-fn folder_name(generation: u64) -> String {
+fn directory_name(generation: u64) -> String {
     format!("{generation:08}")
 }
 
-/// The generation of a folder name, if it is one.
+/// The generation of a directory name, if it is one.
 fn generation_of(name: &str) -> Option<u64> {
-    name.parse().ok().filter(|&generation| folder_name(generation) == name)
+    name.parse().ok().filter(|&generation| directory_name(generation) == name)
 }
 
 /// Replaces the checkpoint of a generation, and then its copy. The segments it names are synced already. Durable when it
 /// returns.
-pub(crate) fn replace_checkpoint(disk: &dyn Disk, folder: &str, checkpoint: &Checkpoint) -> Result<(), DiskError> {
+pub(crate) fn replace_checkpoint(disk: &dyn Disk, directory: &str, checkpoint: &Checkpoint) -> Result<(), DiskError> {
     let body = checkpoint.encode_to_vec();
     let has_level = FeatureLevel(checkpoint.feature_level) > FeatureLevel::BASE;
     let kind = if has_level { CHECKPOINT_KIND } else { Kind { version: 1, ..CHECKPOINT_KIND } };
-    framed::replace(disk, folder, CHECKPOINT, kind, &body)?;
-    framed::replace(disk, folder, CHECKPOINT_COPY, kind, &body)
+    framed::replace(disk, directory, CHECKPOINT, kind, &body)?;
+    framed::replace(disk, directory, CHECKPOINT_COPY, kind, &body)
 }
 
 /// The checkpoint in one of the two files.
-fn read_checkpoint(disk: &dyn Disk, folder: &str, name: &str) -> Result<Option<Checkpoint>, DiskError> {
-    let path = format!("{folder}/{name}");
+fn read_checkpoint(disk: &dyn Disk, directory: &str, name: &str) -> Result<Option<Checkpoint>, DiskError> {
+    let path = format!("{directory}/{name}");
     let Some(body) = framed::read(disk, &path, CHECKPOINT_KIND)? else { return Ok(None) };
     match Checkpoint::decode(&body[..]) {
         Ok(Checkpoint { feature_level: found, .. }) if FeatureLevel(found) > FeatureLevel::NEWEST => {
@@ -75,16 +75,16 @@ fn read_checkpoint(disk: &dyn Disk, folder: &str, name: &str) -> Result<Option<C
 /// The checkpoint of a generation, from its copy if need be: then `damaged` says why.
 fn find_checkpoint(
     disk: &dyn Disk,
-    folder: &str,
+    directory: &str,
     damaged: &mut Vec<DiskError>,
 ) -> Result<Option<Checkpoint>, DiskError> {
-    let first = read_checkpoint(disk, folder, CHECKPOINT);
+    let first = read_checkpoint(disk, directory, CHECKPOINT);
     if !matches!(first, Ok(None) | Err(DiskError::Corrupt { .. })) {
         return first;
     }
-    match read_checkpoint(disk, folder, CHECKPOINT_COPY) {
+    match read_checkpoint(disk, directory, CHECKPOINT_COPY) {
         Ok(Some(copy)) => {
-            damaged.push(first.err().unwrap_or_else(|| missing_checkpoint(folder)));
+            damaged.push(first.err().unwrap_or_else(|| missing_checkpoint(directory)));
             Ok(Some(copy))
         }
         _ => first,
@@ -92,16 +92,16 @@ fn find_checkpoint(
 }
 
 /// What is wrong with a generation that had a checkpoint.
-pub(super) fn missing_checkpoint(folder: &str) -> DiskError {
-    DiskError::corrupt(format!("{folder}/{CHECKPOINT}"), 0, "the file is missing")
+pub(super) fn missing_checkpoint(directory: &str) -> DiskError {
+    DiskError::corrupt(format!("{directory}/{CHECKPOINT}"), 0, "the file is missing")
 }
 
-impl StoreFolder {
-    /// Opens the folder (creating it when absent), finds the current generation and its checkpoint, removes leftovers.
+impl StoreDirectory {
+    /// Opens the directory (creating it when absent), finds the current generation and its checkpoint, removes leftovers.
     ///
     /// No checkpoint means that none was ever written: the store is new.
     pub fn open(disk: Arc<dyn Disk>, root: &str) -> Result<(Self, Option<Checkpoint>), DiskError> {
-        disk.create_folder(root).map_err(|error| DiskError::io(root, error))?;
+        disk.create_directory(root).map_err(|error| DiskError::io(root, error))?;
         // Names that an end of the process alone left undurable must not go back once what they replaced is removed.
         disk.sync_dir(root).map_err(|error| DiskError::io(root, error))?;
         let current_path = format!("{root}/{CURRENT}");
@@ -122,15 +122,15 @@ impl StoreFolder {
                 }
             },
         };
-        let folders = disk.list_folders(root).map_err(|error| DiskError::io(root, error))?;
-        let folder = format!("{root}/{}", folder_name(generation));
-        if !folders.contains(&folder_name(generation)) {
-            return Err(DiskError::corrupt(folder, 0, "CURRENT names this folder, and it is not there"));
+        let directories = disk.list_directories(root).map_err(|error| DiskError::io(root, error))?;
+        let directory = format!("{root}/{}", directory_name(generation));
+        if !directories.contains(&directory_name(generation)) {
+            return Err(DiskError::corrupt(directory, 0, "CURRENT names this directory, and it is not there"));
         }
-        disk.sync_dir(&folder).map_err(|error| DiskError::io(&folder, error))?;
-        let checkpoint = find_checkpoint(&*disk, &folder, &mut damaged)?;
+        disk.sync_dir(&directory).map_err(|error| DiskError::io(&directory, error))?;
+        let checkpoint = find_checkpoint(&*disk, &directory, &mut damaged)?;
         if checkpoint.is_none() && generation != FIRST_GENERATION {
-            return Err(missing_checkpoint(&folder));
+            return Err(missing_checkpoint(&directory));
         }
         let mut home = Self {
             disk,
@@ -142,26 +142,26 @@ impl StoreFolder {
             damaged,
         };
         home.remove_other_generations()?;
-        // A snapshot needs an empty folder, and what could not be removed is still there.
+        // A snapshot needs an empty directory, and what could not be removed is still there.
         home.next_generation = AtomicU64::new(home.generations()?.into_iter().fold(generation, u64::max) + 1);
         home.remove_file(&format!("{root}/{}", framed::aside(CURRENT)))?;
         for name in [CHECKPOINT, CHECKPOINT_COPY] {
-            home.remove_file(&format!("{folder}/{}", framed::aside(name)))?;
+            home.remove_file(&format!("{directory}/{}", framed::aside(name)))?;
         }
         Ok((home, checkpoint))
     }
 
-    /// The folder of the current generation, where the revision log lives.
-    pub fn folder(&self) -> String {
-        format!("{}/{}", self.root, folder_name(self.generation))
+    /// The directory of the current generation, where the revision log lives.
+    pub fn directory(&self) -> String {
+        format!("{}/{}", self.root, directory_name(self.generation))
     }
 
     /// The error of a store that has segments though it never had a checkpoint: members write one before anything else.
     pub(crate) fn ensure_new(&self) -> Result<(), DiskError> {
-        let folder = self.folder();
-        let files = self.disk.list(&folder).map_err(|error| DiskError::io(&folder, error))?;
+        let directory = self.directory();
+        let files = self.disk.list(&directory).map_err(|error| DiskError::io(&directory, error))?;
         match files.iter().any(|file| file.ends_with(".seg")) {
-            true => Err(missing_checkpoint(&folder)),
+            true => Err(missing_checkpoint(&directory)),
             false => Ok(()),
         }
     }
@@ -180,12 +180,12 @@ impl StoreFolder {
 
     /// The error of a broken copy of the checkpoint. It may be missing, or that of the checkpoint before.
     pub(super) fn verify_copy(&self) -> Result<(), DiskError> {
-        read_checkpoint(&*self.disk, &self.folder(), CHECKPOINT_COPY).map(drop)
+        read_checkpoint(&*self.disk, &self.directory(), CHECKPOINT_COPY).map(drop)
     }
 
     /// Replaces the checkpoint, durably; after an error nothing more is written.
     pub fn write_checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), DiskError> {
-        self.guarded(|home| replace_checkpoint(&*home.disk, &home.folder(), checkpoint))
+        self.guarded(|home| replace_checkpoint(&*home.disk, &home.directory(), checkpoint))
     }
 
     /// Begins to receive a snapshot as a new generation; one at a time, an older unfinished one is removed. `own`: the segments
@@ -194,9 +194,9 @@ impl StoreFolder {
     pub fn receive(&self, own: Arc<SegmentSet>, is_sound: bool) -> Result<SnapshotSink, DiskError> {
         self.remove_other_generations()?;
         let generation = self.next_generation.fetch_add(1, Ordering::Relaxed);
-        let folder = format!("{}/{}", self.root, folder_name(generation));
-        self.disk.create_folder(&folder).map_err(|error| DiskError::io(&folder, error))?;
-        Ok(SnapshotSink::new(self.disk.clone(), folder, own, is_sound))
+        let directory = format!("{}/{}", self.root, directory_name(generation));
+        self.disk.create_directory(&directory).map_err(|error| DiskError::io(&directory, error))?;
+        Ok(SnapshotSink::new(self.disk.clone(), directory, own, is_sound))
     }
 
     /// Makes a received generation the current one; the old one's files are removed, but for those that are open and cannot be removed
@@ -204,16 +204,16 @@ impl StoreFolder {
     ///
     /// A generation that a later `receive` removed is refused, and nothing changes.
     pub fn promote(&mut self, received: &Received) -> Result<(), DiskError> {
-        let refused = |what: &str| DiskError::corrupt(&received.folder, 0, what);
-        let name = received.folder.strip_prefix(&self.root).and_then(|rest| rest.strip_prefix('/'));
+        let refused = |what: &str| DiskError::corrupt(&received.directory, 0, what);
+        let name = received.directory.strip_prefix(&self.root).and_then(|rest| rest.strip_prefix('/'));
         let Some(generation) = name.and_then(generation_of).filter(|&generation| generation > self.generation) else {
-            return Err(refused("a folder that is no newer generation of this store"));
+            return Err(refused("a directory that is no newer generation of this store"));
         };
-        // Where open files keep their folder, a sink that was given up can go on writing into what is left of its own.
+        // Where open files keep their directory, a sink that was given up can go on writing into what is left of its own.
         if generation + 1 != self.next_generation.load(Ordering::Relaxed) {
             return Err(refused("a generation that was given up for a later one"));
         }
-        if read_checkpoint(&*self.disk, &received.folder, CHECKPOINT)?.as_ref() != Some(&received.checkpoint) {
+        if read_checkpoint(&*self.disk, &received.directory, CHECKPOINT)?.as_ref() != Some(&received.checkpoint) {
             return Err(refused("a received generation without its checkpoint"));
         }
         self.guarded(|home| {
@@ -239,10 +239,10 @@ impl StoreFolder {
         outcome
     }
 
-    /// The generations that have a folder.
+    /// The generations that have a directory.
     fn generations(&self) -> Result<Vec<u64>, DiskError> {
-        let folders = self.disk.list_folders(&self.root).map_err(|error| DiskError::io(&self.root, error))?;
-        Ok(folders.iter().filter_map(|name| generation_of(name)).collect())
+        let directories = self.disk.list_directories(&self.root).map_err(|error| DiskError::io(&self.root, error))?;
+        Ok(directories.iter().filter_map(|name| generation_of(name)).collect())
     }
 
     /// Removes what older generations left, as far as it is not open any more. Costs nothing when nothing was left.
@@ -271,21 +271,21 @@ impl StoreFolder {
     ///
     /// Its checkpoint goes first, and durably: what is left of a generation must not pass for a whole one.
     fn remove_generation(&self, generation: u64) -> Result<bool, DiskError> {
-        let folder = format!("{}/{}", self.root, folder_name(generation));
-        let files = self.disk.list(&folder).map_err(|error| DiskError::io(&folder, error))?;
+        let directory = format!("{}/{}", self.root, directory_name(generation));
+        let files = self.disk.list(&directory).map_err(|error| DiskError::io(&directory, error))?;
         let checkpoints =
             [CHECKPOINT, CHECKPOINT_COPY].into_iter().filter(|name| files.iter().any(|file| file == name));
         let mut had_checkpoint = false;
         for name in checkpoints {
             had_checkpoint = true;
-            if !self.remove_file(&format!("{folder}/{name}"))? {
+            if !self.remove_file(&format!("{directory}/{name}"))? {
                 return Ok(false);
             }
         }
         if had_checkpoint {
-            self.disk.sync_dir(&folder).map_err(|error| DiskError::io(&folder, error))?;
+            self.disk.sync_dir(&directory).map_err(|error| DiskError::io(&directory, error))?;
         }
-        is_removed(&folder, self.disk.remove_folder(&folder))
+        is_removed(&directory, self.disk.remove_directory(&directory))
     }
 
     /// Removes a file, if there is one; `false`: it is open and stays.
@@ -304,10 +304,10 @@ fn read_current(disk: &dyn Disk, path: &str) -> Result<Option<u64>, DiskError> {
 
 /// The one generation with a whole checkpoint. There are two between the arrival of a snapshot and the removal of what was before.
 fn only_generation(disk: &dyn Disk, root: &str) -> Result<Option<u64>, DiskError> {
-    let folders = disk.list_folders(root).map_err(|error| DiskError::io(root, error))?;
-    let mut whole = folders.iter().filter_map(|name| generation_of(name)).filter(|&generation| {
-        let folder = format!("{root}/{}", folder_name(generation));
-        matches!(find_checkpoint(disk, &folder, &mut Vec::new()), Ok(Some(_)))
+    let directories = disk.list_directories(root).map_err(|error| DiskError::io(root, error))?;
+    let mut whole = directories.iter().filter_map(|name| generation_of(name)).filter(|&generation| {
+        let directory = format!("{root}/{}", directory_name(generation));
+        matches!(find_checkpoint(disk, &directory, &mut Vec::new()), Ok(Some(_)))
     });
     let first = whole.next();
     Ok(first.filter(|_| whole.next().is_none()))
@@ -316,17 +316,17 @@ fn only_generation(disk: &dyn Disk, root: &str) -> Result<Option<u64>, DiskError
 /// Makes the first generation. `CURRENT` exists from before the first checkpoint on, so a checkpoint without it means
 /// that it was lost.
 fn begin(disk: &dyn Disk, root: &str) -> Result<(), DiskError> {
-    for name in disk.list_folders(root).map_err(|error| DiskError::io(root, error))? {
-        let folder = format!("{root}/{name}");
-        let files = disk.list(&folder).map_err(|error| DiskError::io(&folder, error))?;
+    for name in disk.list_directories(root).map_err(|error| DiskError::io(root, error))? {
+        let directory = format!("{root}/{name}");
+        let files = disk.list(&directory).map_err(|error| DiskError::io(&directory, error))?;
         if generation_of(&name).is_some()
             && files.iter().any(|file| [CHECKPOINT, CHECKPOINT_COPY].contains(&file.as_str()))
         {
-            let what = format!("no file, though {folder} holds a checkpoint");
+            let what = format!("no file, though {directory} holds a checkpoint");
             return Err(DiskError::corrupt(format!("{root}/{CURRENT}"), 0, what));
         }
     }
-    let folder = format!("{root}/{}", folder_name(FIRST_GENERATION));
-    disk.create_folder(&folder).map_err(|error| DiskError::io(&folder, error))?;
+    let directory = format!("{root}/{}", directory_name(FIRST_GENERATION));
+    disk.create_directory(&directory).map_err(|error| DiskError::io(&directory, error))?;
     framed::replace(disk, root, CURRENT, CURRENT_KIND, &FIRST_GENERATION.to_le_bytes())
 }

@@ -69,7 +69,7 @@ pub(super) struct Holdings {
 /// Where the new generation is made.
 pub(super) struct Destination<'a> {
     pub(super) disk: &'a dyn Disk,
-    pub(super) folder: &'a str,
+    pub(super) directory: &'a str,
     /// Whether nothing was found broken in the store in use.
     pub(super) is_sound: bool,
 }
@@ -83,8 +83,8 @@ impl Destination<'_> {
         let reference = segment.reference();
         // A worn file may still hold what was repaired in memory only.
         let is_whole = || match self.is_sound && !segment.condition().needs_rewrite() {
-            true => is_complete(self.disk, own.folder(), &reference),
-            false => verify_segment(self.disk, own.folder(), &reference).is_ok(),
+            true => is_complete(self.disk, own.directory(), &reference),
+            false => verify_segment(self.disk, own.directory(), &reference).is_ok(),
         };
         if reference.id > SHARED_ID_MAX || !is_whole() {
             return None;
@@ -93,7 +93,7 @@ impl Destination<'_> {
             // By a handle of its own: should it fail, the store in use is to hear of it, too, with its next sync.
             self.disk.open(segment.path()).and_then(|file| file.sync()).ok()?;
         }
-        self.disk.link(segment.path(), &segment_path(self.folder, reference.id)).ok()?;
+        self.disk.link(segment.path(), &segment_path(self.directory, reference.id)).ok()?;
         Some(Shared { id: reference.id, length: reference.length })
     }
 }

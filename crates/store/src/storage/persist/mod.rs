@@ -14,7 +14,7 @@ mod crash_tests;
 #[cfg(test)]
 mod tests;
 
-pub use generations::StoreFolder;
+pub use generations::StoreDirectory;
 pub use holdings::{Known, offer};
 pub use snapshot::{Arrived, BuiltSnapshot, PIECE_BYTES_MAX, Received, SnapshotSink, SnapshotSource};
 pub use verify::{StoreReport, verify};

@@ -1,6 +1,6 @@
 //! Generations, checkpoints and the snapshot stream: what is kept, what is refused, and that a refusal changes nothing.
 
-use super::{Arrived, Known, Received, SnapshotSource, StoreFolder, offer};
+use super::{Arrived, Known, Received, SnapshotSource, StoreDirectory, offer};
 use crate::error::DiskError;
 use crate::kv::revision::Revision;
 use crate::storage::disk::Disk;
@@ -21,8 +21,8 @@ fn shared(disk: &MemoryDisk) -> Arc<dyn Disk> {
     Arc::new(disk.clone())
 }
 
-fn open(disk: &MemoryDisk) -> Result<(StoreFolder, Option<Checkpoint>), DiskError> {
-    StoreFolder::open(shared(disk), ROOT)
+fn open(disk: &MemoryDisk) -> Result<(StoreDirectory, Option<Checkpoint>), DiskError> {
+    StoreDirectory::open(shared(disk), ROOT)
 }
 
 fn append(log: &mut RevLog, main: i64) {
@@ -44,7 +44,7 @@ fn append_value(log: &mut RevLog, main: i64, value_bytes: usize) {
 /// A store with a checkpoint over some segments, the last of which may still grow.
 struct Fixture {
     disk: MemoryDisk,
-    home: StoreFolder,
+    home: StoreDirectory,
     log: RevLog,
     checkpoint: Checkpoint,
 }
@@ -57,7 +57,7 @@ impl Fixture {
     fn on(disk: MemoryDisk, leases: i64) -> Self {
         let (mut home, found) = open(&disk).unwrap();
         assert_eq!(found, None);
-        let mut log = RevLog::open(shared(&disk), &home.folder(), CONFIG, &[], &mut |_| {}).unwrap();
+        let mut log = RevLog::open(shared(&disk), &home.directory(), CONFIG, &[], &mut |_| {}).unwrap();
         for main in 2..30 {
             append(&mut log, main);
         }
@@ -96,14 +96,14 @@ impl Fixture {
 }
 
 /// A member without anything that takes a stream.
-fn receive(home: &StoreFolder, stream: &[u8]) -> Result<super::Received, DiskError> {
+fn receive(home: &StoreDirectory, stream: &[u8]) -> Result<super::Received, DiskError> {
     let mut sink = home.receive(SegmentSet::none(), true)?;
     sink.write(stream)?;
     sink.finish()
 }
 
-fn records_of(disk: &MemoryDisk, folder: &str, checkpoint: &Checkpoint) -> Vec<Record> {
-    let log = RevLog::open(shared(disk), folder, CONFIG, &checkpoint.segments, &mut |_| {}).unwrap();
+fn records_of(disk: &MemoryDisk, directory: &str, checkpoint: &Checkpoint) -> Vec<Record> {
+    let log = RevLog::open(shared(disk), directory, CONFIG, &checkpoint.segments, &mut |_| {}).unwrap();
     log.view().scan(0).map(Result::unwrap).collect()
 }
 
@@ -113,7 +113,7 @@ fn formats_are_pinned_byte_for_byte() {
     let disk = MemoryDisk::new();
     let mut home = open(&disk).unwrap().0;
     let config = RevLogConfig { segment_bytes: 16, ..CONFIG };
-    let mut log = RevLog::open(shared(&disk), &home.folder(), config, &[], &mut |_| {}).unwrap();
+    let mut log = RevLog::open(shared(&disk), &home.directory(), config, &[], &mut |_| {}).unwrap();
     let put =
         KeyValue { key: "k".into(), create_revision: 2, mod_revision: 2, version: 1, value: "v".into(), lease: 3 };
     let location = log.append(Revision { main: 2, sub: 0 }, false, &put.encode_to_vec(), &[]).unwrap();
@@ -163,7 +163,7 @@ fn a_new_store_begins_with_no_checkpoint_and_remembers_the_latest() {
     let later = Checkpoint { applied_index: 18, ..fixture.checkpoint.clone() };
     let mut home = open(&fixture.disk).unwrap().0;
     home.write_checkpoint(&later).unwrap();
-    assert_eq!(home.folder(), "data/00000001");
+    assert_eq!(home.directory(), "data/00000001");
     fixture.disk.crash(1);
     assert_eq!(open(&fixture.disk).unwrap().1, Some(later));
 }
@@ -258,7 +258,7 @@ fn what_is_missing_is_not_taken_for_a_new_store() {
     assert!(matches!(open(&disk), Err(DiskError::Corrupt { .. })), "nobody knows which of two is in use");
     drop(arrived);
     let disk = fixture.disk.fork();
-    disk.remove_folder("data/00000001").unwrap();
+    disk.remove_directory("data/00000001").unwrap();
     assert!(matches!(open(&disk), Err(DiskError::Corrupt { .. })), "the generation is lost");
     let disk = fixture.disk.fork();
     disk.remove(CHECKPOINT).unwrap();
@@ -270,7 +270,7 @@ fn what_is_missing_is_not_taken_for_a_new_store() {
     let received = receive(&home, &stream).unwrap();
     home.promote(&received).unwrap();
     for name in ["CHECKPOINT", "CHECKPOINT.copy"] {
-        disk.remove(&format!("{}/{name}", home.folder())).unwrap();
+        disk.remove(&format!("{}/{name}", home.directory())).unwrap();
     }
     assert!(matches!(open(&disk), Err(DiskError::Corrupt { .. })), "the received checkpoint is lost");
 }
@@ -283,9 +283,9 @@ fn leftovers_are_removed() {
         fixture.disk.create(path).unwrap();
     }
     drop(sink);
-    assert_eq!(fixture.disk.list_folders(ROOT).unwrap().len(), 2);
+    assert_eq!(fixture.disk.list_directories(ROOT).unwrap().len(), 2);
     open(&fixture.disk).unwrap();
-    assert_eq!(fixture.disk.list_folders(ROOT).unwrap(), ["00000001"]);
+    assert_eq!(fixture.disk.list_directories(ROOT).unwrap(), ["00000001"]);
     assert!(fixture.disk.paths().iter().all(|path| !path.ends_with(".new")));
 }
 
@@ -314,8 +314,8 @@ fn a_snapshot_travels_in_any_cut() {
         let (home, checkpoint) = open(&disk).unwrap();
         let checkpoint = checkpoint.unwrap();
         assert_eq!(checkpoint, fixture.received());
-        assert_eq!(records_of(&disk, &home.folder(), &checkpoint), fixture.records());
-        assert_eq!(disk.list_folders(ROOT).unwrap(), ["00000002"]);
+        assert_eq!(records_of(&disk, &home.directory(), &checkpoint), fixture.records());
+        assert_eq!(disk.list_directories(ROOT).unwrap(), ["00000002"]);
     }
 }
 
@@ -354,7 +354,7 @@ fn send_to_little(segment_bytes: u32, value_bytes: impl Iterator<Item = usize>) 
     let log_of = |lengths: &mut dyn Iterator<Item = usize>| {
         let disk = MemoryDisk::new();
         let home = open(&disk).unwrap().0;
-        let mut log = RevLog::open(shared(&disk), &home.folder(), config, &[], &mut |_| {}).unwrap();
+        let mut log = RevLog::open(shared(&disk), &home.directory(), config, &[], &mut |_| {}).unwrap();
         (2..).zip(lengths).for_each(|(main, length)| append_value(&mut log, main, length));
         let checkpoint = Checkpoint { segments: log.sync().unwrap(), ..Checkpoint::default() };
         (home, log, checkpoint, disk)
@@ -372,7 +372,7 @@ fn send_to_little(segment_bytes: u32, value_bytes: impl Iterator<Item = usize>) 
     }
     let received = sink.finish().unwrap();
     let expected: Vec<Record> = log.view().scan(0).map(Result::unwrap).collect();
-    assert!(records_of(&disk, &received.folder, &received.checkpoint) == expected, "other records");
+    assert!(records_of(&disk, &received.directory, &received.checkpoint) == expected, "other records");
     lengths
 }
 
@@ -423,25 +423,25 @@ fn a_segment_that_both_have_is_neither_sent_nor_copied() {
     let stream = SnapshotSource::new(&ahead.checkpoint, &ahead.log.view()).unwrap().total_bytes();
     assert!((sent as u64) < stream - common / 2, "{sent} of {stream} bytes were sent");
     let wanted: Vec<Record> = ahead.log.view().scan(0).map(Result::unwrap).collect();
-    let (folder, checkpoint) = (received.folder.clone(), received.checkpoint.clone());
+    let (directory, checkpoint) = (received.directory.clone(), received.checkpoint.clone());
     behind.home.promote(&received).unwrap();
     assert!(
-        records_of(&behind.disk, &folder, &checkpoint) == wanted,
+        records_of(&behind.disk, &directory, &checkpoint) == wanted,
         "the sender's records, once the old names are gone"
     );
 
     // The other way round: what arrived has other ids there, and both have it all the same.
     let ids = |segments: &[quorate_proto::quoratepb::SegmentRef]| segments.iter().map(|one| one.id).collect::<Vec<_>>();
     assert_ne!(ids(&ahead.checkpoint.segments), ids(&checkpoint.segments));
-    behind.log = RevLog::open(shared(&behind.disk), &folder, CONFIG, &checkpoint.segments, &mut |_| {}).unwrap();
+    behind.log = RevLog::open(shared(&behind.disk), &directory, CONFIG, &checkpoint.segments, &mut |_| {}).unwrap();
     (60..90).for_each(|main| append(&mut behind.log, main));
     behind.checkpoint = Checkpoint { revision: 89, segments: behind.log.sync().unwrap(), ..checkpoint };
     let (_, reused, received) = send_difference(&behind, &ahead, true);
     assert!(reused > common, "{reused} bytes of {common}");
     let wanted: Vec<Record> = behind.log.view().scan(0).map(Result::unwrap).collect();
-    let (folder, checkpoint) = (received.folder.clone(), received.checkpoint.clone());
+    let (directory, checkpoint) = (received.directory.clone(), received.checkpoint.clone());
     ahead.home.promote(&received).unwrap();
-    assert!(records_of(&ahead.disk, &folder, &checkpoint) == wanted, "and back");
+    assert!(records_of(&ahead.disk, &directory, &checkpoint) == wanted, "and back");
 }
 
 /// Turns a bit over in each 13th byte of the oldest segment of the second of two members, in turn.
@@ -467,7 +467,7 @@ fn a_segment_with_a_broken_byte_is_not_shared_by_a_store_that_has_found_damage()
                 behind.log.view().ordered().iter().for_each(|segment| segment.condition().mark_examined());
             }
             let (.., received) = send_difference(ahead, behind, is_repaired);
-            assert!(records_of(&behind.disk, &received.folder, &received.checkpoint) == wanted, "byte {position}");
+            assert!(records_of(&behind.disk, &received.directory, &received.checkpoint) == wanted, "byte {position}");
         });
     }
 }
@@ -477,9 +477,9 @@ fn a_segment_with_a_broken_byte_is_not_shared_by_a_store_that_has_found_damage()
 fn a_store_that_knows_of_no_damage_opens_with_what_it_shared() {
     let (mut broken, mut whole) = (0, 0);
     break_bytes(|ahead, behind, position, wanted| {
-        let (.., Received { checkpoint, folder, .. }) = send_difference(ahead, behind, true);
+        let (.., Received { checkpoint, directory, .. }) = send_difference(ahead, behind, true);
         let mut keys = 0;
-        let log = RevLog::open(shared(&behind.disk), &folder, CONFIG, &checkpoint.segments, &mut |_| keys += 1);
+        let log = RevLog::open(shared(&behind.disk), &directory, CONFIG, &checkpoint.segments, &mut |_| keys += 1);
         assert_eq!(keys, wanted.len(), "byte {position}: every record has its place");
         let read: Result<Vec<Record>, DiskError> = log.unwrap().view().scan(0).collect();
         match &read {
@@ -595,9 +595,9 @@ fn a_snapshot_outlives_compaction_and_growth_of_its_source() {
     for main in 30..200 {
         append(&mut fixture.log, main);
     }
-    let folder = fixture.home.folder();
+    let directory = fixture.home.directory();
     let references = fixture.log.sync().unwrap();
-    fixture.log = RevLog::open(shared(&fixture.disk), &folder, CONFIG, &references, &mut |entry| {
+    fixture.log = RevLog::open(shared(&fixture.disk), &directory, CONFIG, &references, &mut |entry| {
         dead.push(entry.location);
     })
     .unwrap();
@@ -605,7 +605,7 @@ fn a_snapshot_outlives_compaction_and_growth_of_its_source() {
     while fixture.log.rewrite_step(1 << 20, &mut |_, _, _| false, &mut |_, _, _, _| {}).unwrap() {}
     fixture.log.sync().unwrap();
     fixture.log.checkpointed().unwrap();
-    assert!(!fixture.disk.paths().contains(&format!("{folder}/{:016x}.seg", fixture.checkpoint.segments[0].id)));
+    assert!(!fixture.disk.paths().contains(&format!("{directory}/{:016x}.seg", fixture.checkpoint.segments[0].id)));
     let disk = MemoryDisk::new();
     let mut home = open(&disk).unwrap().0;
     let mut sink = home.receive(SegmentSet::none(), true).unwrap();
@@ -613,7 +613,7 @@ fn a_snapshot_outlives_compaction_and_growth_of_its_source() {
         sink.write(&piece).unwrap();
     }
     home.promote(&sink.finish().unwrap()).unwrap();
-    assert_eq!(records_of(&disk, &home.folder(), &fixture.checkpoint), expected);
+    assert_eq!(records_of(&disk, &home.directory(), &fixture.checkpoint), expected);
 }
 
 #[test]
@@ -624,9 +624,12 @@ fn a_sink_that_was_given_up_disturbs_no_later_one() {
     let mut first = home.receive(SegmentSet::none(), true).unwrap();
     first.write(&stream[..stream.len() / 2]).unwrap();
     let second = receive(&home, &stream).unwrap();
-    assert!(first.write(&stream[stream.len() / 2..]).is_err(), "its folder is gone");
-    let stale =
-        super::Received { checkpoint: second.checkpoint.clone(), folder: "data/00000002".to_string(), loading: None };
+    assert!(first.write(&stream[stream.len() / 2..]).is_err(), "its directory is gone");
+    let stale = super::Received {
+        checkpoint: second.checkpoint.clone(),
+        directory: "data/00000002".to_string(),
+        loading: None,
+    };
     assert!(home.promote(&stale).is_err());
     assert_eq!(open(&receiver.disk.fork()).unwrap().1, Some(receiver.checkpoint));
     home.promote(&second).unwrap();
@@ -652,12 +655,12 @@ fn opened_with(disk: &MemoryDisk, old: &Fixture, new: &Fixture, what: &str) -> C
     let found = found.unwrap();
     let expected = if found == old.checkpoint { old.records() } else { new.records() };
     assert!(found == old.checkpoint || found == new.received(), "{what}: another checkpoint");
-    assert!(records_of(disk, &home.folder(), &found) == expected, "{what}: other records");
+    assert!(records_of(disk, &home.directory(), &found) == expected, "{what}: other records");
     found
 }
 
-/// NFS keeps a deleted file under another name while it is open, and refuses to remove its folder. That is no failure of the
-/// disk: the folder is removed later.
+/// NFS keeps a deleted file under another name while it is open, and refuses to remove its directory. That is no failure of the
+/// disk: the directory is removed later.
 #[test]
 fn on_nfs_a_snapshot_is_installed_while_the_old_segments_are_read() {
     let (sender, mut receiver) = (Fixture::new(2), Fixture::on(MemoryDisk::nfs(), 3));
@@ -674,22 +677,22 @@ fn on_nfs_a_snapshot_is_installed_while_the_old_segments_are_read() {
     // The next snapshot may come at once.
     let received = receive(&receiver.home, &sender.stream()).unwrap();
     receiver.home.remove_leftovers().unwrap();
-    assert_eq!(disk.list_folders(ROOT).unwrap().len(), 3, "what arrives and what is read stays");
+    assert_eq!(disk.list_directories(ROOT).unwrap().len(), 3, "what arrives and what is read stays");
     receiver.home.promote(&received).unwrap();
     drop(received);
-    assert_eq!(disk.list_folders(ROOT).unwrap(), ["00000001", "00000003"]);
+    assert_eq!(disk.list_directories(ROOT).unwrap(), ["00000001", "00000003"]);
     // A start finds the leftovers, whether the readers are in another process or were ended by a crash.
     let crashed = disk.fork();
     crashed.crash(1);
     for disk in [&disk, &crashed] {
         assert_eq!(open(disk).unwrap().1, Some(sender.received()));
     }
-    assert_eq!(crashed.list_folders(ROOT).unwrap(), ["00000003"]);
+    assert_eq!(crashed.list_directories(ROOT).unwrap(), ["00000003"]);
     // Once the readers are gone, the next checkpoint removes the rest. Then there is nothing to look for.
     let operations = disk.operations();
     drop((reader, receiver.log));
     receiver.home.remove_leftovers().unwrap();
-    assert_eq!(disk.list_folders(ROOT).unwrap(), ["00000003"]);
+    assert_eq!(disk.list_directories(ROOT).unwrap(), ["00000003"]);
     assert!(disk.operations() > operations);
     let operations = disk.operations();
     receiver.home.remove_leftovers().unwrap();
@@ -716,7 +719,7 @@ fn on_nfs_a_crash_at_any_step_of_an_installation_leaves_a_whole_store() {
             let what = format!("operation {operation}, seed {seed}");
             let found = opened_with(&disk, &before, &sender, &what);
             *if found == before.checkpoint { &mut old } else { &mut new } += 1;
-            assert_eq!(disk.list_folders(ROOT).unwrap().len(), 1, "{what}");
+            assert_eq!(disk.list_directories(ROOT).unwrap().len(), 1, "{what}");
             without_current.remove(CURRENT).unwrap();
             if open(&without_current.fork()).is_ok() {
                 assert_eq!(opened_with(&without_current, &before, &sender, &what), found, "{what}");
@@ -755,7 +758,7 @@ fn what_a_start_has_found_after_a_kill_outlives_a_power_cut() {
     }
 }
 
-/// Its folder outlives its removal, so that a sink that was given up notices nothing.
+/// Its directory outlives its removal, so that a sink that was given up notices nothing.
 #[test]
 fn on_nfs_a_snapshot_that_was_given_up_is_never_installed() {
     let (sender, mut receiver) = (Fixture::new(2), Fixture::on(MemoryDisk::nfs(), 3));

@@ -3,7 +3,7 @@
 //! Changes nothing on a disk that refuses to be changed, and goes on behind what it finds. Invariant: what is found sound
 //! here opens, and what is not is named with file and offset.
 
-use super::generations::{StoreFolder, missing_checkpoint};
+use super::generations::{StoreDirectory, missing_checkpoint};
 use crate::error::DiskError;
 use crate::storage::disk::Disk;
 use crate::storage::revlog::{
@@ -32,7 +32,7 @@ pub struct StoreReport {
 /// Reads everything below `root`.
 pub fn verify(disk: &Arc<dyn Disk>, root: &str) -> StoreReport {
     let mut report = StoreReport::default();
-    let home = match StoreFolder::open(disk.clone(), root) {
+    let home = match StoreDirectory::open(disk.clone(), root) {
         Ok((mut home, checkpoint)) => {
             report.checkpoint = checkpoint;
             report.redundant = home.take_damaged();
@@ -44,28 +44,28 @@ pub fn verify(disk: &Arc<dyn Disk>, root: &str) -> StoreReport {
             return report;
         }
     };
-    let folder = home.folder();
+    let directory = home.directory();
     let Some(checkpoint) = &report.checkpoint else {
         // A member writes the first one before it is anybody.
-        report.errors.push(missing_checkpoint(&folder));
+        report.errors.push(missing_checkpoint(&directory));
         return report;
     };
     for reference in &checkpoint.segments {
         report.segments += 1;
         report.bytes += reference.length;
-        if let Err(error) = verify_segment(&**disk, &folder, reference) {
-            let can_start = has_only_broken_footer(&**disk, &folder, reference);
+        if let Err(error) = verify_segment(&**disk, &directory, reference) {
+            let can_start = has_only_broken_footer(&**disk, &directory, reference);
             if can_start { &mut report.redundant } else { &mut report.errors }.push(error);
-        } else if has_broken_ends(&**disk, &folder, reference) {
+        } else if has_broken_ends(&**disk, &directory, reference) {
             let what = "the header is broken, or one of the two directories of a compressed segment";
-            report.redundant.push(DiskError::corrupt(segment_path(&folder, reference.id), 0, what));
+            report.redundant.push(DiskError::corrupt(segment_path(&directory, reference.id), 0, what));
         }
     }
     if report.errors.is_empty() {
         // The order of revisions over all segments, and the dead records, which must be there.
         let sizes = RevLogConfig { segment_bytes: u32::MAX, buffer_bytes: 0 };
         let mut records = 0;
-        let opened = RevLog::open(disk.clone(), &folder, sizes, &checkpoint.segments, &mut |_| records += 1);
+        let opened = RevLog::open(disk.clone(), &directory, sizes, &checkpoint.segments, &mut |_| records += 1);
         report.records = records;
         report.errors.extend(opened.err());
     }

@@ -114,7 +114,7 @@ impl Opening {
     pub(crate) fn open_described(&mut self, description: &Description, references: &[SegmentRef]) -> Option<()> {
         for (described, reference) in description.segments.iter().zip(references) {
             let dead = DeadRecords::decode(&reference.dead_offsets, described.dead_bytes)?;
-            let segment = Segment::open_lazily(&*self.disk, &self.folder, reference.id, reference.length)?;
+            let segment = Segment::open_lazily(&*self.disk, &self.directory, reference.id, reference.length)?;
             if segment.written() != reference.length {
                 return None;
             }

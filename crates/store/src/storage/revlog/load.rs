@@ -28,7 +28,7 @@ type Tell<'a> = dyn FnMut(LoadedEntry<'_>) + 'a;
 /// A log that is being loaded, one segment at a time.
 pub(crate) struct Opening {
     pub(super) disk: Arc<dyn Disk>,
-    pub(super) folder: String,
+    pub(super) directory: String,
     /// The newest revision so far.
     pub(super) last: Revision,
     /// The dead records of every segment, with their lengths.
@@ -65,8 +65,8 @@ pub(crate) fn listing(segment: &Segment) -> Result<Option<Footer>, DiskError> {
 
 /// Opens one segment of a log that failed to load, so that its intact records can be read. Returns `None` if the
 /// segment cannot be opened.
-pub(super) fn open_broken(disk: &dyn Disk, folder: &str, reference: &SegmentRef) -> Option<Arc<Segment>> {
-    let segment = Segment::open(disk, folder, reference.id, reference.length).ok()?;
+pub(super) fn open_broken(disk: &dyn Disk, directory: &str, reference: &SegmentRef) -> Option<Arc<Segment>> {
+    let segment = Segment::open(disk, directory, reference.id, reference.length).ok()?;
     let footer = if reference.sealed { read_footer(&segment).ok()? } else { None };
     let records_end =
         footer.map_or_else(|| u32::try_from(segment.written()).ok(), |footer| Some(footer.records_end))?;
@@ -76,10 +76,10 @@ pub(super) fn open_broken(disk: &dyn Disk, folder: &str, reference: &SegmentRef)
 
 impl Opening {
     /// Creates a log with no segments loaded.
-    pub(crate) fn new(disk: Arc<dyn Disk>, folder: &str) -> Self {
+    pub(crate) fn new(disk: Arc<dyn Disk>, directory: &str) -> Self {
         Self {
             disk,
-            folder: folder.to_owned(),
+            directory: directory.to_owned(),
             last: Revision::default(),
             dead: BTreeMap::new(),
             sealed: Vec::new(),
@@ -96,7 +96,7 @@ impl Opening {
             && reference.id < u32::MAX;
         if !is_in_place {
             let what = "the checkpoint names this segment twice, out of place, or too short";
-            return Err(DiskError::corrupt(segment_path(&self.folder, reference.id), 0, what));
+            return Err(DiskError::corrupt(segment_path(&self.directory, reference.id), 0, what));
         }
 
         if reference.sealed {
@@ -110,7 +110,7 @@ impl Opening {
 
     /// Loads a sealed segment from its footer. A damaged footer is first rebuilt from the records.
     fn read_sealed(&mut self, reference: &SegmentRef, visit: &mut Tell<'_>) -> Result<Arc<Segment>, DiskError> {
-        let segment = Segment::open(&*self.disk, &self.folder, reference.id, reference.length)?;
+        let segment = Segment::open(&*self.disk, &self.directory, reference.id, reference.length)?;
         let is_complete = segment.written() == reference.length;
         let footer = match if is_complete { read_footer(&segment) } else { Ok(None) } {
             Ok(Some(footer)) => footer,
@@ -126,7 +126,7 @@ impl Opening {
     /// Loads the segment that may still grow. A broken record makes it suspect, and is an error only if the checkpoint
     /// does not list the records.
     fn read_growing(&mut self, reference: &SegmentRef, visit: &mut Tell<'_>) -> Result<Arc<Segment>, DiskError> {
-        let segment = Segment::open(&*self.disk, &self.folder, reference.id, reference.length)?;
+        let segment = Segment::open(&*self.disk, &self.directory, reference.id, reference.length)?;
         if segment.compressed().is_some() {
             return Err(segment.corrupt(0, "a compressed segment, expected one that is not sealed"));
         }

@@ -51,7 +51,7 @@ impl RevLogConfig {
 /// The single writer of a revision log. Readers use a [`SegmentSet`].
 pub struct RevLog {
     pub(super) disk: Arc<dyn Disk>,
-    pub(super) folder: String,
+    pub(super) directory: String,
     pub(super) config: RevLogConfig,
     /// The sealed segments in revision order. All of them precede `active`.
     pub(super) sealed: Vec<Arc<Segment>>,
@@ -73,7 +73,7 @@ pub struct RevLog {
     /// Segments that were sealed since the last sync.
     pub(super) unsynced: Vec<Arc<Segment>>,
     pub(super) uncompressed: Uncompressed,
-    /// Whether files were created since the folder was last synced.
+    /// Whether files were created since the directory was last synced.
     pub(super) names_changed: bool,
     last: Revision,
     view: Arc<SegmentSet>,
@@ -160,12 +160,12 @@ impl RevLog {
     /// already have rebuilt footers and truncated files, but it has changed nothing else.
     pub fn open(
         disk: Arc<dyn Disk>,
-        folder: &str,
+        directory: &str,
         config: RevLogConfig,
         segments: &[SegmentRef],
         entry: &mut dyn FnMut(LoadedEntry<'_>),
     ) -> Result<Self, DiskError> {
-        let mut opening = Opening::new(disk, folder);
+        let mut opening = Opening::new(disk, directory);
         for reference in segments {
             opening.read(reference, entry)?;
         }
@@ -174,15 +174,15 @@ impl RevLog {
 
     /// Creates the log from the segments that `opening` has read, and removes all other segment files.
     pub(crate) fn opened(opening: Opening, config: RevLogConfig) -> Result<Self, DiskError> {
-        let Opening { disk, folder, last, dead, sealed, growing } = opening;
-        disk.create_folder(&folder).map_err(|error| DiskError::io(&folder, error))?;
+        let Opening { disk, directory, last, dead, sealed, growing } = opening;
+        disk.create_directory(&directory).map_err(|error| DiskError::io(&directory, error))?;
 
         // Remove the files that the checkpoint does not list.
-        let named: BTreeSet<String> = dead.keys().map(|&id| segment_path(&folder, id)).collect();
+        let named: BTreeSet<String> = dead.keys().map(|&id| segment_path(&directory, id)).collect();
         let mut last_id = dead.last_key_value().map_or(0, |(&id, _)| id);
         let mut leftovers = Leftovers::default();
-        for name in disk.list(&folder).map_err(|error| DiskError::io(&folder, error))? {
-            let path = format!("{folder}/{name}");
+        for name in disk.list(&directory).map_err(|error| DiskError::io(&directory, error))? {
+            let path = format!("{directory}/{name}");
             let is_unused = (is_segment_name(&name) && !named.contains(&path)) || is_left_behind(&name);
             if is_unused && !is_removed(&path, disk.remove(&path))? {
                 // The file could not be removed because it is still open. Make sure that no new segment gets its name.
@@ -191,8 +191,13 @@ impl RevLog {
             }
         }
 
-        let mut log =
-            Self { sealed, leftovers, last, next_id: last_id.saturating_add(1), ..Self::empty(disk, &folder, config) };
+        let mut log = Self {
+            sealed,
+            leftovers,
+            last,
+            next_id: last_id.saturating_add(1),
+            ..Self::empty(disk, &directory, config)
+        };
         log.active = growing.map(|segment| Active { synced_length: segment.written(), segment });
         log.dead = dead.into_iter().map(|(id, dead)| (id, Arc::new(dead))).collect();
         let plain = log.sealed.iter().filter(|segment| segment.compressed().is_none());
@@ -205,20 +210,20 @@ impl RevLog {
     /// files: [`Self::view`] includes each of `segments` whose file can be opened, even if it is damaged.
     pub(crate) fn without_records(
         disk: Arc<dyn Disk>,
-        folder: &str,
+        directory: &str,
         config: RevLogConfig,
         segments: &[SegmentRef],
     ) -> Self {
-        let found = segments.iter().filter_map(|reference| open_broken(&*disk, folder, reference)).collect();
-        // Set `has_failed` so that every write fails. The folder holds the files of the log that could not be opened,
+        let found = segments.iter().filter_map(|reference| open_broken(&*disk, directory, reference)).collect();
+        // Set `has_failed` so that every write fails. The directory holds the files of the log that could not be opened,
         // and the empty log that is returned here must not change them.
-        Self { view: SegmentSet::new(folder, found, []), has_failed: true, ..Self::empty(disk, folder, config) }
+        Self { view: SegmentSet::new(directory, found, []), has_failed: true, ..Self::empty(disk, directory, config) }
     }
 
-    fn empty(disk: Arc<dyn Disk>, folder: &str, config: RevLogConfig) -> Self {
+    fn empty(disk: Arc<dyn Disk>, directory: &str, config: RevLogConfig) -> Self {
         Self {
             disk,
-            folder: folder.to_string(),
+            directory: directory.to_string(),
             config,
             sealed: Vec::new(),
             active: None,
@@ -233,7 +238,7 @@ impl RevLog {
             uncompressed: Uncompressed::default(),
             names_changed: false,
             last: Revision::default(),
-            view: SegmentSet::new(folder, Vec::new(), []),
+            view: SegmentSet::new(directory, Vec::new(), []),
             has_failed: false,
         }
     }
@@ -395,7 +400,7 @@ impl RevLog {
     pub(super) fn guarded<T>(&mut self, act: impl FnOnce(&mut Self) -> Result<T, DiskError>) -> Result<T, DiskError> {
         if self.has_failed {
             let source = io::Error::other("nothing more is written after the disk failed");
-            return Err(DiskError::io(&self.folder, source));
+            return Err(DiskError::io(&self.directory, source));
         }
         let outcome = act(self);
         self.has_failed = outcome.is_err();
@@ -416,7 +421,7 @@ impl RevLog {
 
     pub(super) fn renew_view(&mut self) {
         let retired = self.retired.iter().map(|retired| retired.segment.clone());
-        self.view = SegmentSet::new(&self.folder, self.ordered().cloned().collect(), retired);
+        self.view = SegmentSet::new(&self.directory, self.ordered().cloned().collect(), retired);
         self.measure();
     }
 
@@ -424,7 +429,7 @@ impl RevLog {
         let id = self.next_id;
         self.next_id = id.checked_add(1).expect("fewer than 2^32 segments");
         self.names_changed = true;
-        Segment::create(&*self.disk, &self.folder, id)
+        Segment::create(&*self.disk, &self.directory, id)
     }
 
     fn append_record(
@@ -489,7 +494,7 @@ impl RevLog {
                 files.push(active.segment.clone());
             }
         }
-        let names = std::mem::take(&mut self.names_changed).then(|| (self.disk.clone(), self.folder.clone()));
+        let names = std::mem::take(&mut self.names_changed).then(|| (self.disk.clone(), self.directory.clone()));
 
         // The checkpoint that follows this sync will not list any segment that a rewrite has already replaced.
         for retired in self.retired.iter_mut().filter(|retired| retired.named == Named::Yes) {

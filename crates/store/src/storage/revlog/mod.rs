@@ -1,4 +1,4 @@
-//! The revision log stores every change, in revision order, in the segment files of one folder. `docs/formats.md`
+//! The revision log stores every change, in revision order, in the segment files of one directory. `docs/formats.md`
 //! describes the file format.
 //!
 //! New records are appended to the *active* segment. A full segment is *sealed* with a footer that indexes its records.
@@ -58,7 +58,7 @@ pub(crate) use payloads::{Checksums, Payload, Payloads};
 pub(crate) use record::{Reader, decode, key_fields, value_range};
 pub(crate) use records::Found;
 pub(crate) use runs::{RUN_BYTES_MAX, RunDigest, Runs, run_digest};
-pub(crate) use salvage::{Broken, Salvaged, salvage};
+pub(crate) use salvage::{CorruptRecord, Salvaged, salvage};
 pub(crate) use scan::{
     RecordCheck, check_segment, complete_segment, copy_records, has_broken_ends, has_only_broken_footer, is_complete,
     repair_derived_parts, verify_segment,

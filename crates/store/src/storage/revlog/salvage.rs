@@ -40,7 +40,7 @@ const RECORD_BYTES_EXPECTED: usize = 2 << 20;
 /// One item found in a segment.
 pub(crate) enum Salvaged {
     Record(Record),
-    Broken(Broken),
+    CorruptRecord(CorruptRecord),
     /// Bytes from which no record can be recovered.
     Gap {
         offset: u64,
@@ -49,7 +49,7 @@ pub(crate) enum Salvaged {
 }
 
 /// A record of which everything is known except its value and its author.
-pub(crate) struct Broken {
+pub(crate) struct CorruptRecord {
     pub(crate) key: Bytes,
     /// The rest of what the key index keeps of the record. Its own key is empty.
     pub(crate) entry: LoadedEntry<'static>,
@@ -179,7 +179,7 @@ impl<'a> Pass<'a> {
                 }
                 Ok(_) | Err(_) => {
                     let KeyFields { key, create_revision, version, lease } = entry.fields;
-                    self.found.push(Salvaged::Broken(Broken {
+                    self.found.push(Salvaged::CorruptRecord(CorruptRecord {
                         key: Bytes::copy_from_slice(key),
                         entry: LoadedEntry {
                             key: &[],

@@ -87,15 +87,15 @@ pub(crate) fn check_segment(segment: &Arc<Segment>, reference: &SegmentRef) -> R
 
 /// Completes a sealed segment whose file ends with its last record: verifies the records, then writes and syncs their
 /// footer.
-pub(crate) fn complete_segment(disk: &dyn Disk, folder: &str, reference: &SegmentRef) -> Result<(), DiskError> {
-    let segment = Segment::open(disk, folder, reference.id, reference.length)?;
+pub(crate) fn complete_segment(disk: &dyn Disk, directory: &str, reference: &SegmentRef) -> Result<(), DiskError> {
+    let segment = Segment::open(disk, directory, reference.id, reference.length)?;
     rebuild_footer(&segment, reference).map(drop)
 }
 
 /// Returns whether a sealed segment's file has the expected length and an intact footer. This is sufficient for a log
 /// to open with the segment. The records are not verified.
-pub(crate) fn is_complete(disk: &dyn Disk, folder: &str, reference: &SegmentRef) -> bool {
-    Segment::open(disk, folder, reference.id, reference.length).is_ok_and(|segment| {
+pub(crate) fn is_complete(disk: &dyn Disk, directory: &str, reference: &SegmentRef) -> bool {
+    Segment::open(disk, directory, reference.id, reference.length).is_ok_and(|segment| {
         reference.sealed && segment.written() == reference.length && matches!(read_footer(&segment), Ok(Some(_)))
     })
 }
@@ -112,20 +112,20 @@ pub(crate) fn repair_derived_parts(segment: &Arc<Segment>) -> Result<(), DiskErr
 }
 
 /// Returns whether a sealed segment's footer is broken, but can be rebuilt from its records. This writes the footer.
-pub(crate) fn has_only_broken_footer(disk: &dyn Disk, folder: &str, reference: &SegmentRef) -> bool {
-    Segment::open(disk, folder, reference.id, reference.length).is_ok_and(|segment| {
+pub(crate) fn has_only_broken_footer(disk: &dyn Disk, directory: &str, reference: &SegmentRef) -> bool {
+    Segment::open(disk, directory, reference.id, reference.length).is_ok_and(|segment| {
         reference.sealed && matches!(read_footer(&segment), Ok(None)) && rebuild_footer(&segment, reference).is_ok()
     })
 }
 
 /// Returns whether a file has lost its header, or a compressed one one of its two directories.
-pub(crate) fn has_broken_ends(disk: &dyn Disk, folder: &str, reference: &SegmentRef) -> bool {
-    Segment::open(disk, folder, reference.id, reference.length).is_ok_and(|segment| segment.has_broken_ends())
+pub(crate) fn has_broken_ends(disk: &dyn Disk, directory: &str, reference: &SegmentRef) -> bool {
+    Segment::open(disk, directory, reference.id, reference.length).is_ok_and(|segment| segment.has_broken_ends())
 }
 
 /// Reads a whole segment file, and verifies every record and that the footer matches the records.
-pub(crate) fn verify_segment(disk: &dyn Disk, folder: &str, reference: &SegmentRef) -> Result<(), DiskError> {
-    let segment = Segment::open(disk, folder, reference.id, reference.length)?;
+pub(crate) fn verify_segment(disk: &dyn Disk, directory: &str, reference: &SegmentRef) -> Result<(), DiskError> {
+    let segment = Segment::open(disk, directory, reference.id, reference.length)?;
     let mut end = reference.length;
     if reference.sealed {
         let Some(footer) = read_footer(&segment)? else {

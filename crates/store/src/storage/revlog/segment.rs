@@ -33,11 +33,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 const NAME_SUFFIX: &str = ".seg";
 
 /// Returns the path of a segment's file.
-pub(crate) fn segment_path(folder: &str, id: u32) -> String {
-    format!("{folder}/{id:016x}{NAME_SUFFIX}")
+pub(crate) fn segment_path(directory: &str, id: u32) -> String {
+    format!("{directory}/{id:016x}{NAME_SUFFIX}")
 }
 
-/// Returns whether a file name in the log's folder belongs to a segment, or to its unfinished compressed copy.
+/// Returns whether a file name in the log's directory belongs to a segment, or to its unfinished compressed copy.
 pub(crate) fn is_segment_name(name: &str) -> bool {
     name.strip_suffix(".new").unwrap_or(name).ends_with(NAME_SUFFIX)
 }
@@ -104,8 +104,8 @@ impl State {
 
 impl Segment {
     /// Creates an empty segment file. The header stays in memory until the first flush.
-    pub(crate) fn create(disk: &dyn Disk, folder: &str, id: u32) -> Result<Arc<Self>, DiskError> {
-        let path = segment_path(folder, id);
+    pub(crate) fn create(disk: &dyn Disk, directory: &str, id: u32) -> Result<Arc<Self>, DiskError> {
+        let path = segment_path(directory, id);
         let file = disk.create(&path).map_err(|error| DiskError::io(&path, error))?;
         Ok(Self::new(id, path, File::Plain(file), 0, encode_header(id).to_vec()))
     }
@@ -128,8 +128,8 @@ impl Segment {
 
     /// Opens an existing segment file, truncates it to at most `length` bytes, and verifies its header. The caller then
     /// describes the records with `set_records`.
-    pub(crate) fn open(disk: &dyn Disk, folder: &str, id: u32, length: u64) -> Result<Arc<Self>, DiskError> {
-        let path = segment_path(folder, id);
+    pub(crate) fn open(disk: &dyn Disk, directory: &str, id: u32, length: u64) -> Result<Arc<Self>, DiskError> {
+        let path = segment_path(directory, id);
         let file = disk.open(&path).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => {
                 DiskError::corrupt(&path, 0, "the checkpoint names this file, and it is not there")
@@ -169,8 +169,8 @@ impl Segment {
 
     /// Opens a file like [`Self::open`], but leaves the directory of a compressed file unread if the file looks complete.
     /// Returns `None` if the file cannot be opened.
-    pub(super) fn open_lazily(disk: &dyn Disk, folder: &str, id: u32, length: u64) -> Option<Arc<Self>> {
-        let path = segment_path(folder, id);
+    pub(super) fn open_lazily(disk: &dyn Disk, directory: &str, id: u32, length: u64) -> Option<Arc<Self>> {
+        let path = segment_path(directory, id);
         let file = disk.open(&path).ok()?;
         let header = read_unless_lost(&*file, 0, HEADER_BYTES as usize).ok()?;
 
@@ -179,7 +179,7 @@ impl Segment {
         {
             return Some(Self::new(id, path, File::Compressed(Arc::new(file)), length, Vec::new()));
         }
-        Self::open(disk, folder, id, length).ok()
+        Self::open(disk, directory, id, length).ok()
     }
 
     fn open_compressed(id: u32, path: String, file: Arc<dyn DiskFile>, length: u64) -> Result<Arc<Self>, DiskError> {

@@ -1,7 +1,7 @@
 //! The slow half of a sync. It does not borrow the log, so the writer can continue while another thread waits for the
 //! disk.
 //!
-//! The segment files are synced first, then the folder, and only then is the list of segments returned. The list
+//! The segment files are synced first, then the directory, and only then is the list of segments returned. The list
 //! describes the log at the moment when the sync began, regardless of later appends, rewrites and dead marks. The
 //! caller must report a failure to the log with [`super::RevLog::fail`].
 
@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub struct Syncing {
     /// Files with bytes that may not be durable.
     pub(super) files: Vec<Arc<Segment>>,
-    /// The disk and the folder to sync, if files were created in the folder.
+    /// The disk and the directory to sync, if files were created in the directory.
     pub(super) names: Option<(Arc<dyn Disk>, String)>,
     /// The segments that a checkpoint must list, each with its dead records, which `finish` encodes into the reference.
     pub(super) references: Vec<(SegmentRef, Arc<DeadRecords>)>,
@@ -29,8 +29,8 @@ impl Syncing {
         for segment in &self.files {
             segment.sync()?;
         }
-        if let Some((disk, folder)) = &self.names {
-            disk.sync_dir(folder).map_err(|error| DiskError::io(folder, error))?;
+        if let Some((disk, directory)) = &self.names {
+            disk.sync_dir(directory).map_err(|error| DiskError::io(directory, error))?;
         }
         let named =
             |(reference, dead): (SegmentRef, Arc<DeadRecords>)| SegmentRef { dead_offsets: dead.encode(), ..reference };

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
-const FOLDER: &str = "log";
+const DIRECTORY: &str = "log";
 
 /// A record as it was appended, and where it is.
 #[derive(Clone, Debug)]
@@ -54,7 +54,8 @@ fn put(key: Bytes, main: i64, value: Bytes, random: &mut SeededRandom) -> KeyVal
 impl Harness {
     fn new(config: RevLogConfig, seed: u64) -> Self {
         let disk = MemoryDisk::new();
-        let log = RevLog::open(Arc::new(disk.clone()), FOLDER, config, &[], &mut |_| panic!("an empty log")).unwrap();
+        let log =
+            RevLog::open(Arc::new(disk.clone()), DIRECTORY, config, &[], &mut |_| panic!("an empty log")).unwrap();
         let random = SeededRandom::new(seed);
         let hostile = HostileContents::new(seed).with_files_of(&disk);
         Self { disk, config, log, written: Vec::new(), head: Revision { main: 1, sub: 0 }, random, hostile }
@@ -159,7 +160,7 @@ impl Harness {
     fn reopen(&mut self, references: &[SegmentRef]) {
         let written = &mut self.written;
         let mut position = 0;
-        self.log = RevLog::open(Arc::new(self.disk.clone()), FOLDER, self.config, references, &mut |entry| {
+        self.log = RevLog::open(Arc::new(self.disk.clone()), DIRECTORY, self.config, references, &mut |entry| {
             while written[position].record.revision != entry.revision {
                 assert!(!written[position].is_alive, "{:?} is missing", written[position].record.revision);
                 position += 1;
@@ -313,7 +314,7 @@ fn old_files_stay_until_a_checkpoint_without_them_is_durable() {
     while harness.rewrite_step(1 << 20) {}
     harness.log.checkpointed().unwrap();
     let exists = |harness: &Harness, reference: &SegmentRef| {
-        harness.segment_paths().contains(&super::segment_path(FOLDER, reference.id))
+        harness.segment_paths().contains(&super::segment_path(DIRECTORY, reference.id))
     };
     assert!(before.iter().all(|reference| exists(&harness, reference)), "no sync has left them out yet");
     let after = harness.references();
@@ -427,7 +428,7 @@ fn open_damaged(harness: &Harness, references: &[SegmentRef], path: &str, conten
     let disk = harness.disk.fork();
     disk.overwrite(path, contents);
     let mut told = Vec::new();
-    let log = RevLog::open(Arc::new(disk.clone()), FOLDER, harness.config, references, &mut |entry| {
+    let log = RevLog::open(Arc::new(disk.clone()), DIRECTORY, harness.config, references, &mut |entry| {
         told.push((
             entry.key.to_vec(),
             entry.revision,
@@ -528,7 +529,7 @@ fn a_cut_file_never_gives_wrong_data() {
 fn a_missing_file_and_a_wrong_list_are_errors() {
     let (harness, references) = damaged_harness();
     let open = |disk: &MemoryDisk, references: &[SegmentRef]| {
-        RevLog::open(Arc::new(disk.clone()), FOLDER, harness.config, references, &mut |_| {}).map(drop)
+        RevLog::open(Arc::new(disk.clone()), DIRECTORY, harness.config, references, &mut |_| {}).map(drop)
     };
     let disk = harness.disk.fork();
     disk.remove(&harness.segment_paths()[1]).unwrap();

@@ -17,7 +17,7 @@ use std::sync::Arc;
 /// read the old locations until `RevLog::checkpointed` deletes the old files. An older view can read them for as long
 /// as it is held.
 pub struct SegmentSet {
-    folder: String,
+    directory: String,
     ordered: Vec<Arc<Segment>>,
     by_id: Vec<Arc<Segment>>,
 }
@@ -25,13 +25,13 @@ pub struct SegmentSet {
 impl SegmentSet {
     /// Creates a view. `ordered` must be in revision order. The `retired` segments are readable only by location.
     pub(crate) fn new(
-        folder: &str,
+        directory: &str,
         ordered: Vec<Arc<Segment>>,
         retired: impl IntoIterator<Item = Arc<Segment>>,
     ) -> Arc<Self> {
         let mut by_id: Vec<_> = ordered.iter().cloned().chain(retired).collect();
         by_id.sort_by_key(|segment| segment.id());
-        Arc::new(Self { folder: folder.to_string(), ordered, by_id })
+        Arc::new(Self { directory: directory.to_string(), ordered, by_id })
     }
 
     /// Returns a view without segments.
@@ -45,7 +45,7 @@ impl SegmentSet {
         match self.segment(location.segment) {
             Some(segment) => segment.read_record(location),
             None => Err(DiskError::corrupt(
-                segment_path(&self.folder, location.segment),
+                segment_path(&self.directory, location.segment),
                 location.offset.into(),
                 "a record is looked for in a segment that is not in this view",
             )),
@@ -68,9 +68,9 @@ impl SegmentSet {
         Payloads::new(&self.ordered, checksums)
     }
 
-    /// Returns the folder of the segment files.
-    pub(crate) fn folder(&self) -> &str {
-        &self.folder
+    /// Returns the directory of the segment files.
+    pub(crate) fn directory(&self) -> &str {
+        &self.directory
     }
 
     /// Returns the segments in revision order.

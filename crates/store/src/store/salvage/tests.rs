@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::storage::revlog::{RECORD_OVERHEAD, RevLogConfig, segment_path};
-use crate::store::seed::{StoreSeed, amend};
+use crate::store::builder::{StoreBuilder, amend};
 use crate::store::{Bootstrap, Store, StoreConfig};
 use prost::Message;
 use quorate_proto::etcdserverpb::RangeRequest;
@@ -20,7 +20,7 @@ const LENGTH_OFFSET: u64 = 4;
 /// Three keys in turn, again and again, and one that is written once; the records fill several segments.
 fn written() -> (Arc<MemoryDisk>, Checkpoint) {
     let disk = Arc::new(MemoryDisk::new());
-    let mut seed = StoreSeed::begin(disk.clone(), "store", CONFIG).expect("begun");
+    let mut seed = StoreBuilder::begin(disk.clone(), "store", CONFIG).expect("begun");
     for main in 2..=NEWEST {
         let key = if main == 10 { "k9".into() } else { format!("k{}", main % 3).into() };
         let value = vec![main as u8; 30].into();
@@ -48,9 +48,9 @@ fn find(disk: &MemoryDisk, path: &str, main: i64) -> Option<u64> {
 /// is there.
 fn saved(is_listed: bool, damaged: &[(i64, u64)]) -> (Losses, Vec<(String, i64)>) {
     let (disk, checkpoint) = written();
-    let (home, _) = StoreFolder::open(disk.clone(), "store").expect("a store");
+    let (home, _) = StoreDirectory::open(disk.clone(), "store").expect("a store");
     for &(main, byte) in damaged {
-        let mut paths = checkpoint.segments.iter().map(|segment| segment_path(&home.folder(), segment.id));
+        let mut paths = checkpoint.segments.iter().map(|segment| segment_path(&home.directory(), segment.id));
         let found = paths.find_map(|path| find(&disk, &path, main).map(|at| (path, at)));
         let (path, at) = found.expect("the record");
         disk.open(&path).expect("a segment").write_at(&[0xee], at + byte).expect("written");
@@ -71,7 +71,7 @@ fn unlist(disk: &MemoryDisk) {
 /// Returns the losses and the keys of a new store that is made without a log.
 fn recovered(disk: Arc<MemoryDisk>) -> (Losses, Vec<KeyValue>) {
     let (salvage, new) = (Salvage::open(disk, "store").expect("a store"), MemoryDisk::new());
-    let mut seed = StoreSeed::begin(new.handle(), "store", CONFIG).expect("begun");
+    let mut seed = StoreBuilder::begin(new.handle(), "store", CONFIG).expect("begun");
     let replay = salvage.copy(&[], &mut |record| seed.append_record(&record)).expect("in order");
     seed.finish(salvage.checkpoint().clone()).expect("finished");
 
@@ -122,7 +122,7 @@ fn a_record_that_nothing_lists_is_a_gap_whatever_its_key_seems_to_be() {
 fn with_records_in_a_value() -> (Arc<MemoryDisk>, String, Vec<usize>) {
     let disk = Arc::new(MemoryDisk::new());
     let config = RevLogConfig { segment_bytes: 1 << 20, buffer_bytes: 100 };
-    let mut seed = StoreSeed::begin(disk.clone(), "store", config).expect("begun");
+    let mut seed = StoreBuilder::begin(disk.clone(), "store", config).expect("begun");
     for main in 2..12 {
         let forged = (5..10).flat_map(|main| forged_record(main, "forged")).collect::<Vec<u8>>();
         let value = if main == 6 { forged.into() } else { "usual".into() };
@@ -184,7 +184,7 @@ fn records_within_a_value_are_never_told() {
 fn far_behind_a_lost_block_records_are_found_again() {
     let disk = Arc::new(MemoryDisk::new());
     let config = RevLogConfig { segment_bytes: 64 << 20, buffer_bytes: 1 << 20 };
-    let mut seed = StoreSeed::begin(disk.clone(), "store", config).expect("begun");
+    let mut seed = StoreBuilder::begin(disk.clone(), "store", config).expect("begun");
     for main in 2..4_002 {
         let (key, value) = (format!("k{main}").into(), vec![7; 1_000].into());
         let fields = KeyValue { key, create_revision: main, mod_revision: main, version: 1, value, lease: 0 };
@@ -206,7 +206,7 @@ fn far_behind_a_lost_block_records_are_found_again() {
 #[test]
 fn a_key_in_a_broken_footer_is_no_record() {
     let disk = Arc::new(MemoryDisk::new());
-    let mut seed = StoreSeed::begin(disk.clone(), "store", CONFIG).expect("begun");
+    let mut seed = StoreBuilder::begin(disk.clone(), "store", CONFIG).expect("begun");
     for main in 2..40 {
         let key = if main == 2 { key_like_a_record(30) } else { format!("k{main}").into() };
         let value = vec![7; 30].into();
@@ -233,7 +233,7 @@ fn nothing_is_told_that_was_not_written() {
         let mut random = SeededRandom::new(seed);
         let disk = Arc::new(MemoryDisk::new());
         let mut hostile = HostileContents::new(seed).with_files_of(&disk);
-        let mut history = StoreSeed::begin(disk.clone(), "store", CONFIG).expect("begun");
+        let mut history = StoreBuilder::begin(disk.clone(), "store", CONFIG).expect("begun");
         let mut records = BTreeMap::new();
         for main in 2..2 + random.below(60) as i64 {
             let key = hostile.key(format!("k{}", random.below(9)));

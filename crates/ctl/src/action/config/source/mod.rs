@@ -1,10 +1,10 @@
-//! Reads the settings of a folder, or of a file in YAML, JSON or the form of `consul kv export`.
+//! Reads the settings of a directory, or of a file in YAML, JSON or the form of `consul kv export`.
 //!
 //! `--prune` deletes what a source lacks. So a source is read whole or not at all, and one without settings is an
 //! error.
 
 mod consul;
-mod folder;
+mod directory;
 mod json;
 mod mistakes;
 #[cfg(test)]
@@ -26,7 +26,7 @@ use tree::{Content, Flaw};
 #[derive(Default)]
 pub(super) struct Source {
     pub(super) settings: Settings,
-    /// The files and folders that were not read.
+    /// The files and directories that were not read.
     skipped: Vec<Vec<u8>>,
 }
 
@@ -34,10 +34,10 @@ impl Source {
     /// Reads the source that a word names, for the keys below `prefix`.
     pub(super) fn read(name: &str, prefix: &[u8], values: &Values) -> Result<Self, String> {
         let path = PathBuf::from(word::os_string(name));
-        let strip = values.given("strip").map(|strip| word::bytes(&pages::folder(strip)));
+        let strip = values.given("strip").map(|strip| word::bytes(&pages::with_slash(strip)));
 
         let mut source = if name != "-" && path.is_dir() {
-            folder::read(&path, values.is_set("trim"))?
+            directory::read(&path, values.is_set("trim"))?
         } else {
             let bytes = if name == "-" { saved::read_stream(io::stdin()) } else { saved::read_bytes(&path) };
             let bytes = bytes.map_err(|error| unreadable(&path, &error))?;

@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 /// Writes an arriving snapshot, verifying it piece by piece.
 pub struct SnapshotSink {
     disk: Arc<dyn Disk>,
-    folder: String,
+    directory: String,
     /// Bytes that do not make a whole frame yet: at most `PIECE_BYTES_MAX`.
     pending: Vec<u8>,
     /// Bytes of whole frames so far, and their checksum.
@@ -93,16 +93,16 @@ struct Writing {
 }
 
 impl SnapshotSink {
-    /// Into a folder that exists and is empty.
+    /// Into a directory that exists and is empty.
     pub(in crate::storage::persist) fn new(
         disk: Arc<dyn Disk>,
-        folder: String,
+        directory: String,
         own: Arc<SegmentSet>,
         is_sound: bool,
     ) -> Self {
         Self {
             disk,
-            folder,
+            directory,
             pending: Vec::new(),
             taken: 0,
             checksum: 0,
@@ -122,7 +122,7 @@ impl SnapshotSink {
     /// rest is not told. `offer`: the sender's ([`crate::storage::persist::offer`]); empty when it makes none. To be called before anything is
     /// written, if the sender wants to know.
     pub fn list_own(&mut self, offer: &[u8], tell: &mut dyn FnMut(Vec<u8>) -> bool) {
-        let destination = Destination { disk: &*self.disk, folder: &self.folder, is_sound: self.is_sound };
+        let destination = Destination { disk: &*self.disk, directory: &self.directory, is_sound: self.is_sound };
         let holdings = Holdings::read(&self.own, offer, &destination, tell);
         self.shared_id_max = holdings.shared_id_max();
         self.holdings = Some(holdings);
@@ -133,7 +133,7 @@ impl SnapshotSink {
         self.reused
     }
 
-    /// Takes bytes in any cut. After an error the snapshot is lost: begin again with `StoreFolder::receive`.
+    /// Takes bytes in any cut. After an error the snapshot is lost: begin again with `StoreDirectory::receive`.
     pub fn write(&mut self, piece: &[u8]) -> Result<(), DiskError> {
         let outcome = self.take_piece(piece);
         if outcome.is_err() {
@@ -187,9 +187,9 @@ impl SnapshotSink {
                     return Err(DiskError::corrupt(STREAM, self.taken, what));
                 }
                 checkpoint.received_index = checkpoint.applied_index;
-                replace_checkpoint(&*self.disk, &self.folder, &checkpoint)?;
+                replace_checkpoint(&*self.disk, &self.directory, &checkpoint)?;
                 let loading = self.settling.ahead.lock().loading.take();
-                Ok(Received { checkpoint, folder: self.folder, loading })
+                Ok(Received { checkpoint, directory: self.directory, loading })
             }
             State::Failed => Err(DiskError::corrupt(STREAM, self.taken, "an error before the end of the stream")),
             _ => {
@@ -277,7 +277,7 @@ impl SnapshotSink {
         if let State::Checkpoint { encoded } = &mut self.state {
             match shape::decode::<Checkpoint>(mem::take(encoded).into(), &QUORATEPB_CHECKPOINT) {
                 Ok(checkpoint) => {
-                    let loading = Loading::begin(self.disk.clone(), &self.folder, &checkpoint);
+                    let loading = Loading::begin(self.disk.clone(), &self.directory, &checkpoint);
                     self.settling.ahead.lock().loading = Some(loading);
                     let missing = checkpoint.segments.iter().cloned().collect();
                     self.state = State::Segments { checkpoint, missing, writing: None };
@@ -304,7 +304,7 @@ impl SnapshotSink {
             reference.id = self.shared_id_max + 1 + position as u32;
             checkpoint.segments[position].id = reference.id;
         }
-        let path = segment_path(&self.folder, reference.id);
+        let path = segment_path(&self.directory, reference.id);
         let file = self.disk.create(&path).map_err(|error| DiskError::io(&path, error))?;
         *writing = Some(Box::new(Writing { position, reference, file, written: 0 }));
         Ok(())
@@ -320,7 +320,7 @@ impl SnapshotSink {
             return self.corrupt(format!("more data than the segment's {length} bytes"));
         }
         let written = current.file.write_at(payload, current.written);
-        written.map_err(|error| DiskError::io(segment_path(&self.folder, current.reference.id), error))?;
+        written.map_err(|error| DiskError::io(segment_path(&self.directory, current.reference.id), error))?;
         current.written = end;
         if end == length
             && let State::Segments { writing, .. } = &mut self.state
@@ -377,7 +377,7 @@ impl SnapshotSink {
         if self.shared_id_max > 0 {
             // What arrived begins with the sender's id.
             let written = whole.file.write_at(&encode_header(whole.reference.id), 0);
-            written.map_err(|error| DiskError::io(segment_path(&self.folder, whole.reference.id), error))?;
+            written.map_err(|error| DiskError::io(segment_path(&self.directory, whole.reference.id), error))?;
         }
         self.push_arrived(whole.position, whole.reference, Came::Written { file: whole.file, has_footer });
         Ok(())
@@ -387,7 +387,7 @@ impl SnapshotSink {
         self.settling.left.fetch_add(1, Ordering::Relaxed);
         self.arrived.push(Arrived {
             disk: self.disk.clone(),
-            folder: self.folder.clone(),
+            directory: self.directory.clone(),
             position,
             reference,
             came,
@@ -417,7 +417,7 @@ impl SnapshotSink {
 /// quickest when they are settled in their order.
 pub struct Arrived {
     disk: Arc<dyn Disk>,
-    folder: String,
+    directory: String,
     /// Its place in the checkpoint.
     position: usize,
     reference: SegmentRef,
@@ -440,10 +440,10 @@ impl Arrived {
         match &self.came {
             Came::Written { file, has_footer: true } => {
                 let synced = file.sync();
-                synced.map_err(|error| DiskError::io(segment_path(&self.folder, self.reference.id), error))?;
-                verify_segment(&*self.disk, &self.folder, &self.reference)?;
+                synced.map_err(|error| DiskError::io(segment_path(&self.directory, self.reference.id), error))?;
+                verify_segment(&*self.disk, &self.directory, &self.reference)?;
             }
-            Came::Written { has_footer: false, .. } => complete_segment(&*self.disk, &self.folder, &self.reference)?,
+            Came::Written { has_footer: false, .. } => complete_segment(&*self.disk, &self.directory, &self.reference)?,
             Came::Shared => {}
         }
         self.settling.ahead.lock().read(self.position, &self.reference);
@@ -456,8 +456,8 @@ impl Arrived {
 pub struct Received {
     /// Its checkpoint.
     pub checkpoint: Checkpoint,
-    /// Its folder.
-    pub folder: String,
+    /// Its directory.
+    pub directory: String,
     /// What was read of its segments already.
     pub(crate) loading: Option<Loading>,
 }

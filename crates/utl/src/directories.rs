@@ -1,8 +1,8 @@
-//! Parses the flags that name folders and clusters, with etcdutl's errors.
+//! Parses the flags that name directories and clusters, with etcdutl's errors.
 
 use quorate_cli::failure::Failure;
 use quorate_cli::new_member;
-pub(super) use quorate_cli::new_member::{folders, folders_text, next_step, path};
+pub(super) use quorate_cli::new_member::{directories, directories_text, next_step, path};
 use quorate_datadir::initial_cluster::NewCluster;
 use quorate_go_compat::flags::Values;
 

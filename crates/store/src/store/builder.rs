@@ -1,12 +1,12 @@
 //! A new store made of history from elsewhere: a backup, another program's data.
 //!
 //! Owns the order: records first, then the checkpoint that makes them a store. Does not own where the history comes
-//! from. Invariant: before `finish` returned, the folder is no store with data, and making it again starts anew.
+//! from. Invariant: before `finish` returned, the directory is no store with data, and making it again starts anew.
 
 use crate::error::DiskError;
 use crate::kv::revision::Revision;
 use crate::storage::disk::Disk;
-use crate::storage::persist::StoreFolder;
+use crate::storage::persist::StoreDirectory;
 use crate::storage::revlog::{AUTHOR_BYTES_MAX, Record, RevLog, RevLogConfig};
 use crate::store::FIRST_REVISION;
 use prost::Message;
@@ -18,21 +18,21 @@ use std::sync::Arc;
 const HISTORY: &str = "history";
 
 /// Takes records in revision order, and makes a store of them.
-pub struct StoreSeed {
-    home: StoreFolder,
+pub struct StoreBuilder {
+    home: StoreDirectory,
     log: RevLog,
     digest: u64,
 }
 
-impl StoreSeed {
+impl StoreBuilder {
     /// Begins a store below `root`. What an earlier seed that was not finished left there is removed; a store is refused.
     pub fn begin(disk: Arc<dyn Disk>, root: &str, config: RevLogConfig) -> Result<Self, DiskError> {
-        let (home, checkpoint) = StoreFolder::open(disk.clone(), root)?;
+        let (home, checkpoint) = StoreDirectory::open(disk.clone(), root)?;
         if checkpoint.is_some() {
             let source = std::io::Error::new(std::io::ErrorKind::AlreadyExists, "there is a store already");
             return Err(DiskError::io(root, source));
         }
-        let log = RevLog::open(disk, &home.folder(), config, &[], &mut |_| {})?;
+        let log = RevLog::open(disk, &home.directory(), config, &[], &mut |_| {})?;
         Ok(Self { home, log, digest: 0 })
     }
 
@@ -111,7 +111,7 @@ impl StoreSeed {
 
 /// Changes what a store that nobody has open says of itself, durably. `root` as it is given to [`crate::store::Store`].
 pub fn amend(disk: Arc<dyn Disk>, root: &str, change: impl FnOnce(&mut Checkpoint)) -> Result<Checkpoint, DiskError> {
-    let (mut home, checkpoint) = StoreFolder::open(disk, root)?;
+    let (mut home, checkpoint) = StoreDirectory::open(disk, root)?;
     let Some(mut checkpoint) = checkpoint else {
         let source = std::io::Error::new(std::io::ErrorKind::NotFound, "there is no store");
         return Err(DiskError::io(root, source));
@@ -148,12 +148,12 @@ mod tests {
     fn a_seed_becomes_the_store_that_its_history_says() {
         let disk = MemoryDisk::new();
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let mut seed = StoreSeed::begin(shared.clone(), "store", CONFIG).expect("begun");
+        let mut builder = StoreBuilder::begin(shared.clone(), "store", CONFIG).expect("begun");
         for main in 2..40 {
-            seed.append(at(main), false, &key_value("k", main, main - 1)).expect("in order");
+            builder.append(at(main), false, &key_value("k", main, main - 1)).expect("in order");
         }
         let gone = KeyValue { key: "k".into(), ..KeyValue::default() }.encode_to_vec();
-        seed.append(at(40), true, &gone).expect("a deletion");
+        builder.append(at(40), true, &gone).expect("a deletion");
         for (main, deletion, wrong) in [
             (40, false, key_value("k", 40, 1)),
             (41, false, key_value("k", 42, 1)),
@@ -161,16 +161,16 @@ mod tests {
             (41, true, Vec::new()),
             (41, false, vec![0xff]),
         ] {
-            assert!(seed.append(at(main), deletion, &wrong).is_err(), "{main} {wrong:?}");
+            assert!(builder.append(at(main), deletion, &wrong).is_err(), "{main} {wrong:?}");
         }
-        seed.append(at(41), false, &key_value("z", 41, 1)).expect("going on");
+        builder.append(at(41), false, &key_value("z", 41, 1)).expect("going on");
         let checkpoint = Checkpoint { applied_index: 7, applied_term: 2, compact_revision: 5, ..Checkpoint::default() };
-        seed.finish(checkpoint).expect("finished");
+        builder.finish(checkpoint).expect("finished");
         let store = opened(&disk);
         let stats = store.reader().stats();
         assert_eq!((stats.revision, stats.compact_revision, stats.keys, stats.applied_index), (41, 5, 1, 7));
         drop(store);
-        assert!(StoreSeed::begin(shared.clone(), "store", CONFIG).is_err(), "there is a store");
+        assert!(StoreBuilder::begin(shared.clone(), "store", CONFIG).is_err(), "there is a store");
         amend(shared, "store", |checkpoint| checkpoint.revision = 100).expect("amended");
         assert_eq!(opened(&disk).reader().revision(), 100);
     }
@@ -179,14 +179,14 @@ mod tests {
     fn a_seed_that_was_not_finished_is_begun_anew() {
         let disk = MemoryDisk::new();
         let shared: Arc<dyn Disk> = Arc::new(disk.clone());
-        let mut seed = StoreSeed::begin(shared.clone(), "store", CONFIG).expect("begun");
+        let mut builder = StoreBuilder::begin(shared.clone(), "store", CONFIG).expect("begun");
         for main in 2..80 {
-            seed.append(at(main), false, &key_value("k", main, 1)).expect("in order");
+            builder.append(at(main), false, &key_value("k", main, 1)).expect("in order");
         }
-        drop(seed);
-        let mut seed = StoreSeed::begin(shared, "store", CONFIG).expect("begun again");
-        seed.append(at(2), false, &key_value("only", 2, 1)).expect("in order");
-        seed.finish(Checkpoint { compact_revision: -1, ..Checkpoint::default() }).expect("finished");
+        drop(builder);
+        let mut builder = StoreBuilder::begin(shared, "store", CONFIG).expect("begun again");
+        builder.append(at(2), false, &key_value("only", 2, 1)).expect("in order");
+        builder.finish(Checkpoint { compact_revision: -1, ..Checkpoint::default() }).expect("finished");
         let stats = opened(&disk).reader().stats();
         assert_eq!((stats.revision, stats.keys), (2, 1));
     }

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{
-    BackupMark, BackupOrder, BackupRetention, BackupState, Checkpoint, CommandBatch, History, LeaseRecord, Replaced,
-    Succession,
+    BackupMark, BackupRetention, BackupSeries, BackupState, Checkpoint, CommandBatch, LeaseRecord, Replaced,
+    Succession, Timeline,
 };
 
 /// While this lease is left from a recovery, no transaction puts a key on a lease. Its digits spell "pause".
@@ -41,7 +41,7 @@ pub struct Beginning {
     /// With a `loss`: whom the recovery replaces. The parent, and those that it had replaced, are added.
     pub succession: Succession,
     /// Set if a backup that runs is to go on. Otherwise only its retention is kept, for the next one.
-    pub backup: Option<NextOrder>,
+    pub backup: Option<NextSeries>,
     /// Replaces the retention in the data, which may be that of an old moment.
     pub retention: Option<BackupRetention>,
     /// Set for a copy that must never touch its original. It has no parent, replaces nobody, and has no backup.
@@ -61,7 +61,7 @@ pub struct Loss {
 
 /// The order with which the backup goes on.
 #[derive(Clone, Debug, Default)]
-pub struct NextOrder {
+pub struct NextSeries {
     /// Random, and not 0.
     pub run: u64,
     /// The time of day, s since 1970.
@@ -79,31 +79,31 @@ pub struct RevisionOverflow(i64);
 
 /// Makes a checkpoint the start of a new history. It is durable when the checkpoint is.
 pub fn begin(checkpoint: &mut Checkpoint, beginning: &Beginning) -> Result<(), RevisionOverflow> {
-    let (parent, revision) = (checkpoint.history.unwrap_or_default(), checkpoint.revision);
-    let mut history = History {
+    let (parent, revision) = (checkpoint.timeline.unwrap_or_default(), checkpoint.revision);
+    let mut timeline = Timeline {
         parent: if parent.id == 0 { parent.parent } else { parent.id },
         parted_revision: revision,
         // The first election adds one.
         first_term: beginning.parent_term.saturating_sub(1),
         frozen_leases: parent.frozen_leases,
-        ..History::default()
+        ..Timeline::default()
     };
 
     if beginning.revision_bump > 0 {
         let raised = revision.checked_add_unsigned(beginning.revision_bump).ok_or(RevisionOverflow(revision))?;
         (checkpoint.revision, checkpoint.compact_revision) = (raised, raised);
     }
-    let inherited = checkpoint.succession.take().unwrap_or_default().histories;
+    let inherited = checkpoint.succession.take().unwrap_or_default().timelines;
     if let Some(loss) = beginning.loss {
-        checkpoint.succession = Some(succession(inherited, history.parent, &beginning.succession));
+        checkpoint.succession = Some(succession(inherited, timeline.parent, &beginning.succession));
         protect_clients(checkpoint, loss)?;
         let by_clock = u64::try_from(loss.unix_s.saturating_sub(EPOCH_S)).unwrap_or(0).saturating_mul(TERM_BUMP);
-        history.first_term = history.first_term.saturating_add(TERM_BUMP).max(by_clock);
-        (history.is_recovery, history.frozen_leases) = (true, checkpoint.lease_count);
+        timeline.first_term = timeline.first_term.saturating_add(TERM_BUMP).max(by_clock);
+        (timeline.is_recovery, timeline.frozen_leases) = (true, checkpoint.lease_count);
     }
 
     checkpoint.backup = next_backup(checkpoint.backup.take().unwrap_or_default(), beginning, checkpoint.applied_index);
-    checkpoint.history = Some(history);
+    checkpoint.timeline = Some(timeline);
 
     let flag_url = beginning.backup.as_ref().map_or("", |next| &next.flag_url);
     if beginning.is_drill {
@@ -115,40 +115,40 @@ pub fn begin(checkpoint: &mut Checkpoint, beginning: &Beginning) -> Result<(), R
 
 /// Removes everything through which a copy could reach its original.
 fn detach(checkpoint: &mut Checkpoint, flag_url: &str) {
-    checkpoint.history.iter_mut().for_each(|history| history.parent = 0);
+    checkpoint.timeline.iter_mut().for_each(|timeline| timeline.parent = 0);
     checkpoint
         .succession
         .iter_mut()
-        .for_each(|succession| (succession.histories, succession.notices) = (Vec::new(), Vec::new()));
+        .for_each(|succession| (succession.timelines, succession.notices) = (Vec::new(), Vec::new()));
 
     // A clone has the original's flag. It counts as followed, so that no leader starts a backup there.
-    let order = BackupOrder { flag_url: flag_url.to_owned(), ..BackupOrder::default() };
+    let series = BackupSeries { flag_url: flag_url.to_owned(), ..BackupSeries::default() };
     checkpoint.backup =
-        Some(BackupState { order: Some(order), mark: Some(BackupMark::default()), ..BackupState::default() });
+        Some(BackupState { series: Some(series), mark: Some(BackupMark::default()), ..BackupState::default() });
 }
 
 /// Keeps the notices for the destination in which the backup goes on. A backup that starts elsewhere later must stop nobody.
 fn keep_deliverable_notices(checkpoint: &mut Checkpoint, flag_url: &str) {
-    let order = checkpoint.backup.as_ref().and_then(|state| state.order.clone()).unwrap_or_default();
-    let url = match order.run {
-        0 if order.url.is_empty() => flag_url,
+    let series = checkpoint.backup.as_ref().and_then(|state| state.series.clone()).unwrap_or_default();
+    let url = match series.run {
+        0 if series.url.is_empty() => flag_url,
         0 => "",
-        _ => &order.url,
+        _ => &series.url,
     };
     checkpoint.succession.iter_mut().for_each(|succession| succession.notices.retain(|notice| notice.url == url));
 }
 
 /// Joins the lists of replaced histories, each id once.
-fn succession(mut histories: Vec<Replaced>, parent: u64, given: &Succession) -> Succession {
+fn succession(mut timelines: Vec<Replaced>, parent: u64, given: &Succession) -> Succession {
     let parent = Replaced { id: parent, is_witnessed: false };
-    for replaced in given.histories.iter().chain([&parent]).filter(|replaced| replaced.id != 0) {
-        match histories.iter_mut().find(|known| known.id == replaced.id) {
+    for replaced in given.timelines.iter().chain([&parent]).filter(|replaced| replaced.id != 0) {
+        match timelines.iter_mut().find(|known| known.id == replaced.id) {
             Some(known) => known.is_witnessed |= replaced.is_witnessed,
-            None => histories.push(*replaced),
+            None => timelines.push(*replaced),
         }
     }
-    histories.drain(..histories.len().saturating_sub(REPLACED_MAX));
-    Succession { histories, ..given.clone() }
+    timelines.drain(..timelines.len().saturating_sub(REPLACED_MAX));
+    Succession { timelines, ..given.clone() }
 }
 
 /// Ends every watch with "compacted", repeats no revision or v2 index, and keeps new locks back.
@@ -182,14 +182,14 @@ fn protect_clients(checkpoint: &mut Checkpoint, loss: Loss) -> Result<(), Revisi
 /// The parent's members may have uploaded entries that this history lacks, so its order never goes on.
 fn next_backup(state: BackupState, beginning: &Beginning, index: u64) -> Option<BackupState> {
     let (last, mark) =
-        (state.order.or(beginning.retention.map(|_| BackupOrder::default()))?, state.mark.unwrap_or_default());
-    let stopped = BackupOrder { retention: beginning.retention.or(last.retention), ..bequest(&last) };
+        (state.series.or(beginning.retention.map(|_| BackupSeries::default()))?, state.mark.unwrap_or_default());
+    let stopped = BackupSeries { retention: beginning.retention.or(last.retention), ..bequest(&last) };
     let mark = BackupMark { unwatched: mark.unwatched, checked_unix_s: mark.checked_unix_s, ..BackupMark::default() };
-    let state = |order| BackupState { order: Some(order), mark: Some(mark.clone()), ..BackupState::default() };
+    let state = |series| BackupState { series: Some(series), mark: Some(mark.clone()), ..BackupState::default() };
 
     let Some(next) = &beginning.backup else {
-        let BackupOrder { retention, ancestors, unix_s, .. } = stopped;
-        return Some(state(BackupOrder { retention, ancestors, unix_s, ..BackupOrder::default() }));
+        let BackupSeries { retention, ancestors, unix_s, .. } = stopped;
+        return Some(state(BackupSeries { retention, ancestors, unix_s, ..BackupSeries::default() }));
     };
     let mut backup = Backup::load(Some(&state(stopped.clone())));
     if last.run != 0 {
@@ -200,7 +200,7 @@ fn next_backup(state: BackupState, beginning: &Beginning, index: u64) -> Option<
         } else {
             next.url.clone().unwrap_or(last.url)
         };
-        backup.begin(&BackupOrder { url, ..successor(&stopped, next.run, next.unix_s) }, index);
+        backup.begin(&BackupSeries { url, ..successor(&stopped, next.run, next.unix_s) }, index);
     }
     backup.record()
 }
@@ -208,24 +208,24 @@ fn next_backup(state: BackupState, beginning: &Beginning, index: u64) -> Option<
 /// The id that a batch of commands gives to a history that has none.
 pub fn named_by(batch: Bytes) -> Option<u64> {
     CommandBatch::decode(batch).ok()?.commands.into_iter().find_map(|command| match command.operation {
-        Some(Operation::FeatureLevelSet(set)) if set.history != 0 => Some(set.history),
+        Some(Operation::FeatureLevelSet(set)) if set.timeline != 0 => Some(set.timeline),
         _ => None,
     })
 }
 
 /// A member's place among histories, as far as it knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct HistoryId {
+pub struct TimelineId {
     /// The history's id; 0: the member has not learned of one.
     pub id: u64,
     /// With an id, the entry that gave it. Without, an entry that the member knows to be committed.
     pub index: u64,
 }
 
-impl HistoryId {
+impl TimelineId {
     /// Of a store with this history that has applied the entry `applied_index`.
-    pub fn of(history: &History, applied_index: u64) -> Self {
-        Self { id: history.id, index: if history.id == 0 { applied_index } else { history.named_index } }
+    pub fn of(timeline: &Timeline, applied_index: u64) -> Self {
+        Self { id: timeline.id, index: if timeline.id == 0 { applied_index } else { timeline.named_index } }
     }
 
     /// Whether both may be of one history. A member without an id is of another one if it is past the entry that gave the id.
@@ -248,15 +248,15 @@ mod tests {
 
     fn parent() -> Checkpoint {
         let retention = Some(BackupRetention { all_s: 5, ..BackupRetention::default() });
-        let order =
-            BackupOrder { url: "/b".to_owned(), run: 3, lineage: 2, key_id: 9, retention, ..BackupOrder::default() };
+        let series =
+            BackupSeries { url: "/b".to_owned(), run: 3, lineage: 2, key_id: 9, retention, ..BackupSeries::default() };
         Checkpoint {
             applied_index: 40,
             revision: 30,
             lease_count: 4,
-            history: Some(History { id: 7, named_index: 3, ..History::default() }),
+            timeline: Some(Timeline { id: 7, named_index: 3, ..Timeline::default() }),
             backup: Some(BackupState {
-                order: Some(order),
+                series: Some(series),
                 mark: Some(BackupMark::default()),
                 ..BackupState::default()
             }),
@@ -279,7 +279,7 @@ mod tests {
     #[test]
     fn no_recovery_repeats_the_revisions_of_an_earlier_one() {
         let first = after_loss(parent(), 35, NOW_S);
-        assert_eq!((first.compact_revision, first.history.unwrap().frozen_leases), (first.revision, 5));
+        assert_eq!((first.compact_revision, first.timeline.unwrap().frozen_leases), (first.revision, 5));
 
         // The first recovery made 100,000 revisions in a second, and left no trace.
         assert!(after_loss(parent(), 35, NOW_S + 1).revision > first.revision + 100_000);
@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn no_recovery_repeats_the_terms_of_an_earlier_one() {
-        let term = |unix_s| after_loss(parent(), 35, unix_s).history.unwrap().first_term;
+        let term = |unix_s| after_loss(parent(), 35, unix_s).timeline.unwrap().first_term;
         assert!(term(NOW_S + 1) >= term(NOW_S) + TERM_BUMP);
         assert_eq!(term(0), TERM_BUMP);
     }
@@ -301,7 +301,7 @@ mod tests {
             let beginning = Beginning {
                 loss: Some(Loss::default()),
                 succession: Succession { notices, ..Succession::default() },
-                backup: Some(NextOrder { run: 8, unix_s: NOW_S, url: None, flag_url: flag_url.to_owned() }),
+                backup: Some(NextSeries { run: 8, unix_s: NOW_S, url: None, flag_url: flag_url.to_owned() }),
                 is_drill,
                 ..Beginning::default()
             };
@@ -311,22 +311,22 @@ mod tests {
         assert_eq!([owed(""), owed("/b"), owed("/own")], [1, 1, 0]);
 
         let drill = recovered("/b", true);
-        assert_eq!((drill.succession, drill.history.unwrap().parent), (Some(Succession::default()), 0));
+        assert_eq!((drill.succession, drill.timeline.unwrap().parent), (Some(Succession::default()), 0));
         assert_eq!(
-            drill.backup.unwrap().order,
-            Some(BackupOrder { flag_url: "/b".to_owned(), ..BackupOrder::default() })
+            drill.backup.unwrap().series,
+            Some(BackupSeries { flag_url: "/b".to_owned(), ..BackupSeries::default() })
         );
     }
 
     #[test]
     fn a_recovery_replaces_all_that_its_parent_had_replaced_and_a_restore_replaces_nothing() {
         let mut first = after_loss(parent(), 35, NOW_S);
-        first.history.as_mut().unwrap().id = 8;
+        first.timeline.as_mut().unwrap().id = 8;
         let replaced = |id, is_witnessed| Replaced { id, is_witnessed };
-        let succession = Succession { histories: vec![replaced(8, true), replaced(0, true)], ..Succession::default() };
+        let succession = Succession { timelines: vec![replaced(8, true), replaced(0, true)], ..Succession::default() };
         let second =
             begun(first.clone(), Beginning { loss: Some(Loss::default()), succession, ..Beginning::default() });
-        assert_eq!(second.succession.unwrap().histories, [replaced(7, false), replaced(8, true)]);
+        assert_eq!(second.succession.unwrap().timelines, [replaced(7, false), replaced(8, true)]);
         assert_eq!(begun(first, Beginning::default()).succession, None);
     }
 
@@ -334,33 +334,33 @@ mod tests {
     fn a_restore_keeps_the_retention_and_a_recovery_goes_on_with_the_backup() {
         let restored = begun(parent(), Beginning { parent_term: 6, ..Beginning::default() });
         assert_eq!(
-            restored.history,
-            Some(History { parent: 7, parted_revision: 30, first_term: 5, ..History::default() })
+            restored.timeline,
+            Some(Timeline { parent: 7, parted_revision: 30, first_term: 5, ..Timeline::default() })
         );
-        let order = restored.backup.unwrap().order.unwrap();
+        let series = restored.backup.unwrap().series.unwrap();
         assert_eq!(
-            (order.run, order.url.as_str(), order.retention.unwrap().all_s, order.ancestors),
+            (series.run, series.url.as_str(), series.retention.unwrap().all_s, series.ancestors),
             (0, "", 5, vec![2])
         );
 
-        let backup = Some(NextOrder { run: 8, unix_s: NOW_S, ..NextOrder::default() });
+        let backup = Some(NextSeries { run: 8, unix_s: NOW_S, ..NextSeries::default() });
         let state = begun(parent(), Beginning { backup, ..Beginning::default() }).backup.unwrap();
-        let order = state.order.unwrap();
-        assert_eq!((order.run, order.lineage, order.key_id, order.url.as_str()), (8, 8, 9, "/b"));
-        assert_eq!((order.retention.unwrap().all_s, order.ancestors, state.mark.unwrap().index), (5, vec![2], 40));
+        let series = state.series.unwrap();
+        assert_eq!((series.run, series.lineage, series.key_id, series.url.as_str()), (8, 8, 9, "/b"));
+        assert_eq!((series.retention.unwrap().all_s, series.ancestors, state.mark.unwrap().index), (5, vec![2], 40));
     }
 
     #[test]
     fn a_backup_goes_on_in_the_place_of_the_flag_unless_it_was_moved() {
         let url = |followed: &str, flag_url: &str| {
             let mut checkpoint = parent();
-            checkpoint.backup.as_mut().unwrap().order.as_mut().unwrap().flag_url = followed.to_owned();
+            checkpoint.backup.as_mut().unwrap().series.as_mut().unwrap().flag_url = followed.to_owned();
             let next =
-                NextOrder { run: 8, unix_s: NOW_S, url: Some("/copy".to_owned()), flag_url: flag_url.to_owned() };
+                NextSeries { run: 8, unix_s: NOW_S, url: Some("/copy".to_owned()), flag_url: flag_url.to_owned() };
             begun(checkpoint, Beginning { backup: Some(next), ..Beginning::default() })
                 .backup
                 .unwrap()
-                .order
+                .series
                 .unwrap()
                 .url
         };
@@ -372,8 +372,8 @@ mod tests {
 
     #[test]
     fn a_member_without_an_id_fits_only_if_it_is_behind_the_naming() {
-        let (named, at) = (HistoryId { id: 7, index: 5 }, |index| HistoryId { id: 0, index });
-        for (other, fits) in [(named, true), (HistoryId { id: 8, ..named }, false), (at(4), true), (at(5), false)] {
+        let (named, at) = (TimelineId { id: 7, index: 5 }, |index| TimelineId { id: 0, index });
+        for (other, fits) in [(named, true), (TimelineId { id: 8, ..named }, false), (at(4), true), (at(5), false)] {
             assert_eq!((named.fits(other), other.fits(named)), (fits, fits), "{other:?}");
         }
         assert!(at(1).fits(at(900)));

@@ -1,6 +1,6 @@
-//! Members lose their folders while faults strike, and come back with `--initial-cluster-state=auto`.
+//! Members lose their directories while faults strike, and come back with `--initial-cluster-state=auto`.
 //!
-//! A machine without its folder is a new machine here, with the name and the URL of the old one. Its questions reach a
+//! A machine without its directory is a new machine here, with the name and the URL of the old one. Its questions reach a
 //! member that takes itself for the leader, which plans by its own table, however old that is.
 
 use super::member::End;
@@ -15,13 +15,13 @@ use quorate_testing::Loss;
 const QUESTION_PAUSE_US: u64 = 30_000;
 
 impl World {
-    /// A member loses its folder, unless that would take the quorum for good.
-    pub(super) fn lose_folder(&mut self) {
+    /// A member loses its directory, unless that would take the quorum for good.
+    pub(super) fn lose_directory(&mut self) {
         if self.phase != Phase::Chaos {
             return;
         }
         let after_us = self.operator_random.duration_us(2 * self.scenario.fault_every_us);
-        self.after(after_us, Event::LoseFolder);
+        self.after(after_us, Event::LoseDirectory);
 
         let member = self.operator_random.below(self.machines.len() as u64) as usize;
         let id = member as u64 + 1;
@@ -32,8 +32,8 @@ impl World {
         }
         let Some(successor) = self.add_machine() else { return };
 
-        self.trace.note(self.now_us, "lost folder", &[id, successor.id]);
-        self.counts.lost_folders += 1;
+        self.trace.note(self.now_us, "lost directory", &[id, successor.id]);
+        self.counts.lost_directories += 1;
         self.end(member, End::Killed(Loss::Nothing));
         self.machines[member].condemned = true;
 
@@ -75,7 +75,7 @@ impl World {
         !self.log.members().is_joint() && self.log.members().list().contains(&(id, false))
     }
 
-    /// Whether every member that lost its folder has its vote back, and the cluster has its first size.
+    /// Whether every member that lost its directory has its vote back, and the cluster has its first size.
     pub(super) fn are_all_back(&self) -> bool {
         let has_its_size = self.log.members().list().len() == self.scenario.members;
         self.arrivals.is_empty() || has_its_size && self.arrivals.iter().all(|arrival| self.has_vote(arrival.id))

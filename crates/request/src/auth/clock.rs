@@ -6,9 +6,9 @@ use std::time::Instant;
 
 /// One moment.
 #[derive(Clone, Copy, Debug)]
-pub struct Moment {
+pub struct ClockReading {
     /// On the clock that never goes back: for how long.
-    pub(crate) steady: Instant,
+    pub(crate) monotonic: Instant,
     /// The time of day that the members agree on, ms since 1970.
     pub(crate) wall_ms: u64,
     /// The cluster's steady clock. `None`: members of older releases remain, which know only the time of day.
@@ -23,15 +23,15 @@ pub struct ClusterTime {
     pub(crate) age_ms: u64,
 }
 
-impl Moment {
+impl ClockReading {
     /// This one.
     pub fn now(handle: &MemberHandle) -> Self {
-        let (steady, clock) = (Instant::now(), handle.cluster_clock());
+        let (monotonic, clock) = (Instant::now(), handle.cluster_clock());
         let milliseconds = |ns: i64| u64::try_from(ns / 1_000_000).unwrap_or(0);
         let cluster = (handle.reader().cluster().feature_level() >= FeatureLevel::V0_3).then(|| {
-            let reading = clock.steady_reading(steady);
+            let reading = clock.monotonic_reading(monotonic);
             ClusterTime { origin_ms: milliseconds(reading.origin_ns), age_ms: reading.age.as_millis() as u64 }
         });
-        Self { steady, wall_ms: milliseconds(clock.now_ns(steady)), cluster }
+        Self { monotonic, wall_ms: milliseconds(clock.now_ns(monotonic)), cluster }
     }
 }

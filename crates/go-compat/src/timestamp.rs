@@ -5,9 +5,9 @@ use time::UtcDateTime;
 
 /// A moment taken apart. One before 1970 counts as 1970's beginning, one after 9999 as the end of that year.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Moment(UtcDateTime);
+pub struct Timestamp(UtcDateTime);
 
-impl Moment {
+impl Timestamp {
     /// Of a time.
     pub fn of(time: SystemTime) -> Self {
         let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -82,30 +82,30 @@ mod tests {
 
     #[test]
     fn a_file_name_is_read_back() {
-        let name = Moment::of_unix_s(1_798_480_123).for_file_name();
-        assert_eq!([&name, "2026-13"].map(Moment::unix_s_of_file_name), [Some(1_798_480_123), None]);
+        let name = Timestamp::of_unix_s(1_798_480_123).for_file_name();
+        assert_eq!([&name, "2026-13"].map(Timestamp::unix_s_of_file_name), [Some(1_798_480_123), None]);
     }
 
     #[test]
     fn lines_have_microseconds() {
         let at = |seconds, micros| {
-            Moment::of(UNIX_EPOCH + Duration::from_secs(seconds) + Duration::from_micros(micros)).for_line()
+            Timestamp::of(UNIX_EPOCH + Duration::from_secs(seconds) + Duration::from_micros(micros)).for_line()
         };
         assert_eq!(at(0, 0), "1970-01-01T00:00:00.000000Z");
         assert_eq!(at(951_782_400, 5), "2000-02-29T00:00:00.000005Z");
         assert_eq!(at(1_795_271_401, 999_999), "2026-11-21T14:30:01.999999Z");
         assert_eq!(at(4_107_542_399, 0), "2100-02-28T23:59:59.000000Z");
         assert_eq!(at(4_107_542_400, 0), "2100-03-01T00:00:00.000000Z");
-        assert_eq!(Moment::of_unix_s(1_795_262_468).to_seconds(), "2026-11-21T12:01:08Z");
+        assert_eq!(Timestamp::of_unix_s(1_795_262_468).to_seconds(), "2026-11-21T12:01:08Z");
     }
 
     #[test]
     fn file_names_are_told_from_others() {
-        let name = Moment::of(UNIX_EPOCH + Duration::from_millis(1_795_271_401_005)).for_file_name();
+        let name = Timestamp::of(UNIX_EPOCH + Duration::from_millis(1_795_271_401_005)).for_file_name();
         assert_eq!(name, "2026-11-21T14-30-01.005");
-        assert!(Moment::is_for_file_name(&name));
+        assert!(Timestamp::is_for_file_name(&name));
         for other in ["", "other", "2026-11-21T14:30:01.005", "2026-11-21T14-30-01.0050"] {
-            assert!(!Moment::is_for_file_name(other), "{other}");
+            assert!(!Timestamp::is_for_file_name(other), "{other}");
         }
     }
 }

@@ -1,39 +1,40 @@
-//! The start on a data folder of etcd, and what the log says about it. [`quorate_datadir::adopt`] does the work.
+//! The start on a data directory of etcd, and what the log says about it. [`quorate_datadir::adopt`] does the work.
 
 use anyhow::Context;
 use quorate_config::Config;
 use quorate_datadir::adopt::{self, Adoption};
-use quorate_datadir::layout::Folders;
-use quorate_go_compat::Moment;
+use quorate_datadir::layout::DataDirectories;
+use quorate_go_compat::Timestamp;
 use quorate_proto::etcdserverpb::Member;
 use std::time::{Duration, Instant, SystemTime};
 
 /// The pause between two lines about a long import.
 const REPORT_PAUSE: Duration = Duration::from_secs(10);
 
-/// Imports the data folder if it is etcd's. [`finish`] then puts the result in place.
+/// Imports the data directory if it is etcd's. [`finish`] then puts the result in place.
 pub(super) fn import(config: &Config) -> anyhow::Result<()> {
-    let folder = config.folders.data.display().to_string();
-    let waiting = || tracing::warn!(path = folder, "etcd or another member uses this folder; waiting for its end");
-    let Some(adoption) = Adoption::begin(&config.folders, waiting)? else { return Ok(()) };
+    let directory = config.directories.data.display().to_string();
+    let waiting =
+        || tracing::warn!(path = directory, "etcd or another member uses this directory; waiting for its end");
+    let Some(adoption) = Adoption::begin(&config.directories, waiting)? else { return Ok(()) };
     if !config.cluster.force_new_cluster {
         adoption.ensure_alone()?;
     }
 
-    tracing::info!(path = folder, "importing the data folder of etcd");
-    quorate_daemon::notify_status("importing the data folder of etcd");
+    tracing::info!(path = directory, "importing the data directory of etcd");
+    quorate_daemon::notify_status("importing the data directory of etcd");
     let mut reported = Instant::now();
     let mut progress = |records: u64| {
         if reported.elapsed() >= REPORT_PAUSE {
             reported = Instant::now();
-            tracing::info!(records, "still importing the data folder of etcd");
+            tracing::info!(records, "still importing the data directory of etcd");
         }
     };
 
     let (name, peer_ur_ls) = (config.cluster.name.clone(), config.cluster.initial_advertise_peer_urls.clone());
     let imported = adoption
-        .import(Member { name, peer_ur_ls, ..Member::default() }, Moment::of(SystemTime::now()), &mut progress)
-        .with_context(|| format!("cannot import etcd's data folder {folder}"))?;
+        .import(Member { name, peer_ur_ls, ..Member::default() }, Timestamp::of(SystemTime::now()), &mut progress)
+        .with_context(|| format!("cannot import etcd's data directory {directory}"))?;
     quorate_daemon::notify_status("");
 
     tracing::info!(
@@ -56,17 +57,17 @@ pub(super) fn import(config: &Config) -> anyhow::Result<()> {
 }
 
 /// Finishes an import. Every start logs where etcd's files are and how to go back, until they are deleted.
-pub(super) fn finish(folders: &Folders) -> anyhow::Result<()> {
-    let has_imported = adopt::finish(folders)?;
-    let Some(kept) = adopt::kept(folders) else { return Ok(()) };
+pub(super) fn finish(directories: &DataDirectories) -> anyhow::Result<()> {
+    let has_imported = adopt::finish(directories)?;
+    let Some(kept) = adopt::kept(directories) else { return Ok(()) };
 
     let advice = format!(
         "to go back with all later writes, save a snapshot and restore it with etcdutl. To go back without them, stop this member, and \
          put the kept files back; their log is in {}. \"Return to etcd\" in docs/migration.md has the commands",
-        kept.wal_folder().display()
+        kept.wal_directory().display()
     );
     let message = if has_imported {
-        "imported the data folder of etcd"
+        "imported the data directory of etcd"
     } else {
         "the files from before the import are still kept"
     };

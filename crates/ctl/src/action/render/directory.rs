@@ -1,7 +1,7 @@
 //! `render --to-folder`: one file for each key.
 //!
-//! Clients choose the keys, so a key is a path only if it stays inside the folder, and no symbolic link is followed. A
-//! list in the hidden folder names the files and folders that this command made or took over. It replaces and removes
+//! Clients choose the keys, so a key is a path only if it stays inside the directory, and no symbolic link is followed. A
+//! list in the hidden directory names the files and directories that this command made or took over. It replaces and removes
 //! no others.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,10 +20,10 @@ use super::permissions::Permissions;
 use super::staging::{HIDDEN, Staging, failed, has_content, mark_of, mark_of_file};
 use super::{Commands, Keys, report, resolve};
 
-/// The list of the paths that were made here. Each entry is a mark, a space, the path and a zero byte. A folder's mark
-/// is `FOLDER`, and a file's is the hash of the content that its key gave it.
+/// The list of the paths that were made here. Each entry is a mark, a space, the path and a zero byte. A directory's mark
+/// is `DIRECTORY`, and a file's is the hash of the content that its key gave it.
 const LIST: &str = "written";
-const FOLDER: &str = "folder";
+const DIRECTORY: &str = "folder";
 /// The longest name of a file on Linux, and the longest path that a key may make.
 const NAME_BYTES_MAX: usize = 255;
 const PATH_BYTES_MAX: usize = 2_048;
@@ -32,8 +32,8 @@ const COPY_BYTES_MAX: u64 = 1 << 20;
 /// The most skipped keys that one error names.
 const SKIPPED_SHOWN_MAX: usize = 10;
 
-/// A folder that mirrors a prefix.
-pub(super) struct Folder {
+/// A directory that mirrors a prefix.
+pub(super) struct Directory {
     root: PathBuf,
     staging: Staging,
     /// Whether files that no key asks for are removed, whoever wrote them.
@@ -45,7 +45,7 @@ pub(super) struct Folder {
 struct Owned {
     /// Each file with its marks. It has two while it is being replaced.
     files: BTreeMap<PathBuf, BTreeSet<String>>,
-    folders: BTreeSet<PathBuf>,
+    directories: BTreeSet<PathBuf>,
 }
 
 /// A file that a key asks for.
@@ -54,7 +54,7 @@ struct Wanted<'a> {
     is_current: bool,
 }
 
-impl Folder {
+impl Directory {
     pub(super) fn open(root: &Path, prefix: &str, prunes: bool) -> Result<Self, String> {
         let root = fs::create_dir_all(resolve(root))
             .and_then(|()| fs::canonicalize(root))
@@ -71,7 +71,7 @@ impl Folder {
         &self.staging
     }
 
-    /// Makes the folder mirror the keys. A key that cannot be a file is skipped; the result then has a text that names
+    /// Makes the directory mirror the keys. A key that cannot be a file is skipped; the result then has a text that names
     /// it.
     pub(super) async fn update(
         &self,
@@ -83,21 +83,21 @@ impl Folder {
         let mut wanted = BTreeMap::new();
         let mut skipped = Vec::new();
 
-        // Some programs write a key that ends in a slash for each folder.
+        // Some programs write a key that ends in a slash for each directory.
         let keys =
             || keys.iter().filter(|(key, value)| !(value.is_empty() && key.last().is_none_or(|&last| last == b'/')));
         let needed: BTreeSet<&Path> = keys().filter_map(|(key, _)| path_of(key).ok()).flat_map(parents).collect();
 
-        // A prefix without keys may be mistyped, and must not empty the folder.
+        // A prefix without keys may be mistyped, and must not empty the directory.
         let mut owned = listed.clone();
         if self.prunes && keys().any(|(key, _)| path_of(key).is_ok()) {
             self.take_over(Path::new(""), &mut owned).map_err(|error| failed("prune", &self.root, &error))?;
         }
 
         for &(key, content) in keys() {
-            // If one key asks for a file and another for a folder at the same path, the one that is there already stays.
+            // If one key asks for a file and another for a directory at the same path, the one that is there already stays.
             let path = path_of(key).and_then(|path| match needed.contains(path) && !owned.files.contains_key(path) {
-                true => Err("other keys need a folder where this one would be a file"),
+                true => Err("other keys need a directory where this one would be a file"),
                 false => Ok(path),
             });
             match path.and_then(|path| Ok((path, self.inspect(path, content, &owned, &wanted, permissions)?))) {
@@ -140,9 +140,9 @@ impl Folder {
         }
     }
 
-    /// Counts all regular files and folders below `folder` as made here, except for hidden ones such as `.git`.
-    fn take_over(&self, folder: &Path, owned: &mut Owned) -> io::Result<()> {
-        for entry in fs::read_dir(self.root.join(folder))? {
+    /// Counts all regular files and directories below `directory` as made here, except for hidden ones such as `.git`.
+    fn take_over(&self, directory: &Path, owned: &mut Owned) -> io::Result<()> {
+        for entry in fs::read_dir(self.root.join(directory))? {
             let entry = entry?;
             let (name, kind) = (entry.file_name(), entry.file_type()?);
             if name.as_bytes().starts_with(HIDDEN.as_bytes()) && entry.path() != self.staging.path() {
@@ -155,10 +155,10 @@ impl Folder {
                 continue;
             }
 
-            let path = folder.join(name);
+            let path = directory.join(name);
             if kind.is_dir() {
                 self.take_over(&path, owned)?;
-                owned.folders.insert(path);
+                owned.directories.insert(path);
             } else if kind.is_file() {
                 owned.files.insert(path, [mark_of_file(&entry.path())?].into());
             }
@@ -166,11 +166,11 @@ impl Folder {
         Ok(())
     }
 
-    /// Puts the files that stay into `new`, so that a check finds the folder as it will be.
-    fn stage_others(&self, new: &Path, folder: &Path, leaving: &BTreeSet<&Path>) -> io::Result<()> {
-        for entry in fs::read_dir(self.root.join(folder))? {
+    /// Puts the files that stay into `new`, so that a check finds the directory as it will be.
+    fn stage_others(&self, new: &Path, directory: &Path, leaving: &BTreeSet<&Path>) -> io::Result<()> {
+        for entry in fs::read_dir(self.root.join(directory))? {
             let name = entry?.file_name();
-            let path = folder.join(&name);
+            let path = directory.join(&name);
             let staged = new.join(&path);
             if name.as_bytes().starts_with(HIDDEN.as_bytes()) || leaving.contains(&*path) || staged.is_file() {
                 continue;
@@ -180,14 +180,14 @@ impl Folder {
             let loses_files = leaving.range(&*path..).next().is_some_and(|next| next.starts_with(&path));
             if staged.is_dir() || loses_files {
                 self.stage_others(new, &path, leaving)?;
-            } else if !name.as_bytes().starts_with(b".") && self.is_folder(&path) && fs::read_dir(&whole).is_ok() {
+            } else if !name.as_bytes().starts_with(b".") && self.is_directory(&path) && fs::read_dir(&whole).is_ok() {
                 fs::create_dir_all(staged)?;
                 self.stage_others(new, &path, leaving)?;
             } else {
                 // A link such as those in `sites-enabled` must lead to the new file.
                 let end = resolve(&whole);
                 let inside = end.strip_prefix(&self.root).ok().filter(|inside| *inside != path);
-                fs::create_dir_all(new.join(folder))?;
+                fs::create_dir_all(new.join(directory))?;
 
                 // A check that writes must not change a file that is in use.
                 let is_small =
@@ -212,7 +212,7 @@ impl Folder {
     ) -> Result<Wanted<'a>, &'static str> {
         let missing = Wanted { content, is_current: false };
         if parents(path).any(|parent| earlier.contains_key(parent)) {
-            return Err("another key is a file where this one needs a folder");
+            return Err("another key is a file where this one needs a directory");
         }
 
         for parent in parents(path) {
@@ -220,7 +220,7 @@ impl Folder {
                 Ok(found) if found.is_dir() => {}
                 // The file of a key that is gone is removed before this one is written.
                 Ok(_) if self.is_as_written(parent, owned) => return Ok(missing),
-                Ok(_) => return Err("a file or a symbolic link is where it needs a folder"),
+                Ok(_) => return Err("a file or a symbolic link is where it needs a directory"),
                 Err(_) => return Ok(missing),
             }
         }
@@ -240,29 +240,31 @@ impl Folder {
     /// Fails if a file could not be moved to this path. A failure halfway through [`Self::install`] would leave old and
     /// new files mixed.
     fn ensure_changeable(&self, path: &Path) -> Result<(), String> {
-        let folder =
-            self.root.join(parents(path).take_while(|parent| self.is_folder(parent)).last().unwrap_or(Path::new("")));
+        let directory = self
+            .root
+            .join(parents(path).take_while(|parent| self.is_directory(parent)).last().unwrap_or(Path::new("")));
         let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
 
-        let outcome = match access(&folder, Access::WRITE_OK | Access::EXEC_OK) {
-            Ok(()) if device(&folder) != device(&self.root) => Err(Errno::XDEV),
+        let outcome = match access(&directory, Access::WRITE_OK | Access::EXEC_OK) {
+            Ok(()) if device(&directory) != device(&self.root) => Err(Errno::XDEV),
             outcome => outcome,
         };
         outcome.map_err(|errno| failed("change", &self.root.join(path), &errno.into()))
     }
 
-    /// Returns whether a folder and all that it holds were made here.
-    fn holds_only_own(&self, folder: &Path, owned: &Owned) -> bool {
+    /// Returns whether a directory and all that it holds were made here.
+    fn holds_only_own(&self, directory: &Path, owned: &Owned) -> bool {
         let is_own = |entry: fs::DirEntry| {
-            let path = folder.join(entry.file_name());
-            let is_folder = entry.file_type().is_ok_and(|kind| kind.is_dir());
-            if is_folder { self.holds_only_own(&path, owned) } else { self.is_as_written(&path, owned) }
+            let path = directory.join(entry.file_name());
+            let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
+            if is_directory { self.holds_only_own(&path, owned) } else { self.is_as_written(&path, owned) }
         };
-        let entries = fs::read_dir(self.root.join(folder));
-        owned.folders.contains(folder) && entries.is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_own)))
+        let entries = fs::read_dir(self.root.join(directory));
+        owned.directories.contains(directory)
+            && entries.is_ok_and(|mut entries| entries.all(|entry| entry.is_ok_and(is_own)))
     }
 
-    /// Writes the changed files into the hidden folder, and the others too if a check needs the whole set.
+    /// Writes the changed files into the hidden directory, and the others too if a check needs the whole set.
     fn stage(
         &self,
         wanted: &BTreeMap<&Path, Wanted<'_>>,
@@ -294,7 +296,7 @@ impl Folder {
         // The list names a path before it is made, so that a process that is killed leaves none that the next one takes for foreign.
         for path in changed() {
             owned.files.entry(path.to_owned()).or_default().insert(mark_of(wanted[path].content));
-            owned.folders.extend(parents(path).filter(|parent| !self.is_folder(parent)).map(Path::to_owned));
+            owned.directories.extend(parents(path).filter(|parent| !self.is_directory(parent)).map(Path::to_owned));
         }
         self.write_list(&owned)?;
         self.staging.begin_change()?;
@@ -304,17 +306,17 @@ impl Folder {
             owned.files.remove(*path);
         }
 
-        // A folder is removed after those below it. A folder that is not empty stays.
+        // A directory is removed after those below it. A directory that is not empty stays.
         let needed: BTreeSet<&Path> = wanted.keys().flat_map(|path| parents(path)).collect();
         let unneeded: Vec<PathBuf> =
-            owned.folders.iter().rev().filter(|path| !needed.contains(path.as_path())).cloned().collect();
+            owned.directories.iter().rev().filter(|path| !needed.contains(path.as_path())).cloned().collect();
         let mode = |path: &Path| fs::metadata(path).map_or(0, |found| found.mode() & 0o777);
-        for folder in unneeded {
+        for directory in unneeded {
             // So does one that would come back open to more users, unless a file needs its place.
-            let whole = self.root.join(&folder);
-            let stays = mode(new) & !mode(&whole) != 0 && !folder.ancestors().any(|path| wanted.contains_key(path));
-            if !self.is_folder(&folder) || (!stays && fs::remove_dir(whole).is_ok()) {
-                owned.folders.remove(&folder);
+            let whole = self.root.join(&directory);
+            let stays = mode(new) & !mode(&whole) != 0 && !directory.ancestors().any(|path| wanted.contains_key(path));
+            if !self.is_directory(&directory) || (!stays && fs::remove_dir(whole).is_ok()) {
+                owned.directories.remove(&directory);
             }
         }
 
@@ -330,7 +332,7 @@ impl Folder {
     fn is_as_written(&self, path: &Path, owned: &Owned) -> bool {
         let Some(marks) = owned.files.get(path) else { return false };
         let whole = self.root.join(path);
-        let is_inside = path.parent().is_none_or(|parent| self.is_folder(parent));
+        let is_inside = path.parent().is_none_or(|parent| self.is_directory(parent));
         let is_file = is_inside && fs::symlink_metadata(&whole).is_ok_and(|found| found.is_file());
         is_file && mark_of_file(&whole).is_ok_and(|mark| marks.contains(&mark))
     }
@@ -346,7 +348,7 @@ impl Folder {
 
     fn move_in(&self, new: &Path, path: &Path) -> Result<(), String> {
         // This fails where a symbolic link has appeared since the inspection.
-        for parent in parents(path).filter(|parent| !self.is_folder(parent)) {
+        for parent in parents(path).filter(|parent| !self.is_directory(parent)) {
             let whole = self.root.join(parent);
             fs::create_dir(&whole).map_err(|error| failed("create", &whole, &error))?;
         }
@@ -357,8 +359,8 @@ impl Folder {
         Ok(())
     }
 
-    /// Returns whether a path leads to a folder without passing a symbolic link.
-    fn is_folder(&self, path: &Path) -> bool {
+    /// Returns whether a path leads to a directory without passing a symbolic link.
+    fn is_directory(&self, path: &Path) -> bool {
         path.ancestors().all(|part| fs::symlink_metadata(self.root.join(part)).is_ok_and(|found| found.is_dir()))
     }
 
@@ -374,7 +376,7 @@ impl Folder {
             let mut parts = entry.splitn(2, |&byte| byte == b' ');
             let (Some(mark), Some(Ok(path))) = (parts.next(), parts.next().map(path_of)) else { continue };
             match String::from_utf8_lossy(mark).into_owned() {
-                mark if mark == FOLDER => owned.folders.insert(path.to_owned()),
+                mark if mark == DIRECTORY => owned.directories.insert(path.to_owned()),
                 mark => owned.files.entry(path.to_owned()).or_default().insert(mark),
             };
         }
@@ -383,14 +385,14 @@ impl Folder {
 
     fn write_list(&self, owned: &Owned) -> Result<(), String> {
         let files = owned.files.iter().flat_map(|(path, marks)| marks.iter().map(move |mark| (mark.as_str(), path)));
-        let entries = files.chain(owned.folders.iter().map(|path| (FOLDER, path)));
+        let entries = files.chain(owned.directories.iter().map(|path| (DIRECTORY, path)));
         let parts = entries.flat_map(|(mark, path)| [mark.as_bytes(), b" ", path.as_os_str().as_bytes(), b"\0"]);
         let bytes: Vec<u8> = parts.flatten().copied().collect();
         self.staging.write_note(LIST, &bytes)
     }
 }
 
-/// Returns the path that a key names below the folder.
+/// Returns the path that a key names below the directory.
 fn path_of(key: &[u8]) -> Result<&Path, &'static str> {
     for name in key.split(|&byte| byte == b'/') {
         if matches!(name, b"" | b"." | b"..") || name.contains(&0) {
@@ -406,7 +408,7 @@ fn path_of(key: &[u8]) -> Result<&Path, &'static str> {
     Ok(Path::new(OsStr::from_bytes(key)))
 }
 
-/// Returns the folders above a relative path, from the top down.
+/// Returns the directories above a relative path, from the top down.
 fn parents(path: &Path) -> impl Iterator<Item = &Path> {
     let upwards: Vec<&Path> = path.ancestors().skip(1).filter(|parent| !parent.as_os_str().is_empty()).collect();
     upwards.into_iter().rev()

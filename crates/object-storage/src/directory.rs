@@ -1,4 +1,4 @@
-//! A place that is a folder. `object_store` writes its files, but would hide half-written ones and stumble over `lost+found`.
+//! A place that is a directory. `object_store` writes its files, but would hide half-written ones and stumble over `lost+found`.
 
 use crate::{Purpose, failure};
 use bytes::Bytes;
@@ -10,25 +10,25 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// The folders that a backup has within that of an order.
+/// The directories that a backup has within that of an order.
 const KINDS: [&str; 3] = ["base", "log", "trial"];
 
-pub(crate) struct Folder {
+pub(crate) struct Directory {
     root: PathBuf,
     purpose: Purpose,
 }
 
-impl Folder {
-    /// To write, the folder must be empty or hold backups: whoever may order a backup shall not fill any other.
+impl Directory {
+    /// To write, the directory must be empty or hold backups: whoever may order a backup shall not fill any other.
     pub(crate) fn open(path: &str, purpose: Purpose) -> Result<(Self, LocalFileSystem), StorageError> {
         if !path.starts_with('/') {
-            return Err(StorageError::Refused(format!("{path}: a folder needs its whole path, from / on")));
+            return Err(StorageError::Refused(format!("{path}: a directory needs its whole path, from / on")));
         }
-        let names = names_in(Path::new(path)).map_err(|error| failure::of_folder(path, &error))?;
+        let names = names_in(Path::new(path)).map_err(|error| failure::of_directory(path, &error))?;
         let is_ours = |name: &String| name == "lost+found" || name == NOTICES || run_of(name).is_some();
         if purpose == Purpose::Upload && !names.is_empty() && !names.iter().any(is_ours) {
             return Err(StorageError::Refused(format!(
-                "{path}: this folder holds other things; make an empty one for backups"
+                "{path}: this directory holds other things; make an empty one for backups"
             )));
         }
 
@@ -36,11 +36,11 @@ impl Folder {
         Ok((Self { root: path.into(), purpose }, store.with_fsync(true)))
     }
 
-    /// Makes the uppermost folder of an object. It is closed to other users, like a member's data.
+    /// Makes the uppermost directory of an object. It is closed to other users, like a member's data.
     pub(crate) fn prepare(&self, name: &str) -> Result<(), StorageError> {
-        let Some((order, _)) = name.split_once('/') else { return Ok(()) };
-        match DirBuilder::new().mode(0o700).create(self.root.join(order)) {
-            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(self.failed("cannot write", order, &error)),
+        let Some((series, _)) = name.split_once('/') else { return Ok(()) };
+        match DirBuilder::new().mode(0o700).create(self.root.join(series)) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(self.failed("cannot write", series, &error)),
             _ => Ok(()),
         }
     }
@@ -52,59 +52,60 @@ impl Folder {
         Ok(read.map(|_| bytes.into()))
     }
 
-    /// The files below a folder (empty: below those of all orders).
-    pub(crate) fn list(&self, folder: &str) -> Result<Vec<Listed>, StorageError> {
+    /// The files below a directory (empty: below those of all orders).
+    pub(crate) fn list(&self, directory: &str) -> Result<Vec<Listed>, StorageError> {
         // A place that is gone is not an empty one.
-        let orders = names_in(&self.root).map_err(|error| self.failed("cannot list", "", &error))?;
+        let all_series = names_in(&self.root).map_err(|error| self.failed("cannot list", "", &error))?;
         let mut listed = Vec::new();
-        if !folder.is_empty() {
-            self.list_into(folder, &mut listed).map_err(|error| self.failed("cannot list", folder, &error))?;
+        if !directory.is_empty() {
+            self.list_into(directory, &mut listed).map_err(|error| self.failed("cannot list", directory, &error))?;
         }
 
-        for order in orders.iter().filter(|name| folder.is_empty() && run_of(name).is_some()) {
-            match self.list_into(order, &mut listed) {
+        for series in all_series.iter().filter(|name| directory.is_empty() && run_of(name).is_some()) {
+            match self.list_into(series, &mut listed) {
                 // A member needs only its own cluster's orders.
                 Err(error) if error.kind() == ErrorKind::PermissionDenied && self.purpose == Purpose::Upload => {}
-                outcome => outcome.map_err(|error| self.failed("cannot list", order, &error))?,
+                outcome => outcome.map_err(|error| self.failed("cannot list", series, &error))?,
             }
         }
         listed.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         Ok(listed)
     }
 
-    fn list_into(&self, folder: &str, listed: &mut Vec<Listed>) -> io::Result<()> {
-        for entry in unless_absent(names_in(&self.root.join(folder)))?.unwrap_or_default() {
-            let name = format!("{folder}/{entry}");
+    fn list_into(&self, directory: &str, listed: &mut Vec<Listed>) -> io::Result<()> {
+        for entry in unless_absent(names_in(&self.root.join(directory)))?.unwrap_or_default() {
+            let name = format!("{directory}/{entry}");
             let Some(file) = unless_absent(fs::metadata(self.root.join(&name)))? else { continue };
             if file.is_file() {
                 let version = format!("{} {}.{}", file.ino(), file.ctime(), file.ctime_nsec());
                 listed.push(Listed { name, bytes: file.len(), version });
-            } else if KINDS.contains(&entry.as_str()) && !folder.contains('/') {
+            } else if KINDS.contains(&entry.as_str()) && !directory.contains('/') {
                 self.list_into(&name, listed)?;
             }
         }
         Ok(())
     }
 
-    /// Removes files, and the folders that this leaves empty.
+    /// Removes files, and the directories that this leaves empty.
     pub(crate) fn remove(&self, names: &[String]) -> Result<(), StorageError> {
         for name in names {
             let removed = unless_absent(fs::remove_file(self.root.join(name)));
             removed.map_err(|error| self.failed("cannot remove", name, &error))?;
 
-            let mut folders = Path::new(name).ancestors().skip(1).filter(|folder| !folder.as_os_str().is_empty());
-            let _ = folders.try_for_each(|folder| fs::remove_dir(self.root.join(folder)));
+            let mut directories =
+                Path::new(name).ancestors().skip(1).filter(|directory| !directory.as_os_str().is_empty());
+            let _ = directories.try_for_each(|directory| fs::remove_dir(self.root.join(directory)));
         }
         Ok(())
     }
 
     fn failed(&self, what: &str, name: &str, error: &io::Error) -> StorageError {
-        failure::of_folder(&format!("{what} {}", self.root.join(name).display()), error)
+        failure::of_directory(&format!("{what} {}", self.root.join(name).display()), error)
     }
 }
 
-fn names_in(folder: &Path) -> io::Result<Vec<String>> {
-    fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+fn names_in(directory: &Path) -> io::Result<Vec<String>> {
+    fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
 }
 
 /// `None`: there is no such file. Files come and go while a backup runs.

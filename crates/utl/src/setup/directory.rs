@@ -1,6 +1,6 @@
-//! The files of a cluster's folder: their names, and how they are read, created and replaced.
+//! The files of a cluster's directory: their names, and how they are read, created and replaced.
 //!
-//! Only certificates are readable by others. A command holds the folder's lock until it ends.
+//! Only certificates are readable by others. A command holds the directory's lock until it ends.
 
 use super::certificate::{Certificate, Pair, Signer};
 use anyhow::{Context, anyhow, bail, ensure};
@@ -12,7 +12,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
-/// In a member's subfolder: a line with the SHA-256 of each version of its files. `machines.sh` reads and extends it.
+/// In a member's subdirectory: a line with the SHA-256 of each version of its files. `machines.sh` reads and extends it.
 const HISTORY_FILE: &str = ".history";
 
 /// The port for which an authority signs.
@@ -22,7 +22,7 @@ pub(super) enum Port {
     Peer,
 }
 
-/// The certificates that a subfolder may hold, without the ending, and their ports.
+/// The certificates that a subdirectory may hold, without the ending, and their ports.
 pub(super) const LEAVES: [(&str, Port); 3] = [("server", Port::Client), ("peer", Port::Peer), ("client", Port::Client)];
 
 impl Port {
@@ -50,7 +50,7 @@ impl Port {
     }
 }
 
-/// Files to be written, each with its path below the folder.
+/// Files to be written, each with its path below the directory.
 #[derive(Default)]
 pub(super) struct Files(Vec<(String, Vec<u8>)>);
 
@@ -59,15 +59,15 @@ impl Files {
         self.0.push((path.into(), contents.as_ref().to_vec()));
     }
 
-    /// Adds a file unless the folder has it with this text.
-    pub(super) fn update(&mut self, folder: &Folder, path: String, text: &str) {
-        if !folder.bytes(&path).is_ok_and(|present| present == text.as_bytes()) {
+    /// Adds a file unless the directory has it with this text.
+    pub(super) fn update(&mut self, directory: &Directory, path: String, text: &str) {
+        if !directory.bytes(&path).is_ok_and(|present| present == text.as_bytes()) {
             self.add(path, text);
         }
     }
 
-    /// Removes and returns the files of one subfolder.
-    pub(super) fn take_subfolder(&mut self, name: &str) -> Self {
+    /// Removes and returns the files of one subdirectory.
+    pub(super) fn take_subdirectory(&mut self, name: &str) -> Self {
         Self(self.0.extract_if(.., |(path, _)| path.split('/').next() == Some(name)).collect())
     }
 
@@ -87,12 +87,12 @@ impl Files {
 }
 
 /// The authorities of one port.
-pub(super) struct Authorities {
+pub(super) struct CertificateAuthorities {
     pub(super) all: Vec<Certificate>,
     pub(super) signer: Signer,
 }
 
-impl Authorities {
+impl CertificateAuthorities {
     pub(super) fn of_new(pair: &Pair) -> anyhow::Result<Self> {
         let all = Certificate::read_all(&pair.certificate)?;
         Ok(Self { signer: Signer::new(&all[0], &pair.key)?, all })
@@ -103,15 +103,15 @@ impl Authorities {
     }
 }
 
-/// A cluster's folder, locked.
-pub(super) struct Folder {
+/// A cluster's directory, locked.
+pub(super) struct Directory {
     path: PathBuf,
     lock: File,
 }
 
-impl Folder {
+impl Directory {
     pub(super) fn open(path: PathBuf) -> anyhow::Result<Self> {
-        ensure!(path.is_dir(), "{} is no folder: name the one that `quorate init` wrote", path.display());
+        ensure!(path.is_dir(), "{} is no directory: name the one that `quorate init` wrote", path.display());
         let lock = File::open(&path).and_then(|lock| lock.lock().map(|()| lock));
         Ok(Self { lock: lock.map_err(failed("open", &path))?, path })
     }
@@ -153,22 +153,22 @@ impl Folder {
 
     /// Reads a certificate that is to be signed anew. A stray one of another cluster must not become one of this
     /// cluster.
-    pub(super) fn leaf(&self, file: &str, authorities: &Authorities) -> anyhow::Result<Certificate> {
+    pub(super) fn leaf(&self, file: &str, authorities: &CertificateAuthorities) -> anyhow::Result<Certificate> {
         let leaf = self.certificates(file)?.remove(0);
         let is_own = authorities.all.iter().any(|authority| leaf.is_signed_by(authority));
-        ensure!(is_own, "{} is not signed by an authority of this folder: move it away", self.show(file));
+        ensure!(is_own, "{} is not signed by an authority of this directory: move it away", self.show(file));
         Ok(leaf)
     }
 
-    /// The names in a subfolder, or in the folder itself for "", in their order.
-    pub(super) fn names(&self, subfolder: &str) -> anyhow::Result<Vec<String>> {
-        let path = self.path.join(subfolder);
+    /// The names in a subdirectory, or in the directory itself for "", in their order.
+    pub(super) fn names(&self, subdirectory: &str) -> anyhow::Result<Vec<String>> {
+        let path = self.path.join(subdirectory);
         let entries = fs::read_dir(&path).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         let names = entries.map_err(failed("read", &path))?.into_iter().map(|entry| entry.file_name().into_string());
         Ok(names.flatten().collect::<BTreeSet<_>>().into_iter().collect())
     }
 
-    /// The subfolders of members and users.
+    /// The subdirectories of members and users.
     pub(super) fn holders(&self) -> anyhow::Result<Vec<String>> {
         let mut names = self.names("")?;
         names.retain(|name| {
@@ -189,20 +189,20 @@ impl Folder {
         if self.has_peer_authority() { port } else { Port::Client }
     }
 
-    pub(super) fn authorities(&self, port: Port) -> anyhow::Result<Authorities> {
+    pub(super) fn authorities(&self, port: Port) -> anyhow::Result<CertificateAuthorities> {
         let port = self.signing_port(port);
         ensure!(
             self.has(port.key_file()),
-            "{} is missing: name the folder that `quorate init` wrote, with the keys of its authorities",
+            "{} is missing: name the directory that `quorate init` wrote, with the keys of its authorities",
             self.show(port.key_file())
         );
 
         let all = self.certificates(port.authorities_file())?;
         let signer = Signer::new(&all[0], &self.read(port.key_file())?).with_context(|| self.show(port.key_file()))?;
-        Ok(Authorities { all, signer })
+        Ok(CertificateAuthorities { all, signer })
     }
 
-    /// Fails if a file or a subfolder exists.
+    /// Fails if a file or a subdirectory exists.
     pub(super) fn ensure_new(&self, files: &Files) -> anyhow::Result<()> {
         match files.tops().into_iter().find(|top| self.has(top)) {
             Some(taken) => bail!("{} exists, and nothing is overwritten", self.show(taken)),
@@ -210,7 +210,7 @@ impl Folder {
         }
     }
 
-    /// Writes new files and subfolders: all of them, or none.
+    /// Writes new files and subdirectories: all of them, or none.
     pub(super) fn write_new(&self, files: &Files) -> anyhow::Result<()> {
         self.ensure_new(files)?;
         let written = self.replace(files);
@@ -273,7 +273,7 @@ fn write_whole(path: &Path, contents: &[u8]) -> io::Result<()> {
     let is_link = path.extension().is_some_and(|ending| ending == "yaml") && path.is_symlink();
     let path = &if is_link { path.canonicalize()? } else { path.to_owned() };
 
-    let parent = path.parent().expect("it lies below the folder");
+    let parent = path.parent().expect("it lies below the directory");
     DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
 
     let aside = parent.join(".quorate-new");

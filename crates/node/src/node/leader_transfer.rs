@@ -20,7 +20,7 @@ const EXTENSIONS_MAX: u32 = 3;
 
 /// The state for detecting that this member's disk or store hangs (a stall), and for transferring leadership.
 #[derive(Default)]
-pub(super) struct Handover {
+pub(super) struct LeaderTransfer {
     /// Detects a hanging disk: writes are pending, but the sequence number of the newest durable write does not
     /// advance.
     disk: Progress,
@@ -77,7 +77,7 @@ impl Progress {
     }
 }
 
-impl Handover {
+impl LeaderTransfer {
     /// Forgets the followers' heartbeat replies and any search for a successor, after a change of leader or term.
     pub(super) fn change_role(&mut self) {
         self.followers.clear();
@@ -196,7 +196,7 @@ impl Handover {
 
     /// Checks the progress of the disk and the store, once per tick. If syncing a write or applying an entry takes
     /// longer than an election timeout, a leader tries to transfer leadership to a healthy follower.
-    pub(super) fn hand_over_when_stalled(&mut self, replica: &mut Replica, writes: &Writes) {
+    pub(super) fn transfer_leadership_when_stalled(&mut self, replica: &mut Replica, writes: &Writes) {
         let writing = writes.is_writing().then_some(writes.durable_number());
         let applying = (replica.applied < replica.consensus.handed_out()).then_some(replica.applied);
         self.stalled_ticks = self.disk.observe(writing, replica.ticks).max(self.store.observe(applying, replica.ticks));

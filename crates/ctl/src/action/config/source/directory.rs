@@ -1,4 +1,4 @@
-//! Reads a folder in which each file is a setting, as `render --to-folder` writes one.
+//! Reads a directory in which each file is a setting, as `render --to-folder` writes one.
 
 use std::fs;
 use std::io;
@@ -11,7 +11,7 @@ use super::{Source, shown, unreadable};
 use crate::action::config::{Budget, warn};
 
 struct Reader {
-    /// The folder's path without symbolic links.
+    /// The directory's path without symbolic links.
     root: PathBuf,
     trims: bool,
     source: Source,
@@ -20,12 +20,12 @@ struct Reader {
     waiting: Vec<PathBuf>,
 }
 
-pub(super) fn read(folder: &Path, trims: bool) -> Result<Source, String> {
-    let root = fs::canonicalize(folder).map_err(|error| unreadable(folder, &error))?;
+pub(super) fn read(directory: &Path, trims: bool) -> Result<Source, String> {
+    let root = fs::canonicalize(directory).map_err(|error| unreadable(directory, &error))?;
     let mut reader =
         Reader { root, trims, source: Source::default(), budget: Budget::default(), waiting: vec![PathBuf::new()] };
     while let Some(path) = reader.waiting.pop() {
-        reader.visit(&path).map_err(|error| unreadable(&folder.join(path), &error))?;
+        reader.visit(&path).map_err(|error| unreadable(&directory.join(path), &error))?;
     }
 
     let mut source = reader.source;
@@ -34,7 +34,7 @@ pub(super) fn read(folder: &Path, trims: bool) -> Result<Source, String> {
         warn(&format!("Left out, as a hidden file or a backup: {}", quote(path)));
     }
     if source.settings.is_empty() {
-        return Err(format!("{} is empty, or has only hidden files", shown(folder)));
+        return Err(format!("{} is empty, or has only hidden files", shown(directory)));
     }
     Ok(source)
 }
@@ -50,7 +50,7 @@ impl Reader {
         // A link in a repository must not publish other files of the machine that applies it.
         let real = fs::canonicalize(self.root.join(path))?;
         let Ok(inside) = real.strip_prefix(&self.root) else {
-            return Err(io::Error::other("it is a link that leaves the folder"));
+            return Err(io::Error::other("it is a link that leaves the directory"));
         };
 
         // `.git/config` and `.env` may hold credentials. The files of a Kubernetes volume are links into `..data`.
@@ -70,7 +70,7 @@ impl Reader {
             self.budget.take(bytes.len()).map_err(io::Error::other)?;
             self.source.settings.insert(name, if self.trims { trimmed(bytes) } else { bytes }.into());
         } else {
-            return Err(io::Error::other("it is neither a file nor a folder"));
+            return Err(io::Error::other("it is neither a file nor a directory"));
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use quorate_member::require_feature_level;
 use quorate_net::beat;
 use quorate_object_storage::{Purpose, open};
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{BackupMark, BackupOrder, BackupRequest};
+use quorate_proto::quoratepb::{BackupMark, BackupRequest, BackupSeries};
 use quorate_store::meta::feature_level::FeatureLevel;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -35,27 +35,27 @@ pub enum Refusal {
 }
 
 /// An order to propose, and what its caller must hear although it is carried out.
-pub(crate) type Wanted = (BackupOrder, Option<String>);
+pub(crate) type Wanted = (BackupSeries, Option<String>);
 
 /// The newest order and its mark. The order names its lineage, or none if that may be another cluster's.
-fn current(backup: &Backup) -> (BackupOrder, BackupMark) {
+fn current(backup: &Backup) -> (BackupSeries, BackupMark) {
     let state = backup.handle.reader().backup().state;
-    let (order, mark) = (state.order.unwrap_or_default(), state.mark.unwrap_or_default());
-    (BackupOrder { lineage: if is_contested(&mark) { 0 } else { names::lineage(&order) }, ..order }, mark)
+    let (series, mark) = (state.series.unwrap_or_default(), state.mark.unwrap_or_default());
+    (BackupSeries { lineage: if is_contested(&mark) { 0 } else { names::lineage(&series) }, ..series }, mark)
 }
 
 /// The order after `last`, to a place.
-fn successor(last: &BackupOrder, url: &str, unix_s: i64) -> BackupOrder {
+fn successor(last: &BackupSeries, url: &str, unix_s: i64) -> BackupSeries {
     let next = quorate_store::meta::backup::successor(last, rand::random::<u64>().max(1), unix_s);
-    BackupOrder { url: url.to_owned(), retention: last.retention.or(Some(retention::DEFAULT)), ..next }
+    BackupSeries { url: url.to_owned(), retention: last.retention.or(Some(retention::DEFAULT)), ..next }
 }
 
-fn with_key(order: BackupOrder, key_id: u64) -> BackupOrder {
-    BackupOrder { encrypted: key_id != 0, key_id, ..order }
+fn with_key(series: BackupSeries, key_id: u64) -> BackupSeries {
+    BackupSeries { encrypted: key_id != 0, key_id, ..series }
 }
 
 async fn require_level(backup: &Backup) -> Result<(), CallError> {
-    let needed = FeatureLevel::of(&Operation::BackupOrder(Box::default()));
+    let needed = FeatureLevel::of(&Operation::BackupSeries(Box::default()));
     require_feature_level(&backup.handle, &backup.peers, needed).await
 }
 
@@ -66,24 +66,24 @@ pub async fn start(backup: &Backup, request: BackupRequest) -> Result<Wanted, Re
     let names_place = !request.url.is_empty();
     let url = if names_place { request.url } else { last.url.clone() };
     if url.is_empty() {
-        return Err(Refusal::Invalid("say where to: s3://, gs://, az:// or a folder"));
+        return Err(Refusal::Invalid("say where to: s3://, gs://, az:// or a directory"));
     }
 
     // The flag counts as followed, so that it does not take the backup back to its own place.
     let flag_url = if last.flag_url.is_empty() { backup.settings.to.clone() } else { last.flag_url.clone() };
-    let last = BackupOrder { retention: request.retention.or(last.retention), flag_url, ..last };
+    let last = BackupSeries { retention: request.retention.or(last.retention), flag_url, ..last };
     let may_go_on = last.run != 0 && last.lineage != 0 && last.url == url;
     if may_go_on && !names_place && request.retention.is_some() && !request.unencrypted {
         return Ok((last, None));
     }
 
     let next = successor(&last, &url, unix_s(&backup.handle));
-    let outcome = trial::conduct(backup, &url, names::folder(if may_go_on { &last } else { &next })).await;
+    let outcome = trial::conduct(backup, &url, names::directory(if may_go_on { &last } else { &next })).await;
     let outcome = outcome.map_err(|error| Refusal::Impossible(unusable("this member", &error.to_string())))?;
     let key_id = common_key(&outcome).map_err(Refusal::Impossible)?;
     let is_shared = has_moved(&outcome, &mark) || is_overtaken(&last, &url).await;
     let (may_go_on, next) =
-        (may_go_on && !is_shared, if is_shared { BackupOrder { lineage: next.run, ..next } } else { next });
+        (may_go_on && !is_shared, if is_shared { BackupSeries { lineage: next.run, ..next } } else { next });
 
     if key_id == 0 && last.encrypted && !request.unencrypted {
         let text = "the backup is encrypted, but the members have no key. Start them with --quorate-backup-key-file, or add \
@@ -125,16 +125,16 @@ fn has_moved(outcome: &Outcome, mark: &BackupMark) -> bool {
 }
 
 /// Whether the place has a later order of the lineage than this cluster's last. A copy or its original has made it.
-async fn is_overtaken(last: &BackupOrder, url: &str) -> bool {
+async fn is_overtaken(last: &BackupSeries, url: &str) -> bool {
     let (url, lineage) = (url.to_owned(), last.lineage);
-    let latest_own = names::folder(&BackupOrder { run: u64::MAX, ..last.clone() });
+    let latest_own = names::directory(&BackupSeries { run: u64::MAX, ..last.clone() });
     let runs = tokio::task::spawn_blocking(move || catalog::survey(&open(&url, Purpose::Upload)?)).await;
-    runs.into_iter().flatten().flatten().any(|run| run.lineage() == lineage && run.folder > latest_own)
+    runs.into_iter().flatten().flatten().any(|run| run.lineage() == lineage && run.directory > latest_own)
 }
 
 fn unusable(member: &str, problem: &str) -> String {
     let is_read_only = problem.to_lowercase().contains("read-only file system");
-    let advice = if is_read_only { ". Under systemd, add the folder to the service's ReadWritePaths=" } else { "" };
+    let advice = if is_read_only { ". Under systemd, add the directory to the service's ReadWritePaths=" } else { "" };
     format!("{member} cannot use the place: {problem}{advice}")
 }
 
@@ -161,15 +161,15 @@ pub async fn stop(backup: &Backup) -> Result<Wanted, Refusal> {
     let index = reader.boundary().index;
     let lack = loop {
         let view = reader.backup();
-        let Some((order, mark)) = view.running() else {
+        let Some((series, mark)) = view.running() else {
             return Err(Refusal::Impossible("no backup is running".to_owned()));
         };
         // The backup of another cluster lacks nothing of its own.
-        if mark.is_superseded {
+        if mark.is_taken_over {
             break None;
         }
         if mark.proven.is_some() && (mark.index >= index || view.is_covered_by(mark)) {
-            break find_end(order, mark.index).await.err().map(|cause| format!("the backup has stopped, but {cause}"));
+            break find_end(series, mark.index).await.err().map(|cause| format!("the backup has stopped, but {cause}"));
         }
         if !mark.problem.is_empty() || Instant::now() >= deadline {
             let lacks = if mark.proven.is_some() {
@@ -182,13 +182,13 @@ pub async fn stop(backup: &Backup) -> Result<Wanted, Refusal> {
         }
         tokio::time::sleep(UPLOAD_LOOK_INTERVAL).await;
     };
-    Ok((BackupOrder { run: 0, ..current(backup).0 }, lack))
+    Ok((BackupSeries { run: 0, ..current(backup).0 }, lack))
 }
 
 /// Checks that the storage has a way to an entry. Nobody looks at an order after its end.
-async fn find_end(order: &BackupOrder, index: u64) -> Result<(), String> {
-    let (url, folder) = (order.url.clone(), names::folder(order));
-    let listed = tokio::task::spawn_blocking(move || catalog::list(&open(&url, Purpose::Upload)?, &folder)).await;
+async fn find_end(series: &BackupSeries, index: u64) -> Result<(), String> {
+    let (url, directory) = (series.url.clone(), names::directory(series));
+    let listed = tokio::task::spawn_blocking(move || catalog::list(&open(&url, Purpose::Upload)?, &directory)).await;
     let run =
         listed.map_err(|error| error.to_string())?.map_err(|error| format!("this member cannot check it: {error}"))?;
     let is_there = run.stretches().last().is_some_and(|stretch| stretch.last >= index);
@@ -237,12 +237,12 @@ async fn follow_once(backup: &Backup) -> Result<(), String> {
     }
 
     require_level(backup).await.map_err(|error| error.to_string())?;
-    let mut order = last.clone();
+    let mut series = last.clone();
     if is_moving {
-        order = successor(&last, url, unix_s(&backup.handle));
+        series = successor(&last, url, unix_s(&backup.handle));
 
         // A place that does not work ends no backup that runs. Without one it gets its order, so that status and metrics show why.
-        let outcome = trial::conduct(backup, url, names::folder(&order)).await;
+        let outcome = trial::conduct(backup, url, names::directory(&series)).await;
         if last.run != 0
             && let Err(problem) = outcome.as_ref().map_err(String::clone).and_then(common_key)
         {
@@ -264,16 +264,16 @@ async fn follow_once(backup: &Backup) -> Result<(), String> {
         let key_id = keys.chain(backup.member.key.as_ref().map(|key| key.id())).find(|&key_id| key_id != 0);
         // Only `ctl backup start` replaces a key or ends encryption.
         if let Some(key_id) = key_id.filter(|_| last.key_id == 0) {
-            order = with_key(order, key_id);
+            series = with_key(series, key_id);
         }
     }
-    order.flag_url.clone_from(url);
+    series.flag_url.clone_from(url);
 
     // A client's order that came meanwhile stands.
     if current(backup).0 == last {
         backup
             .handle
-            .propose(None, Operation::BackupOrder(Box::new(order)))
+            .propose(None, Operation::BackupSeries(Box::new(series)))
             .await
             .map_err(|error| error.to_string())?;
     }

@@ -22,7 +22,7 @@ struct Mark {
 
 /// The timing of this member's most recent commands.
 #[derive(Debug, Default)]
-pub struct Timeline {
+pub struct CommandTimes {
     taken: Mutex<VecDeque<Mark>>,
     applied: Mutex<VecDeque<Mark>>,
 }
@@ -62,7 +62,7 @@ fn find(marks: &Mutex<VecDeque<Mark>>, id: u64) -> Option<Mark> {
     marks.get(marks.partition_point(|mark| mark.last_id < id)).copied()
 }
 
-impl Timeline {
+impl CommandTimes {
     /// Records that consensus has taken up all commands up to `last_id`.
     pub fn taken(&self, last_id: u64, now: Instant) {
         mark(&self.taken, last_id, now, now);
@@ -91,24 +91,24 @@ mod tests {
 
     #[test]
     fn a_slow_command_shows_where_it_was() {
-        let (timeline, start) = (Timeline::default(), Instant::now());
+        let (command_times, start) = (CommandTimes::default(), Instant::now());
         let at = |milliseconds| start + Duration::from_millis(milliseconds);
         let spent = |milliseconds| Some(Duration::from_millis(milliseconds));
-        timeline.taken(5, at(10));
-        timeline.taken(9, at(100));
-        timeline.applied(5, at(20), at(25));
-        assert_eq!(timeline.stages(4, start), Stages { queue: spent(10), log: spent(10), apply: spent(5) });
-        assert_eq!(timeline.stages(6, at(50)), Stages { queue: spent(50), log: None, apply: None });
-        assert_eq!(timeline.stages(10, start), Stages::default());
-        assert_eq!(timeline.stages(0, start), Stages::default());
+        command_times.taken(5, at(10));
+        command_times.taken(9, at(100));
+        command_times.applied(5, at(20), at(25));
+        assert_eq!(command_times.stages(4, start), Stages { queue: spent(10), log: spent(10), apply: spent(5) });
+        assert_eq!(command_times.stages(6, at(50)), Stages { queue: spent(50), log: None, apply: None });
+        assert_eq!(command_times.stages(10, start), Stages::default());
+        assert_eq!(command_times.stages(0, start), Stages::default());
     }
 
     #[test]
     fn marks_are_bounded() {
-        let (timeline, start) = (Timeline::default(), Instant::now());
+        let (command_times, start) = (CommandTimes::default(), Instant::now());
         for id in 0..2 * MARKS_MAX as u64 {
-            timeline.taken(id, start + GRAIN * u32::try_from(id).expect("small"));
+            command_times.taken(id, start + GRAIN * u32::try_from(id).expect("small"));
         }
-        assert_eq!(timeline.taken.lock().len(), MARKS_MAX);
+        assert_eq!(command_times.taken.lock().len(), MARKS_MAX);
     }
 }
