@@ -1,17 +1,17 @@
 #!/usr/bin/env bash
-# Takes a backup of a running cluster, checks it, and keeps the newest ones.
+# Saves a snapshot of a running cluster, verifies it, and keeps the newest snapshots.
 #
-#   quorate-backup.sh FOLDER [KEEP]
+#   quorate-backup.sh DIRECTORY [KEEP]
 #
-# The backup is FOLDER/quorate-TIME.db, with the time in UTC. After a success the script deletes all but the newest
-# KEEP (14) of these files. After a failure it ends with a non-zero code, and the older backups stay.
+# The backup is DIRECTORY/quorate-TIME.db, with the time in UTC. After a success the script deletes all but the newest
+# KEEP (14) of these files. After a failure it exits with a non-zero code, and keeps the older backups.
 #
 # `quorate ctl` reads the member's address and credentials from the environment: ETCDCTL_ENDPOINTS (one member),
-# ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY, ETCDCTL_USER. With authentication on, the user must be root.
-# ETCDCTL_COMMAND_TIMEOUT bounds the time of a backup (10m).
+# ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY, ETCDCTL_USER. If authentication is enabled, the user must be root.
+# ETCDCTL_COMMAND_TIMEOUT limits the duration of a backup (10m).
 #
-# The files hold all keys and the hashes of passwords. Copy them to another machine: quorate utl snapshot restore
-# makes a new cluster from one of them.
+# The files hold all keys and the password hashes. Copy them to another machine. `quorate utl snapshot restore`
+# creates a new cluster from one of them.
 set -euo pipefail
 umask 077
 
@@ -20,7 +20,7 @@ fail() {
   exit 1
 }
 
-if [ $# -lt 1 ] || [ $# -gt 2 ]; then fail "usage: quorate-backup.sh FOLDER [KEEP]"; fi
+if [ $# -lt 1 ] || [ $# -gt 2 ]; then fail "usage: quorate-backup.sh DIRECTORY [KEEP]"; fi
 folder=$1
 keep=${2:-14}
 [[ $keep =~ ^[1-9][0-9]*$ ]] || fail "KEEP is '$keep': give the number of backups to keep, at least 1"

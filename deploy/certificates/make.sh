@@ -1,23 +1,23 @@
 #!/usr/bin/env bash
-# Makes the certificates of a cluster with TLS. One authority signs for clients and members, so give the members
-# --peer-cert-allowed-cn with their names. `quorate init` makes two authorities, and the settings, too.
+# Generates the TLS certificates of a cluster. One certificate authority (CA) signs for both clients and members, so list
+# the members' names in --peer-cert-allowed-cn. `quorate init` creates two CAs instead, and also the configuration.
 #
-#   make.sh FOLDER [MEMBER=HOST[,HOST...]]...
+#   make.sh DIRECTORY [MEMBER=HOST[,HOST...]]...
 #
 #   make.sh pki m0=10.0.0.1,m0.example.com m1=10.0.0.2 m2=10.0.0.3
 #
-# HOST is a name or an address by which clients and other members reach the member. The folder then holds
+# HOST is a name or an address by which clients and other members reach the member. The directory then contains
 #
-#   ca.crt, ca.key                       the authority; keep its key away from the members
-#   MEMBER/ca.crt                        a copy of the authority's certificate
+#   ca.crt, ca.key                       the CA; keep its key away from the members
+#   MEMBER/ca.crt                        a copy of the CA certificate
 #   MEMBER/server.crt, MEMBER/server.key for --cert-file and --key-file
 #   MEMBER/peer.crt, MEMBER/peer.key     for --peer-cert-file and --peer-key-file
-#   client/ca.crt, client.crt, client.key for clients; with authentication on, it stands for the user `client`
+#   client/ca.crt, client.crt, client.key for clients; with authentication, it logs in as the user `client`
 #
-# An authority and a client certificate that are there are used again, so a later run can add members. The script
-# overwrites nothing: to renew certificates, move the folder of the member (or `client`) away and run it again.
-# DAYS is how long certificates are valid (365); the authority is valid for ten years.
-# If `quorate cert authority add` has put peer-ca.crt into the folder, that authority signs peer.crt.
+# An existing CA and client certificate are reused, so a later run can add members. The script
+# overwrites nothing: to renew certificates, move the directory of the member (or `client`) away and run it again.
+# DAYS is how long certificates are valid (365); the CA is valid for ten years.
+# If `quorate cert authority add` has put peer-ca.crt into the directory, that CA signs peer.crt.
 set -euo pipefail
 umask 077
 
@@ -26,7 +26,7 @@ fail() {
   exit 1
 }
 
-# issue FILE COMMON-NAME USAGES [ALTERNATIVE-NAMES [AUTHORITY]]: a key and a certificate that the authority signs.
+# issue FILE COMMON-NAME USAGES [ALTERNATIVE-NAMES [AUTHORITY]]: a key and a certificate that the CA signs.
 issue() {
   local file=$1 name=$2 usages=$3 names=${4:-} authority=$folder/${5:-ca}
   openssl ecparam -name prime256v1 -genkey -noout -out "$file.key"
@@ -55,7 +55,7 @@ alternative_names() {
   echo "${list#,}"
 }
 
-[ $# -gt 0 ] || fail "usage: make.sh FOLDER [MEMBER=HOST[,HOST...]]..."
+[ $# -gt 0 ] || fail "usage: make.sh DIRECTORY [MEMBER=HOST[,HOST...]]..."
 command -v openssl >/dev/null || fail "openssl is missing"
 folder=$1
 shift
@@ -68,7 +68,7 @@ for member in "$@"; do
   [[ $member =~ ^([A-Za-z0-9][A-Za-z0-9._-]*)=([A-Za-z0-9.:*-]+(,[A-Za-z0-9.:*-]+)*)$ ]] ||
     fail "'$member' is not MEMBER=HOST[,HOST...]"
   name=${BASH_REMATCH[1]}
-  [ "$name" != client ] || fail "a member cannot have the name 'client': that folder is for clients"
+  [ "$name" != client ] || fail "a member cannot have the name 'client': that directory is for clients"
   [ -z "${seen[$name]:-}" ] || fail "member '$name' is named twice"
   [ ! -e "$folder/$name" ] || fail "$folder/$name exists: move it away to make new certificates for this member"
   seen[$name]=1

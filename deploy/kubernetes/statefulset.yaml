@@ -1,4 +1,4 @@
-# Three members of Quorate, for any namespace:
+# A Quorate cluster of three members. You can apply it to any namespace:
 #   kubectl apply --namespace NAMESPACE -f statefulset.yaml
 #
 # Clients in the cluster use http://quorate.NAMESPACE.svc:2379.
@@ -6,15 +6,15 @@
 # `quorate:0.5.0` is a placeholder: replace it with the image that you built or mirrored. The image must have the
 # program `quorate` on its PATH.
 #
-# Traffic is not encrypted here, and every pod that reaches the client port may read and write. For TLS:
-#   1. Make a certificate for each pod:
+# Traffic is not encrypted here, and any pod that can reach the client port can read and write. To enable TLS:
+#   1. Generate a certificate for each pod:
 #      certificates/make.sh pki quorate-0=quorate-0.quorate-peers.NAMESPACE.svc,quorate.NAMESPACE.svc ...
-#   2. Mount the files from a Secret, and name them by the flags that docs/security.md lists. Also set
-#      --peer-cert-allowed-cn=quorate-0,quorate-1,quorate-2, because the token below is no secret.
+#   2. Mount the files from a Secret, and pass them with the flags that docs/security.md lists. Also set
+#      --peer-cert-allowed-cn=quorate-0,quorate-1,quorate-2, because the token below is not secret.
 #   3. Change the URLs of ports 2379 and 2380 to `https`. The probes need no certificate: they use port 2381.
 #
 # The members are fixed by `--initial-cluster`: do not change `replicas` alone. A member that has lost its volume
-# joins again by itself. The chart in ../helm does all this, and can grow and shrink.
+# rejoins automatically. The chart in ../helm sets up TLS for you, and can scale the cluster.
 apiVersion: v1
 kind: Service
 metadata:
@@ -29,7 +29,7 @@ spec:
       port: 2379
       targetPort: client
 ---
-# Gives each pod a name of its own. Members must find each other before they are ready.
+# Gives each pod its own DNS name. Members must find each other before they are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -52,7 +52,7 @@ spec:
       port: 2381
       targetPort: metrics
 ---
-# A drain of nodes stops one member at a time, so that two of three are always there.
+# Draining nodes evicts only one member at a time, so that the cluster keeps its quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -74,7 +74,7 @@ metadata:
 spec:
   serviceName: quorate-peers
   replicas: 3
-  # A member is ready when there is a quorum, so that the first ones must start together.
+  # A member is ready only when there is a quorum, so the first members must start together.
   podManagementPolicy: Parallel
   selector:
     matchLabels:
@@ -96,7 +96,7 @@ spec:
           type: RuntimeDefault
       affinity:
         podAntiAffinity:
-          # One member on each node: the loss of a node costs one member.
+          # Each member runs on its own node, so that a node failure affects only one member.
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
@@ -170,7 +170,7 @@ spec:
             requests:
               cpu: 500m
               memory: 1Gi
-            # Data up to the quota, and up to 2 GiB of requests and answers. There is no limit on the processor,
+            # The limit covers data up to the quota, and 2 GiB of requests and responses. There is no CPU limit,
             # because a throttled leader loses its leadership.
             limits:
               memory: 6Gi

@@ -1,9 +1,9 @@
-# Alerts for the members of Quorate. Tests: promtool test rules rules_test.yaml
+# Prometheus alerting rules for Quorate. To test them, run: promtool test rules rules_test.yaml
 #
-# `critical`: clients are refused, or soon will be; wake somebody. `warning`: look at it on the same day.
+# `critical` means that requests fail or soon will, so page someone. `warning` means that someone should look on the same day.
 # Each job whose name begins with `quorate` is one cluster, with its replicas.
 #
-# Rules on the state of the cluster leave out replicas: a replica that is cut off has no leader, and reports old figures.
+# Rules on the state of the cluster exclude replicas, because a replica that is cut off has no leader and reports stale values.
 
 groups:
   - name: quorate availability
@@ -14,13 +14,13 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: Prometheus scrapes no member of Quorate
+          summary: Prometheus is not scraping any Quorate member
           description: >-
-            No other alert of Quorate can fire. Check that the job's name begins with `quorate` and that it has
+            No other Quorate alert can fire. Check that the job's name begins with `quorate` and that the job has
             targets.
 
       - alert: QuorateQuorumLost
-        # A member whose history was replaced counts as down. A replica that is down cannot say that it has no vote, so
+        # A superseded member counts as down. A replica that is down cannot say that it has no vote, so
         # the last line is needed: while any member has a leader, there is a quorum.
         expr: >-
           avg by (job) (
@@ -31,10 +31,10 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: '{{ $labels.job }}: half of the voters or more do not serve'
+          summary: '{{ $labels.job }}: quorum is lost, because at least half of the voters are unavailable'
           description: >-
-            The cluster takes no writes. Start the members that are down. If most of them are gone for good, run
-            `quorate recover`, with --drill if this is a copy (docs/disaster-recovery.md).
+            The cluster cannot accept writes. Start the members that are down. If a majority is permanently lost, run
+            `quorate recover`, and add --drill if this cluster is a copy (docs/disaster-recovery.md).
 
       - alert: QuorateNoLeader
         expr: >-
@@ -47,8 +47,8 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} has no leader'
           description: >-
-            The member answers no writes and no linearizable reads. Check that it reaches the peer ports of the others
-            (`etcd_network_active_peers`), and look for `lost leader` in its log.
+            The member cannot serve writes or linearizable reads. Check that it can reach the peer ports of the other
+            members (`etcd_network_active_peers`), and look for `lost leader` in its log.
 
       - alert: QuorateMemberDown
         expr: 'up{job=~"quorate.*"} == 0'
@@ -56,10 +56,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }} does not answer'
+          summary: '{{ $labels.instance }} is down'
           description: >-
-            The cluster goes on without it. Unless it is a replica, the cluster tolerates one failure less. Look at the
-            last lines of its log, and start it again. If its machine or data is gone, run `quorate ctl member replace`.
+            The cluster continues without this member. Unless the member is a replica, the cluster tolerates one failure
+            fewer. Read the last lines of its log, and restart it. If its machine or data is lost, run `quorate ctl
+            member replace`.
 
       - alert: QuorateReplicaLags
         expr: 'quorate_replica_lag_seconds{job=~"quorate.*"} > 10'
@@ -69,20 +70,22 @@ groups:
         annotations:
           summary: 'The replica {{ $labels.instance }} lags by {{ $value | humanizeDuration }}'
           description: >-
-            Its watches and serializable reads are out of date, and a recovery from it would lose the newest writes. If
-            its `etcd_server_has_leader` is 0, check that it reaches the peer ports of the voters. Otherwise look at its
-            disk, and at the bandwidth between it and the leader.
+            Its watches and serializable reads are stale, and a recovery from it would lose the newest writes. If its
+            `etcd_server_has_leader` is 0, check that it can reach the peer ports of the voters. Otherwise, check its
+            disk and the bandwidth between it and the leader.
 
       - alert: QuorateHistoryReplaced
         expr: 'quorate_history_replaced{job=~"quorate.*"} == 1'
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }} serves no clients, because a recovery replaced its history'
+          summary: >-
+            {{ $labels.instance }} is superseded and serves no clients, because a recovery replaced its timeline
           description: >-
-            The member keeps its data, which may hold writes that the recovered cluster lacks. Point its clients at the
-            recovered cluster. To let it join that cluster, run `quorate recover` again. If the recovery was a
-            mistake, such as a copy that was made without --drill, run `quorate recover --undo` (docs/disaster-recovery.md).
+            The member keeps its data, which may contain writes that the recovered cluster lacks. Point its clients at
+            the recovered cluster. To make the member join that cluster, run `quorate recover` again. If the recovery
+            was a mistake, such as a copy that was made without --drill, run `quorate recover --undo`
+            (docs/disaster-recovery.md).
 
       - alert: QuorateMemberMissing
         expr: >-
@@ -92,10 +95,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.job }}: Prometheus scrapes fewer than its {{ $value }} members'
+          summary: '{{ $labels.job }}: Prometheus is not scraping all {{ $value }} members'
           description: >-
-            A member has no target, so no other alert can report it. A pod that is Pending has no address. Compare
-            `quorate ctl member list` with the targets.
+            A member has no scrape target, so no other alert can report on it. For example, a Pending pod has no
+            address. Compare `quorate ctl member list` with the targets.
 
       - alert: QuorateFrequentElections
         expr: >-
@@ -104,10 +107,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }} saw {{ $value | printf "%.0f" }} changes of leader in 15 minutes'
+          summary: '{{ $labels.instance }} saw {{ $value | printf "%.0f" }} leader changes in 15 minutes'
           description: >-
-            Each election stops writes for a moment. Compare `etcd_network_peer_round_trip_time_seconds` with
-            `--heartbeat-interval`, and look for a leader with a slow disk or no free processor
+            Each leader election briefly pauses writes. Compare `etcd_network_peer_round_trip_time_seconds` with
+            `--heartbeat-interval`, and check whether the leader has a slow disk or too little CPU
             (`etcd_server_heartbeat_send_failures_total`).
 
       - alert: QuorateProposalsFail
@@ -115,20 +118,19 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }}: {{ $value | printf "%.0f" }} writes fail each second'
+          summary: '{{ $labels.instance }}: {{ $value | printf "%.0f" }} proposals fail per second'
           description: >-
-            Clients get errors or no answer. Look at `etcd_server_proposals_pending`, and at the leader's disk and
-            network.
+            Writes fail or time out. Check `etcd_server_proposals_pending`, and the leader's disk and network.
 
       - alert: QuorateSnapshotSendFails
         expr: 'increase(etcd_network_snapshot_send_failures{job=~"quorate.*"}[15m]) > 0'
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }} cannot bring member {{ $labels.To }} up to date'
+          summary: '{{ $labels.instance }} cannot send a snapshot to member {{ $labels.To }}'
           description: >-
-            That member lags and does not catch up. Look for `failed to send database snapshot` in the log of the sender, and at
-            the free disk space of the receiver.
+            That member is behind and cannot catch up. Look for `failed to send database snapshot` in the sender's log,
+            and check the receiver's free disk space.
 
   - name: quorate disk and data
     rules:
@@ -139,10 +141,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }}: one sync in a hundred takes {{ $value | humanizeDuration }} or more'
+          summary: '{{ $labels.instance }}: the 99th percentile of WAL fsync latency is {{ $value | humanizeDuration }}'
           description: >-
-            Each write waits for the disk. Look for other programs that write to it, and for `slow fdatasync` in the
-            log. Move the data folder, or the log alone with `--wal-dir`, to a faster disk.
+            Every write waits for the disk. Look for other programs that write to the disk, and for `slow fdatasync` in
+            the member's log. Move the data directory to a faster disk, or move only the write-ahead log (WAL) with
+            `--wal-dir`.
 
       - alert: QuorateApplyLag
         expr: 'quorate_apply_lag_entries{job=~"quorate.*"} > 100'
@@ -150,10 +153,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }} applies {{ $value }} committed entries late'
+          summary: '{{ $labels.instance }} has {{ $value }} committed entries that it has not applied'
           description: >-
-            Its clients wait, or read old data. Look for `apply request took too long` in its log and at
-            `quorate_apply_entry_duration_seconds`: large transactions and ranges are the usual cause.
+            Its clients wait or read stale data. Look for `apply request took too long` in its log, and check
+            `quorate_apply_entry_duration_seconds`. Large transactions and ranges are the usual cause.
 
       - alert: QuorateQuotaWarning
         expr: >-
@@ -163,10 +166,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }}: live data is beyond 80 % of the quota'
+          summary: '{{ $labels.instance }}: live data exceeds 80 % of the storage quota'
           description: >-
-            Find the keys that grow with the dashboard at `/dashboard` of a member. Delete what is not needed,
-            compact, set `--auto-compaction-retention`, or raise `--quota-backend-bytes` on all members.
+            Use the dashboard at `/dashboard` on a member to find the keys that are growing. Delete the keys that you do
+            not need and compact, set `--auto-compaction-retention`, or raise `--quota-backend-bytes` on all members.
 
       - alert: QuorateBackupUnsafe
         expr: >-
@@ -178,7 +181,7 @@ groups:
         annotations:
           summary: '{{ $labels.job }}: the newest changes cannot be restored from the backup'
           description: >-
-            `quorate ctl backup status` names the cause and the next step.
+            Run `quorate ctl backup status` to see the cause and the next step.
 
       - alert: QuorateBackupWarning
         expr: >-
@@ -188,9 +191,9 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.job }}: the backup has lost older moments, or a part of it fails'
+          summary: '{{ $labels.job }}: the backup has lost older restore points, or a part of it is failing'
           description: >-
-            `quorate ctl backup status` shows the warnings. New changes are still backed up.
+            Run `quorate ctl backup status` to see the warnings. New changes are still backed up.
 
       - alert: QuorateBackupLate
         expr: >-
@@ -200,10 +203,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.job }}: the newest changes are not backed up since {{ $value | humanizeDuration }}'
+          summary: '{{ $labels.job }}: the continuous backup lags by {{ $value | humanizeDuration }}'
           description: >-
-            `quorate ctl backup status` says why. The members keep their log and upload it later; if that takes longer
-            than they have room for, the backup gets a gap.
+            Run `quorate ctl backup status` to see the cause. The members keep their log and upload it later. If they
+            run out of space for it first, the backup will have a gap.
 
       - alert: QuorateBackupStopped
         expr: >-
@@ -217,7 +220,7 @@ groups:
           summary: '{{ $labels.job }}: the continuous backup has stopped'
           description: >-
             New changes are not backed up. If nobody ran `quorate ctl backup stop`, check that all members still have
-            `--quorate-backup-to`. This alert ends one day after the stop.
+            `--quorate-backup-to`. This alert resolves one day after the backup stopped.
 
       - alert: QuorateQuotaNearlyUsed
         expr: >-
@@ -228,9 +231,9 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: '{{ $labels.instance }}: {{ $value | humanizePercentage }} of the quota is in use'
+          summary: '{{ $labels.instance }}: {{ $value | humanizePercentage }} of the storage quota is in use'
           description: >-
-            At 100 % the NOSPACE alarm is raised and writes are refused. Delete keys and compact (`quorate ctl
+            At 100 %, the cluster raises the NOSPACE alarm and rejects writes. Delete keys and compact (`quorate ctl
             compaction REVISION`), or raise `--quota-backend-bytes` on all members.
 
       - alert: QuorateAlarm
@@ -241,11 +244,12 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: '{{ $labels.job }}: member {{ $labels.server_id }} has the alarm {{ $labels.alarm_type }}'
+          summary: '{{ $labels.job }}: member {{ $labels.server_id }} has raised the {{ $labels.alarm_type }} alarm'
           description: >-
-            NOSPACE: the quota is used up and writes are refused; delete keys and compact. CORRUPT: the member repairs
-            its data from the others; if `quorate ctl alarm list` names member 0, no majority agrees and the cluster
-            refuses all writes: see "Damaged data" in docs/operations.md.
+            NOSPACE means that the storage quota is exhausted and writes are rejected, so delete keys and compact.
+            CORRUPT means that the member is repairing its data from the other members. If `quorate ctl alarm list`
+            names member 0, no majority agrees on the data and the cluster rejects all writes: see
+            "Damaged data" in docs/operations.md.
 
       - alert: QuorateQuarantined
         expr: 'quorate_quarantined{job=~"quorate.*"} == 1'
@@ -253,10 +257,11 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: '{{ $labels.instance }} serves no clients, because its data is wrong'
+          summary: '{{ $labels.instance }} is quarantined and serves no clients, because its data is corrupt'
           description: >-
-            The member replaces its data with that of another member. This takes longer than usual: check that it
-            reaches the others, and that its disk has room for a second copy of the data. Do not restart it.
+            The member is replacing its data with a copy from another member, and this is taking longer than usual.
+            Check that it can reach the other members, and that its disk has space for a second copy of the data. Do not
+            restart it.
 
       - alert: QuorateDataRepaired
         expr: >-
@@ -266,10 +271,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $labels.instance }} found damage in its data'
+          summary: '{{ $labels.instance }} found corrupt data'
           description: >-
-            The member repairs itself from the others. Check the disk (`smartctl -a`, the kernel's log), and replace
-            the member if the disk is failing. A cluster of one member cannot repair itself: take a backup at once.
+            The member repairs its data from the other members. Check the disk (`smartctl -a` and the kernel log), and
+            replace the member if the disk is failing. A single-node cluster cannot repair itself, so take a backup
+            immediately.
 
   - name: quorate health
     rules:
@@ -279,9 +285,9 @@ groups:
           severity: warning
         annotations:
           summary: >-
-            {{ $labels.instance }}: the certificate for {{ $labels.shown_to }} ends in {{ $value | humanizeDuration }}
+            {{ $labels.instance }}: the certificate for {{ $labels.shown_to }} expires in {{ $value | humanizeDuration }}
           description: >-
-            Put a new certificate and key in place of the old files. The member reads them without a restart.
+            Replace the certificate and key files. The member reloads them without a restart.
 
       - alert: QuorateCertificateEnds
         expr: 'quorate_certificate_not_after_seconds{job=~"quorate.*"} - time() < 2 * 86400'
@@ -289,10 +295,10 @@ groups:
           severity: critical
         annotations:
           summary: >-
-            {{ $labels.instance }}: the certificate for {{ $labels.shown_to }} ends in {{ $value | humanizeDuration }}
+            {{ $labels.instance }}: the certificate for {{ $labels.shown_to }} expires in {{ $value | humanizeDuration }}
           description: >-
-            Clients or members soon cannot connect. Put a new certificate and key in place of the old files now. The
-            member reads them without a restart.
+            Clients or members will soon be unable to connect. Replace the certificate and key files now. The member
+            reloads them without a restart.
 
       - alert: QuoratePeerPortExposed
         expr: 'quorate_peer_authority_shared{job=~"quorate.*"} == 1 or quorate_peer_port_open{job=~"quorate.*"} == 1'
@@ -302,8 +308,9 @@ groups:
         annotations:
           summary: '{{ $labels.instance }}: the peer port is less protected than the client port'
           description: >-
-            A client could act as a member, and so read and change all data. Require certificates at the peer port, and
-            give the members a CA of their own or list their names: see "Who may act as a member" in docs/security.md.
+            A client could impersonate a member, and then read and change all data. Require mutual TLS (mTLS) on the
+            peer port, and give the members their own CA or list their names: see
+            "Who may act as a member" in docs/security.md.
 
       - alert: QuorateAuditLogFails
         expr: >-
@@ -315,8 +322,8 @@ groups:
         annotations:
           summary: '{{ $labels.instance }} cannot write its audit log'
           description: >-
-            The member drops lines, or refuses writes if it has `--quorate-audit-on-full=refuse`. Check the disk of the
-            audit log, and look for `cannot write the audit log` in the member's log.
+            The member drops audit records, or rejects writes if it runs with `--quorate-audit-on-full=refuse`. Check
+            the disk that holds the audit log, and look for `cannot write the audit log` in the member's log.
 
       - alert: QuorateClockDrift
         expr: 'abs(quorate_network_peer_clock_ahead_seconds{job=~"quorate.*"}) > 1'
@@ -326,7 +333,8 @@ groups:
         annotations:
           summary: >-
             {{ $labels.instance }}: the clock of member {{ $labels.To }} differs by {{ $value | humanizeDuration }}
-          description: Check the time synchronisation on both machines (`timedatectl`, `chronyc tracking`).
+          description: >-
+            Check time synchronization on both machines (`timedatectl`, `chronyc tracking`).
 
       - alert: QuorateErrorsLogged
         expr: >-
@@ -336,4 +344,5 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }} logged an error'
-          description: Read the lines of level `error` and above in its log. Each names its cause.
+          description: >-
+            Read the lines of level `error` and above in the member's log. Each line names its cause.

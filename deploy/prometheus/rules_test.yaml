@@ -448,7 +448,7 @@ tests:
               severity="warning", instance="bad", job="quorate"}
             value: 1
 
-  # Replicas that are down cost no quorum, even if they never answered.
+  # Replicas that are down do not affect the quorum, even if they never responded.
   - interval: 1m
     input_series:
       - series: 'up{job="quorate",instance="m0"}'
@@ -474,7 +474,7 @@ tests:
               severity="warning", instance="r1", job="quorate"}
             value: 1
 
-  # Replicas that answer do not hide a lost quorum.
+  # Replicas that respond do not hide a lost quorum.
   - interval: 1m
     input_series:
       - series: 'up{job="quorate",instance="m0"}'
@@ -518,7 +518,7 @@ tests:
               severity="critical", instance="r0", job="quorate"}
             value: 1
 
-  # A replaced member wakes nobody while the recovered cluster serves.
+  # A superseded member raises no critical alert while the recovered cluster is available.
   - interval: 1m
     input_series:
       - series: 'up{job="quorate",instance="old"}'
@@ -544,7 +544,7 @@ tests:
       - expr: ALERTS{severity="critical", alertstate="firing"}
         eval_time: 20m
 
-  # A cluster of replaced members serves nobody.
+  # A cluster of superseded members is unavailable.
   - interval: 1m
     input_series:
       - series: 'up{job="quorate",instance="old"}'

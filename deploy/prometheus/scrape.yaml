@@ -1,6 +1,6 @@
-# A configuration of Prometheus that scrapes each member and evaluates rules.yaml:
+# A Prometheus configuration that scrapes each member and evaluates rules.yaml:
 #   prometheus --config.file=scrape.yaml
-# If Prometheus runs already, copy the job to its `scrape_configs` and name rules.yaml in its `rule_files`.
+# If you already run Prometheus, copy the job to its `scrape_configs` and add rules.yaml to its `rule_files`.
 
 global:
   scrape_interval: 15s
@@ -10,17 +10,17 @@ rule_files:
   - rules.yaml
 
 scrape_configs:
-  # One job for each cluster. The rules and the dashboard select jobs whose names begin with `quorate`.
+  # Use one job for each cluster. The rules and the dashboard select jobs whose names begin with `quorate`.
   - job_name: quorate
     static_configs:
-      # The client addresses of all members, replicas included, or the addresses of `--listen-metrics-urls`. A member
-      # whose history was replaced answers only at the latter.
+      # The client addresses of all members, including replicas, or the addresses of `--listen-metrics-urls`. A
+      # superseded member responds only at the latter.
       - targets:
           - 10.0.0.1:2379
           - 10.0.0.2:2379
           - 10.0.0.3:2379
 
-    # For members with TLS, with the files of certificates/make.sh:
+    # For members with TLS, using the files from certificates/make.sh:
     # scheme: https
     # tls_config:
     #   ca_file: /etc/quorate/pki/ca.crt

@@ -1,29 +1,30 @@
-# docs/helm.md explains the procedures. values.schema.json refuses names that do not stand here.
+# docs/helm.md explains the procedures. values.schema.json rejects values that are not listed here.
 
 image:
-  # The image that packaging/build makes, in your registry.
+  # The name in your registry of the image that packaging/build creates.
   repository: quorate
-  # Empty: the chart's appVersion.
+  # If empty, the chart's appVersion is used.
   tag: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# The number of members that vote. Change it only with `helm upgrade`.
+# The number of voting members. Change it only with `helm upgrade`.
 replicas: 3
-# The pods whose members an upgrade may remove for good. An upgrade that lowers `replicas` or `readReplicas.count` must name them.
+# The pods whose members an upgrade may remove permanently. An upgrade that lowers `replicas` or `readReplicas.count` must name them.
 removeMembers: []
-# Stops all pods, and removes no member.
+# Stops all pods without removing any member.
 stopped: false
-# Lets an upgrade restart a pod although the quorum needs it. Do not keep it in your values.
+# Allows an upgrade to restart a pod even if the cluster then loses its quorum. Do not keep this in your values.
 restartWithoutSpare: false
-# Confirms an upgrade that the chart has refused because its values may be old. The refusal gives the number, which is valid once.
+# Confirms an upgrade that the chart has refused because its values may be outdated. The error shows the code to set here,
+# which is valid only for that change in that one upgrade.
 confirmRevision: ""
 
-# Members without a vote, behind the Service NAME-replicas. They share all other settings with the voters.
+# Non-voting members, behind the Service NAME-replicas. They share all other values with the voters.
 readReplicas:
-  # Change it only with `helm upgrade`, too.
+  # The number of read replicas. Change it only with `helm upgrade`.
   count: 0
-  # Each of these replaces the voters' setting, unless it is empty.
+  # Each of these overrides the voters' value, unless it is empty.
   resources: {}
   nodeSelector: {}
   tolerations: []
@@ -31,9 +32,9 @@ readReplicas:
 clusterDomain: cluster.local
 
 storage:
-  # To change the size or the class of a release, see "Grow the volumes" in docs/helm.md.
+  # To change the size or the storage class of an existing release, see "Grow the volumes" in docs/helm.md.
   size: 10Gi
-  # Empty: the cluster's default.
+  # If empty, the default storage class is used.
   className: ""
   # The data directory in each volume. A restore needs a new one: see "Restore a snapshot file" in docs/helm.md.
   folder: data
@@ -41,65 +42,68 @@ storage:
 # Runs only the first pod, which waits until you restore a snapshot file.
 restore:
   enabled: false
-  # An image with sh, sleep and tar, which receives the file. Empty: busybox:1.37.
+  # An image with sh, sleep and tar for the container that receives the file. If empty, busybox:1.37 is used.
   image: ""
 
+# The storage quota (--quota-backend-bytes).
 quotaBytes: 2147483648
-# How much history is kept. "0" keeps all of it, for clients that compact by themselves.
+# How much history auto-compaction keeps. "0" disables it, for clients that run compaction themselves.
 compactionRetention: 1h
-# More flags of `quorate server`.
+# Additional flags for `quorate server`.
 extraArgs: []
 
-# Members always use TLS among each other.
+# Members always use mutual TLS (mTLS) with each other.
 peerTls:
-  # A Secret with ca.crt, tls.crt and tls.key, valid for *.NAME-peers.NAMESPACE.svc as server and client. Every certificate of
-  # this authority with such a name may join the cluster. Empty: the chart makes one for ten years.
+  # A Secret with ca.crt, tls.crt and tls.key, valid for *.NAME-peers.NAMESPACE.svc as a server and as a client. Any certificate
+  # from this certificate authority (CA) with such a name can join the cluster. If empty, the chart generates one for ten years.
   secretName: ""
 
 # TLS for clients.
 tls:
   enabled: false
-  # As above, also valid for NAME.NAMESPACE.svc, and with read replicas for NAME-replicas.NAMESPACE.svc.
+  # A Secret like that of peerTls. The certificate must also be valid for NAME.NAMESPACE.svc and, if there are read replicas, for
+  # NAME-replicas.NAMESPACE.svc.
   secretName: ""
-  # Clients must show a certificate of the Secret's authority. It needs secretName.
+  # Enables mTLS: clients must present a certificate from the CA in the Secret. This requires secretName.
   requireClientCertificates: false
-  # Replaces the chart's own certificate in two upgrades: `prepare` adds a new CA to ca.crt, and `switch` uses its certificate.
+  # Replaces the chart's own certificate in two upgrades: `prepare` adds a new CA to ca.crt, and `switch` activates the new certificate.
   renewal: ""
 
+# Authentication and role-based access control (RBAC).
 auth:
   enabled: false
-  # A Secret with one key for each user, root included. The values are the passwords, without a line break.
+  # A Secret with one key for each user, including root. The values are the passwords, without a trailing newline.
   secretName: ""
-  # The prefixes that each user may use, for example `web: {readwrite: [web/], read: [config/]}`.
+  # The permissions of each user on key prefixes, for example `web: {readwrite: [web/], read: [config/]}`.
   users: {}
 
 backup:
-  # For example s3://bucket/folder. Empty: no continuous backup.
+  # The backup destination, for example s3://bucket/prefix. If empty, continuous backup is disabled.
   url: ""
-  # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID.
+  # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID.
   credentialsSecret: ""
-  # A Secret whose key `key` encrypts the backup.
+  # A Secret whose entry `key` contains the encryption key of the backup.
   keySecret: ""
 
-# For a cloud role instead of credentials.
+# The service account of the pods. Set it to access the object store with a cloud role instead of credentials.
 serviceAccountName: ""
 
 disruptionBudget:
   enabled: true
 
-# A PodMonitor and the alert rules, for the Prometheus Operator.
+# Creates a PodMonitor and the alerting rules for the Prometheus Operator.
 monitoring:
   enabled: false
   labels: {}
 
-# At most one voter and one read replica on each node. Turn it off only for a trial on fewer nodes.
+# Schedules at most one voter and one read replica on each node. Disable it only to try the chart on fewer nodes.
 oneMemberPerNode: true
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 podAnnotations: {}
 
-# There is no limit on the processor, because a throttled leader loses its leadership.
+# There is no CPU limit, because a throttled leader loses its leadership.
 resources:
   requests:
     cpu: 500m

@@ -279,7 +279,7 @@ func upgradeFromTheRelease(t *testing.T, i *installation) {
 	notes := i.set("monitoring.enabled=false")
 	i.awaitMembers(2, 0)
 	before := i.uids()
-	if !strings.Contains(notes, "OpenSSL refuse") || i.handshake(old["ca.crt"]) == nil {
+	if !strings.Contains(notes, "OpenSSL reject") || i.handshake(old["ca.crt"]) == nil {
 		t.Errorf("the notes do not name a certificate that OpenSSL refuses: %s", notes)
 	}
 

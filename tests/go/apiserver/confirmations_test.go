@@ -90,7 +90,7 @@ func ownSecrets(t *testing.T, i *installation) {
 	}
 	before := secrets()
 	i.set("tls.secretName=mine,tls.requireClientCertificates=true,peerTls.secretName=peers")
-	i.refuses("replaces peerTls.secretName=peers with a certificate of the chart, and turns TLS off, and stops requiring client",
+	i.refuses("replaces peerTls.secretName=peers with a certificate that the chart generates, and turns TLS off, and stops requiring client",
 		"--set=stopped=true")
 	i.refuses("replaces tls.secretName=mine", "--set=stopped=true,tls.enabled=true")
 	i.set("tls.secretName=renewed")

@@ -7,7 +7,7 @@ kept, so a renewal makes a new CA, and the new certificate waits in next.crt unt
 {{- $renewal := .renewal | default "" }}
 {{- $isPrepared := hasKey $data "next.crt" }}
 {{- if or (not $data) (and (eq $renewal "prepare") (not $isPrepared)) }}
-  {{- /* OpenSSL takes a certificate that has the subject of its CA for self-signed. */}}
+  {{- /* OpenSSL treats a certificate that has the same subject as its CA as self-signed. */}}
   {{- $authority := genCA (printf "%s CA" .name) 3650 }}
   {{- $certificate := genSignedCert .name nil .hosts 3650 $authority }}
   {{- $file := empty $data | ternary "tls" "next" }}
@@ -17,7 +17,7 @@ kept, so a renewal makes a new CA, and the new certificate waits in next.crt unt
 {{- else if and (eq $renewal "switch") $isPrepared }}
   {{- $data = dict "ca.crt" (get $data "ca.crt") "tls.crt" (get $data "next.crt") "tls.key" (get $data "next.key") }}
 {{- else if and (eq $renewal "switch") (not (include "quorate.certificateText" (get $data "tls.crt") | contains (printf "%s CA" .name))) }}
-  {{- fail "tls.renewal=switch finds no new certificate: upgrade with tls.renewal=prepare first" }}
+  {{- fail "tls.renewal=switch found no new certificate. Upgrade with tls.renewal=prepare first" }}
 {{- end -}}
 apiVersion: v1
 kind: Secret

@@ -1,12 +1,12 @@
 {{/*
-What earlier upgrades have applied, and the guard against values that are older than that. A template cannot tell a value that the
-operator has typed from one that Helm has reused or reset. So the guard asks, and confirmRevision is the answer.
+The record of what earlier upgrades have applied, and the guard against outdated values. A template cannot tell a value that the
+operator has typed from one that Helm has reused or reset, so the guard asks the operator to confirm with confirmRevision.
 */}}
 
 {{/*
 The record on the voters' StatefulSet, which changes together with the pods. It has the revision, its settings and its removeMembers.
 Its `before` has the settings that --reuse-values takes if that revision fails. They are null if chart 0.4.0 has applied them.
-This adds hasFailed, which says that Helm does not reuse the revision's values.
+This template adds hasFailed, which is true if Helm does not reuse the revision's values.
 */}}
 {{- define "quorate.applied" -}}
 {{- $name := include "quorate.name" . }}
@@ -38,7 +38,7 @@ This adds hasFailed, which says that Helm does not reuse the revision's values.
 {{- toJson $record }}
 {{- end }}
 
-{{/* The certificates and checks that this upgrade would take away. A change from one Secret of the operator to another is no default. */}}
+{{/* The TLS protection that this upgrade would remove. A change to another Secret of the operator is not a default value. */}}
 {{- define "quorate.tlsDoubts" -}}
 {{- $pod := include "quorate.presentPod" . | fromJson }}
 {{- $mounted := dict }}
@@ -53,7 +53,7 @@ This adds hasFailed, which says that Helm does not reuse the revision's values.
   {{- if and $present (not $isOn) }}
     {{- $losses = append $losses "turns TLS off" }}
   {{- else if and $present (ne $present $name) (not $values.secretName) }}
-    {{- $losses = append $losses (printf "replaces %s.secretName=%s with a certificate of the chart" $setting $present) }}
+    {{- $losses = append $losses (printf "replaces %s.secretName=%s with a certificate that the chart generates" $setting $present) }}
   {{- end }}
 {{- end }}
 
@@ -61,17 +61,17 @@ This adds hasFailed, which says that Helm does not reuse the revision's values.
 {{- if and $wasRequired (not .Values.tls.requireClientCertificates) (not (has "--client-cert-auth" (.Values.extraArgs | default list))) }}
   {{- $losses = append $losses "stops requiring client certificates" }}
 {{- end }}
-{{- $doubt := printf "This upgrade %s. To keep what runs, add --reuse-values or correct your values." (join ", and " $losses) }}
+{{- $doubt := printf "This upgrade %s. To keep the current configuration, add --reuse-values or correct your values." (join ", and " $losses) }}
 {{- empty $losses | ternary list (list $doubt) | toJson }}
 {{- end }}
 
-{{/* The settings of a failed upgrade that this one would take back, with the values that they have now. */}}
+{{/* The settings of a failed upgrade that this one would undo, with their current values. */}}
 {{- define "quorate.undone" -}}
 {{- $applied := include "quorate.applied" . | fromJson }}
 {{- $undone := list }}
 {{- if and $applied.hasFailed (not $applied.isFirst) }}
   {{- $settings := include "quorate.settings" . | fromJson }}
-  {{- /* The way back from an image that does not start must stay open. */}}
+  {{- /* The operator must always be able to revert an image that does not start. */}}
   {{- $mayBeWrongImage := include "quorate.podsDown" . | fromJsonArray }}
   {{- $image := (include "quorate.presentPod" . | fromJson | dig "containers" (list dict) | first).image }}
   {{- range include "quorate.readyContainers" . | fromJsonArray }}
@@ -98,7 +98,7 @@ those reasons and of this installation. It is then not valid for another change,
 {{- $doubts := list }}
 
 {{- with include "quorate.undone" . | fromJsonArray }}
-  {{- $doubts = append $doubts (printf "Revision %d has failed, so --reuse-values does not have its values, but they are in effect. This upgrade would undo some. To keep them, set them again: %s." (int $applied.revision) (join ", " .)) }}
+  {{- $doubts = append $doubts (printf "Revision %d failed, so --reuse-values ignores its values, although they are in effect. This upgrade would undo some of them. To keep them, set them again: %s." (int $applied.revision) (join ", " .)) }}
 {{- end }}
 
 {{- $doubts = concat $doubts (include "quorate.folderDoubts" . | fromJsonArray) (include "quorate.tlsDoubts" . | fromJsonArray) }}
@@ -108,7 +108,7 @@ those reasons and of this installation. It is then not valid for another change,
   {{- if has . ($applied.removeMembers | default list) }}{{ $returned = append $returned . }}{{ end }}
 {{- end }}
 {{- with $returned }}
-  {{- $doubts = append $doubts (printf "This upgrade would remove %s, but removeMembers is from an earlier upgrade, and the StatefulSet has grown since. To keep them, raise replicas or readReplicas.count, and add --set removeMembers= ." (join ", " .)) }}
+  {{- $doubts = append $doubts (printf "This upgrade would remove %s, but removeMembers is from an earlier upgrade, and the StatefulSet has grown since. Add --set removeMembers= and raise replicas or readReplicas.count to keep them." (join ", " .)) }}
 {{- end }}
 
 {{- if $doubts }}

@@ -1,4 +1,4 @@
-{{/* What an upgrade finds in the cluster, and the upgrades that the chart refuses. Tools that only render the chart find nothing. */}}
+{{/* The state of the running release, and the upgrades that the chart refuses. Tools that only render the chart see no state. */}}
 
 {{/* The names of the members that the values ask for (wanted), and of those that this upgrade adds (joining) and removes (leaving). */}}
 {{- define "quorate.members" -}}
@@ -29,7 +29,7 @@
 {{- end }}
 
 {{/*
-Refuses to remove a member that the operator has not named. A lower number is no such order, because it also comes from a forgotten
+Refuses to remove a member that the operator has not named. A lower number is not enough, because it can also come from a forgotten
 --reuse-values or an old values file. Takes root, members and isServing.
 */}}
 {{- define "quorate.guardMembers" -}}
@@ -37,7 +37,7 @@ Refuses to remove a member that the operator has not named. A lower number is no
 {{- $leaving := .members.leaving }}
 {{- range $leaving }}
   {{- if not (has . $named) }}
-  {{- fail (printf "this upgrade lowers replicas or readReplicas.count, and would remove %s from the cluster. To keep them, add --reuse-values or correct your values. To remove them for good, add --set 'removeMembers={%s}'" (join ", " $leaving) (join "," $leaving)) }}
+  {{- fail (printf "This upgrade lowers replicas or readReplicas.count, and would remove %s from the cluster. To keep them, add --reuse-values or correct your values. To remove them permanently, add --set 'removeMembers={%s}'" (join ", " $leaving) (join "," $leaving)) }}
   {{- end }}
 {{- end }}
 {{- /* A name that stayed in the values would let a later mistake remove the new member of that name. */}}
@@ -48,10 +48,10 @@ Refuses to remove a member that the operator has not named. A lower number is no
 {{- end }}
 {{- /* `member keep` refuses the names of members that have not joined. */}}
 {{- if and $leaving .members.joining }}
-{{- fail "one upgrade cannot both add and remove members: change replicas and readReplicas.count in separate upgrades" }}
+{{- fail "One upgrade cannot both add and remove members. Change replicas and readReplicas.count in separate upgrades" }}
 {{- end }}
 {{- if and $leaving (not .isServing) }}
-{{- fail "only a cluster that runs can remove members: do that in an upgrade without stopped and restore.enabled" }}
+{{- fail "Members can be removed only from a running cluster. Remove them in an upgrade without stopped and restore.enabled" }}
 {{- end }}
 {{- end }}
 
@@ -98,7 +98,7 @@ Refuses to remove a member that the operator has not named. A lower number is no
 {{- end }}
 
 {{/*
-Refuses a change of the pods that would take the quorum. Kubernetes replaces the last pod first, even while another one is down.
+Refuses a rolling restart that would lose the quorum. Kubernetes replaces the last pod first, even while another one is down.
 This guard and the following ones take root, the present StatefulSet, whether its pods change, and the pods that are down.
 */}}
 {{- define "quorate.guardQuorum" -}}
@@ -109,33 +109,33 @@ This guard and the following ones take root, the present StatefulSet, whether it
 {{- $hasNoSpare := eq (sub $count (len $down)) (add1 (div $count 2)) }}
 {{- $isLastDown := has (printf "%s-%d" .present.metadata.name (sub $count 1)) $down }}
 {{- if and .changes $down $hasNoSpare (not $isLastDown) (not .root.Values.restartWithoutSpare) }}
-{{- fail (printf "this upgrade restarts the pods, and the quorum has none to spare. Not ready: %s. Repair that first, or accept an outage with --set restartWithoutSpare=true" (join ", " $down)) }}
+{{- fail (printf "This upgrade restarts the pods, and the cluster would lose its quorum. Not ready: %s. Repair those pods first, or accept an outage with --set restartWithoutSpare=true" (join ", " $down)) }}
 {{- end }}
 {{- end }}
 
-{{/* Refuses to give other data to pods that run. */}}
+{{/* Refuses to switch running pods to other data. */}}
 {{- define "quorate.guardData" -}}
 {{- $wasRestoring := dig "metadata" "annotations" "quorate/restoring" "" .present }}
 {{- $isRestoring := include "quorate.isRestoring" .root }}
 {{- if and $isRestoring (not $wasRestoring) }}
-{{- fail "restore.enabled would stop members that run. Upgrade with --set stopped=true first" }}
+{{- fail "restore.enabled would stop running members. Upgrade with --set stopped=true first" }}
 {{- end }}
 {{- if and $wasRestoring (not $isRestoring) .down }}
-{{- fail (printf "%s is not ready, so the members could bootstrap an empty cluster. Finish the restore first, or give it up with --set stopped=true" (first .down)) }}
+{{- fail (printf "%s is not ready, so the members could bootstrap an empty cluster. Finish the restore first, or cancel it with --set stopped=true" (first .down)) }}
 {{- end }}
 {{- $folder := include "quorate.folder" .root }}
 {{- range .present.spec.template.spec.containers }}
   {{- if and (eq .name "quorate") (not (has (print "--data-dir=/data/" $folder) .args)) }}
-  {{- fail (printf "this upgrade changes storage.folder to %v while the pods run. To keep their data, add --reuse-values or correct your values. To leave it, upgrade with --set stopped=true first" $folder) }}
+  {{- fail (printf "This upgrade changes storage.folder to %q while the pods are running. To keep their data, add --reuse-values or correct your values. To switch to another data directory, upgrade with --set stopped=true first" $folder) }}
   {{- end }}
 {{- end }}
 {{- end }}
 
-{{/* Kubernetes refuses a new size, too, but only after Helm has changed the other objects, and without the next step. */}}
+{{/* Kubernetes refuses a new size, too, but only after Helm has changed the other objects, and its error does not say what to do. */}}
 {{- define "quorate.guardVolumes" -}}
 {{- $size := (first .present.spec.volumeClaimTemplates).spec.resources.requests.storage }}
 {{- if ne (include "quorate.bytes" $size) (include "quorate.bytes" .root.Values.storage.size) }}
-{{- fail (printf "this upgrade changes storage.size from %v to %v, which a StatefulSet does not allow. To keep the size, add --reuse-values or correct your values. To change it, follow \"Grow the volumes\" in docs/helm.md" $size .root.Values.storage.size) }}
+{{- fail (printf "This upgrade changes storage.size from %v to %v, which a StatefulSet does not allow. To keep the size, add --reuse-values or correct your values. To change it, follow \"Grow the volumes\" in docs/helm.md" $size .root.Values.storage.size) }}
 {{- end }}
 {{- end }}
 

@@ -1,4 +1,4 @@
-{{/* Names end in up to 11 more characters, and a StatefulSet's may have 52. */}}
+{{/* The names of Services and Jobs add up to 11 characters to this name, and that of a StatefulSet may have only 52. */}}
 {{- define "quorate.name" -}}
 {{ ternary .Release.Name (printf "%s-quorate" .Release.Name) (contains "quorate" .Release.Name) | trunc 50 | trimSuffix "-" }}
 {{- end }}
@@ -18,7 +18,7 @@
 {{ if (.Values.restore).enabled }}true{{ end }}
 {{- end }}
 
-{{/* The domain of the members' own names. */}}
+{{/* The DNS domain of the members' host names. */}}
 {{- define "quorate.domain" -}}
 {{ include "quorate.name" . }}-peers.{{ .Release.Namespace }}.svc
 {{- end }}
@@ -58,7 +58,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{ .Values.tls.secretName | default (printf "%s-tls" (include "quorate.name" .)) }}
 {{- end }}
 
-{{/* What members and jobs share. */}}
+{{/* The pod settings that members and Jobs share. */}}
 {{- define "quorate.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false

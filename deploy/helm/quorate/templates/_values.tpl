@@ -1,4 +1,4 @@
-{{/* The values in forms that stay the same from one upgrade to the next. */}}
+{{/* Normalizes the values, so that they can be compared from one upgrade to the next. */}}
 
 {{/* The chart's own settings. The other values belong to a parent chart, or hold YAML anchors. */}}
 {{- define "quorate.settingNames" -}}
@@ -10,7 +10,7 @@
 {{- end }}
 
 {{/*
-Makes integers of the whole numbers in .Values, and prints nothing. Every template starts with it, because Helm reads the numbers
+Converts the whole numbers in .Values to integers, and prints nothing. Every template starts with it, because Helm reads the numbers
 of a values file and of --reuse-values as floats, and prints 20261231 as 2.0261231e+07.
 */}}
 {{- define "quorate.restoreIntegers" -}}
@@ -19,7 +19,7 @@ of a values file and of --reuse-values as floats, and prints 20261231 as 2.02612
 {{- end }}
 {{- end }}
 
-{{/* Does so for one entry of a map. Takes parent, key and the entry's path. */}}
+{{/* Converts one entry of a map. Takes parent, key and the entry's path. */}}
 {{- define "quorate.restoreIntegersAt" -}}
 {{- $value := index .parent .key }}
 {{- if kindIs "map" $value }}
@@ -37,13 +37,13 @@ of a values file and of --reuse-values as floats, and prints 20261231 as 2.02612
 {{- else if or (kindIs "float64" $value) (kindIs "int64" $value) }}
   {{- /* From 2^53 on, a float loses the last digits. */}}
   {{- if ge (float64 $value) 9007199254740992.0 }}
-  {{- fail (printf "%s has more digits than Helm keeps of a number: give it as text, in quotes or with --set-string" .path) }}
+  {{- fail (printf "%s has more digits than Helm can keep in a number. Pass it as a string, in quotes or with --set-string" .path) }}
   {{- end }}
   {{- if eq (float64 $value) (floor $value) }}{{ $_ := set .parent .key (int64 $value) }}{{ end }}
 {{- end }}
 {{- end }}
 
-{{/* The text of each setting that is not empty, by a path such as backup.url. Orders for one upgrade are no settings. */}}
+{{/* The text of each setting that is not empty, by a path such as backup.url. It omits the values that apply to one upgrade. */}}
 {{- define "quorate.settings" -}}
 {{- $settings := dict }}
 {{- range without (include "quorate.settingNames" . | fromJsonArray) "confirmRevision" "removeMembers" "restartWithoutSpare" }}

@@ -9,13 +9,13 @@
 {{- fail "quotaBytes must be a plain number of bytes" }}
 {{- end }}
 {{- if and .Values.auth.enabled (not .Values.auth.secretName) }}
-{{- fail "auth.enabled needs auth.secretName: a Secret with the passwords" }}
+{{- fail "auth.enabled requires auth.secretName, the name of a Secret with the passwords" }}
 {{- end }}
 {{- if and .Values.auth.users (not .Values.auth.enabled) }}
 {{- fail "auth.users has no effect without auth.enabled" }}
 {{- end }}
 {{- if and .Values.tls.requireClientCertificates (not (and .Values.tls.enabled .Values.tls.secretName)) }}
-{{- fail "tls.requireClientCertificates needs tls.enabled and tls.secretName: clients need certificates of your own authority" }}
+{{- fail "tls.requireClientCertificates requires tls.enabled and tls.secretName, because the client certificates must come from your own certificate authority" }}
 {{- end }}
 {{- $name := include "quorate.name" . }}
 {{- /* While it waits for a snapshot file, the first pod needs a peer that does not answer, or it would bootstrap an empty cluster. */}}
@@ -32,12 +32,12 @@ data:
   # The next upgrade reads these numbers, because the StatefulSets may be stopped or deleted by then.
   voters: {{ int .Values.replicas | quote }}
   read-replicas: {{ include "quorate.replicaCount" . | quote }}
-  # Only a member without data reads the list. It stands here, so that a new number of members restarts no pod.
+  # Only a member without data reads the list. It is kept here, so that scaling does not restart any pod.
   initial-cluster: "
     {{- range $number := until (int $listed) }}
     {{- if $number }},{{ end }}{{ $name }}-{{ $number }}=https://{{ $name }}-{{ $number }}.{{ $domain }}:2380
     {{- end }}"
-  # Voters without data bootstrap no cluster while a read replica may have the data.
+  # Voters without data do not bootstrap a cluster while a read replica may have the data.
   initial-replicas: "
     {{- $replicaName := include "quorate.replicaName" . }}
     {{- range $number := until (int (include "quorate.replicaCount" .)) }}

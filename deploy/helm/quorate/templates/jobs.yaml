@@ -3,7 +3,7 @@
 {{- $isServing := not (or .Values.stopped (include "quorate.isRestoring" .)) }}
 {{- $members := include "quorate.members" . | fromJson }}
 {{- include "quorate.guardMembers" (dict "root" . "members" $members "isServing" $isServing) }}
-{{- /* Members leave the cluster before their pods go. */}}
+{{- /* Members leave the cluster before their pods are deleted. */}}
 {{- if $members.leaving }}
 {{- $only := printf "--only-pods-of=%s,%s" $name (include "quorate.replicaName" .) }}
 ---

@@ -10,7 +10,7 @@ spec:
   ports:
     - {name: client, port: 2379, targetPort: client}
 ---
-# Gives each pod a name of its own. Members must find each other before they are ready.
+# Gives each pod its own DNS name. Members must find each other before they are ready.
 apiVersion: v1
 kind: Service
 metadata:

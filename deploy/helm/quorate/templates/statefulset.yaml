@@ -68,7 +68,7 @@ spec:
 {{- end }}
 
 {{- define "quorate.claims" }}
-  # Volumes outlive their pods, also when there are fewer: `kubectl scale --replicas=0` must not delete the data.
+  # Volumes outlive their pods, also after scaling down: `kubectl scale --replicas=0` must not delete the data.
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -128,15 +128,15 @@ spec:
             {{- if .isReplica }}
             - --quorate-replica
             {{- end }}
-            # The peer certificate guards the cluster. A token that a new installation has too lets it recognize its backup.
+            # The peer certificate protects the cluster, so the token can be predictable. A new installation then recognizes its backup.
             - --initial-cluster-token={{ .Release.Namespace }}/{{ $name }}
             - --peer-cert-file=/etc/quorate/peer-tls/tls.crt
             - --peer-key-file=/etc/quorate/peer-tls/tls.key
             - --peer-trusted-ca-file=/etc/quorate/peer-tls/ca.crt
             - --peer-client-cert-auth
-            # All pods share one certificate. Its name keeps out clients that have the same authority.
+            # All pods share one certificate. Its name keeps out clients whose certificates come from the same CA.
             - --peer-cert-allowed-hostname={{ $name }}-0.{{ include "quorate.domain" . }}
-            # A new pod's address has no name yet when it first connects.
+            # A new pod's address has no DNS name yet when it first connects.
             - --peer-skip-client-san-verification
             - --quota-backend-bytes={{ int64 .Values.quotaBytes }}
             - --auto-compaction-retention={{ .Values.compactionRetention }}
@@ -194,7 +194,7 @@ spec:
           # A member that waits for its cluster, repairs its data or has no quorum is alive: a restart would not help it.
           startupProbe:
             {{- if .Values.auth.enabled }}
-            # No pod is ready, and so in the Service, while its cluster is open to all. That includes one that was founded again.
+            # A pod must not enter the Service before authentication is enabled, also if the cluster has bootstrapped again.
             exec:
               command: [quorate, ctl, auth, apply, --unless-enabled, /etc/quorate/users/users.json]
             periodSeconds: 5
@@ -217,7 +217,7 @@ spec:
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /data}
-            # `quorate backup verify` restores into a temporary folder.
+            # `quorate backup verify` restores into a temporary directory.
             - {name: temporary, mountPath: /tmp}
             - {name: peer-tls, mountPath: /etc/quorate/peer-tls, readOnly: true}
             {{- if .Values.tls.enabled }}
