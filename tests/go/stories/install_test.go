@@ -84,13 +84,13 @@ func TestInstalledCluster(t *testing.T) {
 	}
 	s.succeeds(shellBlock(t, "security.md", "Renew certificates"))
 	reconnects()
-	for step := range strings.Lines(shellBlock(t, "security.md", "Replace an authority")) {
+	for step := range strings.Lines(shellBlock(t, "security.md", "Rotate the CA")) {
 		s.succeeds(strings.TrimSuffix(step, " &&\n"))
 		reconnects()
 	}
 
 	// The application gets its files after each step, so it must work with those of the step before.
-	for _, step := range shellBlocks(t, "security.md", "Replace the clients' authority") {
+	for _, step := range shellBlocks(t, "security.md", "Rotate the clients' CA") {
 		s.succeeds("cp -rT prod/web application")
 		s.succeeds(step)
 		reconnects()

@@ -17,7 +17,7 @@ func (s *shell) fails(commands, reason string) {
 func TestRollout(t *testing.T) {
 	t.Parallel()
 	s := withMachines(t)
-	s.followSection("install.md", "A cluster of three machines")
+	s.followSection("install.md", "Bootstrap a cluster")
 	s.succeeds(". prod/env; . prod/machines.sh; cp prod/cluster.yaml first.yaml; cp -a prod stale")
 	set := func(line string) { s.succeeds("{ cat first.yaml; echo '" + line + "'; } > prod/cluster.yaml") }
 

@@ -40,11 +40,11 @@ func TestSites(t *testing.T) {
 	s.layLine("near", "far", 25*time.Millisecond)
 	s.succeeds("ip link add second up type bridge && ip link set near master machines up && ip link set far master second up")
 	s.succeeds("add_machines second 4 5 6")
-	section("Read replicas")
+	section("Add a read replica")
 	s.hasRoles("1 2 3", "4 5 6")
 	section("Leader priorities")
 
-	section("A second site")
+	section("Set up a second site")
 	s.succeeds("ETCDCTL_ENDPOINTS=https://10.0.0.5:2379 etcdctl watch --prefix web/ --rev=1 > watch.out 2>&1 &")
 	before := s.write("before")
 	s.await("cat watch.out", "before")
@@ -52,7 +52,7 @@ func TestSites(t *testing.T) {
 	// The lost machines do not even refuse connections.
 	s.succeeds("for n in 1 2 3; do ip link set port$n down; done")
 	s.stop("1 2 3")
-	section("The first site is lost")
+	section("Fail over to the second site")
 	s.hasRoles("4 5 6", "")
 	s.has("before")
 	if after := s.write("after"); after <= before {
@@ -74,7 +74,7 @@ func TestSites(t *testing.T) {
 	s.loseDisks("1")
 	s.succeeds("ip link set near up && ssh 10.0.0.1 systemctl start quorate")
 	lease := strings.Fields(s.succeeds("quorate ctl lease grant 600"))[1]
-	section("Go back")
+	section("Fail back to the first site")
 	s.await("quorate ctl lease keep-alive --once "+lease, "keepalived")
 	s.hasRoles("1 2 3", "4 5 6")
 	s.has("after")
