@@ -20,7 +20,7 @@ const PIECE_BYTES: usize = 4 << 20;
 /// Why no copy was made.
 #[derive(Debug, Error)]
 pub enum BaseError {
-    /// The object storage failed to store the copy.
+    /// The object store failed to store the copy.
     #[error(transparent)]
     ObjectStorage(#[from] StorageError),
     /// The store could not be read.

@@ -1,8 +1,7 @@
-//! Computes from a listing of objects which stretches of history can be restored.
+//! Computes from a listing of objects which stretches of the log can be restored.
 //!
-//! The uploader, `status`, `list`, `verify`, `restore` and `prune` all use [`Run::stretches`], so they agree.
-//! Invariant: a moment is offered only if the listing has an earlier copy of the store, and the whole log from that
-//! copy to the moment.
+//! The uploader, `status`, `list`, `verify`, `restore` and `prune` all use [`Run::stretches`], so they agree. Invariant: a
+//! restore point is offered only if the listing has an earlier copy of the store, and the whole log from that copy to that point.
 
 use crate::manifest;
 use crate::names::{self, BaseName, LogName, Name, run_of};
@@ -11,12 +10,12 @@ use quorate_proto::quoratepb::BackupManifest;
 use quorate_store::meta::times::after;
 use std::collections::BTreeMap;
 
-/// The objects of one order.
+/// The objects of one series.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Run {
-    /// The name of the order's directory.
+    /// The name of the series' directory.
     pub directory: String,
-    /// The order's manifest. `None` if it is lost, or if release 0.2.0 wrote the order.
+    /// The series' manifest. `None` if it is lost, or if release 0.2.0 wrote the series.
     pub manifest: Option<BackupManifest>,
     /// The copies that may be used, ascending.
     pub bases: Vec<BaseName>,
@@ -26,7 +25,7 @@ pub struct Run {
     pub objects: BTreeMap<String, Listed>,
 }
 
-/// A part of history of which every moment can be restored.
+/// A part of the log in which every point can be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stretch {
     /// The copy of the store with which the stretch begins.
@@ -48,7 +47,7 @@ impl Stretch {
     }
 }
 
-/// Groups a listing by order, oldest first. Reads no manifests, and ignores objects outside the directories of orders.
+/// Groups a listing by series, oldest first. Reads no manifests, and ignores objects outside the directories of series.
 pub fn runs(listed: Vec<Listed>) -> Vec<Run> {
     let mut runs: BTreeMap<String, Run> = BTreeMap::new();
     for object in listed {
@@ -78,7 +77,7 @@ pub fn runs(listed: Vec<Listed>) -> Vec<Run> {
     runs
 }
 
-/// All orders in an object storage with their manifests, oldest first.
+/// All series in an object store with their manifests, oldest first.
 pub fn survey(storage: &dyn ObjectStorage) -> Result<Vec<Run>, StorageError> {
     let mut runs = runs(storage.list("")?);
     for run in &mut runs {
@@ -92,14 +91,14 @@ pub fn survey(storage: &dyn ObjectStorage) -> Result<Vec<Run>, StorageError> {
     Ok(runs)
 }
 
-/// The objects of one order, without its manifest.
+/// The objects of one series, without its manifest.
 pub fn list(storage: &dyn ObjectStorage, directory: &str) -> Result<Run, StorageError> {
     let found = runs(storage.list(directory)?).into_iter().find(|run| run.directory == directory);
     Ok(found.unwrap_or_else(|| Run { directory: directory.to_owned(), ..Run::default() }))
 }
 
 impl Run {
-    /// Returns the id of the order's lineage. An order without a manifest is a lineage of its own.
+    /// Returns the id of the series' lineage. A series without a manifest is a lineage of its own.
     pub fn lineage(&self) -> u64 {
         self.manifest.as_ref().map_or_else(|| run_of(&self.directory).unwrap_or(0), |manifest| manifest.lineage)
     }
@@ -114,7 +113,7 @@ impl Run {
         lineages.iter().any(|&lineage| self.lineage() == lineage || self.descends_from(lineage))
     }
 
-    /// Returns the listed object with this name. Panics if the order has no such object.
+    /// Returns the listed object with this name. Panics if the series has no such object.
     pub fn object(&self, name: Name) -> &Listed {
         &self.objects[&name.path(&self.directory)]
     }
@@ -132,7 +131,7 @@ impl Run {
         run
     }
 
-    /// The same order without the objects that the members found damaged.
+    /// The same series without the objects that the members found damaged.
     pub fn sound(&self) -> Self {
         let damaged = self.manifest.as_ref().map_or(&[][..], |manifest| &manifest.damaged);
         self.only(|path| !damaged.iter().any(|damaged| damaged == path))

@@ -1,6 +1,6 @@
-//! Chooses the order and the copy that lead to a wanted moment, or says why there is none.
+//! Chooses the backup series and the copy that lead to the requested restore point, or says why there is none.
 //!
-//! Invariant: a plan that may lead to another moment or cluster than the requested one says so in [`Plan::doubt`].
+//! Invariant: a plan that may lead to another restore point or cluster than the requested one says so in [`Plan::doubt`].
 
 use crate::catalog::{Run, Stretch};
 use crate::horizon::{self, Horizon};
@@ -11,19 +11,19 @@ use quorate_go_compat::Timestamp;
 use quorate_store::meta::times::after;
 use std::collections::BTreeSet;
 
-/// An order may go on for so long after the next one of its cluster has begun, s.
+/// A series may go on for so long after the next one of its cluster has begun, s.
 const HAND_OVER_S_MAX: i64 = 5;
 
 /// The warning for a restore to a time that the members' clocks passed more than once.
 pub const WRONG_CLOCKS: &str =
     "The members' clocks were set back, so this time is uncertain. Check the result, or name a revision.";
 
-/// A request for one moment of a backup.
+/// A request for one restore point of a backup.
 #[derive(Clone, Debug)]
 pub struct Selector {
-    /// The moment.
+    /// The restore point.
     pub target: Target,
-    /// The beginning of an order's name; empty: any.
+    /// The beginning of a series' name; empty: any.
     pub series: String,
     /// The current time, s since 1970.
     pub now_s: i64,
@@ -31,20 +31,20 @@ pub struct Selector {
     pub excluded: BTreeSet<String>,
 }
 
-/// A moment, and the copy of the store from which it is restored.
+/// A restore point, and the copy of the store from which it is restored.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The order, with the objects that may be used.
+    /// The series, with the objects that may be used.
     pub run: Run,
     /// The copy of the store from which the restore starts.
     pub base: BaseName,
-    /// The stretch that contains the copy and the moment.
+    /// The stretch that contains the copy and the restore point.
     pub stretch: Stretch,
-    /// The moment.
+    /// The restore point.
     pub target: Target,
     /// If the target is a time, the log position up to which all entries are known to be earlier.
     pub horizon: Option<Horizon>,
-    /// A warning for the user if the result may differ from the requested moment.
+    /// A warning for the user if the result may differ from the requested restore point.
     pub doubt: Option<String>,
     /// A note for the user if another cluster has backed up to the same storage.
     pub others: Option<String>,
@@ -68,23 +68,23 @@ impl Plan {
 }
 
 impl Selector {
-    /// Creates a selector that searches all orders.
+    /// Creates a selector that searches all series.
     pub fn new(target: Target, now_s: i64) -> Self {
         Self { target, series: String::new(), now_s, excluded: BTreeSet::new() }
     }
 
-    /// Plans a restore from the newest order that has the moment. The error is a message for the user.
+    /// Plans a restore from the newest series that has the restore point. The error is a message for the user.
     pub fn plan(&self, runs: &[Run]) -> Result<Plan, String> {
         let runs: Vec<&Run> = runs.iter().filter(|run| run.directory.starts_with(&self.series)).collect();
         let Some(&newest) = runs.last() else {
             let of_series =
-                if self.series.is_empty() { String::new() } else { format!(" in an order {}", self.series) };
+                if self.series.is_empty() { String::new() } else { format!(" in backup series {}", self.series) };
             return Err(format!("there is no whole copy of a store{of_series}"));
         };
 
-        // A later order has later changes, so the end is never that of an earlier one.
+        // A later series has later changes, so the end is never that of an earlier one.
         let candidates = if self.target == Target::End { &[newest][..] } else { &runs };
-        // An object that the members found damaged may still hold the moment in its sound part.
+        // An object that the members found damaged may still hold the restore point in its sound part.
         let plan_in = |run: &Run| self.plan_in(run, self.horizon_in(run, &runs));
         let found = candidates.iter().rev().find_map(|run| plan_in(&run.sound()).or_else(|| plan_in(run)));
         let found = found.or_else(|| self.plan_beyond(&newest.sound(), self.horizon_in(newest, &runs)?));
@@ -98,7 +98,7 @@ impl Selector {
         };
         // A restored cluster has the revision that it began with, and goes on with the numbers of its original.
         let is_twice = is_named && self.target != Target::End && runs.iter().any(has_it_too);
-        // Members that lost their volumes may have founded an empty cluster under another token.
+        // Members that lost their volumes may have bootstrapped an empty cluster under another token.
         let began_empty = newest.manifest.as_ref().is_some_and(|manifest| manifest.began_empty);
         let is_unrelated = self.target == Target::End && began_empty && runs.iter().any(|run| run.lineage() != lineage);
         if is_twice || is_unrelated || has_rival(&runs, lineage, self.now_s) {
@@ -106,12 +106,12 @@ impl Selector {
                 .iter()
                 .map(|run| format!("\n  --order={}  {}{}", run.directory, owner(run), end_of(run)))
                 .collect();
-            return Err(format!("several clusters have backed up to this place. Choose:{choices}"));
+            return Err(format!("several clusters have backed up to this destination. Choose:{choices}"));
         }
 
         let plan = found.ok_or_else(|| self.explain(&runs))?;
         let other = runs.iter().rfind(|run| run.lineage() != lineage && run.manifest.is_some());
-        let others = other.map(|run| format!("The place also holds order {}, {}.", run.directory, owner(run)));
+        let others = other.map(|run| format!("The destination also holds series {}, {}.", run.directory, owner(run)));
         Ok(Plan { others, ..plan })
     }
 
@@ -119,7 +119,7 @@ impl Selector {
         run.only(|path| !self.excluded.contains(path))
     }
 
-    /// The horizon of a wanted time, if it lies in this order of its lineage.
+    /// The horizon of a wanted time, if it lies in this series of its lineage.
     fn horizon_in(&self, run: &Run, runs: &[&Run]) -> Option<Horizon> {
         let Target::Time(wanted) = self.target else { return None };
         let lineage = runs.iter().copied().filter(|other| other.lineage() == run.lineage());
@@ -145,7 +145,7 @@ impl Selector {
         Some(self.plan_of(run, stretch, horizon, doubt.or_else(|| is_uncertain.then(|| WRONG_CLOCKS.to_owned()))))
     }
 
-    /// A time shortly after the last sign of an order that goes on. Most likely nothing has changed since.
+    /// A time shortly after the last sign of a series that goes on. Most likely nothing has changed since.
     fn plan_beyond(&self, whole: &Run, horizon: Horizon) -> Option<Plan> {
         let Target::Time(wanted) = self.target else { return None };
         let run = self.usable(whole);
@@ -162,7 +162,7 @@ impl Selector {
         (stretch.from.index <= horizon.index).then(|| self.plan_of(run, stretch, Some(horizon), doubt))
     }
 
-    /// The plan with the newest copy of a stretch that is not later than the moment.
+    /// The plan with the newest copy of a stretch that is not later than the restore point.
     fn plan_of(&self, run: Run, stretch: Stretch, horizon: Option<Horizon>, doubt: Option<String>) -> Plan {
         let is_before = |base: &&BaseName| match self.target {
             Target::End => true,
@@ -175,7 +175,7 @@ impl Selector {
         Plan { run, base, stretch, target: self.target, horizon, doubt, others: None }
     }
 
-    /// Names the moments that are nearest to the wanted one.
+    /// Names the restore points that are nearest to the wanted one.
     fn explain(&self, runs: &[&Run]) -> String {
         let stretches: Vec<Stretch> = runs.iter().flat_map(|run| self.usable(&run.sound()).stretches()).collect();
         let is_earlier = |stretch: &&Stretch| match self.target {
@@ -190,7 +190,7 @@ impl Selector {
 
         match (earlier, later) {
             (None, None) => "there is no whole copy of a store".to_owned(),
-            (None, Some(later)) => format!("the oldest moment that is kept is {later}"),
+            (None, Some(later)) => format!("the oldest restore point is {later}"),
             (Some((_, earlier)), Some(later)) => format!("the backup has a gap between {earlier} and {later}"),
             (Some((revision, earlier)), None) if self.target == Target::End => format!(
                 "the newest part of the backup is missing, damaged or still on its way: it leads only to {earlier}. --to={revision} restores that"
@@ -213,7 +213,7 @@ fn covers(run: &Run, stretch: &Stretch, horizon: &Horizon, wanted_s: i64) -> boo
 /// Returns whether another cluster was backed up at the same time as `lineage`. A cluster that began after the lineage
 /// ended is a successor, and does not count.
 pub fn has_rival(runs: &[&Run], lineage: u64, now_s: i64) -> bool {
-    // A restored cluster knocks at the earlier orders of its kin, so those that are silent have ended.
+    // A restored cluster knocks at the earlier series of its kin, so the silent ones have ended.
     let was_asked = |run: &Run| {
         let later = runs.iter().filter(|other| other.directory > run.directory && other.lineage() != run.lineage());
         later.filter_map(|other| other.manifest.as_ref()).any(|manifest| run.is_kin_to(&manifest.ancestors))
@@ -227,7 +227,7 @@ pub fn has_rival(runs: &[&Run], lineage: u64, now_s: i64) -> bool {
     let others: BTreeSet<u64> = runs.iter().map(|run| run.lineage()).filter(|&other| other != lineage).collect();
     let overlaps = others.into_iter().map(span_of).any(|other| first < other.1 && other.0 < last);
 
-    // A cluster on a copy of a data directory inherits the lineage. It shows by an order that outlives the beginning of the next.
+    // A cluster on a copy of a data directory inherits the lineage. It shows by a series that outlives the beginning of the next.
     let own: Vec<&Run> = runs.iter().copied().filter(|run| run.lineage() == lineage).collect();
     let has_forked = own.windows(2).any(|pair| {
         let outlives = |covered_s: i64| covered_s - HAND_OVER_S_MAX > span(&mut pair[1..].iter()).0;
@@ -236,7 +236,7 @@ pub fn has_rival(runs: &[&Run], lineage: u64, now_s: i64) -> bool {
     overlaps || has_forked
 }
 
-/// The times at which an order's cluster ran.
+/// The times at which a series' cluster ran.
 fn signs_of_life(run: &Run, now_s: i64) -> impl Iterator<Item = i64> + '_ {
     let told = run.manifest.as_ref().filter(|manifest| manifest.covered_unix_s > 0).map(|manifest| {
         let may_go_on = !manifest.has_ended && now_s <= manifest.covered_unix_s + SILENCE_S_MAX;
@@ -249,7 +249,7 @@ fn signs_of_life(run: &Run, now_s: i64) -> impl Iterator<Item = i64> + '_ {
     stamps.chain(told)
 }
 
-/// Describes the cluster that wrote an order, for messages.
+/// Describes the cluster that wrote a series, for messages.
 pub fn owner(run: &Run) -> String {
     match &run.manifest {
         Some(manifest) => format!("cluster {:x} (member {:?})", manifest.cluster_id, manifest.member_name),
@@ -299,7 +299,7 @@ mod tests {
         for target in [Target::Revision(44), Target::Time(302), Target::Time(450)] {
             assert!(base_for(&runs, target).unwrap_err().contains("gap between revision 30"), "{target:?}");
         }
-        assert!(base_for(&runs, Target::Time(100)).unwrap_err().contains("oldest moment that is kept is revision 10"));
+        assert!(base_for(&runs, Target::Time(100)).unwrap_err().contains("oldest restore point is revision 10"));
         assert!(base_for(&runs, Target::Revision(61)).unwrap_err().contains("leads only to revision 60"));
     }
 

@@ -8,14 +8,14 @@ use quorate_store::meta::times::SKEW_S_MAX;
 
 /// How far a timestamp may lie beyond the requested time and still end the search, s.
 ///
-/// A later timestamp may come from a clock that was ahead, and would otherwise hide every moment up to its date. The
+/// A later timestamp may come from a clock that was ahead, and would otherwise hide every restore point up to its date. The
 /// manifest records where the clocks really passed the time.
 pub(crate) const NEAR_S_MAX: i64 = 300;
 
 /// The log position in a lineage up to which every entry is earlier than the requested time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Horizon {
-    /// The directory of the order that contains the position.
+    /// The directory of the series that contains the position.
     pub(crate) directory: String,
     /// Index of the last entry that is known to be earlier.
     pub(crate) index: u64,
@@ -39,8 +39,7 @@ pub(crate) fn stamps(run: &Run) -> Vec<(u64, i64, bool)> {
     stamps
 }
 
-/// The horizon of the second `wanted_s` in the orders of one lineage, oldest first. `None`: nothing is known to be
-/// earlier.
+/// The horizon of the second `wanted_s` in the series of one lineage, oldest first. `None`: nothing is known to be earlier.
 pub(crate) fn find<'a>(runs: impl Iterator<Item = &'a Run>, wanted_s: i64) -> Option<Horizon> {
     let mut found: Option<Horizon> = None;
     let (mut floor_s, mut has_passed, mut has_jumped) = (i64::MIN, false, false);

@@ -1,14 +1,14 @@
 //! Continuous backups: upload, choice of the uploading member, retention and restore.
 //!
-//! A backup consists of full copies of the store, and the log that follows them. The store is a function of its log, so
-//! every moment after a copy can be restored. The crate uses no clock, thread or socket: the caller passes in the time
-//! and a [`storage::ObjectStorage`].
+//! A backup consists of full copies of the store, and the log that follows them. The store is a function of its log, so every
+//! state after a copy can be restored (point-in-time recovery). The crate uses no clock, thread or socket: the caller passes in
+//! the time and a [`storage::ObjectStorage`].
 //!
 //! The modules share these words:
 //!
-//! - An **order** is the cluster's instruction to back up to a URL. Its objects lie in one directory, and its **run** is
-//!   its id.
-//! - A **lineage** is all orders of one history of a cluster.
+//! - A **backup series** is what a cluster uploads to a destination after one start of the backup. Its objects lie in one
+//!   directory, and its **run** is its id.
+//! - A **lineage** is all series of one timeline of a cluster.
 //! - A **base** is a full copy of the store.
 //! - A **mark** is the uploader's progress, which the cluster's log replicates.
 

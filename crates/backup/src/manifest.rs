@@ -1,4 +1,4 @@
-//! Reads and writes the manifest, which records an order's cluster, key, retention and newest entry.
+//! Reads and writes the manifest, which records a series' cluster, key, retention and newest entry.
 //!
 //! A listing alone cannot show that the newest objects are missing, or that an idle cluster was still backed up.
 
@@ -11,12 +11,12 @@ use quorate_proto::quoratepb::{BackupManifest, BackupPiece};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-/// The longest pause between two writes of a running order's manifest, s. A bucket with versioning keeps each of them.
+/// The longest pause between two writes of a running series' manifest, s. A bucket with versioning keeps each of them.
 pub(crate) const PAUSE_S_MAX: i64 = 300;
 /// A cluster whose manifest is no older than this may still be uploading, s.
 pub const SILENCE_S_MAX: i64 = PAUSE_S_MAX + 60;
 
-/// Reads the manifest in an order's directory; `None`: it is missing or damaged.
+/// Reads the manifest in a series' directory; `None`: it is missing or damaged.
 pub fn read(storage: &dyn ObjectStorage, directory: &str) -> Result<Option<BackupManifest>, StorageError> {
     let Some(bytes) = storage.get(&names::manifest(directory))? else { return Ok(None) };
     let mut pieces = Pieces::new(None);
@@ -27,7 +27,7 @@ pub fn read(storage: &dyn ObjectStorage, directory: &str) -> Result<Option<Backu
     Ok(BackupManifest::decode(body).ok().filter(|_| is_its_own))
 }
 
-/// Writes the manifest of an order.
+/// Writes the manifest of a series.
 pub fn write(storage: &dyn ObjectStorage, directory: &str, manifest: &BackupManifest) -> Result<(), StorageError> {
     let (kind, run) = (Kind::Manifest as i32, run_of(directory).unwrap_or(0));
     let head = BackupPiece { kind, run, cluster_id: manifest.cluster_id, ..BackupPiece::default() };

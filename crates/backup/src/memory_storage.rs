@@ -1,4 +1,4 @@
-//! An object storage in memory that fails as real ones do.
+//! An object store in memory that fails as real ones do.
 
 use crate::storage::{Listed, ObjectStorage, Part, StorageError, Upload};
 use bytes::Bytes;

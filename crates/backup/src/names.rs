@@ -1,12 +1,12 @@
 //! The names of objects. A name describes the content, so a restore can be planned from a listing.
 //!
 //! ```text
-//! 2026-12-24T10-15-00.000-5eed5eed5eed5eed/             one order: when it was given, and its run
-//!     manifest                                           whose order it is, and how far it goes
+//! 2026-12-24T10-15-00.000-5eed5eed5eed5eed/             one series: when it began, and its run
+//!     manifest                                           whose series it is, and how far it goes
 //!     base/INDEX-REVISION-TIME                           a copy of the store behind an entry
 //!     log/FIRST-LAST-REVISION-TIME                       entries; revision 0: not known
-//! replaced/HISTORY                                       the notice that a recovery has replaced a history
-//! replaced/HISTORY.*                                     the claim before it, the answer, and receipts
+//! replaced/TIMELINE                                      the notice that a recovery has replaced a timeline
+//! replaced/TIMELINE.*                                    the claim before it, the answer, and receipts
 //! ```
 //!
 //! Numbers have twenty digits, so that names sort as numbers do. Times are seconds since 1970, rounded down, and taken
@@ -15,7 +15,7 @@
 use quorate_go_compat::Timestamp;
 use quorate_proto::quoratepb::BackupSeries;
 
-/// The directory of the notices for replaced histories.
+/// The directory of the notices for replaced timelines.
 pub const NOTICES: &str = "replaced";
 const BASE: &str = "base";
 const LOG: &str = "log";
@@ -54,32 +54,32 @@ pub enum Name {
     Log(LogName),
 }
 
-/// The directory of an order.
+/// The directory of a series.
 pub fn directory(series: &BackupSeries) -> String {
     format!("{}-{:016x}", Timestamp::of_unix_s(series.unix_s).for_file_name(), series.run)
 }
 
-/// Returns the lineage of an order. An order of release 0.2.0 has none recorded, and begins its own.
+/// Returns the lineage of a series. A series of release 0.2.0 has none recorded, and begins its own.
 pub fn lineage(series: &BackupSeries) -> u64 {
     if series.lineage == 0 { series.run } else { series.lineage }
 }
 
-/// The name of an order's manifest.
+/// The name of a series' manifest.
 pub fn manifest(directory: &str) -> String {
     format!("{directory}/manifest")
 }
 
-/// The name of the object that asks an order's uploader for a sign of life.
+/// The name of the object that asks a series' uploader for a sign of life.
 pub(crate) fn knock(directory: &str) -> String {
     format!("{directory}/trial/knock")
 }
 
-/// The name of the notice that a recovery has replaced a history.
+/// The name of the notice that a recovery has replaced a timeline.
 pub fn notice(timeline: u64) -> String {
     format!("{NOTICES}/{timeline:016x}")
 }
 
-/// Parses the run out of a directory's name. Returns `None` if the directory is not that of an order.
+/// Parses the run out of a directory's name. Returns `None` if the directory is not that of a series.
 pub fn run_of(directory: &str) -> Option<u64> {
     let (begun, run) = directory.rsplit_once('-')?;
     let is_run = run.len() == 16 && Timestamp::is_for_file_name(begun);
@@ -87,7 +87,7 @@ pub fn run_of(directory: &str) -> Option<u64> {
 }
 
 impl Name {
-    /// The object's whole name in the directory of an order.
+    /// The object's whole name in the directory of a series.
     pub fn path(self, directory: &str) -> String {
         match self {
             Self::Base(BaseName { index, revision, unix_s }) => {
@@ -99,8 +99,7 @@ impl Name {
         }
     }
 
-    /// Parses a path into the order's directory and the object's name. Returns `None` unless it names a base or a log
-    /// object.
+    /// Parses a path into the series' directory and the object's name. Returns `None` unless it names a base or a log object.
     pub fn read(path: &str) -> Option<(&str, Self)> {
         let mut parts = path.splitn(3, '/');
         let (directory, kind, name) = (parts.next()?, parts.next()?, parts.next()?);

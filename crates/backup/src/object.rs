@@ -1,4 +1,4 @@
-//! Reads one object, and checks that its order, kind, entries and end match its name.
+//! Reads one object, and checks that its series, kind, entries and end match its name.
 //!
 //! Restores and read-backs share this code, so they find the same damage.
 

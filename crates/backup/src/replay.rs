@@ -1,7 +1,7 @@
-//! Applies the pieces of a log to a store, and stops at the wanted moment.
+//! Applies the pieces of a log to a store, and stops at the requested restore point.
 //!
-//! Invariants: entries are applied as the members applied them. Wherever an uploader recorded its store's digest, the
-//! restored store must have the same. Nothing is applied that was written after the wanted moment.
+//! Invariants: entries are applied as the members applied them. Wherever an uploader recorded its store's digest, the restored
+//! store must have the same. Nothing is applied that was written after the requested restore point.
 
 use crate::choice::{Plan, Target};
 use crate::horizon::NEAR_S_MAX;
@@ -21,7 +21,7 @@ use std::collections::VecDeque;
 /// Release 0.2.0 could take a digest behind every so many commands of an entry.
 const OLD_COMMANDS_PER_TURN: usize = 64;
 
-/// The moment that a store was brought to.
+/// The restore point that a store was brought to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reached {
     /// The last entry that was applied, maybe in part.
@@ -41,7 +41,7 @@ pub struct Reached {
 
 /// Why the replay stops.
 pub(crate) enum Stop {
-    /// The moment is reached.
+    /// The restore point is reached.
     Reached,
     Piece(PieceError),
     Disk(DiskError),
@@ -70,9 +70,9 @@ pub(crate) struct Replay {
     floor_s: i64,
     /// Whether the clocks passed the wanted time a second time.
     is_set_back: bool,
-    /// The names of objects show that entries up to here belong to the moment, whatever the entries say.
+    /// The names of objects show that entries up to here belong to the restore point, whatever the entries say.
     certain_index: u64,
-    /// No later entry belongs to the moment, whatever it says.
+    /// No later entry belongs to the restore point, whatever it says.
     last_index: u64,
     /// Entries of which it is not known whether they were written in time: the next note of the time will tell.
     waiting: VecDeque<LogEntry>,

@@ -1,7 +1,7 @@
-//! Restores a store as it was at one moment: loads a copy, then replays the log that follows it.
+//! Restores a store to a restore point: loads a copy, then replays the log that follows it.
 //!
-//! [`crate::choice`] selects the objects, and `replay` decides where to stop. Invariant: a restore reaches the planned
-//! moment, or fails.
+//! [`crate::choice`] selects the objects, and `replay` decides where to stop. Invariant: a restore reaches the planned restore
+//! point, or fails.
 
 use crate::base::Reading;
 use crate::catalog::{self, Run};
@@ -38,7 +38,7 @@ pub type Progress<'a> = dyn FnMut(u64) + 'a;
 /// Why a backup cannot be read.
 #[derive(Debug, Error)]
 pub enum ReadError {
-    /// A call to the object storage failed.
+    /// A call to the object store failed.
     #[error(transparent)]
     ObjectStorage(#[from] StorageError),
     /// The storage lists an object, but fails to return it.
@@ -63,7 +63,7 @@ pub enum ReadError {
     /// The restored store differs from the uploader's at this revision.
     #[error("what was restored differs from what the member had that uploaded revision {0}")]
     Differs(i64),
-    /// The log ends, or has a gap, before the wanted moment.
+    /// The log ends, or has a gap, before the requested restore point.
     #[error("the backup leads only to revision {0}: what follows is not there, or a part of it is missing")]
     TooShort(i64),
 }
@@ -99,7 +99,7 @@ impl<'a> Source<'a> {
             ReadError::Object { name, reason: PieceError::Damaged(_) } => Some(name.clone()),
             // Where the manifest names the reader's key, another error about keys means damage, too.
             ReadError::Object { name, .. } if self.has_right_key() => Some(name.clone()),
-            // If the whole place is down, no other object will do.
+            // If the whole destination is down, no other object will do.
             ReadError::Unreadable { name, .. } => self.list_again().ok().map(|_| name.clone()),
             ReadError::Differs(_) => Some(self.base().name.clone()),
             _ => None,
@@ -124,7 +124,7 @@ impl<'a> Source<'a> {
         Ok(end)
     }
 
-    /// Returns the log entry with this index, if the order has it.
+    /// Returns the log entry with this index, if the series has it.
     pub fn entry(&self, index: u64) -> Result<Option<LogEntry>, StorageError> {
         let run = &self.plan.run;
         let Some(&log) = run.logs.iter().find(|log| (log.first..=log.last).contains(&index)) else { return Ok(None) };
@@ -160,7 +160,7 @@ impl<'a> Source<'a> {
         reading.finish().map_err(|reason| ReadError::Object { name: self.base().name.clone(), reason })
     }
 
-    /// Applies the log that follows the copy, up to the wanted moment. `progress` receives the bytes of log read so
+    /// Applies the log that follows the copy, up to the requested restore point. `progress` receives the bytes of log read so
     /// far.
     pub fn replay(&self, store: &mut Store, progress: &mut Progress<'_>) -> Result<Reached, ReadError> {
         let mut replay = Replay::new(self.plan, self.accepts_differences);
@@ -188,7 +188,7 @@ impl<'a> Source<'a> {
         Ok(replay.finish(store))
     }
 
-    /// The order as it is now, without the objects that the plan leaves out.
+    /// The series as it is now, without the objects that the plan leaves out.
     fn list_again(&self) -> Result<Run, StorageError> {
         let planned = &self.plan.run;
         let usable: std::collections::BTreeSet<String> =
@@ -197,7 +197,7 @@ impl<'a> Source<'a> {
         Ok(listed.only(|path| usable.contains(path) || !planned.objects.contains_key(path)))
     }
 
-    /// Returns whether it stopped at the wanted moment, and not for want of entries.
+    /// Returns whether it stopped at the requested restore point, and not for want of entries.
     fn replay_listed(
         &self,
         run: &Run,
@@ -219,7 +219,7 @@ impl<'a> Source<'a> {
         })
     }
 
-    /// Gives the pieces of objects to `take`. Returns whether that has reached its moment.
+    /// Gives the pieces of objects to `take`. Returns whether that has reached its restore point.
     fn read(
         &self,
         objects: &[&Listed],

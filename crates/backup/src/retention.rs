@@ -1,6 +1,6 @@
 //! Decides which objects of a backup have expired, and removes them.
 //!
-//! Invariants: every moment within the retention can still be restored afterwards. Doubt about an object or about the
+//! Invariants: every restore point within the retention can still be restored afterwards. Doubt about an object or about the
 //! clock keeps more objects, never fewer. Members remove only objects of their own lineage and its ancestors.
 
 use crate::catalog::{Run, survey};
@@ -21,7 +21,7 @@ pub const DEFAULT: BackupRetention = BackupRetention { all_s: 7 * DAY_S, hourly_
 pub struct Pruned {
     /// How many objects it removed.
     pub objects: usize,
-    /// Ids of the keys that the remaining orders need, oldest first.
+    /// Ids of the keys that the remaining series need, oldest first.
     pub key_ids: Vec<u64>,
     /// The last error of a removal, if one failed.
     pub failure: Option<StorageError>,
@@ -30,7 +30,7 @@ pub struct Pruned {
 /// The inputs of one pruning by a member.
 #[derive(Clone, Debug, Default)]
 pub struct Pruning {
-    /// The running order.
+    /// The running series.
     pub series: BackupSeries,
     /// The time of day, s since 1970.
     pub now_s: i64,
@@ -41,7 +41,7 @@ pub struct Pruning {
 }
 
 impl Pruning {
-    /// Removes the expired objects of the running order, and of the orders before it.
+    /// Removes the expired objects of the running series, and of the series before it.
     pub fn run(&self, storage: &dyn ObjectStorage) -> Result<Pruned, StorageError> {
         let (series, directory) = (&self.series, names::directory(&self.series));
         let mut runs = survey(storage)?;
@@ -54,7 +54,7 @@ impl Pruning {
             run.manifest.get_or_insert_default().damaged.extend(self.doubted.iter().cloned());
         }
 
-        // Until the running order has a copy, the last moment of an earlier one is the newest that there is.
+        // Until the running series has a copy, the last restore point of an earlier one is the newest that there is.
         let last_whole = runs.iter().rfind(|run| run.directory <= directory && !run.sound().bases.is_empty());
         let mut pruned = Pruned::default();
         for run in &runs {
@@ -97,16 +97,17 @@ impl Pruning {
     }
 }
 
-/// Whether another order is over. An order that goes on belongs to a cluster that was copied or restored while it ran.
+/// Whether another series is over. A series that goes on belongs to a cluster that was copied or restored while it ran.
 fn has_ended_before(run: &Run, series: &BackupSeries, now_s: i64) -> bool {
     let is_silent = |covered_s| covered_s <= series.unix_s && now_s > series.unix_s + SILENCE_S_MAX;
     run.manifest.as_ref().is_some_and(|manifest| manifest.has_ended || is_silent(manifest.covered_unix_s))
 }
 
-/// Returns the objects of an order that no retained moment needs at `now_s`. A running order keeps its newest moment at
-/// any age, since that is the cluster's current state.
+/// Returns the objects of a series that no retained restore point needs at `now_s`. A running series keeps its newest restore
+/// point at any age, since that is the cluster's current state.
 pub fn superfluous(run: &Run, is_running: bool, retention: &BackupRetention, now_s: i64) -> Vec<String> {
-    // The first plan keeps the operator's moments if the doubted objects are sound after all, and the second one if they are not.
+    // The first plan keeps the operator's restore points if the doubted objects are sound after all, and the second one if they
+    // are not.
     let (mut bases, mut logs) = needed(run, is_running, retention, now_s);
     let sound = run.sound();
     let (other_bases, other_logs) = needed(&sound, is_running, retention, now_s);
@@ -131,7 +132,7 @@ pub fn superfluous(run: &Run, is_running: bool, retention: &BackupRetention, now
     gone
 }
 
-/// The objects that the moments need which are to be kept.
+/// The objects that the restore points need which are to be kept.
 fn needed(
     run: &Run,
     is_running: bool,
@@ -142,12 +143,12 @@ fn needed(
     let all_since = now_s.saturating_sub(all_s);
     let (mut bases, mut logs) = (BTreeSet::new(), BTreeSet::new());
 
-    // The last moment of an idle cluster lasts for as long as its order ran.
+    // The last restore point of an idle cluster lasts for as long as its series ran.
     let times = run.bases.iter().map(|base| base.unix_s).chain(run.logs.iter().map(|log| log.unix_s));
     let idle_until = run.manifest.as_ref().map(|manifest| manifest.covered_unix_s);
     if is_running || times.chain(idle_until).any(|unix_s| unix_s > all_since) {
-        // Every moment since then needs the last copy before it. An old stamp behind a young one comes from a clock that was behind,
-        // and a stamp in the future from one that was ahead.
+        // Every restore point since then needs the last copy before it. An old stamp behind a young one comes from a clock that
+        // was behind, and a stamp in the future from one that was ahead.
         let dated = run.bases.iter().filter(|base| base.unix_s <= now_s);
         let first = dated.take_while(|base| base.unix_s <= all_since).last();
         let from = first.map_or(0, |base| base.index);
@@ -176,7 +177,7 @@ fn is_abandoned(run: &Run, path: &str, is_running: bool) -> bool {
     is_overtaken || !is_running
 }
 
-/// What the last moment of each period needs that ends between two times.
+/// The objects that the last restore point of a period needs, for each period that ends between two times.
 fn last_restore_points(run: &Run, period_s: i64, since: i64, until: i64) -> Vec<(BaseName, Vec<LogName>)> {
     let restore_points = run.bases.iter().map(|base| (base.unix_s, base.index));
     let restore_points = restore_points.chain(run.logs.iter().map(|log| (log.unix_s, log.last)));

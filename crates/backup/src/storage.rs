@@ -1,4 +1,4 @@
-//! The interface to the place that stores a backup: a directory, a bucket, or memory.
+//! The interface to a backup destination: a directory, a bucket in an object store, or memory.
 //!
 //! Every implementation must make an object appear atomically, and must allow it to be overwritten.
 
@@ -9,13 +9,13 @@ use thiserror::Error;
 /// The maximum length of an object that is read without a listing.
 pub const SMALL_BYTES_MAX: u64 = 1 << 20;
 
-/// Why a call to the object storage failed. No such error says that an object is damaged: only its bytes can show that.
+/// Why a call to the object store failed. No such error says that an object is damaged: only its bytes can show that.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum StorageError {
     /// The storage is down, busy or out of reach. The next attempt may succeed.
     #[error("{0}")]
     Unavailable(String),
-    /// It fails until an operator acts: a setting or a right is wrong, the place is full, or the object is archived.
+    /// It fails until an operator acts: a setting or a permission is wrong, the destination is full, or the object is archived.
     #[error("{0}")]
     Refused(String),
 }

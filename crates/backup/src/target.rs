@@ -1,14 +1,14 @@
-//! Parses the moment to restore: the end of the backup, a revision or a time.
+//! Parses the restore point of a point-in-time recovery: the end of the backup, a revision or a time.
 
 use quorate_go_compat::{parse_duration, parse_time, quote, word};
 use std::time::Duration;
 
-/// The moment that is wanted.
+/// The requested restore point.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// The newest moment in the backup.
+    /// The newest restore point in the backup.
     End,
-    /// The last moment at which the store had this revision.
+    /// The last point at which the store had this revision.
     Revision(i64),
     /// The beginning of this second since 1970.
     Time(i64),
@@ -35,7 +35,7 @@ pub fn read_time(text: &str, now: Duration) -> Result<i64, String> {
     parse_time(text).map(|unix_ns| unix_ns.div_euclid(1_000_000_000)).ok_or_else(|| neither(text))
 }
 
-/// The error for a text that names no moment.
+/// The error for a text that names no restore point.
 pub fn neither(text: &str) -> String {
     let text = quote(&word::bytes(text));
     format!("{text} is no revision and no time: say \"10m ago\" or \"2026-12-24T10:15:00Z\"")

@@ -1,4 +1,4 @@
-//! Tests that a member can use a storage: it finds what another member wrote there, and can write, list, read and
+//! Tests that a member can use a backup destination: it finds what another member wrote there, and can write, list, read and
 //! remove objects.
 
 use crate::storage::{ObjectStorage, StorageError};
@@ -34,7 +34,7 @@ pub fn take_part(storage: &dyn ObjectStorage, trial: &BackupTrial, member: u64) 
     test_writes(storage, &trial.directory, &format!("{:016x}-{member:x}", trial.id))
 }
 
-/// Writes, lists, reads and removes an object with this name among the trials of an order.
+/// Writes, lists, reads and removes an object with this name among the trials of a series.
 pub(crate) fn test_writes(storage: &dyn ObjectStorage, directory: &str, name: &str) -> Result<(), StorageError> {
     let name = format!("{directory}/trial/{name}");
     storage.put(&name, contents(&name))?;

@@ -1,7 +1,7 @@
 //! Builds a new member's data directory, for a restore, an import or a recovery.
 //!
-//! The steps are: write the records, apply further log entries, set the new cluster's members and history, and begin
-//! the write-ahead log. Invariants:
+//! The steps are: write the records, apply further log entries, set the new cluster's members and timeline, and begin the
+//! write-ahead log. Invariants:
 //!
 //! - A failed build removes its directory. A killed build leaves a marker file, which keeps a member from starting there.
 //! - A build never changes a directory that another process has finished or is still building.
@@ -41,7 +41,7 @@ pub struct Plan<'a> {
     pub on_top: Option<OnTop<'a>>,
     /// The index and term at which the new log begins. `None` keeps those of the store's last applied entry.
     pub position: Option<(u64, u64)>,
-    /// How the new history begins. Its `parent_term` is raised to the store's applied term if that is higher.
+    /// How the new timeline begins. Its `parent_term` is raised to the store's applied term if that is higher.
     pub beginning: Beginning,
     /// Whether to clear the old cluster's CORRUPT alarms, because only readable records were copied.
     pub ends_damage: bool,
@@ -105,8 +105,8 @@ struct Claimed<'directories> {
 }
 
 impl<'directories> Claimed<'directories> {
-    /// Takes a place that was vacant a moment ago. If several processes want it, the first one gets it, and the others
-    /// change nothing.
+    /// Takes a directory that was vacant a moment ago. If several processes want it, the first one gets it, and the others change
+    /// nothing.
     fn take(directories: &'directories DataDirectories) -> anyhow::Result<Self> {
         let (had_data, was_unfinished) = (directories.data.is_dir(), directories.is_unfinished());
         let lock = lock_directory(&directories.member(), Durability::Synced)?;
@@ -248,7 +248,7 @@ fn while_unfinished<T>(directories: &DataDirectories, work: impl FnOnce() -> any
     Ok(made)
 }
 
-/// Returns a step that applies `entries`. `denied` counts their commands that are refused for lack of rights.
+/// Returns a step that applies `entries`. `denied` counts their commands that are refused for lack of permissions.
 pub(crate) fn replay(entries: Vec<WalEntry>, denied: &Cell<u64>) -> Option<OnTop<'_>> {
     let apply = |store: &mut Store| {
         for WalEntry { index, term, batch } in entries {

@@ -52,7 +52,7 @@ pub struct Report {
     pub findings: Vec<Finding>,
 }
 
-const START: &str = "start it: it gets what is broken from the other members, as long as most of them run";
+const START: &str = "start it: it gets the corrupt data from the other members, as long as most of them run";
 const AGAIN: &str = "start it: what the file said is known without it, and the member writes it anew";
 const SUPERFLUOUS: &str = "start it: the store has all that this file held, and the member removes it";
 

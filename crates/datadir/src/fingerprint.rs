@@ -1,4 +1,4 @@
-//! The fingerprint of a new directory's data: the seed by which members know that they began equal.
+//! The data fingerprint of a new directory, by which members know that they began with the same data.
 //!
 //! Invariant: directories with different fingerprints must not form one cluster, and directories that were made of the same
 //! data have the same fingerprint on every machine and at any time. Releases that run together compute it alike.

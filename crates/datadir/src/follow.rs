@@ -3,7 +3,8 @@
 //! The caller supplies both through a [`Feed`]. Invariants:
 //!
 //! - Revisions, and the order of changes within each, stay those of the source, so its watchers can resume here.
-//! - Two directories get the same seed exactly if clients find the same data in both, whenever their snapshots were taken.
+//! - Two directories get the same data fingerprint exactly if clients find the same data in both, whenever their snapshots were
+//!   taken.
 
 use crate::build::{Built, Plan, build};
 use crate::history_digest::HistoryDigest;

@@ -1,6 +1,6 @@
-//! Restores a moment of a continuous backup into a store, or into a new member's directory.
+//! Point-in-time recovery: restores a continuous backup into a store, or into a new member's directory.
 //!
-//! Invariant: if an object fails, the restore tries other objects only if they lead to the same moment.
+//! Invariant: if an object fails, the restore tries other objects only if they lead to the same restore point.
 
 use crate::build::{Built, Plan as DirectoryPlan, build};
 use crate::initial_cluster::NewCluster;
@@ -15,16 +15,16 @@ use quorate_store::meta::timeline::Beginning;
 use quorate_store::store::Store;
 use std::cell::{Cell, RefCell};
 
-/// A moment that was found in a backup.
+/// A restore point that was found in a backup.
 pub struct RestorePoint {
     /// The storage that holds the backup.
     pub storage: Box<dyn ObjectStorage>,
-    /// All orders there, oldest first.
+    /// All series there, oldest first.
     pub runs: Vec<Run>,
     /// The key that decrypts the backup, if one was given.
     pub key: Option<Key>,
     selector: Selector,
-    /// The objects that lead to the moment.
+    /// The objects that lead to the restore point.
     pub plan: Plan,
     /// Whether the restore continues when its digest differs from one that a member recorded.
     pub accepts_differences: bool,
@@ -34,18 +34,18 @@ pub struct RestorePoint {
 pub struct Outcome {
     /// The plan that worked.
     pub plan: Plan,
-    /// The moment.
+    /// The restore point.
     pub reached: Reached,
 }
 
 impl Outcome {
-    /// Names the cluster and the moment.
+    /// Names the cluster and the restore point.
     pub fn restore_point(&self) -> String {
         let (run, Reached { revision, unix_s, .. }) = (&self.plan.run, self.reached);
         format!("revision {revision} as of {}, of {}, from order {}", time(unix_s), owner(run), run.directory)
     }
 
-    /// Returns a warning if the result may differ from the requested moment.
+    /// Returns a warning if the result may differ from the requested restore point.
     pub fn doubt(&self) -> Option<String> {
         self.plan.doubt.clone().or_else(|| self.reached.is_time_contradicted.then(|| WRONG_CLOCKS.to_owned()))
     }
@@ -61,14 +61,14 @@ impl Outcome {
 }
 
 impl RestorePoint {
-    /// Finds the objects from which a moment is restored.
+    /// Finds the objects from which a restore point is restored.
     pub fn find(storage: Box<dyn ObjectStorage>, selector: Selector, key: Option<Key>) -> anyhow::Result<Self> {
         let runs = survey(&*storage)?;
         let plan = selector.plan(&runs).map_err(anyhow::Error::msg)?;
         Ok(Self { storage, runs, key, selector, plan, accepts_differences: false })
     }
 
-    /// Returns the orders of the chosen lineage whose names begin with `series`.
+    /// Returns the series of the chosen lineage whose names begin with `series`.
     pub fn lineage<'a>(&'a self, series: &'a str) -> impl Iterator<Item = &'a Run> {
         self.runs
             .iter()
@@ -95,7 +95,7 @@ impl RestorePoint {
             };
             let Some(culprit) = error.downcast_ref().and_then(|error| source.culprit(error)) else { return Err(error) };
 
-            // The moment stays that of the same order.
+            // The restore point stays that of the same series.
             self.selector.series.clone_from(&self.plan.run.directory);
             self.selector.excluded.insert(culprit);
             match self.selector.plan(&self.runs) {
@@ -116,7 +116,7 @@ impl RestorePoint {
         tell: &mut dyn FnMut(String),
         progress: &mut dyn FnMut(u64, Option<u64>),
     ) -> anyhow::Result<(Built, Outcome)> {
-        // An old moment must not bring an old retention back.
+        // An old restore point must not bring an old retention back.
         let mut lineages = self.plan.run.manifest.as_ref().map_or_else(Vec::new, |manifest| manifest.ancestors.clone());
         lineages.push(self.plan.run.lineage());
         let kin = self.runs.iter().filter(|run| run.is_kin_to(&lineages));

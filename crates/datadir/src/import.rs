@@ -32,8 +32,8 @@ pub struct Imported {
     pub replayed: u64,
     /// Number of replayed entries that were not known to be committed. They may have been acknowledged.
     pub uncommitted: u64,
-    /// Number of replayed commands that were refused for lack of rights. Older releases of etcd check less, and may
-    /// have carried them out.
+    /// Number of replayed commands that were refused for lack of permissions. Older releases of etcd check less, and may have
+    /// carried them out.
     pub denied: u64,
     /// Whether the old cluster had other voters, which may have gone on without this member.
     pub has_other_voters: bool,

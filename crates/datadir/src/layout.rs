@@ -1,4 +1,4 @@
-//! Where the parts of a data directory lie, and the sizes of their files.
+//! The layout of a data directory: the paths of its parts, and the sizes of their files.
 
 use crate::disk::create_mark;
 use crate::lock::LOCK;
@@ -112,7 +112,7 @@ impl DataDirectories {
         self.superseded().exists()
     }
 
-    /// Removes the record, when the data begins a history of its own.
+    /// Removes the record, when the data begins a timeline of its own.
     pub fn unmark_superseded(&self) -> anyhow::Result<()> {
         if self.is_superseded() {
             std::fs::remove_file(self.superseded())

@@ -1,4 +1,4 @@
-//! Makes a new cluster of one member out of another member's directory, which it never changes.
+//! Makes a new single-node cluster out of another member's directory, which it never changes.
 //!
 //! [`quorate_store::store::salvage`] and [`quorate_node::salvage`] decide what is kept of damaged files.
 

@@ -1,4 +1,4 @@
-//! Switches a member to another history: moves its data aside, and moves the prepared directory in if there is one.
+//! Switches a member to another timeline: moves its data aside, and moves the prepared directory in if there is one.
 //!
 //! Everything lies inside the data directory and the log's directory, since each may be a volume of its own. A running member
 //! only prepares and orders the switch. The next start carries it out, and goes on with it after a crash. Invariant: no
@@ -17,7 +17,7 @@ const SWITCH: &str = "recovery";
 /// The mark that says that the present data is aside.
 const VACATED: &str = "vacated";
 
-/// The directories in which the next history is built.
+/// The directories in which the next timeline is built.
 pub fn prepared(directories: &DataDirectories) -> DataDirectories {
     DataDirectories {
         data: directories.data.join(SWITCH).join("new"),

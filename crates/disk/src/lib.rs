@@ -1,6 +1,6 @@
 //! The disk as everything in `store` and `node` sees it: named files below one root directory.
 //!
-//! `directory` implements it over the real file system, `testing` over a disk in memory that loses what was not synced, tears
+//! `datadir` implements it over the real file system, `testing` over a disk in memory that loses what was not synced, tears
 //! writes and fails on demand. Paths are relative, with `/`, for example `data/00000001/0000000000000001.seg`.
 //!
 //! What we assume of a disk, and what the simulator takes away where it is not promised:

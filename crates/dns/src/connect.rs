@@ -1,7 +1,7 @@
-//! Connections to a name that may have several addresses, some of them dead (RFC 8305).
+//! Connects to a name that may have several addresses, some of them dead (RFC 8305).
 //!
-//! Not here: how long the caller waits in all, and what is spoken. The invariant: an address that does not answer delays the next
-//! one by [`STAGGER`], never by its own timeout.
+//! The caller chooses the overall timeout and the protocol. Invariant: an address that does not answer delays the next one by
+//! [`STAGGER`], never by its own timeout.
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::io;

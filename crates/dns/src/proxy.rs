@@ -1,7 +1,7 @@
-//! Connections to servers over the proxy that the environment names, by the rules of Go's programs.
+//! Connects to servers through the proxy that the environment names, by the rules of Go's programs.
 //!
-//! Not here: who is reached this way (clients' servers are, members of a cluster never), and TLS, which the proxy passes on as it
-//! is. The invariant: a server on this machine is reached without a proxy.
+//! Clients use the proxy, and the members of a cluster never use it between themselves. TLS passes through it unchanged.
+//! Invariant: a server on this machine is reached without a proxy.
 
 use crate::connect::{authority, connect};
 use http::Uri;

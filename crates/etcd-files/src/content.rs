@@ -19,7 +19,7 @@ use thiserror::Error;
 /// Why a file's contents cannot be imported.
 #[derive(Debug, Error)]
 pub enum ContentError {
-    /// The file is broken.
+    /// The file is corrupt.
     #[error(transparent)]
     File(#[from] FileError),
     /// A pair cannot be decoded.

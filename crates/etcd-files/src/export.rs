@@ -1,4 +1,4 @@
-//! Streams one moment of our store as a backend file, and computes its SHA-256.
+//! Streams a point-in-time view of our store as a backend file, and computes its SHA-256.
 //!
 //! The export makes two passes over the records: one for their lengths, and one for their bytes. It keeps only a few
 //! pages, the leases and one block of a segment in memory.

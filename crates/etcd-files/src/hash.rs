@@ -32,7 +32,7 @@ pub enum HashError {
     /// The requested revision is newer than the file.
     #[error("mvcc: required revision is a future revision")]
     Future,
-    /// The file is broken.
+    /// The file is corrupt.
     #[error(transparent)]
     Content(#[from] ContentError),
 }

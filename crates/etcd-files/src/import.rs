@@ -40,7 +40,7 @@ pub(crate) fn each_record(
     Ok(())
 }
 
-/// Appends all records of the file to a seed. `progress` is told the count, now and then.
+/// Appends all records of the file to a store that is being built. `progress` is told the count, now and then.
 pub fn load_records(
     reader: &Reader,
     builder: &mut StoreBuilder,

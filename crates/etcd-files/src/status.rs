@@ -1,7 +1,7 @@
-//! What `snapshot status` says of a file.
+//! Computes the figures that `snapshot status` prints for a file.
 //!
-//! Invariant: the numbers are etcdutl's: a CRC-32C over every bucket's name and pairs, the newest revision, the keys
-//! that exist at it.
+//! Invariant: the figures equal etcdutl's. They are a CRC-32C over every bucket's name and pairs, the newest revision, and the
+//! number of keys at that revision.
 
 use crate::bbolt::Reader;
 use crate::content::{ContentError, refused};

@@ -1,7 +1,7 @@
-//! Flags: their definitions, their values, and the words they are read from.
+//! Defines flags, and parses their values from the words of a command line.
 //!
-//! Not here: which command they belong to. The invariant: a value in [`Values`] has passed its flag's check, so reading
-//! it cannot fail.
+//! This module does not know which command a flag belongs to. Invariant: a value in [`Values`] has passed its flag's check, so
+//! reading it cannot fail.
 
 use crate::{parse_bool, parse_duration, parse_int, parse_list, parse_uint, quote, word};
 use std::collections::BTreeMap;

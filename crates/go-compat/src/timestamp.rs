@@ -1,9 +1,9 @@
-//! Moments as logs write them: UTC, in the Gregorian calendar.
+//! Timestamps for logs: UTC, in the Gregorian calendar.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use time::UtcDateTime;
 
-/// A moment taken apart. One before 1970 counts as 1970's beginning, one after 9999 as the end of that year.
+/// A time, split into its calendar fields. A time before 1970 counts as 1970's beginning, one after 9999 as the end of that year.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timestamp(UtcDateTime);
 

@@ -1,4 +1,4 @@
-//! URLs of the command line: what etcd takes, with its words for what it does not take.
+//! Parses the URLs in flags. It accepts the same URLs as etcd, and refuses the others with etcd's messages.
 
 use std::net::{IpAddr, Ipv6Addr, ToSocketAddrs};
 

@@ -3,7 +3,7 @@
 //! A [`MemoryPermit`] travels with the bytes that it counts, and ends when the last of them is dropped. As the budget
 //! fills, a connection meets three steps:
 //!
-//! 1. It is slowed down. Its large requests wait in the client, and its answers are made only as fast as it reads.
+//! 1. It is slowed down (backpressure). Its large requests wait in the client, and its answers are made only as fast as it reads.
 //! 2. It is refused, once it would hold more than it leaves free ([`may_hold`]).
 //! 3. It is closed while the budget is full: first if its client has stalled, and otherwise if it holds the most.
 

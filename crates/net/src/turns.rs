@@ -3,8 +3,8 @@
 //! A thread runs its tasks in the order in which they became ready. If thousands of ranges are ready together, later
 //! calls would wait for seconds. So expensive work runs in rounds, between which all other ready tasks run.
 //!
-//! Until a round is used up, nobody waits, and only a counter is updated. After that, callers wait for a *turn* in a
-//! [`FairQueue`]. A connection gets no turn while the member is too far ahead of its client.
+//! Until a round is used up, nobody waits, and only a counter is updated. After that, callers wait for a scheduling slot, called
+//! a *turn*, in a [`FairQueue`]. A connection gets no turn while the member is too far ahead of its client.
 
 use crate::fair::{CALL_WORK, FairQueue};
 use crate::load::Opened;

@@ -44,7 +44,7 @@ pub struct NodeConfig {
     /// Whether to hold an election soon after start-up. If set, a member that hears from no leader campaigns after a
     /// few ticks, instead of after a full election timeout.
     pub early_election: bool,
-    /// A leader hands over to a healthy voter with a higher number.
+    /// A leader transfers leadership to a healthy voter with a higher number.
     pub leader_priority: i64,
     /// A number that grows with every start of the process (see [`crate::wal::Wal::next_incarnation`]). This member
     /// sends it with the commands that it forwards to the leader, to distinguish them from commands that it forwarded
@@ -189,13 +189,12 @@ pub enum Input {
     /// The store is in quarantine, because it is unreadable or its data differs from that of most members. It applies no more
     /// entries, and waits to be replaced with a copy of another member's store (see [`crate::apply`]).
     StoreBroken,
-    /// The store has broken records that no member can supply for now. It stays in use, and the member raises its alarm.
+    /// The store has corrupt records that no member can supply for now. It stays in use, and the member raises its alarm.
     StoreDamaged,
     /// All records of the store are readable again. This cancels an earlier [`Input::StoreDamaged`].
     StoreWhole,
-    /// The records that are currently broken (have a wrong checksum). The node should fetch intact copies from other
-    /// members. An empty list means that no record needs repair. The driver reports the list again after each
-    /// [`Effect::RepairRecords`].
+    /// The records that are currently corrupt (have a wrong checksum). The node should fetch intact copies from other members. An
+    /// empty list means that no record needs repair. The driver reports the list again after each [`Effect::RepairRecords`].
     RecordsWanted(Vec<RecordName>),
     /// Whether the store holds a CORRUPT alarm for this member. The driver reports this at start-up, and whenever the
     /// alarms may have changed.
@@ -257,14 +256,14 @@ pub enum Effect {
         /// The requested records.
         request: RecordsRequest,
     },
-    /// Replace broken records with the copies that another member sent.
+    /// Replace corrupt records with the copies that another member sent.
     RepairRecords {
         /// The member that sent the copies.
         from: u64,
         /// The copies.
         reply: RecordsReply,
     },
-    /// No other member could supply the broken records.
+    /// No other member could supply the corrupt records.
     RecordsLost,
     /// The log entries up to and including `up_to` are no longer needed. Log segments that contain only such entries
     /// may be recycled.
@@ -323,9 +322,9 @@ pub enum Effect {
         /// Index of the last log entry that the snapshot contains.
         index: u64,
     },
-    /// The store is broken ([`Input::StoreBroken`]), and no other member has the data to replace it.
+    /// The store is corrupt ([`Input::StoreBroken`]), and no other member has the data to replace it.
     NoRepairSource,
-    /// This leader has begun to hand over to a voter of a higher priority.
+    /// This leader has begun to transfer leadership to a voter of a higher priority.
     Yielding {
         /// The voter.
         to: u64,

@@ -8,9 +8,9 @@
 //!
 //! Tasks run in the order in which they arrive, unless the store is damaged. There are two such cases:
 //!
-//! - The loop *stalls* when an entry is partly applied and needs a broken record. Until the record is repaired, only
-//!   [`Task::AtOnce`] and the tasks that deal with the damage may run. So the store applies no other entry, and makes
-//!   no checkpoint or snapshot.
+//! - The loop *stalls* when an entry is partly applied and needs a corrupt record. Until the record is repaired, only
+//!   [`Task::AtOnce`] and the tasks that deal with the damage may run. So the store applies no other entry, and makes no
+//!   checkpoint or snapshot.
 //! - The store goes into *quarantine* when it cannot be trusted. From then on, it applies no entry and makes no
 //!   checkpoint or snapshot. Committed entries wait in memory until another member's store replaces it.
 
@@ -28,9 +28,9 @@ use quorate_store::store::record_repair::Examined;
 use std::collections::VecDeque;
 use waiting_entries::WaitingEntries;
 
-/// Maximum number of tasks that may queue up while an entry waits for the repair of a broken record. If more arrive,
-/// the loop gives up on the repair and quarantines the store, so that it is replaced as a whole. The queued tasks take
-/// little memory, because their entries share buffers with the in-memory Raft log.
+/// Maximum number of tasks that may queue up while an entry waits for the repair of a corrupt record. If more arrive, the loop
+/// gives up on the repair and quarantines the store, so that it is replaced as a whole. The queued tasks take little memory,
+/// because their entries share buffers with the in-memory Raft log.
 const POSTPONED_MAX: usize = 100_000;
 
 /// A unit of work on the store. `W` is the type of any extra work that the loop's user (the apply thread or the
@@ -48,28 +48,28 @@ pub enum Task<W> {
     /// No other member can supply a replacement for this member's damaged store. If the store is in quarantine, the
     /// loop reports [`News::NoRepairSource`], which stops the process. Otherwise it ignores this task.
     GiveUpRepair,
-    /// Another member sent its copies of records that are broken here.
+    /// Another member sent its copies of records that are corrupt here.
     RepairRecords {
         /// Id of the sender.
         from: u64,
         /// The sender's copies of the records.
         reply: RecordsReply,
     },
-    /// No broken record is left to repair: each one is readable again, or the store no longer needs it.
+    /// No corrupt record is left to repair: each one is readable again, or the store no longer needs it.
     RecordsRepaired,
-    /// No other member has supplied the broken records. The store is replaced if an entry waits for one of them.
+    /// No other member has supplied the corrupt records. The store is replaced if an entry waits for one of them.
     RecordsLost,
     /// Extra work that the apply thread or the simulator defines, such as a defragmentation. It runs after all earlier
     /// tasks, and is dropped if the store is in quarantine.
     InTurn(W),
-    /// Extra work that the apply thread or the simulator defines, such as a shutdown. It runs at once, even if an entry
-    /// waits for the repair of a broken record or the store is in quarantine.
+    /// Extra work that the apply thread or the simulator defines, such as a shutdown. It runs at once, even if an entry waits for
+    /// the repair of a corrupt record or the store is in quarantine.
     AtOnce(W),
 }
 
 impl<W> Task<W> {
-    /// Returns whether this task may run while the loop is stalled, that is, while a partly applied entry waits for the
-    /// repair of a broken record.
+    /// Returns whether this task may run while the loop is stalled, that is, while a partly applied entry waits for the repair of
+    /// a corrupt record.
     fn can_overtake(&self) -> bool {
         match self {
             Self::FoundBroken(_)
@@ -102,10 +102,10 @@ pub enum Step<W> {
 pub enum News {
     /// An input for the node.
     Node(Box<Input>),
-    /// The loop has paused, because the current entry must read a record that is broken. The loop resumes when the
-    /// record is repaired. The string describes the damage.
+    /// The loop has paused, because the current entry must read a record that is corrupt. The loop resumes when the record is
+    /// repaired. The string describes the damage.
     Stalled(String),
-    /// Records from another member were used to repair broken records.
+    /// Records from another member were used to repair corrupt records.
     RecordsRepaired {
         /// Id of the sender.
         from: u64,
@@ -113,7 +113,7 @@ pub enum News {
         records: u64,
         /// Total size of the repaired records, in bytes.
         bytes: u64,
-        /// Number of records that are still broken.
+        /// Number of records that are still corrupt.
         left: usize,
     },
     /// The store went into quarantine for the given reason. It applies nothing more and waits to be replaced.
@@ -166,11 +166,11 @@ pub struct ApplyLoop<W> {
     /// The field is set only briefly, until [`Self::conclude`] decides whether to wait for a repair or to quarantine
     /// the store. No entry is applied in the meantime.
     doubt: Option<String>,
-    /// Whether the first of `entries` is blocked until a broken record is repaired.
+    /// Whether the first of `entries` is blocked until a corrupt record is repaired.
     is_stalled: bool,
     /// Whether the node was told that the store is damaged and stays in use.
     is_broken_in_use: bool,
-    /// Tasks that arrived while an entry waited for the repair of a broken record, and that have not run yet.
+    /// Tasks that arrived while an entry waited for the repair of a corrupt record, and that have not run yet.
     postponed: VecDeque<Task<W>>,
     /// Committed entries that will be applied once the store is replaced. This is `Some` exactly while the store is in
     /// quarantine.
@@ -200,14 +200,14 @@ impl<W> ApplyLoop<W> {
         self.held.is_some()
     }
 
-    /// Returns whether the current entry is blocked until a broken record is repaired.
+    /// Returns whether the current entry is blocked until a corrupt record is repaired.
     pub fn is_stalled(&self) -> bool {
         self.is_stalled
     }
 
     /// Returns whether the store may be compacted and checkpointed. Returns `false` in these cases:
     /// - The store is in quarantine.
-    /// - A partly applied entry waits for the repair of a broken record.
+    /// - A partly applied entry waits for the repair of a corrupt record.
     /// - [`Self::apply`] has found a problem with the store, and [`Self::conclude`] has not handled it yet.
     pub fn is_at_rest(&self) -> bool {
         !self.is_quarantined() && !self.is_stalled && self.doubt.is_none()
@@ -223,8 +223,8 @@ impl<W> ApplyLoop<W> {
         std::mem::take(&mut self.news)
     }
 
-    /// Checks the store at start-up. Tells the node whether the store holds a CORRUPT alarm for this member, and
-    /// reports a broken store. The driver must call this before it applies any entry.
+    /// Checks the store at start-up. Tells the node whether the store holds a CORRUPT alarm for this member, and reports a
+    /// corrupt store. The driver must call this before it applies any entry.
     ///
     /// The node needs to know about the alarm so that it can clear an outdated one. For example, if the member restarts
     /// just after its damaged store was replaced, the new store is healthy but may still hold the alarm.
@@ -246,9 +246,8 @@ impl<W> ApplyLoop<W> {
         }
     }
 
-    /// Returns the next task that was postponed while an entry waited for the repair of a broken record. Returns `None`
-    /// if that entry still waits, or if no postponed task is left. The driver must run all postponed tasks before it
-    /// takes new ones.
+    /// Returns the next task that was postponed while an entry waited for the repair of a corrupt record. Returns `None` if that
+    /// entry still waits, or if no postponed task is left. The driver must run all postponed tasks before it takes new ones.
     pub fn next_postponed(&mut self) -> Option<Task<W>> {
         if self.is_stalled { None } else { self.postponed.pop_front() }
     }
@@ -366,7 +365,7 @@ impl<W> ApplyLoop<W> {
     }
 
     /// Handles the problem that [`Self::apply`] found with the store, if there was one:
-    /// - If a broken record interrupted an entry, the loop pauses until that record is repaired.
+    /// - If a corrupt record interrupted an entry, the loop pauses until that record is repaired.
     /// - For any other problem, the store goes into quarantine.
     ///
     /// The driver first sends the results of the successfully applied entries to their callers, and then calls this.
@@ -392,7 +391,7 @@ impl<W> ApplyLoop<W> {
         self.go_on_damaged(reason);
     }
 
-    /// Raises the alarm for broken records, and keeps serving the others.
+    /// Raises the alarm for corrupt records, and keeps serving the others.
     fn go_on_damaged(&mut self, reason: String) {
         // The reported damage cannot be repaired. But other files may be damaged only in records that the store no
         // longer needs. `renew` makes compaction move the needed records out of those files.
@@ -422,7 +421,7 @@ impl<W> ApplyLoop<W> {
         }
     }
 
-    /// Repairs broken records with the copies that the member `from` sent.
+    /// Repairs corrupt records with the copies that the member `from` sent.
     fn repair_records(&mut self, from: u64, reply: RecordsReply) -> Option<Step<W>> {
         let reader = self.store.reader();
         let repaired = reader.repair().repair_records(reply);
@@ -460,7 +459,7 @@ impl<W> ApplyLoop<W> {
             return;
         };
         if self.is_stalled {
-            self.quarantine(format!("{reason}; the broken records could not be fetched one by one"));
+            self.quarantine(format!("{reason}; the corrupt records could not be fetched one by one"));
         } else {
             self.go_on_damaged(reason);
         }

@@ -364,8 +364,8 @@ impl Consensus {
         }
     }
 
-    /// Lets this member campaign although its store is broken and applies no entries. If no other member has the newest
-    /// log entries, this member may be the only one that can win an election.
+    /// Lets this member campaign although its store is corrupt and applies no entries. If no other member has the newest log
+    /// entries, this member may be the only one that can win an election.
     ///
     /// Raft refuses to campaign until all committed membership changes are applied. So this function tells Raft that
     /// the committed entries are applied, although they are not.

@@ -1,5 +1,4 @@
-//! `--force-new-cluster`: turns one member's data into a single-member cluster when the other members are permanently
-//! lost.
+//! `--force-new-cluster`: turns one member's data into a single-node cluster when the other members are permanently lost.
 //!
 //! This module builds the log entries that remove the other members, and the caller writes them. They are ordinary
 //! membership changes, so every later start finds the same members. The existing log is kept, including entries that

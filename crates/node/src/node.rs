@@ -467,8 +467,8 @@ impl Node {
             // Back-pressure: this member's disk or store is too far behind, so drop the entries. The leader sends them
             // again later.
             MessageClass::Append if self.writes.is_overloaded(&self.replica) => return,
-            // `TimeoutNow` asks this member to take over as the leader. Ignore the request if this member's disk or
-            // store hangs, or if its store is broken.
+            // `TimeoutNow` asks this member to take over as the leader. Ignore the request if this member's disk or store hangs,
+            // or if its store is corrupt.
             MessageClass::TimeoutNow if self.report().stalled => return,
             MessageClass::TimeoutNow if message.is_chosen => {
                 self.priority.choose(&self.replica, message.term.saturating_add(1))

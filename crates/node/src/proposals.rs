@@ -1,9 +1,9 @@
 //! The queues of commands on their way into the log.
 //!
-//! A command first waits in `waiting`, or in `changes` if it is a membership change. A leader encodes waiting commands
-//! as a batch and tracks them in `written` until they are committed. A follower sends them to the leader and tracks
-//! them in `forwarded`. A command that provably missed the log is queued again, so it survives a leader change. The
-//! queues are bounded, which puts back-pressure on clients. This module makes no Raft decisions.
+//! A command first waits in `waiting`, or in `changes` if it is a membership change. A leader encodes waiting commands as a batch
+//! and tracks them in `written` until they are committed. A follower sends them to the leader and tracks them in `forwarded`. A
+//! command that provably missed the log is queued again, so it survives a leader change. The queues are bounded, which puts
+//! backpressure on clients. This module makes no Raft decisions.
 //!
 //! A command is in at most one queue. A command that may be in the log never returns to `waiting`, so no command is
 //! applied twice.

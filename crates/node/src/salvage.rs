@@ -31,7 +31,7 @@ pub struct SalvagedLog {
     pub identity: Identity,
     /// The entries that follow the store's checkpoint.
     pub entries: Vec<LogEntry>,
-    /// The commands of all readable entries, in which the values of broken records may be found.
+    /// The commands of all readable entries, in which the values of corrupt records may be found.
     pub batches: Vec<(u64, Bytes)>,
     /// The highest term in the log.
     pub term: u64,

@@ -5,8 +5,8 @@
 //!
 //! Three invariants let recovery distinguish a crash from damage:
 //!
-//! - Every append is one frame, and is synced before the next frame is written. So a broken frame that is followed by a
-//!   valid frame is damage, never a torn write.
+//! - Every append is one frame, and is synced before the next frame is written. So a corrupt frame that is followed by a valid
+//!   frame is damage, never a torn write.
 //! - A segment gets its name only after its header is durable.
 //! - After a failed write or sync, the log writes nothing more.
 
@@ -183,8 +183,7 @@ struct Spare {
 struct Sealed {
     sequence: u64,
     file_bytes: u64,
-    /// Highest index of an entry in the segment. It is 0 if the segment has no entries, or a snapshot has superseded
-    /// them.
+    /// Highest index of an entry in the segment. It is 0 if the segment has no entries, or a snapshot has replaced them.
     index_max: u64,
 }
 

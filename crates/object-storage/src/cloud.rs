@@ -1,4 +1,4 @@
-//! From a URL and the environment to the client of a cloud storage.
+//! Builds the client of a cloud object store from a URL and the environment.
 
 use crate::line::{CONNECT_TIMEOUT, Connector};
 use crate::{Purpose, failure};

@@ -1,4 +1,5 @@
-//! A place that is a directory. `object_store` writes its files, but would hide half-written ones and stumble over `lost+found`.
+//! A backup destination that is a directory. `object_store` writes its files, but its listing would hide half-written ones and
+//! fail at `lost+found`.
 
 use crate::{Purpose, failure};
 use bytes::Bytes;
@@ -10,7 +11,7 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// The directories that a backup has within that of an order.
+/// The directories that a backup has within that of a series.
 const KINDS: [&str; 3] = ["base", "log", "trial"];
 
 pub(crate) struct Directory {
@@ -19,7 +20,7 @@ pub(crate) struct Directory {
 }
 
 impl Directory {
-    /// To write, the directory must be empty or hold backups: whoever may order a backup shall not fill any other.
+    /// To write, the directory must be empty or hold backups: a user who may start a backup must not fill any other directory.
     pub(crate) fn open(path: &str, purpose: Purpose) -> Result<(Self, LocalFileSystem), StorageError> {
         if !path.starts_with('/') {
             return Err(StorageError::Refused(format!("{path}: a directory needs its whole path, from / on")));
@@ -52,9 +53,9 @@ impl Directory {
         Ok(read.map(|_| bytes.into()))
     }
 
-    /// The files below a directory (empty: below those of all orders).
+    /// The files below a directory (empty: below those of all series).
     pub(crate) fn list(&self, directory: &str) -> Result<Vec<Listed>, StorageError> {
-        // A place that is gone is not an empty one.
+        // A destination that is gone is not an empty one.
         let all_series = names_in(&self.root).map_err(|error| self.failed("cannot list", "", &error))?;
         let mut listed = Vec::new();
         if !directory.is_empty() {
@@ -63,7 +64,7 @@ impl Directory {
 
         for series in all_series.iter().filter(|name| directory.is_empty() && run_of(name).is_some()) {
             match self.list_into(series, &mut listed) {
-                // A member needs only its own cluster's orders.
+                // A member needs only its own cluster's series.
                 Err(error) if error.kind() == ErrorKind::PermissionDenied && self.purpose == Purpose::Upload => {}
                 outcome => outcome.map_err(|error| self.failed("cannot list", series, &error))?,
             }

@@ -1,4 +1,4 @@
-//! Gives the errors of libraries their kind, and turns them into one line for operators.
+//! Classifies the errors of libraries, and turns each into one line for operators.
 
 use quorate_backup::storage::StorageError;
 use std::error::Error;
@@ -10,7 +10,7 @@ const ADVICE: [(&str, &str); 6] = [
     ("BlobArchived", ARCHIVED),
     ("InvalidRequest", "A bucket with Object Lock needs AWS_CHECKSUM_ALGORITHM=sha256"),
     ("MaxVersionsExceeded", "Let the bucket expire noncurrent versions"),
-    ("UnknownIssuer", "Name the storage's authority in SSL_CERT_FILE"),
+    ("UnknownIssuer", "Name the object store's CA in SSL_CERT_FILE"),
     ("URL scheme is not allowed", "Without TLS, set AWS_ALLOW_HTTP=true, or the same with GOOGLE or AZURE"),
 ];
 const ARCHIVED: &str = "The object is in an archive tier: restore it with the storage's own tool";

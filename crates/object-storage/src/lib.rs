@@ -1,7 +1,8 @@
-//! Real places for backups: directories, S3-compatible storage, Google Cloud Storage and Azure, by their URLs.
+//! Opens backup destinations by their URLs: directories, S3-compatible object stores, Google Cloud Storage and Azure.
 //!
-//! Owns addresses, patience and bounds. The protocols are those of the crate `object_store`, which takes credentials from the
-//! environment. Invariants: a call ends when it makes no progress, and no setting or answer ends the process.
+//! This crate parses the URLs, and sets timeouts and size limits. The crate `object_store` implements the protocols, and takes
+//! credentials from the environment. Invariants: a call fails when it makes no progress, and no setting or response makes the
+//! process exit.
 
 mod cloud;
 mod directory;
@@ -33,7 +34,7 @@ const LISTING_STALL: Duration = Duration::from_secs(300);
 /// The most memory that a listing may take, bytes. That is room for a million objects.
 const LISTING_BYTES_MAX: usize = 256 << 20;
 
-/// The purpose for which an object storage is opened.
+/// The purpose for which an object store is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// A member uploads: it tries again by itself, and wants to know soon what is wrong.
@@ -64,7 +65,7 @@ struct Destination {
     directory: Option<Directory>,
 }
 
-/// Opens an object storage. Reaches nobody yet; of a directory it looks whether it is there.
+/// Opens an object store. Reaches nobody yet; of a directory it looks whether it is there.
 pub fn open(url: &str, purpose: Purpose) -> Result<Objects, StorageError> {
     let objects = Objects::new(url, purpose);
     objects.session()?;
@@ -84,7 +85,7 @@ async fn contained<T: Send + 'static>(
 }
 
 impl Objects {
-    /// An object storage that each call opens if it is not open.
+    /// An object store that each call opens if it is not open.
     pub fn new(url: &str, purpose: Purpose) -> Self {
         Self { url: url.to_owned(), purpose, session: Mutex::default() }
     }
@@ -220,7 +221,8 @@ impl Destination {
                 size_of::<Listed>() + object.location.as_ref().len() + object.e_tag.as_ref().map_or(0, String::len);
             if bytes > LISTING_BYTES_MAX {
                 return Err(StorageError::Refused(
-                    "cannot list: the place holds too many objects; give backups a directory of their own".to_owned(),
+                    "cannot list: the destination holds too many objects; give backups a directory of their own"
+                        .to_owned(),
                 ));
             }
             objects.extend(self.listed(object));

@@ -1,7 +1,6 @@
-//! The client API's messages as data: what a transcoder needs to know of a field, in the order of declaration.
+//! Describes the fields of the client API's messages, in the order of their declaration, for transcoding to and from JSON.
 //!
-//! A table in the program's read-only memory rather than a descriptor set that is decoded at the start: looking a field up
-//! costs nothing but the look. No logic lives here.
+//! The description is a table in the program's read-only memory, so no descriptor set has to be decoded at startup.
 
 /// A message.
 #[derive(Debug)]

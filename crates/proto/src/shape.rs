@@ -1,9 +1,8 @@
-//! A look at a message's bytes before the decoder sees them, whoever sent them: a client or a peer.
+//! Checks the nesting of an encoded message from a client or a peer, before the decoder sees it.
 //!
-//! The decoder recurses as deep as its input nests and knows no bound, so that a transaction may nest as deep as etcd
-//! allows. This pass bounds the depth with a loop and an explicit stack: what it lets through can't exhaust a thread's
-//! stack, neither there nor wherever the message is looked at, copied or dropped later. Proto3 has no groups; a message that
-//! holds any is refused, since skipping nested ones recurses as well.
+//! The decoder recurses without a limit, so that a transaction may nest as deeply as etcd allows. This check bounds the depth
+//! with a loop and an explicit stack. A message that passes cannot overflow a thread's stack when it is decoded, read, copied or
+//! dropped. Proto3 has no groups, and a message that holds one is refused, since skipping nested groups recurses as well.
 
 use bytes::Bytes;
 use prost::Message;

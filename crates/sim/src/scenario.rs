@@ -31,7 +31,7 @@ pub enum Fault {
     FailingDisk,
     /// A watch connection breaks.
     CutWatch,
-    /// Leadership is handed over.
+    /// Leadership is transferred.
     TransferLeader,
     /// A connection between two members breaks and is made again.
     BreakConnection,

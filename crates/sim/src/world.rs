@@ -155,9 +155,9 @@ pub struct Counts {
     pub late_writes: u64,
     /// Elections won, as far as seen.
     pub leader_changes: u64,
-    /// Members that refused to start for a broken file.
+    /// Members that refused to start for a corrupt file.
     pub refused_starts: u64,
-    /// Files that were broken, and that a member could do without.
+    /// Files that were corrupt, and that a member could do without.
     pub files_done_without: u64,
     /// Changes of members that took effect.
     pub changes: u64,
@@ -175,11 +175,11 @@ pub struct Counts {
     pub diverged: u64,
     /// Stores that were replaced because they were not to be trusted.
     pub repairs: u64,
-    /// Broken records that other members gave back.
+    /// Corrupt records that other members gave back.
     pub records_repaired: u64,
-    /// Moments that were restored from the backup.
+    /// Restore points that were restored from the backup.
     pub restores: u64,
-    /// Parts of history that no backup has, although nobody removed an object.
+    /// Parts of the log that no backup has, although nobody removed an object.
     pub backup_gaps: u64,
     /// How long the slowest member took to serve after the faults, us.
     pub recovery_us: u64,

@@ -156,8 +156,8 @@ fn single_threads_may_stand_still() {
 /// Syncs and round trips take up to nearly an election timeout. Leaders are elected, writes commit and leases end all
 /// the same, while a member stays dead or hung.
 ///
-/// Seed 0 is red if campaigns are repeated during an election, or if a round ignores late answers. Seed 1 is red if a
-/// stalled leader hands over to a member whose store is not known to move.
+/// Seed 0 is red if campaigns are repeated during an election, or if a round ignores late answers. Seed 1 is red if a stalled
+/// leader transfers leadership to a member whose store is not known to move.
 #[test]
 fn slow_clusters_make_progress() {
     let (mut leases_expired, mut renewals, mut leader_changes) = (0, 0, 0);
@@ -265,7 +265,7 @@ fn stores_that_differ_are_found_and_repaired() {
     assert!(diverged > enough(100) && repairs > enough(100) && rounds > enough(5_000), "{diverged} {repairs} {rounds}");
 }
 
-/// Bits of a store turn over, under a running member and before a start: what is broken is found by a reader or in the
+/// Bits of a store turn over, under a running member and before a start: what is corrupt is found by a reader or in the
 /// background, never served, and comes back from the others, record by record or as a store.
 #[test]
 fn stores_that_rot_are_repaired() {

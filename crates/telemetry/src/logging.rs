@@ -1,7 +1,7 @@
 //! The log: one JSON object a line (or a readable line), to stderr, stdout, the journal and files.
 //!
-//! Owns the format and the outputs; what is said is decided where it happens, with `tracing`'s macros. The invariant:
-//! whatever happens, every line is whole, and one write each. Keys, values and secrets are never logged.
+//! This module owns the format and the outputs, and other code logs with `tracing`'s macros. The invariant: whatever happens,
+//! every line is whole, and one write each. Keys, values and secrets are never logged.
 //!
 //! Levels beyond `tracing`'s are told by the event's target: `fatal` for what ends the process, `panic` for a broken
 //! invariant.
@@ -77,7 +77,7 @@ pub fn line_counts() -> impl Iterator<Item = (&'static str, u64)> {
     LEVELS.into_iter().zip(&LINES).map(|(level, lines)| (level, lines.load(Relaxed)))
 }
 
-/// A moment as lines have it.
+/// Formats the timestamp of a log line.
 pub fn moment_text(moment: SystemTime) -> String {
     Timestamp::of(moment).for_line()
 }

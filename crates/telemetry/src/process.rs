@@ -1,4 +1,4 @@
-//! What the operating system says of this process.
+//! Reads the operating system's statistics of this process.
 
 use std::fs;
 

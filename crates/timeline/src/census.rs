@@ -1,23 +1,24 @@
-//! The census collects the answers of the other members, and decides whether a member without data may found a cluster.
+//! The census collects the answers of the other members, and decides whether a member without data may bootstrap a cluster.
 //!
-//! A founder takes its id of `--initial-cluster`. That is safe only if no vote or acknowledgement was given under this id, so every
-//! member must have said that it is empty, or that it has seen no election. Each such word was given after this process started,
-//! and this process has not voted since. So the word stays good, even if that member founds the cluster a moment later.
+//! An initial member takes its id from `--initial-cluster`. That is safe only if no vote or acknowledgement was given under this
+//! id, so every member must have said that it is empty, or that it has seen no election. Each such statement (a *word*) was made
+//! after this process started, and this process has not voted since. So the word stays valid, even if that member bootstraps the
+//! cluster right afterwards.
 //!
-//! Silence takes the word back: the member may have been stopped to get its disk, or a restored directory.
+//! A member that stops answering loses its word, because it may have been stopped to get its disk or a restored directory.
 //!
-//! Members count only words that they exchange. Then a member that founds leaves no other one without its word.
+//! Members count only words that they exchange. So a member that bootstraps leaves no other member without its word.
 
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::join_reply::State;
 use quorate_proto::quoratepb::{Emptiness, JoinReply, RunningCluster};
 use quorate_store::meta::members::share_url;
 
-/// The most members that are asked. Beyond that no cluster is founded.
+/// The most members that are asked. Beyond that no cluster is bootstrapped.
 const OTHERS_MAX: usize = 64;
 
 const NO_INITIAL_MEMBER: &str =
-    "it has --quorate-replica: take it out of --initial-cluster until the cluster is founded";
+    "it has --quorate-replica: take it out of --initial-cluster until the cluster is bootstrapped";
 
 /// How a first member without data begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +68,7 @@ pub struct Census {
     is_first: bool,
     cluster_id: u64,
     others: Vec<Other>,
-    /// This member's own reason against founding.
+    /// This member's own reason against bootstrapping.
     objection: Option<String>,
     /// The place that a leader gave.
     admission: Option<RunningCluster>,
@@ -109,8 +110,9 @@ impl Census {
         self.emptiness().filter(|_| !self.own.is_replica)
     }
 
-    /// Whether this member asks the leader to add it. A member that may still found must not ask: its question could arrive after it
-    /// has founded, and the leader would remove the founder as the predecessor of the sender. A replica asks in other words.
+    /// Whether this member asks the leader to add it. A member that may still bootstrap must not ask: its question could arrive after
+    /// it has bootstrapped, and the leader would remove that member as the predecessor of the sender. A replica asks in other
+    /// words.
     pub fn wants_place(&self) -> bool {
         !self.own.is_replica && (!self.is_first || self.running().next().is_some())
     }
@@ -263,7 +265,7 @@ impl Census {
                 "--initial-cluster does not name this member, so it can only join a cluster that runs"
             }
             Some(objection) => objection,
-            None => "a cluster is founded only when all members say that they have no data",
+            None => "a cluster is bootstrapped only when all members say that they have no data",
         };
         std::iter::once(goal.to_owned()).chain(states).collect::<Vec<_>>().join("; ")
     }

@@ -1,8 +1,8 @@
-//! Decides whose data a member has, whether it may serve, and what `quorate recover` does.
+//! Decides whose data a member has, whether it may serve, and what a disaster recovery (`quorate recover`) does.
 //!
-//! A **timeline** is one line of changes. Each bootstrap, restore, import and recovery begins one; the stored formats call it
-//! `Timeline`. A copy of a disk has every file that the original has, so no file can prove that a cluster is lost. Only the cluster
-//! can, by staying silent when it is asked.
+//! A **timeline** is one line of changes. Each bootstrap, restore, import and recovery begins one. A copy of a disk has every
+//! file that the original has, so no file can prove that a cluster is lost. Only the cluster can, by staying silent when it is
+//! asked.
 //!
 //! | question | module |
 //! |---|---|

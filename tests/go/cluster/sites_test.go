@@ -151,7 +151,7 @@ func TestAReplicaFoundsNoCluster(t *testing.T) {
 	a := newAutomatic(t, 2)
 	a.Members[1].AddFlags("--quorate-replica")
 	a.start(a.Members...)
-	waitsFor(t, a.Members[0], "take it out of --initial-cluster until the cluster is founded")
+	waitsFor(t, a.Members[0], "take it out of --initial-cluster until the cluster is bootstrapped")
 	waitsFor(t, a.Members[1], "a leader must add this replica")
 }
 

@@ -172,7 +172,7 @@ openssl genrsa -out weak.key 1024; trusted weak $ca`)
 			t.Error("it is let in")
 		}
 		Eventually(t, ReadyLimit, "the reason", func() error {
-			if !strings.Contains(s.LogText(), "the key of an authority is too small") {
+			if !strings.Contains(s.LogText(), "the key of a CA is too small") {
 				return Wanted("it is not in the log")
 			}
 			return nil

@@ -1,4 +1,4 @@
-//! Keeps two clusters from writing to one order, when one of them runs on a copy of the other's data.
+//! Keeps two clusters from writing to one series, when one of them runs on a copy of the other's data.
 //!
 //! The uploader draws a token, commits it to the cluster's log, and only then writes it into the manifest. It does so
 //! whenever it writes the manifest, and at once if a member that may be a copy knocks. So a cluster knows every token
@@ -26,7 +26,7 @@ pub(super) const MOVED: &str =
 const AHEAD: &str = "the backup has changes that this cluster lacks. If it runs on a copy of another's data folder, \
     `quorate ctl backup start` begins a separate backup";
 
-/// Whether an order may be another cluster's. The next order must then begin a new lineage.
+/// Whether a series may be another cluster's. The next series must then begin a new lineage.
 pub fn is_contested(mark: &BackupMark) -> bool {
     mark.is_taken_over || [MOVED, AHEAD].contains(&mark.problem.as_str())
 }
@@ -77,14 +77,14 @@ pub(super) fn compare_timeline(work: &mut Work<'_>, run: &Run, index: u64) -> Re
     Ok(())
 }
 
-/// Asks the uploader of an order for a sign of life. It draws a token when it next lists its directory.
+/// Asks the uploader of a series for a sign of life. It draws a token when it next lists its directory.
 pub fn knock(storage: &dyn ObjectStorage, directory: &str, random: u8) -> Result<(), StorageError> {
     // The length shows a second knock in a storage whose listings have no version.
     storage.put(&names::knock(directory), vec![0; 1 + usize::from(random)].into())
 }
 
-/// Knocks at the orders that this cluster was restored from, and at other restores of those. A restore follows this
-/// cluster unless one of them answers.
+/// Knocks at the series that this cluster was restored from, and at other restores of those. A restore follows this cluster
+/// unless one of them answers.
 pub(super) fn knock_at_kin(work: &mut Work<'_>) -> Result<(), StorageError> {
     if work.series.ancestors.is_empty() {
         return Ok(());

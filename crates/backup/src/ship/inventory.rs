@@ -1,8 +1,8 @@
 //! Tracks which objects the storage lists, and verifies them by reading them back.
 //!
-//! Objects that the newest moment needs are read at once, and so are those that the listing shows as changed. Older
-//! ones follow slowly, newest first. After that all are read again and again, ever more rarely, since not every damage
-//! shows in a listing.
+//! Objects that the newest restore point needs are read at once, and so are those that the listing shows as changed. Older ones
+//! follow slowly, newest first. After that all are read again and again, ever more rarely, since not every damage shows in a
+//! listing.
 //!
 //! An object is damaged only if its bytes are wrong. An object that the storage fails to return may be readable later.
 
@@ -54,17 +54,17 @@ enum Urgency {
     Again,
 }
 
-/// How much of the uploaded history can be restored, according to the last listing.
+/// How much of the uploaded log can be restored, according to the last listing.
 pub(super) struct Findings {
     /// The stretch that reaches the newest upload without damaged or unreadable objects.
     pub(super) stretch: Option<Stretch>,
-    /// Like `stretch`, but with the unreadable objects. Only history outside this stretch is lost.
+    /// Like `stretch`, but with the unreadable objects. Only the log outside this stretch is lost.
     pub(super) kept: Option<Stretch>,
     /// The newest usable copy, its length, and the total length and number of the log objects after it.
     pub(super) newest: Option<(BaseName, u64, (u64, u64))>,
     /// The oldest copy from which all objects up to the newest upload were read back.
     pub(super) proven: Option<BaseName>,
-    /// Whether objects that the newest moment needs are still to be read.
+    /// Whether objects that the newest restore point needs are still to be read.
     pub(super) is_reading: bool,
 }
 
@@ -135,7 +135,7 @@ impl Inventory {
         self.run.only(|path| self.verdict(path).is_none_or(|verdict| *verdict == Verdict::Sound))
     }
 
-    /// Orders what is to be read.
+    /// Sorts the objects that are to be read.
     fn line_up(&mut self, now_ms: u64) {
         let needed_from = self.usable().bases.last().map_or(0, |base| base.index);
         let is_under_way = |object: &Listed| {
@@ -204,7 +204,7 @@ impl Inventory {
         let (pause_ms, is_sound) = ((4 * last_pause_ms).clamp(AGAIN_MS.0, AGAIN_MS.1), verdict == Verdict::Sound);
         self.proofs.insert(object.name.clone(), Proof { object, verdict, read_ms: now_ms, pause_ms });
 
-        // The newest moment may now need older objects.
+        // The newest restore point may now need older objects.
         if !is_sound {
             self.line_up(now_ms);
         }

@@ -92,7 +92,7 @@ impl LogUpload {
         Ok(Uploaded { is_behind: !is_all, follows_gap, removed: self.join(work) })
     }
 
-    /// Makes one object of many, so that a restore has less to fetch. An hour's last moment stays the end of an object.
+    /// Makes one object of many, so that a restore has less to fetch. An hour's last restore point stays the end of an object.
     /// Returns the names of those that it removed.
     fn join(&mut self, work: &mut Work<'_>) -> Vec<String> {
         let bytes: usize = self.recent.iter().map(|(_, piece)| piece.len()).sum();
@@ -131,7 +131,7 @@ impl LogUpload {
     }
 }
 
-/// Writes an object, and takes it back if another cluster has taken the order meanwhile.
+/// Writes an object, and takes it back if another cluster has taken over the series meanwhile.
 fn put_while_held(work: &Work<'_>, mark: &BackupMark, name: LogName, piece: Bytes) -> Result<(), Failure> {
     let path = Name::Log(name).path(work.directory);
     hold::confirm(work, mark)?;

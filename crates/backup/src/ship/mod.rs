@@ -4,7 +4,7 @@
 //!
 //! - An entry counts as uploaded only after the storage has accepted its object. Every member keeps its log until then.
 //! - All members of a cluster upload the same content, so two uploaders at once do no harm.
-//! - A cluster writes only while it holds the order (see `hold`).
+//! - A cluster writes only while it holds the series (see `hold`).
 
 mod hold;
 mod inventory;
@@ -58,14 +58,14 @@ pub struct Member {
 /// The clocks and the state of the cluster at the start of a turn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
-    /// A steady clock, ms.
+    /// A monotonic clock, ms.
     pub ms: u64,
     /// The time of day, s since 1970. It is read after the store's view.
     pub unix_s: i64,
     /// `None` if a quorum has just confirmed that the view has every change. Otherwise the time of the last
     /// confirmation, or 0 if there was none.
     pub stale_since_s: Option<i64>,
-    /// This member's place in the order in which members take over; the leader, who has most to do, comes last.
+    /// This member's position in the sequence in which members take over; the leader, who has most to do, comes last.
     pub rank: u64,
     /// Whether the uploader was removed from the cluster, or cannot be reached.
     pub is_uploader_gone: bool,
@@ -84,10 +84,10 @@ pub struct Turn {
     pub is_behind: bool,
 }
 
-/// Why a member stops working on an order.
+/// Why a member stops working on a series.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// The order was stopped or replaced.
+    /// The series was stopped or replaced.
     Series,
     /// The member stops, and with it the cluster.
     Cluster,
@@ -102,9 +102,9 @@ pub enum End {
 enum Failure {
     /// It may succeed later. The text is for operators.
     Passing(String),
-    /// The order's directory has no manifest, or an old one.
+    /// The series' directory has no manifest, or an old one.
     NotHeld,
-    /// Another cluster has written to the order's directory.
+    /// Another cluster has written to the series' directory.
     TakenOver,
     /// The storage works, but this member's log lacks the next entries.
     Lacking,
@@ -182,12 +182,12 @@ enum Role {
     Uploader(Box<Uploader>),
 }
 
-/// The state machine that does one member's work for one order, as uploader or as standby.
+/// The state machine that does one member's work for one series, as uploader or as standby.
 pub struct Shipper {
     member: Member,
     series: BackupSeries,
     directory: String,
-    /// The order's newest mark that was seen.
+    /// The series' newest mark that was seen.
     mark: BackupMark,
     log: LogReader,
     press: Press,
@@ -206,17 +206,17 @@ impl Shipper {
         Self { member, series, directory, mark, log, press, pace: Pace::new(), has_knocked: false, role }
     }
 
-    /// The order, as it was last seen.
+    /// The series, as it was last seen.
     pub fn series(&self) -> &BackupSeries {
         &self.series
     }
 
-    /// Whether its order still runs.
+    /// Whether its series still runs.
     pub fn is_wanted(&self, view: &BackupView) -> bool {
         view.running().is_some_and(|(series, _)| series.run == self.series.run)
     }
 
-    /// Performs the uploads and checks that are due. `storage` must be opened at the order's URL.
+    /// Performs the uploads and checks that are due. `storage` must be opened at the series' URL.
     pub fn turn(&mut self, now: Now, view: &BackupView, storage: &dyn ObjectStorage) -> Turn {
         if !self.is_wanted(view) {
             return Turn::default();
@@ -259,7 +259,7 @@ impl Shipper {
         let mut work = Work { member, series, directory, view, now, storage, log, press, pace };
         match role {
             _ if mark.is_taken_over => Ok(()),
-            // A member that replays its log passes through old orders, which must get nothing more.
+            // A member that replays its log passes through old series, which must get nothing more.
             Role::Uploader(uploader) if end == End::Series && !uploader.holds() => Ok(()),
             Role::Uploader(uploader) => uploader.finish(end, &mut work, mark),
             Role::Standby(_) if end == End::Series || view.is_covered_by(mark) || standby::has_moved(&work) => Ok(()),
@@ -274,7 +274,7 @@ impl Shipper {
         }
     }
 
-    /// The pruning that is due, if this member uploads and has read back what the newest moment needs.
+    /// The pruning that is due, if this member uploads and has read back what the newest restore point needs.
     pub fn begin_pruning(&mut self, now: Now) -> Option<Pruning> {
         let Role::Uploader(uploader) = &mut self.role else { return None };
         uploader.begin_pruning(&self.series, now)

@@ -29,7 +29,7 @@ const APART: &str = "it does not find what the uploader wrote. Either the place 
 pub(super) struct Standby {
     /// The uploader, its progress, and since when that is as it is.
     seen: Option<((u64, u64, i64), u64)>,
-    /// Why this member could not upload, and whether that is because it sees another place.
+    /// Why this member could not upload, and whether that is because it sees another destination.
     trouble: Option<(String, bool)>,
     check_ms: u64,
     /// How far the uploader was at the last check, and whether it had a problem.
@@ -37,7 +37,7 @@ pub(super) struct Standby {
     /// Whether the last check could expect a manifest.
     expected_manifest: bool,
     proposed_ms: Option<u64>,
-    /// When it first saw the order.
+    /// When it first saw the series.
     begun_ms: Option<u64>,
     /// When a replica tests its writes next.
     write_test_ms: u64,
@@ -159,7 +159,7 @@ impl Standby {
     }
 }
 
-/// Whether this member ran in another place when it last reported. It may be one of a cloned cluster.
+/// Whether this member ran with another data directory or other URLs when it last reported. It may be one of a cloned cluster.
 pub(super) fn has_moved(work: &Work<'_>) -> bool {
     work.view.state.reports.iter().any(|report| report.member == work.member.id && report.home != work.member.home)
 }

@@ -1,5 +1,4 @@
-//! The member that uploads: it holds the order, uploads the log, checks the storage, and tells the cluster what it
-//! found.
+//! The member that uploads: it holds the series, uploads the log, checks the storage, and tells the cluster what it found.
 //!
 //! Invariant: the copy in a mark was found in the storage, and what a mark calls proven was read back from there.
 
@@ -37,7 +36,7 @@ const COPY_RETRY_MS: (u64, u64) = (15_000, 600_000);
 const BASE_BYTES_MIN: u64 = 32 << 20;
 /// Or when the log has so many objects: a restore fetches each.
 const LOG_OBJECTS_MAX: u64 = 4_096;
-/// Between two prunings, ms: normally, and while anything fails. The place may be full then.
+/// Between two prunings, ms: normally, and while anything fails. The destination may be full then.
 const PRUNE_INTERVAL_MS: (u64, u64) = (3_600_000, 60_000);
 /// A manifest names at most so many damaged objects.
 const DAMAGED_MAX: usize = 1_024;
@@ -179,7 +178,7 @@ impl Uploader {
             None => self.done.checked_unix_s,
         };
         let known = self.done.repeated_spans.last().copied();
-        // The order has not seen the time before its beginning.
+        // The series has not seen the time before its beginning.
         note_set_back(&mut self.done, expected_s, unix_s.max(work.series.unix_s));
         note_unwatched(&mut self.done.unwatched, expected_s, unix_s);
         if self.done.repeated_spans.last() != known.as_ref() {
@@ -301,7 +300,7 @@ impl Uploader {
             self.survey(work, mark)?;
         }
 
-        // This comes before any write, so that a place that is full can be pruned.
+        // This comes before any write, so that a destination that is full can be pruned.
         let read = if self.is_surveyed { self.inventory.read(work) } else { Ok(false) };
         if read == Ok(true) {
             self.conclude(work);
@@ -382,8 +381,7 @@ impl Uploader {
             || work.now.ms >= self.written_ms + pause_ms
     }
 
-    /// A recovery needs the history to compare the backup with the members' data. It changes when an upgraded cluster
-    /// names it.
+    /// A recovery needs the timeline to compare the backup with the members' data. It changes when an upgraded cluster names it.
     fn has_unwritten_settings(&self, work: &Work<'_>) -> bool {
         self.written.retention != Some(retention_of(work)) || self.written.timeline != Some(work.view.timeline)
     }
@@ -490,7 +488,7 @@ impl Uploader {
             return Ok(());
         }
 
-        // Only a member that has every change can vouch for the time. An order may have ended long before this member noticed.
+        // Only a member that has every change can vouch for the time. A series may have ended long before this member noticed.
         self.done.covered_unix_s = match end {
             End::Cluster => work.now.unix_s,
             End::Series => self.turn_unix_s,
@@ -550,15 +548,15 @@ impl Uploader {
     }
 }
 
-/// Returns the pause between two listings of an order with so many objects, and so the time until a knock is heard, ms.
+/// Returns the pause between two listings of a series with so many objects, and so the time until a knock is heard, ms.
 pub fn listing_interval_ms(objects: usize) -> u64 {
     (CHECK_INTERVAL_MS + objects as u64).min(CHECK_INTERVAL_MS_MAX)
 }
 
-/// Another cluster has written to the order's directory.
+/// Another cluster has written to the series' directory.
 struct TakenOver;
 
-/// Whether this member uploaded last, but ran in another place then.
+/// Whether this member uploaded last, but ran with another data directory or other URLs then.
 pub(super) fn has_moved(member: &Member, mark: &BackupMark) -> bool {
     mark.member == member.id && mark.home != 0 && mark.home != member.home
 }
@@ -567,7 +565,7 @@ fn retention_of(work: &Work<'_>) -> BackupRetention {
     work.series.retention.unwrap_or(retention::DEFAULT)
 }
 
-/// An order of release 0.2.0 does not name its key, so the member's own must open the newest copy.
+/// A series of release 0.2.0 does not name its key, so the member's own must open the newest copy.
 fn check_unnamed_key(work: &Work<'_>, run: &Run) -> Result<(), Failure> {
     let Some(&base) = run.bases.last().filter(|_| work.series.encrypted && work.series.key_id == 0) else {
         return Ok(());

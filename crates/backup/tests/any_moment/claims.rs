@@ -234,7 +234,7 @@ fn a_cluster_prunes_nothing_of_another() {
     };
     let is_there = || !scene.storage.list(&directory(&scene.series)).unwrap().is_empty();
 
-    // The second shares the lineage, as a clone does that was given an order of its own.
+    // The second shares the lineage, as a clone does that was given a series of its own.
     for other in [series(97, 97, begun_s), series(98, scene.series.run, begun_s)] {
         copy(&other);
         assert_eq!(prune(&other, scene.unix_s + 10).objects, 0);

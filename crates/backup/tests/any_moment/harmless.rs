@@ -1,4 +1,5 @@
-//! A storage that fails, a wrong clock and a full place cost no history, and an idle cluster costs few requests.
+//! Tests that a failing object store, a wrong clock and a full destination cost no restore points, and that an idle cluster makes
+//! few requests.
 
 use crate::claims::{running, work};
 use crate::scene::Scene;

@@ -1,5 +1,5 @@
-//! Two members upload one log to an object storage that fails, take over from each other, and lose parts of the log.
-//! Every moment that the objects promise is restored, and compared with what the members' store was then.
+//! Two members upload one log to an object store that fails, take over from each other, and lose parts of the log. Every restore
+//! point that the objects promise is restored, and compared with what the members' store was then.
 
 mod claims;
 mod harmless;
@@ -41,7 +41,7 @@ fn every_promised_moment_is_given_back_as_it_was() {
             scene.ship(random, (20..40).contains(&turn));
             scene.machines.iter_mut().for_each(|machine| machine.tidy(held_bytes_max));
         }
-        // The object storage is well again, and the rest gets there.
+        // The object store is well again, and the rest gets there.
         scene.pass(300, random);
         assert_eq!(scene.health().problem, None, "seed {seed}");
         scene.assert_restored(&format!("seed {seed}"));

@@ -46,9 +46,9 @@ pub(crate) struct Machine {
     wal: Wal,
     pub(crate) store: Store,
     pub(crate) member: ship::Member,
-    /// `None` until its process has seen the order.
+    /// `None` until its process has seen the series.
     pub(crate) shipper: Option<Shipper>,
-    /// Where it finds the order's place.
+    /// Where it finds the series' destination.
     pub(crate) storage: MemoryStorage,
 }
 
@@ -82,7 +82,7 @@ impl Machine {
     }
 }
 
-/// What the members had at one moment.
+/// What the members had at one restore point.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Known {
     pub(crate) unix_s: i64,
@@ -225,7 +225,7 @@ impl Scene {
         self.commit(operations);
     }
 
-    /// The members' turns, while the object storage fails now and then and proposals get lost.
+    /// The members' turns, while the object store fails now and then and proposals get lost.
     pub(crate) fn ship(&mut self, random: &mut SeededRandom, is_down: bool) {
         for member in 0..self.machines.len() {
             self.storage.fail(match random.below(8) {

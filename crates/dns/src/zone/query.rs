@@ -1,4 +1,4 @@
-//! Answers a query as the authority of the zone. The server never recurses, and refuses every name outside the zone.
+//! Answers a query as the zone's authoritative server. The server never recurses, and refuses every name outside the zone.
 //!
 //! The work for a query is bounded by the size of its response. A name with more records than fit gets a random choice of them, and
 //! the response is marked as truncated.

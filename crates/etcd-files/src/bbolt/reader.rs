@@ -16,7 +16,7 @@ pub(super) const LARGE_PAGE_BYTES_MAX: u64 = 1 << 30;
 const DEPTH_MAX: usize = 64;
 /// Buckets in a file at the most (etcd's has ten).
 const BUCKETS_MAX: usize = 1024;
-/// Sizes of pages that are looked for when the first meta page is broken, bytes.
+/// Sizes of pages that are looked for when the first meta page is corrupt, bytes.
 const PAGE_BYTES_KNOWN: std::ops::RangeInclusive<u32> = 512..=64 << 10;
 
 /// A bucket found in a file.

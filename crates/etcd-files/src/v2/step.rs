@@ -1,4 +1,4 @@
-//! What one entry of etcd's log does to its v2 tree.
+//! Translates one entry of etcd's log into its effect on the v2 tree.
 
 use crate::messages::{ConfChange, Entry, V2Request};
 use prost::Message;

@@ -1,5 +1,5 @@
-//! HTTP/2 frames of clients, damaged from seeds: no panic, and what passes means what was sent, however it is cut on its way.
-//! `docs/testing.md` says more.
+//! Fuzz tests with randomly damaged HTTP/2 frames. No input may cause a panic, and the frames that pass the filter must keep
+//! their meaning, however the stream is split. See `docs/testing.md`.
 
 use super::PREFACE;
 use super::authority::Authorities;

@@ -1,4 +1,4 @@
-//! One connection over a pipe in memory, against a surface that echoes: framing, limits, stopping, and both HTTPs.
+//! Tests one connection over a pipe in memory, with a service that echoes: framing, limits, shutdown, HTTP/1 and HTTP/2.
 
 use super::*;
 use crate::grpc::body::Chunk;

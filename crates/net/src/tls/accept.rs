@@ -176,7 +176,7 @@ impl TlsAcceptor {
         self.has_allowed_names
     }
 
-    /// Returns whether an authority of this listener vouches for a certificate, whatever its names are and even if it is revoked.
+    /// Returns whether a CA of this listener vouches for a certificate, whatever its names are and even if it is revoked.
     pub fn trusts(&self, credential: &Credential) -> bool {
         let (made, Credential { leaf, intermediates }) = (self.sources.config(), credential);
         made.authorities.as_ref().is_some_and(|authorities| {
@@ -185,8 +185,8 @@ impl TlsAcceptor {
         })
     }
 
-    /// Returns whether an authority that this listener trusts is related to those of `other`. If `other` asks for no certificate,
-    /// its authority is the one that has signed its own.
+    /// Returns whether a CA that this listener trusts is related to those of `other`. If `other` asks for no certificate, its CA
+    /// is the one that has signed its own.
     pub fn shares_authority(&self, other: &Self) -> bool {
         let (made, other) = (self.sources.config(), other.sources.config());
         let others = other.authorities.as_ref().map_or(&other.own[..], |authorities| &authorities.signers);

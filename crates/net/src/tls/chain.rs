@@ -1,5 +1,5 @@
-//! Verifies that a certificate chain leads to a trusted authority, by Go's rules. webpki does most of the work, on the
-//! copies that [`super::relaxed`] makes. It ignores key usages and most fields of a root, so this module checks those.
+//! Verifies that a certificate chain leads to a trusted certificate authority (CA), by Go's rules. webpki does most of the work,
+//! on the copies that [`super::relaxed`] makes. It ignores key usages and most fields of a root, so this module checks those.
 
 use super::files::CertificateAuthorities;
 use super::relaxed::{Change, Place, relax};
@@ -69,7 +69,7 @@ pub(super) fn verify(
     let path = end.verify_for_usage(&algorithms, roots, &intermediates, now, shown, None, Some(&check_signers));
     path.map(drop).map_err(|error| match reason(error) {
         CertificateError::UnknownIssuer if has_weak_signer(&leaf.der, &intermediates, &authorities.signers) => {
-            refusal("the key of an authority is too small: use RSA of 2048 bits or more, P-256 or a larger curve")
+            refusal("the key of a CA is too small: use RSA of 2048 bits or more, P-256 or a larger curve")
         }
         other => other,
     })
@@ -181,7 +181,7 @@ fn reason(error: webpki::Error) -> CertificateError {
             return CertificateError::Expired;
         }
         Error::UnknownIssuer => return CertificateError::UnknownIssuer,
-        // A stranger's authority may have the name of a trusted one.
+        // A stranger's CA may have the name of a trusted one.
         Error::InvalidSignatureForPublicKey | Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
             return CertificateError::UnknownIssuer;
         }
@@ -192,14 +192,14 @@ fn reason(error: webpki::Error) -> CertificateError {
         Error::EndEntityUsedAsCa => "certificate is not authorized to sign other certificates".to_owned(),
         Error::PathLenConstraintViolated => "too many intermediates for path length constraint".to_owned(),
         Error::NameConstraintViolation => {
-            "a name constraint of an authority is violated, or is not about DNS names or IP addresses: only those are supported"
+            "a name constraint of a CA is violated, or is not about DNS names or IP addresses: only those are supported"
                 .to_owned()
         }
         Error::UnsupportedSignatureAlgorithmContext(_) => {
             "the algorithm of a signature is not supported: use RSA or ECDSA with SHA-2, or Ed25519".to_owned()
         }
         Error::MalformedDnsIdentifier => {
-            "a name such as *.etcd cannot be checked against the name constraints of an authority".to_owned()
+            "a name such as *.etcd cannot be checked against the name constraints of a CA".to_owned()
         }
         Error::MaximumPathDepthExceeded => "the chain has more than six intermediates".to_owned(),
         other => format!("the chain cannot be verified: {other}"),

@@ -1,4 +1,4 @@
-//! Checks whether a certificate could serve a host, and whether two lists of authorities are related.
+//! Checks whether a certificate could serve a host, and whether two lists of CAs are related.
 
 use super::certificate::CertificateNames;
 use super::chain::{self, Shown};

@@ -37,7 +37,7 @@ pub struct TlsDialer {
 }
 
 impl TlsDialer {
-    /// Reads the configured files. If there are none, the system's authorities are read at the first TLS connection.
+    /// Reads the configured files. If there are none, the system's CAs are read at the first TLS connection.
     pub fn new(settings: &TlsSettings, protocol: Protocol) -> Result<Self, TlsError> {
         let dialer = Self { settings: settings.clone(), protocol, made: OnceLock::new() };
         if !settings.is_empty() || settings.trusted_ca_file.is_some() {

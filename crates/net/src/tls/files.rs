@@ -1,4 +1,4 @@
-//! Reads certificates, keys, authorities and revocation lists from files. Every error names its file.
+//! Reads certificates, keys, CAs and revocation lists from files. Every error names its file.
 
 use super::relaxed::{Place, relax};
 use quorate_go_compat::io_text;
@@ -103,13 +103,13 @@ pub(super) fn key_pair(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKe
 #[derive(Clone, Debug)]
 pub struct CertificateAuthorities {
     pub roots: Arc<RootCertStore>,
-    /// The certificates in the file of authorities. If a peer presents one of these itself, it needs no chain.
+    /// The certificates in the file of CAs. If a peer presents one of these itself, it needs no chain.
     pub certificates: HashSet<CertificateDer<'static>>,
     /// The certificate of each root, in their order. A root itself has only a name, a key and name constraints.
     pub(super) signers: Arc<[CertificateDer<'static>]>,
 }
 
-/// Reads the authorities from a file, or takes the system's if `path` is `None`.
+/// Reads the CAs from a file, or takes the system's if `path` is `None`.
 pub(super) fn authorities(path: Option<&Path>) -> Result<CertificateAuthorities, TlsError> {
     let Some(path) = path else {
         let mut roots = RootCertStore::empty();
@@ -134,8 +134,7 @@ impl CertificateAuthorities {
         Ok(Self { roots: Arc::new(roots), certificates: list.iter().cloned().collect(), signers: list.into() })
     }
 
-    /// Reads the authorities as etcdctl does: every PEM section counts as a certificate, and an empty file trusts no
-    /// server.
+    /// Reads the CAs as etcdctl does: every PEM section counts as a certificate, and an empty file trusts no server.
     pub fn of_tool(path: Option<&Path>) -> Result<Self, TlsError> {
         let Some(path) = path else { return authorities(None) };
         let list = sections(&read(path)?).into_iter().map(|(_, content)| content.into()).collect();

@@ -48,8 +48,8 @@ fn make(generated: &GeneratedCertificate, now: SystemTime) -> anyhow::Result<()>
     parameters.not_after = not_after.into();
     parameters.distinguished_name = DistinguishedName::new();
     parameters.distinguished_name.push(DnType::OrganizationName, "etcd");
-    // etcd's calls itself an authority, for which some libraries do not take it from a server. All of them take one that
-    // does not, when they are told to trust it.
+    // etcd's calls itself a CA, for which some libraries do not take it from a server. All of them take one that does not, when
+    // they are told to trust it.
     parameters.is_ca = IsCa::ExplicitNoCa;
     parameters.key_usages = vec![KeyUsagePurpose::KeyEncipherment, KeyUsagePurpose::DigitalSignature];
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];

@@ -1,4 +1,4 @@
-//! TLS for clients and members: reloads certificates, verifies the other side, and bounds handshakes.
+//! TLS and mutual TLS (mTLS) for clients and members: reloads certificates, verifies the other side, and bounds handshakes.
 //!
 //! Invariant: a [`Stream`] that [`Security`] returns has passed every check that the settings require.
 

@@ -17,7 +17,7 @@ pub struct TlsSettings {
     pub client_key_file: Option<PathBuf>,
     /// Whether clients must present a certificate. Its common name may then serve as a user name.
     pub client_cert_auth: bool,
-    /// The trusted authorities, or `None` for the system's. If it is set, clients must present a certificate.
+    /// The trusted CAs, or `None` for the system's. If it is set, clients must present a certificate.
     pub trusted_ca_file: Option<PathBuf>,
     /// The certificate revocation list.
     pub crl_file: Option<PathBuf>,

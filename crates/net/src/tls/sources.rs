@@ -1,6 +1,6 @@
-//! The files of one side of TLS: its own certificate, the authorities and the revocations.
+//! The files of one side of TLS: its own certificate, the CAs and the revocations.
 //!
-//! Each kind is read again by itself, so a broken key file does not hold back a revocation or the removal of an authority.
+//! Each kind is read again by itself, so a broken key file does not hold back a revocation or the removal of a CA.
 
 use super::files::{self, CertificateAuthorities, RevokedSerials, TlsError};
 use super::reload::Reloading;
@@ -32,7 +32,7 @@ struct Built<C> {
 }
 
 impl<C> Sources<C> {
-    /// Reads the authorities and the revocations. The authorities are skipped unless `verifies` is set.
+    /// Reads the CAs and the revocations. The CAs are skipped unless `verifies` is set.
     pub(super) fn new(
         settings: &TlsSettings,
         own: Reloading<Own>,

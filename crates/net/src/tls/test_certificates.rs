@@ -1,4 +1,4 @@
-//! Generates authorities, certificates and revocation lists for tests.
+//! Generates CAs, certificates and revocation lists for tests.
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DistinguishedName, DnType,
@@ -110,7 +110,7 @@ impl CertificateAuthority {
         parameters
     }
 
-    /// An authority that this one vouches for.
+    /// A CA that this one vouches for.
     pub fn intermediate(&self, name: &str) -> Self {
         Self { issuer: CertifiedIssuer::signed_by(Self::parameters(name), key(), &self.issuer).expect("signed") }
     }

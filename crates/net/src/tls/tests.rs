@@ -1,4 +1,4 @@
-//! Handshakes over real sockets: who is let in, who is not and why, files that change, silence that starves nobody.
+//! Tests handshakes over real sockets: accepted and refused certificates, files that change, and silent connections.
 
 use super::failure::handshake_text;
 use super::test_certificates::{CertificateAuthority, Directory, Leaf, Wanted};
@@ -20,7 +20,7 @@ use tokio_rustls::TlsConnector;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// An authority, a directory that holds it and a server's certificate, and settings that name them.
+/// A CA, a directory that holds it and a server's certificate, and settings that name them.
 struct Room {
     directory: Directory,
     authority: CertificateAuthority,
@@ -100,7 +100,7 @@ impl Drop for Server {
     }
 }
 
-/// A client that trusts one authority.
+/// A client that trusts one CA.
 struct Client<'a> {
     trusts: &'a str,
     shows: Option<&'a Leaf>,

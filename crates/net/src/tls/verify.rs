@@ -1,7 +1,7 @@
 //! Verifies the other side's certificate during a handshake.
 //!
-//! [`super::chain`] verifies the chain, and host names match by Go's rules. As in etcd, a certificate that is itself in
-//! the file of authorities is trusted, and the operator may restrict common names or host names.
+//! [`super::chain`] verifies the chain, and host names match by Go's rules. As in etcd, a certificate that is itself in the file
+//! of CAs is trusted, and the operator may restrict common names or host names.
 
 use super::certificate::CertificateNames;
 use super::chain::{self, Shown};
@@ -67,7 +67,7 @@ pub(super) fn verify(
         return Ok(names);
     }
 
-    // One of the authorities needs no signature, but must be valid and meant for this.
+    // One of the CAs needs no signature, but must be valid and meant for this.
     chain::verify_trusted(certificate, now, shown).map(|()| names)
 }
 
@@ -111,7 +111,7 @@ macro_rules! signatures_by_provider {
 /// Verifies the certificates of incoming connections.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
-    /// The names of the authorities, by which a client chooses its certificate.
+    /// The names of the CAs, by which a client chooses its certificate.
     subjects: Vec<DistinguishedName>,
     authorities: CertificateAuthorities,
     allowed: Allowed,

@@ -127,7 +127,7 @@ fn raise(apply_loop: &mut ApplyLoop<&'static str>, member_id: u64, alarm: AlarmT
     apply_all(apply_loop);
 }
 
-/// A store that has just replaced a broken one still holds the alarm. If all members stop then, none has a better one.
+/// A store that has just replaced a corrupt one still holds the alarm. If all members stop then, none has a better one.
 #[test]
 fn a_sound_store_that_holds_its_members_alarm_is_trusted_at_a_start() {
     let mut before = apply_loop(3);

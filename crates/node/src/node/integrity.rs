@@ -1,8 +1,8 @@
 //! Detects a store that cannot be trusted, and replaces it with another member's store.
 //!
-//! The leader periodically starts a round in which all members report a digest of their state through the log.
-//! [`quorate_store`] compares the digests. A member with a broken store raises a CORRUPT alarm for itself and asks the
-//! other members for a copy of their store. Until the copy arrives, [`crate::apply`] holds back the committed entries.
+//! The leader periodically starts a round in which all members report a digest of their state through the log. [`quorate_store`]
+//! compares the digests. A member with a corrupt store raises a CORRUPT alarm for itself and asks the other members for a copy of
+//! their store. Until the copy arrives, [`crate::apply`] holds back the committed entries.
 //!
 //! The repair does not involve Raft's log. The member keeps voting and acknowledging entries, so the quorum is not
 //! weakened. A store is replaced only by a store that has applied at least as many entries.
@@ -19,21 +19,20 @@ use quorate_proto::quoratepb::{DigestCheck, DigestReport, RaftMessage, RepairReq
 use quorate_store::auth::cluster_caller;
 use std::collections::BTreeMap;
 
-/// The `message_type` of a snapshot that is sent to replace another member's broken store. It is not one of Raft's
-/// types, and these messages are never passed to Raft.
+/// The `message_type` of a snapshot that is sent to replace another member's corrupt store. It is not one of Raft's types, and
+/// these messages are never passed to Raft.
 const REPAIR: u32 = 1_000;
-/// How long a member with a broken store waits for a replacement store before it asks the next member, in election
-/// timeouts.
+/// How long a member with a corrupt store waits for a replacement store before it asks the next member, in election timeouts.
 ///
 /// If the transfer takes longer, the next member starts to send its store too. That is harmless, because the receiver
 /// refuses a second transfer while the first one is running.
 const ASK_ELECTIONS: u64 = 10;
 
-/// The state for detecting and replacing a broken store: the periodic comparison of the members' data (digest rounds),
-/// this member's CORRUPT alarm, and the requests for a replacement store.
+/// The state for detecting and replacing a corrupt store: the periodic comparison of the members' data (digest rounds), this
+/// member's CORRUPT alarm, and the requests for a replacement store.
 #[derive(Default)]
 pub(super) struct Integrity {
-    /// Whether the store stays in use with broken records. That only raises the alarm.
+    /// Whether the store stays in use with corrupt records. That only raises the alarm.
     is_damaged: bool,
     /// Whether the store's list of active alarms has a CORRUPT alarm for this member.
     is_alarmed: bool,
@@ -45,11 +44,11 @@ pub(super) struct Integrity {
     ask_tick: u64,
     /// Number of requests for a replacement store that this member has sent. It selects the next member to ask.
     asked: usize,
-    /// Whether this member has already reported, with [`Effect::NoRepairSource`], that no other member can supply a
-    /// replacement for its broken store.
+    /// Whether this member has already reported, with [`Effect::NoRepairSource`], that no other member can supply a replacement
+    /// for its corrupt store.
     is_given_up: bool,
-    /// The members that want a copy of this member's store to replace their broken one. The value is the requester's
-    /// applied index, which the copy must have reached.
+    /// The members that want a copy of this member's store to replace their corrupt one. The value is the requester's applied
+    /// index, which the copy must have reached.
     askers: BTreeMap<u64, u64>,
     /// Index of the newest committed entry that may change the store's data. The leader skips its periodic comparison
     /// of the members' data if this index has not advanced since the previous comparison.
@@ -71,14 +70,13 @@ struct Rounds {
     lagging: Vec<u64>,
 }
 
-/// Returns whether the message announces a snapshot that replaces a broken store, as opposed to a Raft snapshot.
+/// Returns whether the message announces a snapshot that replaces a corrupt store, as opposed to a Raft snapshot.
 pub(super) fn is_repair(message: &RaftMessage) -> bool {
     message.message_type == REPAIR
 }
 
 impl Integrity {
-    /// Marks the store as broken, proposes a CORRUPT alarm for this member, and asks another member for a replacement
-    /// store.
+    /// Marks the store as corrupt, proposes a CORRUPT alarm for this member, and asks another member for a replacement store.
     pub(super) fn store_broken(&mut self, replica: &mut Replica, leader_transfer: &mut LeaderTransfer, now_ms: u64) {
         if !std::mem::replace(&mut replica.is_store_broken, true) {
             self.alarm_tick = replica.ticks;
@@ -113,8 +111,8 @@ impl Integrity {
         self.changed_at = index;
     }
 
-    /// Runs once per tick. A leader starts a comparison of the members' data if one is due. Every member keeps its
-    /// CORRUPT alarm up to date, and requests a replacement for its store if the store is broken.
+    /// Runs once per tick. A leader starts a comparison of the members' data if one is due. Every member keeps its CORRUPT alarm
+    /// up to date, and requests a replacement for its store if the store is corrupt.
     pub(super) fn tick(&mut self, replica: &mut Replica, leader_transfer: &mut LeaderTransfer, now_ms: u64) {
         self.open_round(replica, now_ms);
         self.tick_store_repair(replica, leader_transfer, now_ms);
@@ -149,8 +147,8 @@ impl Integrity {
         }
     }
 
-    /// Proposes to raise this member's CORRUPT alarm if its store is broken, and to clear the alarm if the store is
-    /// intact. Also requests a replacement for a broken store.
+    /// Proposes to raise this member's CORRUPT alarm if its store is corrupt, and to clear the alarm if the store is intact. Also
+    /// requests a replacement for a corrupt store.
     fn tick_store_repair(&mut self, replica: &mut Replica, leader_transfer: &mut LeaderTransfer, now_ms: u64) {
         let election_ticks = replica.config.election_ticks as u64;
         let needs_alarm = replica.is_store_broken || self.is_damaged;
@@ -175,8 +173,8 @@ impl Integrity {
         }
     }
 
-    /// Asks one other member for a replacement store. Successive calls cycle through the members, starting with the
-    /// leader. If this member leads, it also transfers leadership, because it cannot serve clients from a broken store.
+    /// Asks one other member for a replacement store. Successive calls cycle through the members, starting with the leader. If
+    /// this member leads, it also transfers leadership, because it cannot serve clients from a corrupt store.
     fn ask_for_repair(&mut self, replica: &mut Replica, leader_transfer: &mut LeaderTransfer) {
         let others = replica.others_leader_first();
         if others.is_empty() {
@@ -189,14 +187,14 @@ impl Integrity {
         replica.send_kind(to, Kind::RepairRequest(RepairRequest { index: replica.applied }));
     }
 
-    /// Records that the member `from` wants a copy of this member's store to replace its own broken store.
+    /// Records that the member `from` wants a copy of this member's store to replace its own corrupt store.
     pub(super) fn hear_repair_request(&mut self, replica: &Replica, from: u64, request: RepairRequest) {
         if replica.consensus.members().get(from).is_some() {
             self.askers.insert(from, request.index);
         }
     }
 
-    /// Returns whether this member should build a snapshot to replace another member's broken store.
+    /// Returns whether this member should build a snapshot to replace another member's corrupt store.
     pub(super) fn wants_repair_built(&self, replica: &Replica) -> bool {
         !replica.is_store_broken && self.askers.values().any(|&index| index <= replica.applied)
     }
@@ -222,9 +220,8 @@ impl Integrity {
         }
     }
 
-    /// Installs the snapshot that another member sent to replace this member's broken store. Ignores the snapshot if
-    /// the store is no longer broken, if another snapshot is being installed, or if it would move the applied index
-    /// back.
+    /// Installs the snapshot that another member sent to replace this member's corrupt store. Ignores the snapshot if the store
+    /// is no longer corrupt, if another snapshot is being installed, or if it would move the applied index back.
     pub(super) fn repair_arrived(&mut self, replica: &mut Replica, writes: &Writes, message: &RaftMessage) {
         let Some(meta) = &message.snapshot else { return };
         let is_wanted = replica.is_store_broken && self.installing.is_none() && !writes.is_installing();
@@ -240,8 +237,8 @@ impl Integrity {
         self.installing.is_some()
     }
 
-    /// Records that the snapshot at `index` has replaced the store. Returns `true` if this member had requested the
-    /// snapshot to replace its broken store, and `false` for an ordinary Raft snapshot.
+    /// Records that the snapshot at `index` has replaced the store. Returns `true` if this member had requested the snapshot to
+    /// replace its corrupt store, and `false` for an ordinary Raft snapshot.
     pub(super) fn store_replaced(&mut self, replica: &mut Replica, index: u64) -> bool {
         self.store_whole(replica);
         self.installing.take_if(|point| point.index == index).is_some()

@@ -1,9 +1,9 @@
 //! Transfers leadership, either on request or because the leader's disk or store hangs.
 //!
-//! A leader with a hanging disk or store keeps sending heartbeats, so no election would replace it. It must hand over
-//! by itself. To find a healthy successor, it appends an empty entry, the probe. A voter that applies the probe has
-//! made progress since the stall began, and may take over. If all disks hang, no voter qualifies, so the leader stays
-//! and keeps renewing leases.
+//! A leader with a hanging disk or store keeps sending heartbeats, so no election would replace it. It must start the leader
+//! transfer by itself. To find a healthy successor, it appends an empty entry, the probe. A voter that applies the probe has made
+//! progress since the stall began, and may take over. If all disks hang, no voter qualifies, so the leader stays and keeps
+//! renewing leases.
 
 use super::replica::Replica;
 use super::writes::Writes;
@@ -137,9 +137,9 @@ impl LeaderTransfer {
         self.report_of(id).is_some_and(|report| report.applied >= index)
     }
 
-    /// Chooses the next leader among the other voters that `is_fit` accepts. Skips voters that report a hanging disk or
-    /// a hanging or broken store. Prefers a voter that has replied recently, then the highest priority, then the
-    /// highest applied index, then the longest log.
+    /// Chooses the next leader among the other voters that `is_fit` accepts. Skips voters that report a hanging disk or a hanging
+    /// or corrupt store. Prefers a voter that has replied recently, then the highest priority, then the highest applied index,
+    /// then the longest log.
     fn best_successor(&self, replica: &Replica, is_fit: impl Fn(u64) -> bool) -> Option<u64> {
         let candidates = replica.consensus.other_voters().into_iter().filter(|&id| self.may_succeed(id) && is_fit(id));
         candidates.max_by_key(|&id| {
@@ -150,8 +150,8 @@ impl LeaderTransfer {
         })
     }
 
-    /// Transfers leadership to the voter `to`, or to the best successor if `to` is 0. Never transfers it to a voter
-    /// that reports a hanging disk or a hanging or broken store.
+    /// Transfers leadership to the voter `to`, or to the best successor if `to` is 0. Never transfers it to a voter that reports
+    /// a hanging disk or a hanging or corrupt store.
     pub(super) fn transfer_leader(&mut self, replica: &mut Replica, to: u64) {
         if let Some(to) = self.best_successor(replica, |id| to == 0 || id == to) {
             (self.extensions, self.is_chosen) = (0, false);
@@ -215,7 +215,7 @@ impl LeaderTransfer {
             self.probe = Some(Probe { index: replica.consensus.last_index(), tick: replica.ticks, is_used: false });
         }
 
-        // Hand over to a follower that has applied the probe entry. Followers on old releases do not report their
+        // Transfer leadership to a follower that has applied the probe entry. Followers on old releases do not report their
         // applied index, so they qualify as soon as their log contains the probe.
         let Some(probe) = self.probe.filter(|probe| !probe.is_used) else { return };
         let has_applied = |id: u64| match self.followers.get(&id) {

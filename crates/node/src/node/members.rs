@@ -5,7 +5,7 @@
 //! together. The second ends it, and may come from a later leader. The rules that all members check when a change is
 //! committed are in [`quorate_store::meta::members`].
 //!
-//! A leader does not propose the entry that removes it from the voters. It hands over first, and its successor proposes
+//! A leader does not propose the entry that removes it from the voters. It transfers leadership first, and its successor proposes
 //! the entry.
 
 use super::leader_transfer::LeaderTransfer;

@@ -1,9 +1,9 @@
 //! Moves the leadership to the healthy voter with the highest `--quorate-leader-priority`.
 //!
-//! Priorities play no part in elections, so any voter can win. Followers name theirs in their replies to heartbeats,
-//! and the leader hands over. Writes pause during a transfer, so the leader first watches the voter keep up for some
-//! rounds, and for twice as many after each transfer to it. A round lasts one election timeout. The voter must also reach
-//! every member that the leader serves, or the transfer would cut that member off.
+//! Priorities play no part in elections, so any voter can win. Followers name theirs in their replies to heartbeats, and the
+//! leader starts a leader transfer. Writes pause during a transfer, so the leader first watches the voter keep up for some
+//! rounds, and for twice as many after each transfer to it. A round lasts one election timeout. The voter must also reach every
+//! member that the leader serves, or the transfer would cut that member off.
 
 use super::leader_transfer::LeaderTransfer;
 use super::links::Links;
@@ -70,7 +70,7 @@ impl Priority {
         self.links.hear(replica, test);
     }
 
-    /// Watches the voters of a higher priority, and hands over when one has proven itself. Runs once per tick.
+    /// Watches the voters of a higher priority, and transfers leadership when one has proven itself. Runs once per tick.
     pub(super) fn tick(&mut self, replica: &mut Replica, leader_transfer: &mut LeaderTransfer) {
         if !replica.role.leads {
             return;

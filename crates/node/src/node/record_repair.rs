@@ -1,7 +1,7 @@
-//! Fetches copies of broken records from other members.
+//! Fetches copies of corrupt records from other members.
 //!
-//! This module decides which member to ask, when to ask, and when to give up. `quorate_store::store::record_repair`
-//! knows which records are broken and checks the copies. In the meantime the member keeps serving its intact data.
+//! This module decides which member to ask, when to ask, and when to give up. `quorate_store::store::record_repair` knows which
+//! records are corrupt and checks the copies. In the meantime the member keeps serving its intact data.
 //!
 //! Giving up raises an alarm, and puts the store into quarantine if an entry waits for one of the records. So a member never
 //! gives up while it knows no leader. It may be partitioned from members that have good copies.
@@ -11,23 +11,22 @@ use crate::api::Effect;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{RecordName, RecordsReply, RecordsRequest};
 
-/// The broken records count as lost once every other member has been asked for them this many times without success.
+/// The corrupt records count as lost once every other member has been asked for them this many times without success.
 const ROUNDS_MAX: usize = 3;
 
-/// The broken records, and the progress of the requests for them.
+/// The corrupt records, and the progress of the requests for them.
 #[derive(Default)]
 pub(super) struct RecordRepair {
     wanted: Vec<RecordName>,
-    /// Number of requests sent since the list of broken records last changed.
+    /// Number of requests sent since the list of corrupt records last changed.
     asked: usize,
-    /// The tick at which the next member is asked for copies of the broken records, even if the previous member has not
-    /// replied.
+    /// The tick at which the next member is asked for copies of the corrupt records, even if the previous member has not replied.
     ask_tick: u64,
 }
 
 impl RecordRepair {
-    /// Sets the list of broken records, and asks other members for copies of them. An empty list means that all records
-    /// are intact.
+    /// Sets the list of corrupt records, and asks other members for copies of them. An empty list means that all records are
+    /// intact.
     pub(super) fn records_wanted(&mut self, replica: &mut Replica, names: Vec<RecordName>) {
         if self.wanted != names {
             *self = Self { wanted: names, asked: 0, ask_tick: replica.ticks };
@@ -35,8 +34,7 @@ impl RecordRepair {
         self.ask_for_records(replica);
     }
 
-    /// Sends the next request for the broken records if it is due. The leader is asked first, then the other members in
-    /// turn.
+    /// Sends the next request for the corrupt records if it is due. The leader is asked first, then the other members in turn.
     pub(super) fn ask_for_records(&mut self, replica: &mut Replica) {
         let leader = replica.consensus.leader();
         if self.wanted.is_empty() || replica.is_store_broken || replica.ticks < self.ask_tick {
@@ -65,7 +63,7 @@ impl RecordRepair {
         replica.send_kind(to, Kind::RecordsRequest(RecordsRequest { records }));
     }
 
-    /// Passes another member's copies of the broken records to the store.
+    /// Passes another member's copies of the corrupt records to the store.
     ///
     /// The copies may not repair every record, so this also allows the request to the next member to go out at once.
     /// But after every other member has been asked, the node waits one election timeout before it asks them all again.

@@ -23,7 +23,7 @@ pub(super) struct Replica {
     pub(super) feature_level: FeatureLevel,
     /// Index of the last entry that the store has applied.
     pub(super) applied: u64,
-    /// Whether the store cannot be trusted. A broken store must not be sent to other members. Only `Integrity` sets this.
+    /// Whether the store cannot be trusted. A corrupt store must not be sent to other members. Only `Integrity` sets this.
     pub(super) is_store_broken: bool,
 }
 

@@ -1,9 +1,9 @@
 //! The clock by which keys of the v2 API expire.
 //!
-//! This v2 clock shows a time of day, but advances with the leader's steady (monotonic) clock. The leader writes the v2
-//! time into every v2 command, and the next leader continues from the last such time in the log. When the v2 clock and
-//! the wall clock drift apart, the leader shifts the v2 clock and all deadlines by the same amount. Each key keeps its
-//! remaining time, so setting the wall clock never makes a key expire early.
+//! This v2 clock shows a time of day, but advances with the leader's monotonic clock. The leader writes the v2 time into every v2
+//! command, and the next leader continues from the last such time in the log. When the v2 clock and the wall clock drift apart,
+//! the leader shifts the v2 clock and all deadlines by the same amount. Each key keeps its remaining time, so setting the wall
+//! clock never makes a key expire early.
 
 use super::replica::Replica;
 use quorate_proto::quoratepb::command::Operation;
@@ -19,7 +19,7 @@ const DRIFT_NS_MAX: u64 = 500_000_000;
 /// at most this interval.
 const READING_INTERVAL_MS: u64 = 1_000;
 
-/// A clock's value, and the time on this member's steady clock at which it had that value.
+/// A clock's value, and the time on this member's monotonic clock at which it had that value.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reading {
     pub(super) time_ns: i64,

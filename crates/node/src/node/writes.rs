@@ -115,8 +115,8 @@ impl Writes {
     /// Returns whether the disk or the store lags so much that more log entries would only fill memory. The member then
     /// accepts no new entries. This cannot deadlock, because the disk and the store catch up without new entries.
     ///
-    /// A broken store does not count as lagging. It applies nothing until it is replaced, but the quorum may need this
-    /// member to keep acknowledging entries. [`crate::apply`] limits the memory of the entries that pile up meanwhile.
+    /// A corrupt store does not count as lagging. It applies nothing until it is replaced, but the quorum may need this member to
+    /// keep acknowledging entries. [`crate::apply`] limits the memory of the entries that pile up meanwhile.
     pub(super) fn is_overloaded(&self, replica: &Replica) -> bool {
         let is_store_behind = replica.proposals.unapplied_bytes() > UNAPPLIED_BYTES_MAX && !replica.is_store_broken;
         self.pending_bytes > UNWRITTEN_BYTES_MAX || is_store_behind

@@ -26,7 +26,7 @@ const KEYS: u64 = 60;
 /// Each key's value and the revision of its last change. A deleted key has no value.
 type Model = BTreeMap<Bytes, (Option<Bytes>, i64)>;
 
-/// A lone member, and the model after each revision.
+/// A single-node cluster, and the model after each revision.
 struct Lone {
     disk: MemoryDisk,
     store: Store,

@@ -37,7 +37,7 @@ fn a_lost_acknowledgement_is_repeated_after_a_heartbeat() {
     cluster.settle();
     cluster.tick_all();
 
-    // The leader hands over only to a member of which it knows that it has the whole log.
+    // The leader transfers leadership only to a member of which it knows that it has the whole log.
     cluster.input(1, Input::TransferLeader { to: 3 });
     cluster.settle();
     assert_eq!(cluster.leader(), Some(3));

@@ -1,4 +1,4 @@
-//! Rounds of digests, and what a member with a broken store must still do.
+//! Rounds of digests, and what a member with a corrupt store must still do.
 
 use super::cluster::{Cluster, Letter, change, member, put};
 use crate::api::Input;

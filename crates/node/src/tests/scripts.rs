@@ -147,7 +147,7 @@ fn run(cluster: &mut Cluster, line: &str) -> String {
         "start" => cluster.start(number(1)),
         "lost" => cluster.input(number(1), Input::PeerLost { peer: number(2), refused: words[3] == "refused" }),
         "transfer" => cluster.input(number(1), Input::TransferLeader { to: number(2) }),
-        // `want 1 5 7` reports that the records 5.0 and 7.0 of member 1 are broken.
+        // `want 1 5 7` reports that the records 5.0 and 7.0 of member 1 are corrupt.
         "want" => {
             let name = |word: &&str| RecordName { main: word.parse().expect("a revision"), sub: 0 };
             cluster.input(number(1), Input::RecordsWanted(words[2..].iter().map(name).collect()));

@@ -191,7 +191,7 @@ fn a_snapshot_that_could_not_be_built_is_asked_for_again() {
     wants_build(&mut cluster);
 }
 
-/// Another leader may have broken records too, so only a store that cannot go on is worth an election.
+/// Another leader may have corrupt records too, so only a store that cannot go on is worth an election.
 #[test]
 fn a_leader_with_a_broken_record_hands_over_only_in_quarantine() {
     let mut cluster = Cluster::new(&[1, 2, 3], &[], |_| {});

@@ -108,7 +108,7 @@ impl SegmentHeader {
         })
     }
 
-    /// Infers a broken header from the segment's first frame, which lies where no client's value can.
+    /// Infers a corrupt header from the segment's first frame, which lies where no client's value can.
     pub(super) fn of_first_frame(bytes: &[u8], identity: Identity, sequence: u64) -> Option<Self> {
         let mark = u64::from_le_bytes(*bytes.get(FIRST_FRAME_OFFSET as usize..)?.first_chunk()?);
         [Some(mark), None].into_iter().find_map(|mark| {

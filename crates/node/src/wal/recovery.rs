@@ -136,7 +136,7 @@ pub(crate) fn stretches(disk: &dyn Disk, directory: &str, identity: Identity) ->
     let mut cut = |found: &mut LogFiles| stretches.push(std::mem::take(found).recovered);
     let (mut is_continued, mut newest_frame) = (false, 0);
     for sequence in sequences(disk, directory)? {
-        // A reused file whose header is broken may hold only the frames of its former life.
+        // A reused file whose header is corrupt may hold only the frames of its former life.
         let segment = load_damaged(disk, directory, sequence, identity)?;
         let Some(segment) = segment.filter(|segment| segment.header.first_frame > newest_frame) else {
             cut(&mut found);
@@ -281,7 +281,8 @@ fn load(
     Ok(Segment { sequence, path, file, bytes: bytes.into(), header })
 }
 
-/// Works like [`load`], but accepts a file that is cut or has a broken header. Returns `None` if its frames cannot be recognized.
+/// Works like [`load`], but accepts a file that is cut or has a corrupt header. Returns `None` if its frames cannot be
+/// recognized.
 fn load_damaged(
     disk: &dyn Disk,
     directory: &str,

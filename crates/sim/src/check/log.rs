@@ -78,8 +78,8 @@ struct Entry {
 pub struct CommittedLog {
     /// By index, from 1 on.
     entries: Vec<Entry>,
-    /// By index and term: what was seen last in a write to any log, and when first, us. A lone voter that forgot in a
-    /// crash what nobody was promised may fill the same place again.
+    /// By index and term: what was seen last in a write to any log, and when first, us. A sole voter that forgot in a crash what
+    /// nobody was promised may fill the same place again.
     proposed: BTreeMap<(u64, u64), (Bytes, u64)>,
     model: Model,
     commands: BTreeMap<u64, Committed>,

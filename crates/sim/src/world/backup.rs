@@ -1,7 +1,7 @@
-//! Simulates the continuous backup. Members upload to a faulty object storage during the run, and the backup is
-//! restored and checked afterwards.
+//! Simulates the continuous backup. Members upload to a faulty object store during the run, and the backup is restored and
+//! checked afterwards.
 //!
-//! Invariant: every moment that the backup offers is a state that the cluster really had.
+//! Invariant: every restore point that the backup offers is a state that the cluster really had.
 
 use super::{Phase, World};
 use crate::history::Violation;
@@ -33,11 +33,11 @@ const LAPSE: u64 = 100;
 const HELD_BYTES_MAX: u64 = 1 << 20;
 /// In half of the runs, an object is removed or cut once in so many ticks of a member.
 const TAMPERING_TICKS: u64 = 300;
-/// Moments that are restored at the end of a run.
+/// Restore points that are restored at the end of a run.
 const RESTORED: usize = 3;
 const REVLOG: RevLogConfig = RevLogConfig { segment_bytes: 16 << 10, buffer_bytes: 1 << 10 };
 
-/// The object storage, and the random generator for its faults.
+/// The object store, and the random generator for its faults.
 pub(super) struct Backups {
     storage: MemoryStorage,
     random: Random,
@@ -143,7 +143,7 @@ impl World {
         view.running().map(|(_, mark)| (mark.index + 1, HELD_BYTES_MAX))
     }
 
-    /// Restores some of what the object storage and the members promise.
+    /// Restores some of what the object store and the members promise.
     pub(super) fn check_backup(&mut self) -> Result<(), Violation> {
         self.backups.storage.fail(Fault::None);
         let runs = survey(&self.backups.storage).expect("it lists");

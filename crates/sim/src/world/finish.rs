@@ -104,7 +104,7 @@ impl World {
         if !self.are_all_back() {
             return Err(Violation::new("members", "a member that lost its directory has not got its vote back"));
         }
-        // Of a record that nobody can read any more a watcher is told that it is broken.
+        // Of a record that nobody can read any more a watcher is told that it is corrupt.
         let is_readable = |machine: &Machine| {
             machine.process.as_ref().is_none_or(|process| process.reader.health().corrupt_reason().is_none())
         };

@@ -389,7 +389,7 @@ impl World {
         }
     }
 
-    /// The member's files are broken and it said so: it stays down.
+    /// The member's files are corrupt and it said so: it stays down.
     fn condemn(&mut self, member: usize) {
         self.counts.refused_starts += 1;
         self.machines[member].condemned = true;

@@ -46,7 +46,7 @@ impl World {
         }
     }
 
-    /// Finds the broken records, and requests them from other members.
+    /// Finds the corrupt records, and requests them from other members.
     pub(super) fn look_at_damage(&mut self, member: usize) {
         let reader = self.machines[member].process.as_ref().expect("it runs").reader.clone();
         if reader.cluster().members().len() < 2 || self.machines[member].disk.has_failed() {

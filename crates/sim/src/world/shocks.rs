@@ -1,4 +1,4 @@
-//! Progress on slow disks and lines: single faults, one after the other, that last until the rest of the cluster has
+//! Progress on slow disks and network links: single faults, one after the other, that last until the rest of the cluster has
 //! shown progress.
 //!
 //! The other faults all end before liveness is judged, so they cannot show a cluster that recovers only because the
@@ -104,7 +104,8 @@ impl World {
             Stage::Granting(call) if self.open_calls.contains(&call) => {}
             Stage::Granting(call) => match (&self.calls[call].outcome, self.leader()) {
                 (Outcome::Answered(_), Some(leader)) => self.begin_shock(shock, leader),
-                // A leader whose disk took several syncs in a row has just handed over. The lease ends, and the shock comes then.
+                // A leader whose disk took several syncs in a row has just transferred leadership. The lease ends, and the shock
+                // comes then.
                 _ => (self.shocks.stage, self.healed_us) = (Stage::Calm, self.now_us),
             },
             Stage::Struck { since_us, first_call } if shock == Shock::HangAllDisks => {

@@ -412,8 +412,8 @@ impl<'a> Applier<'a> {
         Ok(ReplyBody::Limits(Box::new(LimitResponse { header: None, set, removed })))
     }
 
-    /// Raises the cluster's feature level, which enables the commands and file formats of a newer release. It also
-    /// gives the history its id, if that has none.
+    /// Raises the cluster's feature level, which enables the commands and file formats of a newer release. It also gives the
+    /// timeline its id, if that has none.
     ///
     /// This change must not be added to the digest (the hash of the state), because release 0.2.0 does not add it. The
     /// tools of that release verify a backup by replaying its log and comparing digests, and would find a mismatch.

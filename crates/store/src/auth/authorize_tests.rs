@@ -1,4 +1,4 @@
-//! Acts against roles, one table; transactions against their parts; tokens against the changes since.
+//! Tests authorization: a table of acts and roles, the parts of transactions, and tokens that predate a change.
 
 use super::{Act, AuthError, AuthView, ROOT, cluster_caller};
 use crate::meta::lease::Leases;

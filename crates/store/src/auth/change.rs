@@ -1,8 +1,7 @@
-//! Changes of users and roles, in etcd's order of checks, with etcd's answers.
+//! Changes users and roles, with etcd's order of checks and etcd's responses.
 //!
-//! Invariant: a change that is refused, or that finds everything as it should be, leaves the view as it was. Every other
-//! one, but for enabling and the key of tokens, counts the auth revision up by one, and gives that revision to the users
-//! whom it concerns.
+//! Invariant: a change that is refused or has no effect leaves the view as it was. Every other change, except enabling
+//! authentication and setting the key of tokens, raises the auth revision by one, and gives that revision to the affected users.
 
 use super::ROOT;
 use super::role::{Role, is_grantable};

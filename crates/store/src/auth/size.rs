@@ -1,4 +1,4 @@
-//! What users and roles count for the quota.
+//! Computes the bytes that users and roles count toward the quota.
 
 use super::role::Role;
 use super::user::User;

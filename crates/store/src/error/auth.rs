@@ -1,4 +1,4 @@
-//! What can be wrong with a change of users and roles, or with who asks for something. Texts are etcd's.
+//! The errors of authentication, of permissions, and of changes to users and roles. The texts are etcd's.
 
 use thiserror::Error;
 

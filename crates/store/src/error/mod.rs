@@ -31,7 +31,7 @@ pub enum Error {
     /// The TTL is longer than 9,000,000,000 seconds.
     #[error("etcdserver: too large lease TTL")]
     LeaseTtlTooLarge,
-    /// A stored record is broken, or a CORRUPT alarm refuses the operation.
+    /// A stored record is corrupt, or a CORRUPT alarm refuses the operation.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,
     /// The caller lacks permission, or a change of users and roles is invalid.
@@ -150,7 +150,7 @@ impl DiskError {
 pub fn advice(members: usize) -> &'static str {
     match members {
         0 => {
-            "restore a backup (docs/backup.md), unless other members hold the data (docs/operations.md, \"Damaged data\")"
+            "restore a backup (docs/backup.md), unless other members hold the data (docs/operations.md, \"Data corruption\")"
         }
         1 => {
             "this is the only member, so keep its directory: `etcdutl recover` makes a new one of all that can be read, and names \

@@ -1,9 +1,9 @@
-//! Queues of keys, which locks and elections are made of: what is asked of a store, and what its answers mean.
+//! The queues of keys on which locks and elections are built: the requests to the store, and the meaning of its responses.
 //!
-//! Who stands in a queue has put a key below its name, on a lease. The key that was made first has the turn. A member's lock
-//! and election services wait here as well as `quorate ctl`, which keeps its place when a member fails; each says how it
-//! reaches the store ([`Access`]). Invariants: nobody has the turn whose own key is gone; turns come in the order in which
-//! the keys were made; compacted history is no reason to fail.
+//! A client joins a queue by putting a key with a lease below the queue's name. The oldest key has the turn. A member's lock and
+//! election services use this module, and so does `quorate ctl`, which keeps its position when a member fails. Each of them says
+//! how it reaches the store ([`Access`]). Invariants: a client whose key is gone never has the turn. Turns come in the order in
+//! which the keys were created. A compaction never makes a wait fail.
 
 use crate::kv::range::prefix_end;
 use bytes::Bytes;

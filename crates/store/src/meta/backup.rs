@@ -1,6 +1,7 @@
-//! The cluster's continuous backup, as far as all members agree on it: where it goes, who uploads, and how far that is.
+//! The replicated state of the continuous backup: its series and destination, the uploading member, and that member's progress.
 //!
-//! Uploads nothing. Invariant: the position of a backup never goes back, so that what a member gives up of its log is uploaded.
+//! This module uploads nothing. Invariant: the position of a backup never goes back, so the log entries that a member releases
+//! have been uploaded.
 
 use crate::meta::times::SKEW_S_MAX;
 use quorate_proto::quoratepb::{
@@ -11,7 +12,7 @@ use quorate_proto::quoratepb::{
 const UNWATCHED_S_MIN: i64 = 120;
 /// A mark keeps so many spans of each kind. Older ones are joined.
 const SPANS_MAX: usize = 32;
-/// An order names so many of its ancestors.
+/// A series names so many of its ancestors.
 const ANCESTORS_MAX: usize = 16;
 
 /// Notes that the clock shows `now_s` where `expected_s` was due. An outage and a clock that was set forward look alike, so
@@ -30,8 +31,8 @@ pub fn note_unwatched(spans: &mut Vec<TimeSpan>, expected_s: i64, now_s: i64) {
     }
 }
 
-/// Notes that the clock was set back from `expected_s` to `now_s`. Only time that an uploader has lived through comes a second time,
-/// so a clock that returns from a short trip into the future puts no other moment in doubt.
+/// Notes that the clock was set back from `expected_s` to `now_s`. Only time that an uploader has lived through comes a second
+/// time, so a clock that returns from a short trip into the future puts no other restore point in doubt.
 pub fn note_set_back(mark: &mut BackupMark, expected_s: i64, now_s: i64) {
     let end = TimeSpan { from_s: expected_s, to_s: expected_s };
     let (spans, mut from_s) = (&mut mark.repeated_spans, now_s);
@@ -49,14 +50,14 @@ pub fn note_set_back(mark: &mut BackupMark, expected_s: i64, now_s: i64) {
     }
 }
 
-/// The order after `last`, in the same lineage if `last` names one. A restore takes the order with the latest time, so that must
-/// rise even if the clocks were set back.
+/// The series after `last`, in the same lineage if `last` names one. A restore takes the series with the latest time, so that
+/// must rise even if the clocks were set back.
 pub fn successor(last: &BackupSeries, run: u64, unix_s: i64) -> BackupSeries {
     let lineage = if last.lineage == 0 { run } else { last.lineage };
     BackupSeries { run, lineage, unix_s: unix_s.max(last.unix_s.saturating_add(1)), ..last.clone() }
 }
 
-/// A stopped order that hands the settings of `last` to a new history.
+/// A stopped series that hands the settings of `last` to a new timeline.
 pub(crate) fn bequest(last: &BackupSeries) -> BackupSeries {
     let parent = if last.lineage == 0 { last.run } else { last.lineage };
     let mut ancestors = last.ancestors.clone();
@@ -86,7 +87,7 @@ pub struct Boundary {
     pub others: u64,
 }
 
-/// What a member that may have to upload looks at, all of one moment.
+/// A consistent view of the state that a member needs in order to upload.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BackupView {
     /// The backup.
@@ -95,14 +96,14 @@ pub struct BackupView {
     pub applied: Boundary,
     /// Whether all members keep the sequence and the tokens of marks: the cluster has feature level 3.
     pub has_tokens: bool,
-    /// The cluster's history.
+    /// The cluster's timeline.
     pub timeline: Timeline,
     /// The fingerprint of the data that the cluster began with.
     pub fingerprint: u64,
 }
 
 impl BackupView {
-    /// The running order and its mark; `None`: nothing is to be uploaded.
+    /// The running series and its mark; `None`: nothing is to be uploaded.
     pub fn running(&self) -> Option<(&BackupSeries, &BackupMark)> {
         let BackupState { series: Some(series), mark: Some(mark), .. } = &self.state else { return None };
         (series.run != 0).then_some((series, mark))
@@ -125,12 +126,12 @@ impl Backup {
         (self.0.series.is_some() || self.0.trial.is_some()).then(|| self.0.clone())
     }
 
-    /// An order counts from its own entry on. `index`: that entry.
+    /// A series counts from its own entry on. `index`: that entry.
     pub(crate) fn begin(&mut self, series: &BackupSeries, index: u64) {
         let current = self.0.series.as_ref().map_or(0, |series| series.run);
         // Of one that stops, or that changes only how long things are kept, what was uploaded stays known.
         if series.run != 0 && series.run != current {
-            // The new order prunes the earlier ones, so it must know which of their time nobody has watched.
+            // The new series prunes the earlier ones, so it must know which of their time nobody has watched.
             let BackupMark { mut unwatched, checked_unix_s, .. } = self.0.mark.take().unwrap_or_default();
             let watched_s = self.0.series.as_ref().map_or(0, |last| last.unix_s).max(checked_unix_s);
             if watched_s != 0 {
@@ -142,9 +143,9 @@ impl Backup {
         self.0.series = Some(series.clone());
     }
 
-    /// Takes the word of a member, unless it is of another order, or behind what is known.
+    /// Accepts a member's mark, unless it belongs to another series or is behind the known one.
     pub(crate) fn mark(&mut self, mark: &BackupMark) {
-        // While members are upgraded one by one, an order may come to some that pass over it.
+        // While members are upgraded one by one, a series may come to some that pass over it.
         if self.0.series.is_none() {
             self.0.series.clone_from(&mark.series);
         }
@@ -162,7 +163,7 @@ impl Backup {
         self.0.trial = Some(trial.clone());
     }
 
-    /// Keeps each member's newest report on the trial, and on the order.
+    /// Keeps each member's newest report on the trial, and on the series.
     pub(crate) fn report(&mut self, report: &BackupReport, is_member: impl Fn(u64) -> bool) {
         let BackupState { series, reports, trial, .. } = &mut self.0;
         let reports = match (trial, series) {

@@ -1,7 +1,7 @@
-//! The cluster's version and the way down from it: which target a downgrade may have.
+//! Parses cluster versions, and decides which target version a downgrade may have.
 //!
-//! Owns the rule and the reading of versions. Who lowers the version, and when, is the server's. Invariant: [`check`] is a
-//! pure function of the state, so that every member decides alike.
+//! The server decides when to lower the version. Invariant: [`check`] is a pure function of the state, so that every member
+//! decides alike.
 
 use crate::error::Error;
 use std::fmt;

@@ -1,8 +1,8 @@
-//! Rounds of digests: every member tells, in the log, what its state comes to at one place of the log.
+//! Detects corruption with rounds of digests: every member reports, through the log, the digest of its state at one log index.
 //!
-//! Owns the reports of the newest round and the verdict over them. Knows nothing of intervals or repairs. Invariant: the
-//! verdict is a pure function of the log and the table of members, so that all members, the wrong one included, name the
-//! same ones. The majority of the voters is right; without one nobody is.
+//! This module holds the reports of the newest round and the verdict on them. It neither schedules rounds nor repairs. Invariant:
+//! the verdict is a pure function of the log and the table of members, so all members, including a corrupt one, reach the same
+//! verdict. The digest of a majority of the voters counts as correct. Without such a majority, no digest does.
 
 use crate::meta::members::Membership;
 use quorate_proto::quoratepb::{DigestReport, DigestRound};

@@ -1,7 +1,7 @@
 //! The limits that operators have set, and the keys and bytes that each limited prefix holds.
 //!
-//! The store enforces only the limits on keys and bytes (see `apply/limits.rs`). Each member enforces rates and blocks itself. The store
-//! has no clock, so a limit that has ended stays until a command removes it.
+//! The store enforces only the limits on keys and bytes (see `apply/limits.rs`). Each member enforces rate limits and blocks
+//! itself. The store has no clock, so a limit that has ended stays until a command removes it.
 
 use crate::error::Error;
 use quorate_proto::quoratepb::limit::Kind;

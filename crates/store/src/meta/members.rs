@@ -1,9 +1,8 @@
-//! The members of the cluster: who they are, who may come, and who must never come back.
+//! The table of the cluster's members and removed members, and the rules of membership changes.
 //!
-//! Owns the rules of a change and what it does to the table. Knows nothing of quorums, connections or progress: those are
-//! the leader's. Invariant: the ids of the table are exactly the voters and learners of raft's configuration, since both
-//! change by the same entry; [`Membership::check`] is a pure function of the table and the change, so that every member
-//! decides alike.
+//! The leader checks quorums, connections and progress. Invariants: the ids in the table are exactly the voters and learners of
+//! Raft's configuration, since both change with the same entry. [`Membership::check`] is a pure function of the table and the
+//! change, so that every member decides alike.
 
 mod arrival;
 

@@ -1,4 +1,5 @@
-//! The replicated tables beside the keys: leases, members, versions, the history, the quota, and the states of backup and integrity checks.
+//! The replicated tables beside the keys: leases, members, versions, the timeline, the quota, and the states of backup and
+//! integrity checks.
 
 pub mod backup;
 pub mod command;

@@ -1,7 +1,7 @@
-//! A history is one line of changes. A founding, a restore, an import, a recovery and `--force-new-cluster` each begin one.
+//! A timeline is one line of changes. A bootstrap, a restore, an import, a recovery and `--force-new-cluster` each begin one.
 //!
-//! [`begin`] makes a checkpoint the start of a history, before any member serves it. The first leader then draws the history's id,
-//! and the log carries that to all members. So members that restored one snapshot separately agree, and no two beginnings do.
+//! [`begin`] makes a checkpoint the start of a timeline, before any member serves it. The first leader then draws the timeline's
+//! id, and the log carries that to all members. So members that restored one snapshot separately agree, and no two beginnings do.
 //! An empty store needs no `begin`: it has no parent, and owes nothing.
 
 use crate::meta::backup::{Backup, bequest, successor};
@@ -17,8 +17,8 @@ use quorate_proto::quoratepb::{
 /// While this lease is left from a recovery, no transaction puts a key on a lease. Its digits spell "pause".
 pub const PAUSE_LEASE: i64 = 0x70_6175_7365;
 
-/// After a loss, the revision is the number of microseconds since this time: 2026-01-01, in s since 1970. No history makes a million
-/// revisions a second, so that is beyond every earlier history, also those that nobody knows of any more.
+/// After a loss, the revision is the number of microseconds since this time: 2026-01-01, in s since 1970. No timeline makes a
+/// million revisions a second, so that is beyond every earlier timeline, also those that nobody knows of any more.
 const EPOCH_S: i64 = 1_767_225_600;
 const REVISIONS_PER_S: i64 = 1_000_000;
 /// The distance from the known revisions where the clock is behind them.
@@ -26,10 +26,10 @@ const FALLBACK_BUMP: i64 = 1_000_000_000;
 /// The lost members may have held so many elections that nobody has seen. The term also reaches the number of milliseconds since the
 /// epoch, which is beyond that of an earlier recovery of which no trace is left.
 const TERM_BUMP: u64 = 1_000;
-/// A recovered cluster remembers so many histories that it has replaced.
+/// A recovered cluster remembers so many timelines that it has replaced.
 const REPLACED_MAX: usize = 32;
 
-/// The arguments in which the beginnings of histories differ.
+/// The arguments in which the beginnings of timelines differ.
 #[derive(Clone, Debug, Default)]
 pub struct Beginning {
     /// The parent's term. Clients take a lower one under the same cluster id for a sign of old data.
@@ -42,7 +42,7 @@ pub struct Beginning {
     pub succession: Succession,
     /// Set if a backup that runs is to go on. Otherwise only its retention is kept, for the next one.
     pub backup: Option<NextSeries>,
-    /// Replaces the retention in the data, which may be that of an old moment.
+    /// Replaces the retention in the data, which may be that of an old restore point.
     pub retention: Option<BackupRetention>,
     /// Set for a copy that must never touch its original. It has no parent, replaces nobody, and has no backup.
     pub is_drill: bool,
@@ -59,7 +59,7 @@ pub struct Loss {
     pub lock_pause_s: i64,
 }
 
-/// The order with which the backup goes on.
+/// The series with which the backup goes on.
 #[derive(Clone, Debug, Default)]
 pub struct NextSeries {
     /// Random, and not 0.
@@ -77,7 +77,7 @@ pub struct NextSeries {
 #[error("--bump-revision is too large: the newest revision is {0}")]
 pub struct RevisionOverflow(i64);
 
-/// Makes a checkpoint the start of a new history. It is durable when the checkpoint is.
+/// Makes a checkpoint the start of a new timeline. It is durable when the checkpoint is.
 pub fn begin(checkpoint: &mut Checkpoint, beginning: &Beginning) -> Result<(), RevisionOverflow> {
     let (parent, revision) = (checkpoint.timeline.unwrap_or_default(), checkpoint.revision);
     let mut timeline = Timeline {
@@ -138,7 +138,7 @@ fn keep_deliverable_notices(checkpoint: &mut Checkpoint, flag_url: &str) {
     checkpoint.succession.iter_mut().for_each(|succession| succession.notices.retain(|notice| notice.url == url));
 }
 
-/// Joins the lists of replaced histories, each id once.
+/// Joins the lists of replaced timelines, each id once.
 fn succession(mut timelines: Vec<Replaced>, parent: u64, given: &Succession) -> Succession {
     let parent = Replaced { id: parent, is_witnessed: false };
     for replaced in given.timelines.iter().chain([&parent]).filter(|replaced| replaced.id != 0) {
@@ -179,7 +179,7 @@ fn protect_clients(checkpoint: &mut Checkpoint, loss: Loss) -> Result<(), Revisi
     Ok(())
 }
 
-/// The parent's members may have uploaded entries that this history lacks, so its order never goes on.
+/// The parent's members may have uploaded entries that this timeline lacks, so its series never goes on.
 fn next_backup(state: BackupState, beginning: &Beginning, index: u64) -> Option<BackupState> {
     let (last, mark) =
         (state.series.or(beginning.retention.map(|_| BackupSeries::default()))?, state.mark.unwrap_or_default());
@@ -205,7 +205,7 @@ fn next_backup(state: BackupState, beginning: &Beginning, index: u64) -> Option<
     backup.record()
 }
 
-/// The id that a batch of commands gives to a history that has none.
+/// The id that a batch of commands gives to a timeline that has none.
 pub fn named_by(batch: Bytes) -> Option<u64> {
     CommandBatch::decode(batch).ok()?.commands.into_iter().find_map(|command| match command.operation {
         Some(Operation::FeatureLevelSet(set)) if set.timeline != 0 => Some(set.timeline),
@@ -213,22 +213,22 @@ pub fn named_by(batch: Bytes) -> Option<u64> {
     })
 }
 
-/// A member's place among histories, as far as it knows.
+/// The timeline that a member belongs to, as far as the member knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TimelineId {
-    /// The history's id; 0: the member has not learned of one.
+    /// The timeline's id; 0: the member has not learned of one.
     pub id: u64,
     /// With an id, the entry that gave it. Without, an entry that the member knows to be committed.
     pub index: u64,
 }
 
 impl TimelineId {
-    /// Of a store with this history that has applied the entry `applied_index`.
+    /// Of a store with this timeline that has applied the entry `applied_index`.
     pub fn of(timeline: &Timeline, applied_index: u64) -> Self {
         Self { id: timeline.id, index: if timeline.id == 0 { applied_index } else { timeline.named_index } }
     }
 
-    /// Whether both may be of one history. A member without an id is of another one if it is past the entry that gave the id.
+    /// Whether both may be of one timeline. A member without an id is of another one if it is past the entry that gave the id.
     pub fn fits(self, other: Self) -> bool {
         match (self.id, other.id) {
             (0, 0) => true,

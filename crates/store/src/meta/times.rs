@@ -1,7 +1,7 @@
-//! When the store was at which revision, as far back as its history goes.
+//! Maps wall-clock times to revisions, as far back as the store's history goes.
 //!
-//! Knows no clock: the leader notes the time in the log. Invariants: revisions rise, and so do times unless clocks were set
-//! back; of old marks fewer are kept, so that their number is bounded.
+//! This module has no clock: the leader notes the time in the log. Invariants: revisions rise, and so do times unless clocks were
+//! set back. Old marks are thinned out, so that their number is bounded.
 
 use quorate_proto::quoratepb::TimeMark;
 

@@ -184,8 +184,8 @@ impl Compaction {
                     });
                     Some(Stage::Pruning(Pruning::default()))
                 }
-                // Hashing failed on a broken record, which `HashRun::step` has already reported to `Core`. The
-                // compaction continues without a hash.
+                // Hashing failed on a corrupt record, which `HashRun::step` has already reported to `Core`. The compaction
+                // continues without a hash.
                 Err(_) => Some(Stage::Pruning(Pruning::default())),
             },
             Stage::Pruning(pruning) => {

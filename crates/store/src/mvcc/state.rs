@@ -113,9 +113,9 @@ pub(crate) struct State {
     /// they connect, to refuse a peer that started with other data. See [`crate::reader::ClusterReader::fingerprint`] for its
     /// special values.
     pub(crate) fingerprint: u64,
-    /// The history that this store belongs to.
+    /// The timeline that this store belongs to.
     pub(crate) timeline: Timeline,
-    /// The histories and voters that this history has replaced, if a recovery began it.
+    /// The timelines and voters that this timeline has replaced, if a recovery began it.
     pub(crate) succession: Option<Succession>,
     /// The revision of the empty record that etcd's `snapshot restore --bump-revision` writes to raise the revision, or
     /// 0 if there is none. HashKV must include that record to match etcd. The value is at most `compact_revision`.
@@ -252,7 +252,7 @@ impl Core {
         Error::Corrupt
     }
 
-    /// Returns whether the store has a broken record that another member may be able to repair.
+    /// Returns whether the store has a corrupt record that another member may be able to repair.
     pub(crate) fn awaits_repair(&self) -> bool {
         !self.health.is_sound() && !self.health.is_quarantined() && self.state.read().members.iter().count() > 1
     }
@@ -369,7 +369,7 @@ impl State {
         self.alarms.iter().any(|alarm| alarm.kind == kind as i32)
     }
 
-    /// Returns whether a lease is left from a history that lost writes. Its holder must not believe in it any longer.
+    /// Returns whether a lease is left from a timeline that lost writes. Its holder must not believe in it any longer.
     pub(crate) fn is_frozen(&self, id: i64) -> bool {
         let frozen = self.timeline.frozen_leases;
         frozen != 0 && self.leases.get(id).is_some_and(|lease| lease.renewals <= frozen)

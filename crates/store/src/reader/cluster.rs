@@ -35,18 +35,18 @@ impl ClusterReader<'_> {
         FeatureLevel(self.core.feature_level.load(Relaxed))
     }
 
-    /// Returns the cluster's seed: a fingerprint of the restored or imported data with which the cluster started.
-    /// Returns `EMPTY_FINGERPRINT` if the cluster started without data, and 0 if this store does not know the seed.
+    /// Returns the cluster's data fingerprint, which identifies the restored or imported data with which the cluster started.
+    /// Returns `EMPTY_FINGERPRINT` if the cluster started without data, and 0 if this store does not know the fingerprint.
     pub fn fingerprint(&self) -> u64 {
         self.core.state.read().fingerprint
     }
 
-    /// Returns the history that the store belongs to.
+    /// Returns the timeline that the store belongs to.
     pub fn timeline(&self) -> Timeline {
         self.core.state.read().timeline
     }
 
-    /// Returns whom this history has replaced. It is empty unless a recovery began the history.
+    /// Returns whom this timeline has replaced. It is empty unless a recovery began the timeline.
     pub fn succession(&self) -> Succession {
         self.core.state.read().succession.clone().unwrap_or_default()
     }

@@ -40,7 +40,7 @@ impl HealthReader<'_> {
         self.core.health.reason()
     }
 
-    /// Starts a scrub, which reads all records to find broken ones.
+    /// Starts a scrub, which reads all records to find corrupt ones.
     pub fn scrub(&self) -> Scrub {
         Scrub::new(self.core.clone())
     }

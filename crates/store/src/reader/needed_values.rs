@@ -1,7 +1,7 @@
 //! Finds the stored values that a write may need, and reads them before the write enters the log.
 //!
 //! A command in the log must have the same outcome wherever it is applied, also in a restore. So it cannot be refused for a
-//! broken record there, and can only wait for a repair. None may come, so the member that proposes it reads first.
+//! corrupt record there, and can only wait for a repair. None may come, so the member that proposes it reads first.
 
 use super::StoreReader;
 use crate::error::Error;
@@ -86,7 +86,7 @@ impl NeededValues {
         }
     }
 
-    /// Reads the values, and fails if one is broken. Returns false if it has stopped because that takes more than `work_max`.
+    /// Reads the values, and fails if one is corrupt. Returns false if it has stopped because that takes more than `work_max`.
     pub fn read(&self, reader: &StoreReader, work_max: u64) -> Result<bool, Error> {
         let (mut work, mut value) = (0, Vec::new());
         for request in self.outcome.iter().chain(&self.reply) {

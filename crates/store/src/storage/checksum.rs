@@ -1,7 +1,8 @@
-//! The CRC-32C of joined pieces from those of the pieces, without looking at a byte again.
+//! Combines the CRC-32C checksums of pieces into that of their concatenation, without reading the bytes again.
 //!
-//! To go on behind so many bytes is a linear map on the 32 bits of a checksum, and the maps for 1, 2, 4 ... bytes are made once:
-//! a hundredth of what `crc32c::crc32c_combine` takes, which makes them each time, and of what the bytes of a large piece take.
+//! Appending a given number of bytes is a linear map on the 32 bits of a checksum. The maps for 1, 2, 4 ... bytes are computed
+//! once. So combining takes a hundredth of the time of `crc32c::crc32c_combine`, which computes them on each call, and of the
+//! time to checksum a large piece.
 
 use std::array::from_fn;
 use std::sync::LazyLock;

@@ -1,7 +1,7 @@
-//! The whole store at one moment, for readers that take their time: backups in other formats.
+//! A point-in-time view of the whole store, for slow readers such as backups in other formats.
 //!
-//! Owns nothing but the way to the records. Invariant: what a moment tells never changes, whatever is applied or
-//! compacted meanwhile; the files that it reads stay on the disk for as long as it lives, so its holder bounds its life.
+//! Invariant: the contents of a view never change, whatever is applied or compacted meanwhile. Its files stay on the disk for as
+//! long as it lives, so its holder must bound its lifetime.
 
 use crate::error::DiskError;
 use crate::storage::persist::BuiltSnapshot;

@@ -1,7 +1,7 @@
 //! The health of a store: sound, damaged or quarantined.
 //!
-//! A *damaged* store has broken records. Their versions exist, but their values cannot be read, so only the requests that
-//! need those values fail or wait. A *quarantined* store cannot be trusted at all, and serves nothing until it is replaced.
+//! A *damaged* store has corrupt records. Their versions exist, but their values cannot be read, so only the requests that need
+//! those values fail or wait. A *quarantined* store cannot be trusted at all, and serves nothing until it is replaced.
 
 use crate::kv::revision::Revision;
 use crate::storage::key_index::Version;
@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
-/// A broken record, as the index knows it.
+/// A corrupt record, as the index knows it.
 pub(crate) struct Wanted {
     pub(crate) key: Bytes,
     pub(crate) version: Version,
-    /// The latest copy from another member, if the broken bytes could not say whether it is right.
+    /// The latest copy from another member, if the corrupt bytes could not say whether it is right.
     pub(crate) told: Option<Bytes>,
 }
 
@@ -26,7 +26,7 @@ pub(crate) struct Health {
     reason: Mutex<Option<String>>,
     /// Every request asks, so this needs no lock. It changes only under the lock of `reason`.
     is_quarantined: AtomicBool,
-    /// The broken records that are in use, as of the latest examination.
+    /// The corrupt records that are in use, as of the latest examination.
     pub(crate) wanted: Mutex<BTreeMap<Revision, Wanted>>,
 }
 

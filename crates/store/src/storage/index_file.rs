@@ -1,8 +1,8 @@
 //! `INDEX` is a copy of the key index on disk, which spares a start from inserting every version of the log one by one.
 //!
-//! The file covers the segments that were sealed when it was begun, and a start reads only the later ones. It is a
-//! cache: if it is missing or broken, or if a compaction has changed a covered segment, the start builds the index from
-//! the footers instead. So no failure here is an error.
+//! The file covers the segments that were sealed when it was begun, and a start reads only the later ones. It is a cache: if it
+//! is missing or corrupt, or if a compaction has changed a covered segment, the start builds the index from the footers instead.
+//! So no failure here is an error.
 //!
 //! ```text
 //! "QKEY" | version u32 | frames: length u32 | crc32c u32 (of all payloads so far) | payload
@@ -132,7 +132,7 @@ impl IndexReader {
         Some(Self { description, frames })
     }
 
-    /// Reads the index, and calls `leased` with each key that has a lease. Returns `None` if the file is broken.
+    /// Reads the index, and calls `leased` with each key that has a lease. Returns `None` if the file is corrupt.
     pub(crate) fn read(mut self, leased: &mut dyn FnMut(&[u8], i64)) -> Option<KeyIndex> {
         let mut import = Import::new(self.frames.length);
         loop {
@@ -154,7 +154,7 @@ struct Frames {
 }
 
 impl Frames {
-    /// Returns the payload of the next frame, or `None` if it is missing or broken.
+    /// Returns the payload of the next frame, or `None` if it is missing or corrupt.
     fn next(&mut self) -> Option<&[u8]> {
         let head = read_exact_at(&*self.file, self.position, FRAME_HEAD_BYTES).ok()?;
         let (start, length) = (self.position + FRAME_HEAD_BYTES as u64, u32_at(&head, 0));

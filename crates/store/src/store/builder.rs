@@ -1,7 +1,7 @@
-//! A new store made of history from elsewhere: a backup, another program's data.
+//! Builds a new store from the records of a backup or of another program.
 //!
-//! Owns the order: records first, then the checkpoint that makes them a store. Does not own where the history comes
-//! from. Invariant: before `finish` returned, the directory is no store with data, and making it again starts anew.
+//! The caller supplies the records first, and then the checkpoint that makes them a store. Invariant: until `finish` has
+//! returned, the directory does not count as a store with data, and another build starts from the beginning.
 
 use crate::error::DiskError;
 use crate::kv::revision::Revision;
@@ -25,7 +25,7 @@ pub struct StoreBuilder {
 }
 
 impl StoreBuilder {
-    /// Begins a store below `root`. What an earlier seed that was not finished left there is removed; a store is refused.
+    /// Begins a store below `root`. Removes the files of an unfinished build, and refuses an existing store.
     pub fn begin(disk: Arc<dyn Disk>, root: &str, config: RevLogConfig) -> Result<Self, DiskError> {
         let (home, checkpoint) = StoreDirectory::open(disk.clone(), root)?;
         if checkpoint.is_some() {

@@ -1,4 +1,4 @@
-//! Rebuilds broken records from the commands in the write-ahead log.
+//! Rebuilds corrupt records from the commands in the write-ahead log.
 //!
 //! The log does not say which commands succeeded, or at which revision. So each value that it names for a key is only a
 //! candidate, and the record's checksum decides.
@@ -25,7 +25,7 @@ struct Candidate {
     author: Bytes,
 }
 
-/// The values in a log. It is decoded only if a record is broken.
+/// The values in a log. It is decoded only if a record is corrupt.
 pub(super) struct LoggedValues<'a> {
     batches: &'a [(u64, Bytes)],
     /// The candidates of each key, in the order of the log.
@@ -37,7 +37,7 @@ impl<'a> LoggedValues<'a> {
         Self { batches, by_key: OnceCell::new() }
     }
 
-    /// Returns those broken records of a segment that can be rebuilt byte for byte, by their offsets.
+    /// Returns those corrupt records of a segment that can be rebuilt byte for byte, by their offsets.
     pub(super) fn rebuild(&self, items: &[Salvaged]) -> BTreeMap<u32, Record> {
         let (mut rebuilt, mut searches) = (BTreeMap::new(), BTreeMap::new());
         for item in items.iter().rev() {
@@ -108,7 +108,7 @@ fn note_txn(txn: TxnRequest, note: &mut dyn FnMut(Bytes, Bytes)) {
     }
 }
 
-/// Returns a record with zeros for its value and its author. It has the broken one's length, so commands cost the same with it.
+/// Returns a record with zeros for its value and its author. It has the corrupt one's length, so commands cost the same with it.
 pub(super) fn placeholder(broken: &CorruptRecord) -> Record {
     let version = Version::from(&broken.entry);
     let value_bytes =
@@ -122,7 +122,7 @@ fn record_with(broken: &CorruptRecord, value: &[u8], author: Bytes) -> Record {
     Record { revision: version.revision(), deletion: version.is_deletion(), key_value: key_value.into(), author }
 }
 
-/// Returns the bytes that lie where a broken record had its value and its author.
+/// Returns the bytes that lie where a corrupt record had its value and its author.
 fn remains_of(broken: &CorruptRecord) -> Candidate {
     let payload = RECORD_OVERHEAD + usize::from(broken.entry.location.author_bytes);
     let value = value_range(&placeholder(broken).key_value);

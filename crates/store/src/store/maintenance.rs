@@ -94,8 +94,8 @@ impl Store {
         self.compaction.defragment(&mut self.log);
     }
 
-    /// Returns whether a file may still hold a value that was compacted before [`Self::defragment`]. That lasts as long as
-    /// the disk is too full, or such a file has a broken record.
+    /// Returns whether a file may still hold a value that was compacted before [`Self::defragment`]. That lasts as long as the
+    /// disk is too full, or such a file has a corrupt record.
     pub fn is_defragmenting(&self) -> bool {
         self.compaction.holds_defragmentation() || self.log.is_defragmenting()
     }

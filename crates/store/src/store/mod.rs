@@ -35,10 +35,10 @@ use std::sync::atomic::Ordering::Acquire;
 /// The revision of an empty store, as in etcd.
 pub const FIRST_REVISION: i64 = 1;
 
-/// The seed of a cluster that starts without data. A store takes this value when it applies the first log entry.
+/// The data fingerprint of a cluster that starts without data. A store takes this value when it applies the first log entry.
 ///
-/// A *seed* identifies a cluster's initial data. The seed of a restored or imported cluster is a fingerprint of that
-/// data, and never equals this value.
+/// A *data fingerprint* identifies a cluster's initial data. That of a restored or imported cluster is computed from that data,
+/// and never equals this value.
 pub const EMPTY_FINGERPRINT: u64 = 1;
 
 /// Settings that may differ between members.

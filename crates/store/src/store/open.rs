@@ -47,8 +47,8 @@ impl Store {
     /// Opens the store like [`Self::open`], but tolerates segments whose records cannot be listed if the cluster has other members that can
     /// send a replacement.
     ///
-    /// Such a store opens quarantined and without records. The caller may then only receive and install
-    /// a snapshot. The broken files stay untouched until then.
+    /// Such a store opens quarantined and without records. The caller may then only receive and install a snapshot. The corrupt
+    /// files stay untouched until then.
     pub fn open_to_repair(
         disk: Arc<dyn Disk>,
         root: &str,

@@ -61,7 +61,7 @@ pub struct Repaired {
     pub left: usize,
 }
 
-/// Finds this store's broken records, takes copies of them, and lends copies to other members. Any thread may use it.
+/// Finds this store's corrupt records, takes copies of them, and lends copies to other members. Any thread may use it.
 #[derive(Clone, Copy)]
 pub struct Repair<'a> {
     reader: &'a StoreReader,
@@ -105,8 +105,8 @@ impl Repair<'_> {
         }
     }
 
-    /// Reads the live records of some segments, and returns the broken ones, or `None` if they are too many. A segment whose
-    /// footer is broken gets a substitute.
+    /// Reads the live records of some segments, and returns the corrupt ones, or `None` if they are too many. A segment whose
+    /// footer is corrupt gets a substitute.
     fn find_corrupt(&self, suspects: &[Arc<Segment>]) -> Option<BTreeMap<Revision, Wanted>> {
         if suspects.iter().any(|segment| segment.condition().is_foreign()) {
             return None;

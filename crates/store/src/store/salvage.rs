@@ -1,6 +1,6 @@
 //! Makes a new store of what can be read in another one's files, offline, and names what is lost.
 //!
-//! 1. [`Salvage::copy`] copies the records. A broken one is rebuilt from the write-ahead log, or else gets a *placeholder* for
+//! 1. [`Salvage::copy`] copies the records. A corrupt one is rebuilt from the write-ahead log, or else gets a *placeholder* for
 //!    its value. So every version keeps its revision.
 //! 2. [`Replay`] applies the entries of the log that the store lacked, with the outcomes that they had.
 //! 3. [`Replay::finish`] deletes the keys that still have a placeholder, and compacts the history that has one.

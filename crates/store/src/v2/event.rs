@@ -1,4 +1,4 @@
-//! Events, and nodes as they were at one.
+//! The events of the v2 tree, and the state of a node at an event.
 
 use bytes::Bytes;
 

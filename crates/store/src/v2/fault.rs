@@ -1,4 +1,4 @@
-//! Why a request has no event: etcd's codes, with what clients are told beside them.
+//! The errors of v2 requests: etcd's codes, and the details that clients get with them.
 
 /// The codes that the tree gives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
-//! The newest events, so that whoever asks again misses nothing in between.
+//! Keeps the newest v2 events, so that a client that watches again misses none in between.
 //!
-//! Invariant: the events' indexes have no gap, and the last one's is the tree's.
+//! Invariant: the events' indexes have no gap, and the last event has the tree's index.
 
 use super::event::{Action, Event};
 use super::fault::{Code, Fault};

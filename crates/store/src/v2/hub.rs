@@ -1,8 +1,8 @@
-//! Who waits for changes of the tree.
+//! The watchers of the v2 tree.
 //!
-//! Invariant: a watcher gets each event that concerns it once, in order, from the index it asked for on; one that cannot
-//! take its events in time is ended, so that it costs no more than [`STREAM_EVENTS_MAX`] events or [`STREAM_BYTES_MAX`].
-//! All watchers together keep only the history and the events of two sweeps ([`SWEEP_BYTES`]).
+//! Invariant: a watcher gets each matching event once and in order, starting at the index that it requested. A watcher that reads
+//! too slowly is cancelled, so that it costs no more than [`STREAM_EVENTS_MAX`] events or [`STREAM_BYTES_MAX`]. All watchers
+//! together keep only the history and the events of two sweeps ([`SWEEP_BYTES`]).
 
 use super::SECURITY;
 use super::event::Event;

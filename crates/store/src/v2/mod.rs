@@ -1,10 +1,10 @@
-//! etcd's v2 tree: directories and files with an index of its own, and whoever waits for its changes.
+//! etcd's v2 tree: directories and files with an index of their own, the newest events, and the watchers.
 //!
-//! Owns the tree, the newest events and the watchers. Does not own the HTTP API (`server`), nor time: every change brings
-//! the times that it needs along, and what dies of old age is told by the leader (`Tree::expire`). Invariant: each
-//! change that takes place raises the index by one and leaves exactly one event in the history.
+//! The HTTP API is in `server`. This module has no clock: every change carries the times that it needs, and the leader decides
+//! when keys expire (`Tree::expire`). Invariant: each successful change raises the index by one and leaves exactly one event in
+//! the history.
 //!
-//! Paths are as etcd's own: "/1/…" for the keys of clients, "/2/…" for users and roles. Members' records ("/0/…") are kept
+//! Paths are the same as in etcd: "/1/…" for the keys of clients, "/2/…" for users and roles. Members' records ("/0/…") are kept
 //! elsewhere, but count in the index.
 
 mod event;

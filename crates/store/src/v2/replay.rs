@@ -1,4 +1,4 @@
-//! Another store's tree taken over: what it recorded, and the changes behind that.
+//! Imports the v2 tree of another store: first its recorded state, then the changes that followed.
 
 use super::hub::Hub;
 use super::stats::Stats;

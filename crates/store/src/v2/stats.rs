@@ -1,4 +1,4 @@
-//! What was asked of the tree since start, for `/v2/stats/store`. Each member counts for itself.
+//! Counts the operations on the v2 tree since startup, for `/v2/stats/store`. Each member counts for itself.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;

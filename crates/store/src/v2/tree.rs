@@ -1,4 +1,4 @@
-//! The tree's operations: what each one does, and why it may not. The same on every member.
+//! The operations on the v2 tree, and their errors. They have the same result on every member.
 
 use super::event::{Action, Event, Image};
 use super::fault::{Code, Fault};

@@ -1,7 +1,7 @@
-//! Output that somebody reads as it comes: a terminal, a pipe, the socket of a collector.
+//! Writes the log to an output that has a reader: a terminal, a pipe, or the socket of a collector.
 //!
-//! Owns what a reader that stands still has missed. The invariants: such a reader holds the process up once, for
-//! [`TIMEOUT`]; lines stay whole, and the first one after a gap says how many are missing.
+//! Invariants: a stalled reader blocks the process only once, for [`TIMEOUT`]. Lines stay whole, and the first one after a gap
+//! says how many are missing.
 
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};

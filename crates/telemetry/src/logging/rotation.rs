@@ -1,8 +1,8 @@
-//! A log file that is set aside when it is full.
+//! Log rotation: renames a log file when it is full.
 //!
-//! Owns the files set aside: their names (`etcd-2026-11-21T17-20-13.123.log`, as etcd's), how many and how old they may
-//! be, and their compression. The invariant: no line is split between two files, and none is lost when setting aside
-//! fails; then the file goes on growing.
+//! This module names the rotated files as etcd does (`etcd-2026-11-21T17-20-13.123.log`), limits their number and age, and
+//! compresses them. Invariant: no line is split between two files. If a rotation fails, the file goes on growing and no line is
+//! lost.
 
 use crate::logging::LogRotation;
 use flate2::Compression;

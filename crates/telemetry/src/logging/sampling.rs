@@ -1,6 +1,6 @@
-//! How many equal lines a second may bring: the first hundred, then every hundredth, as in etcd's log.
+//! Samples repeated log lines as etcd does: in each second, the first hundred equal lines are written, and then every hundredth.
 //!
-//! Owns the counters. Invariant: a line that comes alone is never left out, whatever else is said.
+//! Invariant: a line that is not repeated is never left out, however many other lines are logged.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::atomic::AtomicU64;

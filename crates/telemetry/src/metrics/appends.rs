@@ -1,5 +1,4 @@
-//! What a member tells of itself in `/v2/stats/self`: since when its leader leads, and how much of the log goes from member
-//! to member.
+//! The figures of `/v2/stats/self`: since when the leader has led, and how much of the log is sent between members.
 
 use super::Counter;
 use std::time::{Duration, Instant, SystemTime};

@@ -138,7 +138,7 @@ counted! {
     /// Of reading everything in the background.
     ScrubCounters {
         broken: Counter, "quorate_scrub_broken_total",
-            "Passes that ended at a broken record.";
+            "Passes that ended at a corrupt record.";
         bytes: Counter, "quorate_scrub_bytes_total",
             "Bytes of stored records that the background read and found whole.";
         passes: Counter, "quorate_scrub_passes_total",
@@ -152,7 +152,7 @@ counted! {
         bytes: Counter, "quorate_repair_record_bytes_total",
             "Bytes of records that other members sent for that.";
         records: Counter, "quorate_repair_records_total",
-            "Broken records that were repaired from other members, one by one.";
+            "Corrupt records that were repaired from other members, one by one.";
         reused_bytes: Counter, "quorate_repair_reused_bytes_total",
             "Bytes of records of such stores that this member had already, and that were not sent.";
         snapshot_bytes: Counter, "quorate_repair_snapshot_bytes_total",

@@ -1,6 +1,6 @@
-//! What a member measured over the last hour, for charts that outlive the page that draws them.
+//! A member's metrics of the last hour, so that the dashboard's charts survive a reload of the page.
 //!
-//! One row for each ten seconds: rates and percentiles of what happened between two looks. Bounded by the hour.
+//! There is one row for each ten seconds, with the rates and percentiles of that interval.
 
 use super::{Histogram, Metrics};
 use parking_lot::Mutex;

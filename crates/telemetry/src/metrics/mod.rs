@@ -1,7 +1,7 @@
-//! What the server counts, under etcd's names, and the text that monitoring reads.
+//! The server's metrics, under etcd's names, and the page that Prometheus reads.
 //!
-//! Everything counted while serving is an atomic reached through a handle that was resolved once: no name or label is
-//! looked up per call. What others know already (the store's figures, the node's status) is asked when the page is made.
+//! Each counter is an atomic behind a handle that is resolved once, so no name or label is looked up per call. Figures that exist
+//! elsewhere, such as the store's sizes and the node's status, are read when the page is made.
 
 mod appends;
 mod cluster_versions;

@@ -1,4 +1,4 @@
-//! What is counted of the traffic with one member.
+//! The metrics of the traffic with one peer.
 
 use super::{Counter, Gauge, Histogram};
 use parking_lot::Mutex;

@@ -1,7 +1,6 @@
-//! The way to the collector: OTLP over gRPC, on a connection that is made when it is needed.
+//! Exports spans to the collector with OTLP over gRPC. The connection is opened when it is needed.
 //!
-//! The invariant: spans that the collector does not take in time are dropped and counted; nothing waits for it but this
-//! task.
+//! Invariant: spans that the collector does not accept in time are dropped and counted. Only this task waits for the collector.
 
 use super::{Span, otlp};
 use crate::metrics::Metrics;

@@ -1,8 +1,8 @@
-//! Where the time of a sampled call goes: its operation, and under that the stages that it waits for.
+//! Records where the time of a sampled call goes: its operation, and below that the stages that it waits for.
 //!
-//! Owns the stages of the call that the running task is about, and the moments that other threads tell of its commands.
-//! The invariants: calls that are not sampled cost a look at an empty task-local and an atomic zero; what is kept for one
-//! call, and for all commands together, is bounded.
+//! This module holds the stages of the running task's call, and the times that other threads report for its commands. Invariants:
+//! a call that is not sampled only reads an empty task-local and one atomic. Memory is bounded for each call, and for all
+//! commands together.
 
 use super::now_nanoseconds;
 use parking_lot::Mutex;
@@ -33,7 +33,7 @@ pub(super) struct Stage {
     pub(super) end_nanoseconds: u64,
 }
 
-/// A moment within the operation.
+/// A point in time within the operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Event {
     pub(super) name: &'static str,
@@ -101,7 +101,7 @@ impl Drop for OpenStage {
     }
 }
 
-/// Moments of one command; 0: not reached, or at another member.
+/// The times of one command; 0: not reached, or at another member.
 #[derive(Clone, Copy, Debug)]
 struct Instants {
     handed_on: u64,

@@ -1,4 +1,4 @@
-//! What the disk promises, and that it keeps no more than that.
+//! Tests that the disk in memory keeps synced data, and can lose all other data.
 
 use super::{Loss, MemoryDisk, SECTOR_BYTES};
 use quorate_disk::{Disk, DiskFile, read_exact_at};

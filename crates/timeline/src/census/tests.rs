@@ -1,4 +1,4 @@
-//! The words that let a member found a cluster, and those that do not.
+//! Tests which answers of the other members let a member bootstrap a cluster.
 
 use super::*;
 

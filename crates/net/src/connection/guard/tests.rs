@@ -1,4 +1,4 @@
-//! HTTP/2 frames as they come and as the library is given them.
+//! Compares the HTTP/2 frames that a client sends with those that the filter passes to the library.
 
 use super::*;
 use std::sync::Arc;

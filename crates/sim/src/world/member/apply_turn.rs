@@ -134,7 +134,7 @@ impl World {
         }
     }
 
-    /// Whether broken records may be had from other members. A failed disk ends its member instead.
+    /// Whether corrupt records may be had from other members. A failed disk ends its member instead.
     fn can_repair(&self, member: usize) -> bool {
         self.options.integrity && !self.machines[member].disk.has_failed()
     }

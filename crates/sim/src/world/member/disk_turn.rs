@@ -1,4 +1,4 @@
-//! The disk's turn: writes to the log that gathered are made durable together.
+//! The disk's turn: the queued writes to the log are made durable together.
 
 use super::super::{Event, World};
 use super::{DiskJob, End};

@@ -1,4 +1,4 @@
-//! The node's turn: inputs that gathered go in, and its effects are carried out.
+//! The node's turn: it takes the queued inputs, and its effects are carried out.
 
 use super::super::{Event, Machine, World};
 use super::{DiskJob, End};

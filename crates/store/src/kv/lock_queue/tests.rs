@@ -1,4 +1,4 @@
-//! Turns and words over a history that is written between two looks, and compacted.
+//! Tests locks and elections while the store is written and compacted between two reads.
 
 use super::*;
 use parking_lot::Mutex;

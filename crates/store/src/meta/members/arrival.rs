@@ -1,4 +1,4 @@
-//! The changes that give a place to a member that arrives without data (`--initial-cluster-state=auto`).
+//! The membership changes that admit a member that arrives without data (`--initial-cluster-state=auto`).
 //!
 //! It always gets a new id, because the member that had its name may have voted or acknowledged entries. The server and the
 //! simulator both go by [`Membership::step_for`].

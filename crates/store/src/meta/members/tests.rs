@@ -1,4 +1,4 @@
-//! Who may come, change and go: each rule, and what a change leaves.
+//! Tests each rule for adding, changing and removing members, and the table that results.
 
 use super::*;
 

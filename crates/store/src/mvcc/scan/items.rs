@@ -219,8 +219,8 @@ impl RangeItems {
         KeptFiles(views.collect())
     }
 
-    /// Returns whether a broken record may still be repaired with a copy from another member. If `next_encoded` has
-    /// failed at that record, it can be called again after the repair, and resumes there.
+    /// Returns whether a corrupt record may still be repaired with a copy from another member. If `next_encoded` has failed at
+    /// that record, it can be called again after the repair, and resumes there.
     pub fn awaits_repair(&self) -> bool {
         self.core.awaits_repair()
     }

@@ -1,5 +1,5 @@
-//! The power goes at every single operation of a random workload: what is found afterwards is exactly the state of the
-//! latest durable checkpoint, or of the one that was being written.
+//! Cuts the power at every operation of a random workload. The store must then have exactly the state of the latest durable
+//! checkpoint, or of the one that was being written.
 
 use super::{Known, SnapshotSource, StoreDirectory, offer};
 use crate::error::DiskError;

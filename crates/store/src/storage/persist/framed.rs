@@ -1,8 +1,8 @@
 //! A small file with one body, written as a whole: magic, version, length, checksum, body.
 //!
-//! Owns that frame and the way such a file is replaced. Does not own what the body means. Invariant: readers see the
-//! old file or the new one, and any changed byte is noticed. The frame is the same in every version, so that a file of
-//! a later version is told from a broken one.
+//! This module encodes that frame and replaces such a file atomically. It does not interpret the body. Invariant: readers see the
+//! old file or the new one, and any changed byte is noticed. The frame is the same in every version, so that a file of a later
+//! version is told from a corrupt one.
 //!
 //! ```text
 //! magic 4 bytes | version u32 | body length u64 | crc32c u32 (of magic, version, length and body) | body

@@ -1,7 +1,7 @@
-//! Generations: whole states of the store, each in a directory, one of them current.
+//! Manages generations. A generation is a directory with a whole state of the store, and one generation is current.
 //!
-//! Owns the names below the root and when each may go. Does not own what a checkpoint means. Invariant: `CURRENT` names
-//! a directory that is durable; every generation but the first has had a checkpoint from its beginning.
+//! This module names the directories and decides when each may be removed. It does not interpret checkpoints. Invariants:
+//! `CURRENT` names a directory that is durable. Every generation but the first has a checkpoint from its beginning.
 
 use super::framed::{self, Kind};
 use super::snapshot::{Received, SnapshotSink};
@@ -178,7 +178,7 @@ impl StoreDirectory {
         })
     }
 
-    /// The error of a broken copy of the checkpoint. It may be missing, or that of the checkpoint before.
+    /// The error of a corrupt copy of the checkpoint. It may be missing, or that of the checkpoint before.
     pub(super) fn verify_copy(&self) -> Result<(), DiskError> {
         read_checkpoint(&*self.disk, &self.directory(), CHECKPOINT_COPY).map(drop)
     }

@@ -1,7 +1,8 @@
-//! Where the store lives on its disk: generations, the checkpoint, and the snapshot that travels between members.
+//! Persists the store: its generations, its checkpoint, and the snapshot that is sent between members.
 //!
-//! Owns `CURRENT`, the checkpoint files and the snapshot stream. Does not own segments (see `revlog`). Invariant: what
-//! `CURRENT` names is complete and durable, and changes only by one rename. `docs/formats.md` has the bytes.
+//! This module owns `CURRENT`, the checkpoint files and the snapshot stream, and `revlog` owns the segments. Invariant: the
+//! generation that `CURRENT` names is complete and durable, and one rename switches to another. `docs/formats.md` has the
+//! formats.
 
 mod framed;
 mod generations;

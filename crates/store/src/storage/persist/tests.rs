@@ -1,4 +1,4 @@
-//! Generations, checkpoints and the snapshot stream: what is kept, what is refused, and that a refusal changes nothing.
+//! Tests generations, checkpoints and the snapshot stream: data survives, and invalid input is refused without any change.
 
 use super::{Arrived, Known, Received, SnapshotSource, StoreDirectory, offer};
 use crate::error::DiskError;
@@ -472,7 +472,7 @@ fn a_segment_with_a_broken_byte_is_not_shared_by_a_store_that_has_found_damage()
     }
 }
 
-/// Its records are not read for that. What is broken stays so until somebody reads it, and is never taken for a record.
+/// Its records are not read for that. What is corrupt stays so until somebody reads it, and is never taken for a record.
 #[test]
 fn a_store_that_knows_of_no_damage_opens_with_what_it_shared() {
     let (mut broken, mut whole) = (0, 0);

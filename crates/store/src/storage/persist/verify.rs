@@ -1,7 +1,7 @@
-//! Judges a store's files while no member uses them: every checksum, everything that the parts say of each other.
+//! Verifies the files of a stopped member's store: every checksum, and every reference from one part to another.
 //!
-//! Changes nothing on a disk that refuses to be changed, and goes on behind what it finds. Invariant: what is found sound
-//! here opens, and what is not is named with file and offset.
+//! The check works on a read-only disk, and continues after each finding. Invariant: a store that passes can be opened, and all
+//! damage is reported with its file and offset.
 
 use super::generations::{StoreDirectory, missing_checkpoint};
 use crate::error::DiskError;
@@ -25,7 +25,7 @@ pub struct StoreReport {
     pub records: u64,
     /// What is wrong.
     pub errors: Vec<DiskError>,
-    /// Broken parts that exist twice or follow from the rest: the member does without, and writes them anew.
+    /// Corrupt parts that exist twice or follow from the rest: the member does without, and writes them anew.
     pub redundant: Vec<DiskError>,
 }
 

@@ -1,8 +1,8 @@
-//! Tracks damage to a segment's file, and holds the patches that are read in place of broken records.
+//! Tracks damage to a segment's file, and holds the patches that are read in place of corrupt records.
 //!
-//! A *patch* is an intact copy of a broken record from another member or the log which `crate::store::record_repair` has
-//! verified. It is byte for byte what the log's writer once wrote at that offset, so readers cannot distinguish it from
-//! the file. Patches stay in memory until the segment is rewritten.
+//! A *patch* is an intact copy of a corrupt record from another member or the log which `crate::store::record_repair` has
+//! verified. It is byte for byte what the log's writer once wrote at that offset, so readers cannot distinguish it from the file.
+//! Patches stay in memory until the segment is rewritten.
 
 use super::footer::Footer;
 use crate::error::DiskError;
@@ -24,7 +24,7 @@ pub(crate) struct Condition {
     needs_rewrite: AtomicBool,
     /// Whether the file holds intact records that are not the ones this store wrote. No single one can be told wrong.
     is_foreign: AtomicBool,
-    /// The live records according to the key index, if the file's own footer is broken.
+    /// The live records according to the key index, if the file's own footer is corrupt.
     substitute_footer: Mutex<Option<Footer>>,
     /// Whether a rewrite has replaced the segment, or has made it and the key index does not point to all of its records yet.
     is_moving: AtomicBool,
@@ -61,7 +61,7 @@ impl Condition {
         self.is_suspect.store(false, Release);
     }
 
-    /// Records that a rewrite failed at a broken record, so the segment must be examined again.
+    /// Records that a rewrite failed at a corrupt record, so the segment must be examined again.
     pub(super) fn note_failed_rewrite(&self) {
         self.needs_rewrite.store(false, Release);
     }

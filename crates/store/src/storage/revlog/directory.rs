@@ -100,7 +100,7 @@ impl Directory {
         bytes
     }
 
-    /// Decodes a directory that fills `bytes`. Returns `None` if it is broken.
+    /// Decodes a directory that fills `bytes`. Returns `None` if it is corrupt.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (head, rest) = bytes.split_at_checked(HEAD_BYTES)?;
         let encoded_bytes = Self::announced_bytes(head);

@@ -1,8 +1,8 @@
 //! The footer of a sealed segment: an index with one entry per record, followed by a trailer that locates the index.
 //!
-//! The footer is a function of the records before it. So a broken footer can be rebuilt, and the length of the rebuilt
-//! footer proves that no record is missing. Keys are prefix-compressed: `shared` is the number of leading bytes that a
-//! key has in common with the previous key.
+//! The footer is a function of the records before it. So a corrupt footer can be rebuilt, and the length of the rebuilt footer
+//! proves that no record is missing. Keys are prefix-compressed: `shared` is the number of leading bytes that a key has in common
+//! with the previous key.
 //!
 //! ```text
 //! entry:   shared·2 + deletion varint | suffix length varint | suffix | main - previous main varint | sub varint
@@ -128,7 +128,7 @@ pub(crate) struct Trailer {
 }
 
 impl Trailer {
-    /// Decodes a trailer of `TRAILER_BYTES` bytes. Returns `None` if it is broken.
+    /// Decodes a trailer of `TRAILER_BYTES` bytes. Returns `None` if it is corrupt.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let is_sound = bytes[16..20] == TRAILER_MAGIC && crc32c::crc32c(&bytes[..20]) == u32_at(bytes, 20);
         is_sound.then(|| Self {

@@ -1,6 +1,6 @@
-//! Loads segment files at start-up. For a sealed segment only the footer is read, and a damaged footer is rebuilt from
-//! the records. The active segment has no footer yet, so the checkpoint lists its records. Either way, a record whose
-//! value is broken keeps its place in the key index.
+//! Loads segment files at start-up. For a sealed segment only the footer is read, and a damaged footer is rebuilt from the
+//! records. The active segment has no footer yet, so the checkpoint lists its records. Either way, a record whose value is
+//! corrupt keeps its place in the key index.
 //!
 //! Records are reported in strictly increasing revision order. If a file lacks any data that the
 //! checkpoint covers, loading fails instead of yielding a shorter log.
@@ -55,7 +55,7 @@ pub(crate) fn read_footer(segment: &Segment) -> Result<Option<Footer>, DiskError
     Ok(is_sound.then_some(Footer { records_end: trailer.footer_offset, entries, count: trailer.entries }))
 }
 
-/// Lists a segment's records without reading them. Returns `None` if the footer is broken and has no substitute yet.
+/// Lists a segment's records without reading them. Returns `None` if the footer is corrupt and has no substitute yet.
 pub(crate) fn listing(segment: &Segment) -> Result<Option<Footer>, DiskError> {
     match segment.growing_footer().or_else(|| segment.condition().substitute_footer()) {
         None => read_footer(segment),
@@ -123,8 +123,8 @@ impl Opening {
         Ok(segment)
     }
 
-    /// Loads the segment that may still grow. A broken record makes it suspect, and is an error only if the checkpoint
-    /// does not list the records.
+    /// Loads the segment that may still grow. A corrupt record makes it suspect, and is an error only if the checkpoint does not
+    /// list the records.
     fn read_growing(&mut self, reference: &SegmentRef, visit: &mut Tell<'_>) -> Result<Arc<Segment>, DiskError> {
         let segment = Segment::open(&*self.disk, &self.directory, reference.id, reference.length)?;
         if segment.compressed().is_some() {

@@ -155,9 +155,9 @@ impl RevLog {
     /// unlisted segments, and calls `entry` with every record that is not dead, in revision order. Without segments,
     /// the log starts empty.
     ///
-    /// For a sealed segment, only the footer (the index at the end of the file) is read. A broken footer is rebuilt if
-    /// all records are intact. It is an error if a file is missing or its records cannot be listed. The call may then
-    /// already have rebuilt footers and truncated files, but it has changed nothing else.
+    /// For a sealed segment, only the footer (the index at the end of the file) is read. A corrupt footer is rebuilt if all
+    /// records are intact. It is an error if a file is missing or its records cannot be listed. The call may then already have
+    /// rebuilt footers and truncated files, but it has changed nothing else.
     pub fn open(
         disk: Arc<dyn Disk>,
         directory: &str,

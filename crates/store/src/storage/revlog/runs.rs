@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 /// A run ends with the record that brings it to this many bytes.
 pub(crate) const RUN_BYTES_MAX: u32 = 1 << 20;
-/// Maximum number of broken records that are skipped in a segment. Beyond it, the rest of the segment counts as broken.
+/// Maximum number of corrupt records that are skipped in a segment. Beyond it, the rest of the segment counts as corrupt.
 const BROKEN_MAX: u32 = 64;
 
 /// The first half of the BLAKE3 hash of a run's bytes. The hash must be collision resistant, because clients choose the
@@ -52,9 +52,9 @@ pub(crate) struct Runs {
     position: u64,
     /// An error that ended the previous run. The next call of `next` returns it.
     error: Option<DiskError>,
-    /// Number of broken records found so far.
+    /// Number of corrupt records found so far.
     broken: u32,
-    /// The segment's footer with a position in it, loaded to find the record after a broken one.
+    /// The segment's footer with a position in it, loaded to find the record after a corrupt one.
     offsets: Option<(Footer, FooterCursor)>,
 }
 
@@ -74,7 +74,7 @@ impl Runs {
         }
     }
 
-    /// Returns the next run, or `None` at the end. After an error, [`Self::pass_over`] can skip the broken record.
+    /// Returns the next run, or `None` at the end. After an error, [`Self::pass_over`] can skip the corrupt record.
     pub(crate) fn next(&mut self) -> Result<Option<Run>, DiskError> {
         if let Some(error) = self.error.take() {
             return Err(error);
@@ -110,8 +110,8 @@ impl Runs {
         self.position - self.begun.len() as u64
     }
 
-    /// Skips the broken record that `next` has reported. Returns false if no further record can be located, or if too
-    /// many records are broken.
+    /// Skips the corrupt record that `next` has reported. Returns false if no further record can be located, or if too many
+    /// records are corrupt.
     pub(crate) fn pass_over(&mut self) -> bool {
         self.broken += 1;
         let Some(next) = self.offset_after_broken().filter(|&next| next < self.end && self.broken <= BROKEN_MAX) else {
@@ -122,8 +122,8 @@ impl Runs {
         true
     }
 
-    /// Returns the offset of the record after the broken one, according to the footer. Without a footer, it uses the
-    /// broken record's own length field. If that field is wrong, the next read fails its checksum.
+    /// Returns the offset of the record after the corrupt one, according to the footer. Without a footer, it uses the corrupt
+    /// record's own length field. If that field is wrong, the next read fails its checksum.
     fn offset_after_broken(&mut self) -> Option<u64> {
         if self.offsets.is_none() && self.segment.written() >= self.end + TRAILER_BYTES as u64 {
             let footer = read_footer(&self.segment).ok().flatten();

@@ -59,8 +59,8 @@ pub(crate) struct CorruptRecord {
     pub(crate) checksum: Bytes,
 }
 
-/// Returns the items of a segment, except for dead records. `file` is `None` if it is gone. The segment's revisions lie
-/// after `last` and at most at `newest`. `substitute` is asked only if the footer is broken.
+/// Returns the items of a segment, except for dead records. `file` is `None` if it is gone. The segment's revisions lie after
+/// `last` and at most at `newest`. `substitute` is asked only if the footer is corrupt.
 pub(crate) fn salvage(
     file: Option<&Arc<dyn DiskFile>>,
     reference: &SegmentRef,
@@ -111,8 +111,8 @@ fn read(file: &dyn DiskFile, bytes: &mut [u8]) -> io::Result<()> {
     Ok(())
 }
 
-/// Opens a file as a compressed one, even if its header is broken. A client's value can look like a directory, so a file
-/// that has the header or the length of the plain segment is never taken for a compressed one.
+/// Opens a file as a compressed one, even if its header is corrupt. A client's value can look like a directory, so a file that
+/// has the header or the length of the plain segment is never taken for a compressed one.
 fn as_compressed(file: &Arc<dyn DiskFile>, reference: &SegmentRef) -> Option<Arc<dyn DiskFile>> {
     let header = read_exact_at(&**file, 0, HEADER_BYTES as usize).unwrap_or_default();
     if !reference.sealed || header == encode_header(reference.id) || file.len().ok()? == reference.length {

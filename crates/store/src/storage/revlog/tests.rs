@@ -1,4 +1,4 @@
-//! The log against a plain list of records: reading, scanning, reopening, rewriting, and what a broken file comes to.
+//! Compares the revision log with a plain list of records: reading, scanning, reopening, rewriting, and corrupt files.
 
 use super::footer::{FooterBuilder, FooterCursor, FooterEntry};
 use super::record::KeyFields;
@@ -472,7 +472,7 @@ fn open_damaged(harness: &Harness, references: &[SegmentRef], path: &str, conten
 
 fn damaged_harness() -> (Harness, Vec<SegmentRef>) {
     let mut harness = Harness::new(RevLogConfig { segment_bytes: 600, buffer_bytes: 100 }, 7);
-    // When its footer is broken, the first segment seems to go on with one more record.
+    // When its footer is corrupt, the first segment seems to go on with one more record.
     harness.append_fields(key_like_a_record(30), Bytes::new());
     for _ in 0..20 {
         let value = harness.hostile.value(vec![7; 20]);

@@ -39,7 +39,7 @@ pub struct Losses {
     pub gaps: Vec<Gap>,
     /// The writes of the log that may have had another outcome.
     pub doubt: Option<Doubt>,
-    /// The number of broken records that are no loss, because they were rebuilt.
+    /// The number of corrupt records that are no loss, because they were rebuilt.
     pub rebuilt: u64,
 }
 

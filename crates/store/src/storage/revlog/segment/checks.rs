@@ -7,7 +7,7 @@ use crate::storage::revlog::header::{HEADER_BYTES, encode_header};
 use crate::storage::revlog::unreadable::read_unless_lost;
 
 impl Segment {
-    /// Writes the header again if it is broken, and likewise the two directories of a compressed file.
+    /// Writes the header again if it is corrupt, and likewise the two directories of a compressed file.
     pub(crate) fn repair_ends(&self) -> Result<(), DiskError> {
         if let Some(file) = self.compressed() {
             return file.write_ends(self.id).map_err(|error| self.io(error));
