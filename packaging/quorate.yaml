@@ -1,4 +1,4 @@
-# Settings of the Quorate member on this machine. The keys are those of etcd's configuration file: each flag of
+# Configuration of the Quorate member on this machine. The keys are those of etcd's configuration file: each flag of
 # `quorate server --help` without its dashes. After a change:
 #   quorate server --check-config --config-file=/etc/quorate/quorate.yaml && systemctl restart quorate
 

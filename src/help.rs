@@ -4,20 +4,21 @@ use quorate_cli::command_line::recovery_guide::{self, GUIDE};
 use quorate_cli::command_line::select::{did_you_mean, is_close};
 use quorate_server::entry;
 
-const USAGE: &str = "Quorate keeps a small amount of important data on several machines at once, and speaks etcd's API.
+const USAGE: &str =
+    "Quorate is a replicated key-value store for configuration and coordination. It is compatible with etcd.
 
 Usage:
   quorate server [flags]       run a member, with all of etcd's flags
-  quorate ctl COMMAND          talk to a cluster, as etcdctl does
-  quorate init DIR m1=HOST     write the configuration and certificates of a new cluster
-  quorate cert COMMAND         issue, renew and list its certificates
-  quorate recover              restore a cluster that has lost its quorum or its data
+  quorate ctl COMMAND          work with a cluster, as etcdctl does: keys, members, RBAC, rate limits
+  quorate init DIR m1=HOST     write the configuration and mTLS certificates to bootstrap a cluster
+  quorate cert COMMAND         issue, renew and list TLS certificates, and rotate the CA
+  quorate recover              disaster recovery after a loss of quorum or data, and point-in-time recovery
   quorate backup COMMAND       list, verify, export and prune a continuous backup
   quorate utl COMMAND          work on snapshots and data directories, as etcdutl does
-  quorate bench COMMAND        measure a cluster
+  quorate bench COMMAND        benchmark a cluster
   quorate demo                 run three members with sample data on this machine
-  quorate gateway start        pass connections on to members
-  quorate grpc-proxy start     serve many clients as one
+  quorate gateway start        run a TCP proxy in front of the members
+  quorate grpc-proxy start     run a gRPC proxy that coalesces watches and caches reads
   quorate man DIR              write the manual pages, for example to /usr/local/share/man/man1
   quorate --version            show the version
 
@@ -40,8 +41,8 @@ pub(crate) const TOOLS: [(&str, &str); 12] = [
     ("cert", "Issues, renews and lists certificates"),
     ("ctl", "Talks to a running cluster, as etcdctl does"),
     ("demo", "Runs three members with sample data on this machine"),
-    ("gateway", "Passes connections on to members"),
-    ("grpc-proxy", "Serves many clients as one"),
+    ("gateway", "Runs a TCP proxy in front of the members"),
+    ("grpc-proxy", "Runs a gRPC proxy that coalesces watches and caches reads"),
     ("init", "Writes the configuration and certificates of a new cluster"),
     ("man", "Writes the manual pages"),
     ("recover", "Restores a cluster that has lost its quorum or its data"),

@@ -1,7 +1,5 @@
-//! The one program: `quorate server|ctl|utl|bench`, and the same by its name when called as `etcd`, `etcdctl` or
-//! `etcdutl`, so that three symbolic links make a drop-in.
-//!
-//! Owns the choice between them, and nothing else.
+//! The entry point, which chooses the tool: `quorate server`, `ctl`, `utl`, `bench` and the others. Called as `etcd`,
+//! `etcdctl` or `etcdutl`, it behaves as those do, so three symbolic links make a drop-in replacement.
 
 mod help;
 mod offer;
@@ -51,13 +49,14 @@ fn main() -> ExitCode {
 
 /// Runs the proxy that the first argument names, or else a member, as `etcd` does.
 fn serve(arguments: &[String], called: entry::Called) -> i32 {
-    quorate_proxy::main(arguments).unwrap_or_else(|| entry::main(arguments, called))
+    let name = if matches!(called, entry::Called::AsEtcd) { "etcd" } else { "quorate" };
+    quorate_proxy::main(name, arguments).unwrap_or_else(|| entry::main(arguments, called))
 }
 
 /// Answers a shell that completes the words of `quorate`.
 fn complete(question: &str, mut words: Vec<String>) -> i32 {
     let (typed, before) = words.split_last().map_or(("", &[][..]), |(typed, before)| (typed.as_str(), before));
-    // Some shells cannot hand over an empty word.
+    // Some shells cannot pass an empty word.
     let typed = if typed == "\"\"" { "" } else { typed };
     if let Some(offer) = offer::of(before, typed) {
         print!("{}", offer.answer(question, typed));
@@ -105,7 +104,7 @@ fn write_manual(arguments: &[String]) -> i32 {
     pages.push(Page::of_flags("quorate server", "Runs a member of a cluster", entry::flags()));
     pages.push(Page::of_text(
         "quorate recover",
-        "Brings back a cluster that has lost its quorum",
+        "Does disaster recovery and point-in-time recovery of a cluster",
         quorate_recover::HELP,
     ));
     match quorate_cli::write_manual(Path::new(directory), &pages) {

@@ -1,4 +1,5 @@
-//! From given values to a consistent [`Config`]: defaults, derived values, and every rule between settings.
+//! Turns the given values into a consistent [`Config`]: fills in defaults, derives values, and checks the rules between
+//! settings.
 
 use super::cluster::{ClusterSettings, InitialClusterState, member_text, parse_cluster};
 use super::discovery;
@@ -19,10 +20,10 @@ use quorate_uploader::BackupSettings;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-/// What a member is told when it starts. Consistent: nothing below checks it again.
+/// The validated configuration of a member. Its users do not check it again.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Who this member is, and how it founds or joins its cluster.
+    /// Who this member is, and how it bootstraps or joins its cluster.
     pub cluster: ClusterSettings,
     /// `--data-dir`, resolved, and `--wal-dir`.
     pub directories: DataDirectories,

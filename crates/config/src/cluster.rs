@@ -1,4 +1,4 @@
-//! The settings with which a member founds or joins its cluster, and the rules that they must meet for either.
+//! The settings with which a member bootstraps or joins its cluster, and the rules that they must meet.
 
 use super::discovery::Finding;
 use quorate_datadir::member_ids::{cluster_id, member_id};
@@ -6,7 +6,7 @@ use quorate_go_compat::urls;
 use quorate_proto::etcdserverpb::Member;
 use std::collections::BTreeMap;
 
-/// Who this member is, and how it founds or joins its cluster.
+/// Who this member is, and how it bootstraps or joins its cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterSettings {
     /// `--name`.

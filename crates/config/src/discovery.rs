@@ -37,7 +37,7 @@ pub struct RegistrySettings {
     pub request_timeout: Duration,
     /// `--discovery-keepalive-time` and `-timeout`; none: no pings.
     pub keep_alive: Option<(Duration, Duration)>,
-    /// Certificates and authorities.
+    /// Certificates and CAs.
     pub tls: TlsSettings,
     /// Who this member is there.
     pub user: Option<(String, Password)>,
@@ -45,7 +45,7 @@ pub struct RegistrySettings {
     pub auth_token: Option<Password>,
 }
 
-/// What must not be seen in a log.
+/// A secret, which must not appear in a log.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password(pub String);
 

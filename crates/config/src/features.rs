@@ -1,11 +1,10 @@
-//! `--feature-gates`: the gates' names, their stages and what they are set to.
+//! Parses `--feature-gates`, with the error texts of etcd.
 //!
-//! Owns the reading of the flag in Go's words. Which gate means anything here is decided where it is asked for. The
-//! invariant: a gate that etcd 3.7 does not know stops the start.
+//! The code that uses a gate decides on its effect. A gate that etcd 3.7 does not know stops the start.
 
 use quorate_go_compat::parse_bool;
 
-/// How far etcd stands behind a gate.
+/// The maturity of a feature gate in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// Off unless asked for.
@@ -70,7 +69,7 @@ pub(super) fn gate_of_flag(name: &str) -> Option<&'static str> {
     })
 }
 
-/// What the gates are set to.
+/// The values of the feature gates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Features {
     enabled: [bool; FEATURE_GATES.len()],

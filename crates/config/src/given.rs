@@ -1,4 +1,4 @@
-//! What was given for the flags: the values, reading them by their kind, and remarks about them for the log.
+//! The values that the user gave for the flags, with typed access to them and notes for the log.
 
 use super::table::default_of;
 use quorate_go_compat::urls::{self, Address};

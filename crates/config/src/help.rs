@@ -1,4 +1,4 @@
-//! What `--help` and a wrong flag print; made from the flag table.
+//! Generates the help and the usage errors from the flag table.
 
 use super::table::{FLAGS, Flag, Kind, Support};
 use std::fmt::Write;
@@ -39,14 +39,15 @@ pub const OWN_USAGE: &str =
     "Runs a member of a cluster. It takes all of etcd's flags, and its own, which mostly begin with --quorate-.
 
 Usage:
-  quorate server [flags]             every flag also has a variable, such as ETCD_DATA_DIR for --data-dir
+  quorate server [flags]             every flag has an environment variable, such as ETCD_DATA_DIR for --data-dir
   quorate server --config-file=FILE  read the flags from a YAML file; other flags and variables are then ignored
   quorate server --check-config ...  check the configuration and the files that it names; the member may be running
   quorate server --version           show the version
 
 Without flags, it runs a single-node cluster with its data in ./default.etcd and its clients on port 2379.
-`quorate init` writes the configuration of a cluster. `quorate recover` brings back a cluster that has lost its quorum,
-and `quorate recover --drill` makes a harmless copy of one.
+`quorate init` writes the configuration of a cluster, with certificates for mTLS. `quorate recover` does disaster recovery
+after a loss of the quorum, and `quorate recover --drill` makes a harmless copy of a cluster.
+Rate limits and role-based access control (RBAC) are not flags: see `quorate ctl limit` and `quorate ctl auth`.
 
 ";
 
@@ -61,7 +62,7 @@ pub fn own_flag_help(flag: &Flag) -> &'static str {
     }
 }
 
-/// What a flag takes, for whoever gave it something else.
+/// Describes the values that a flag takes, for the error about an invalid value.
 pub fn expectation_text(flag: &Flag) -> String {
     let values = match flag.kind {
         Kind::Text => "text".to_owned(),

@@ -1,12 +1,13 @@
-//! Settings of looking after the data: how often members compare, how fast the background reads, how the quota ends.
+//! The settings for corruption checks and the quota: the interval of comparisons, the scrub rate, and how the NOSPACE alarm
+//! ends.
 //!
-//! Owns the meeting of etcd's flags for comparing with our own. The invariant is [`super::Config`]'s.
+//! This module combines etcd's flags for corruption checks with Quorate's own. The result is part of [`super::Config`].
 
 use super::features::Features;
 use super::given::Lookup;
 use std::time::Duration;
 
-/// What a member is told about its data.
+/// The settings for corruption checks and the quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IntegritySettings {
     /// `--corrupt-check-time`, or else `--quorate-digest-interval`; at most `--compact-hash-check-time` with the feature

@@ -1,7 +1,7 @@
-//! Settings: from the command line, the environment or a file to one checked [`Config`].
+//! Reads a member's configuration from the command line, the environment or a file into one validated [`Config`].
 //!
-//! Owns every flag's name, kind, default and help (one table) and every message about a bad one. Does not open, listen
-//! or create anything. The invariant: a `Config` that exists is consistent, so nothing below checks it again.
+//! One table has the name, kind, default and help of every flag. This crate does not create files or listen on ports. Every
+//! `Config` is consistent, so its users do not validate it again.
 
 mod audit;
 mod checks;

@@ -1,6 +1,6 @@
-//! Settings of watching over a member: history kept, slowness told, metrics, log files, traces.
+//! The settings for automatic compaction, slow request warnings, metrics, log files and tracing.
 //!
-//! Owns the rules of these flags in etcd's words. The invariant is [`super::Config`]'s: what exists is consistent.
+//! They are validated with etcd's error texts, and become part of [`super::Config`].
 
 use super::features::Features;
 use super::given::{Lookup, Note};
@@ -18,7 +18,7 @@ const SAMPLING_RATE_MAX: i64 = 1_000_000;
 /// Bytes of a log file before it is set aside, when the configuration says 0 (as in etcd).
 const ROTATION_MEGABYTES_DEFAULT: u64 = 100;
 
-/// What a member is told about being watched.
+/// The settings for compaction, metrics, logging and tracing.
 #[derive(Clone, Debug)]
 pub struct Operability {
     /// `--feature-gates`.

@@ -570,7 +570,7 @@ fn help_and_version_are_asked_for_anywhere() {
 fn the_help_names_every_flag_once_in_its_section() {
     let text = flags_text();
     let expected =
-        "Member:\n  --name 'default'\n    Name of this member; the same in --initial-cluster.\n  --data-dir ''\n";
+        "Member:\n  --name 'default'\n    Name of this member, as it appears in --initial-cluster.\n  --data-dir ''\n";
     assert!(text.contains(expected), "{text}");
     for flag in FLAGS {
         assert_eq!(text.matches(&format!("  --{} '", flag.name)).count(), 1, "--{}", flag.name);

@@ -74,7 +74,7 @@ impl Clock {
         u64::try_from(self.begin.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Returns the moment from which [`Self::now_ms`] returns `ms`.
+    /// Returns the instant from which [`Self::now_ms`] returns `ms`.
     pub(crate) fn instant_at(self, ms: u64) -> Instant {
         self.begin + Duration::from_millis(ms)
     }

@@ -1,7 +1,8 @@
-//! The clocks that members share. Wall clocks may be set by hours at any moment, one member's or all, so each use has its own:
+//! The clocks that members share. Wall clocks may jump by hours at any time, on one member or all, so each use has its own
+//! clock:
 //!
 //! - The **time of day** is the median of the members' wall clocks. It labels things: time marks, backups, JSON Web Tokens.
-//! - The **steady clock** is never set. It is that of the oldest process, which each member passes on. It ages simple tokens.
+//! - The **monotonic clock** is never set. It is that of the oldest process, which each member passes on. It ages simple tokens.
 //! - The **v2 clock** comes from the log (`node/v2_clock.rs`). Here it only tells clients how much time a key has left.
 //!
 //! Owns no clock: times are arguments.
@@ -9,14 +10,14 @@
 use parking_lot::RwLock;
 use std::time::{Duration, Instant, SystemTime};
 
-/// Steady clocks whose ages differ by no more than this began together. No reading is under way for so long.
+/// Monotonic clocks whose ages differ by no more than this began together. No reading is under way for so long.
 const BEGUN_TOGETHER: Duration = Duration::from_secs(5);
 
 /// Shared by all that ask.
 #[derive(Debug)]
 pub struct ClusterClock(RwLock<State>);
 
-/// The steady clock at a moment.
+/// The monotonic clock at one instant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MonotonicReading {
     /// The time of day at which it began, ns since 1970. It tells this clock from those before a restart of all members.
@@ -32,7 +33,7 @@ struct State {
     v2: Option<Reading>,
 }
 
-/// A clock's reading at a moment, ns since 1970.
+/// A clock's reading at one instant, ns since 1970.
 #[derive(Clone, Copy, Debug)]
 struct Reading(Instant, i64);
 
@@ -95,12 +96,12 @@ impl ClusterClock {
         state.time_of_day = Reading(now, median);
     }
 
-    /// The steady clock.
+    /// The monotonic clock.
     pub fn monotonic_reading(&self, now: Instant) -> MonotonicReading {
         self.0.read().monotonic_at(now)
     }
 
-    /// Takes a peer's steady clock if that is the older one. A reading ages on its way, so of two clocks that began together each
+    /// Takes a peer's monotonic clock if that is the older one. A reading ages on its way, so of two clocks that began together each
     /// would look the older to its owner: there the lower origin wins.
     pub fn follow_monotonic(&self, now: Instant, reading: MonotonicReading) {
         let mut state = self.0.write();

@@ -1,7 +1,7 @@
-//! The version that the cluster speaks: who names it first, and how it follows the members' and a downgrade.
+//! Sets the cluster version, and updates it after an upgrade or a downgrade.
 //!
-//! Owns the leader's look at the members' versions and its word about the cluster's. What a downgrade may be is decided in
-//! the log ([`quorate_store::meta::downgrade`]). Invariant: the version never changes while a member's own is unknown.
+//! The leader checks the members' versions and proposes the cluster version. [`quorate_store::meta::downgrade`] decides
+//! which downgrades are valid. The version never changes while the version of a member is unknown.
 
 use crate::handle::MemberHandle;
 use crate::peer::Transport;

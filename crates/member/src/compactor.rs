@@ -1,8 +1,8 @@
-//! Compaction by itself (`--auto-compaction-mode`, `--auto-compaction-retention`).
+//! Automatic compaction (`--auto-compaction-mode`, `--auto-compaction-retention`).
 //!
-//! Owns the choice of the revision and the time; the compaction is a proposal like a client's. As in etcd every member
-//! keeps the time and only the leader compacts, so that a new leader goes on where the old one was. The invariant: no
-//! revision younger than what is to be kept is ever chosen.
+//! This module chooses the revision and the time, and proposes the compaction as a client would. As in etcd, every member
+//! keeps the schedule and only the leader compacts, so that a new leader can continue it. Revisions within the retention
+//! are never compacted.
 
 use crate::board::CallError;
 use crate::handle::MemberHandle;
@@ -14,7 +14,7 @@ use quorate_store::error::Error;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// Which history is compacted away by itself.
+/// The retention of automatic compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
     /// Revisions older than this.

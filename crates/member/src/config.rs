@@ -47,7 +47,7 @@ pub struct MemberConfig {
     pub initial_check: bool,
     /// The time between two comparisons of the members' digests.
     pub digest_interval: Duration,
-    /// The rate at which records are read to find broken ones. 0 turns that off.
+    /// The rate at which records are read to find corrupt ones. 0 turns that off.
     pub scrub_bytes_per_second: u64,
     /// The history that automatic compaction keeps, if it is on.
     pub auto_compaction: Option<AutoCompaction>,

@@ -21,12 +21,12 @@ const FIRST_START_WAIT: Duration = Duration::from_secs(5);
 const IMMINENT_WAIT: Duration = Duration::from_millis(500);
 const IMMINENT_LOOK_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Whether the cluster has the newest level, and its history an id.
+/// Whether the cluster has the newest level, and its timeline an id.
 fn is_settled(handle: &MemberHandle) -> bool {
     handle.reader().cluster().feature_level() >= FeatureLevel::NEWEST && handle.reader().cluster().timeline().id != 0
 }
 
-/// Runs until the cluster has the newest level. The same command gives a new history its id.
+/// Runs until the cluster has the newest level. The same command gives a new timeline its id.
 pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
     let level = FeatureLevel::NEWEST;
     let mut status = handle.subscribe_status();

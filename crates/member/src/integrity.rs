@@ -1,8 +1,7 @@
-//! Looking after this member's own data: hands what readers found broken to the store's owner, and reads everything in
-//! the background.
+//! Verifies this member's data in the background (the scrub), and reports corrupt records to the apply thread.
 //!
-//! Owns the pace of the scrub. Judges nothing: a record is broken when its checksum says so. Invariant: no record is
-//! changed here; what follows from a finding is decided where the store is owned (`threads`).
+//! A record is corrupt if its checksum does not match. This module paces the scrub. The threads that own the store
+//! (`threads`) decide what to do about corruption.
 
 use crate::mailbox::Mailbox;
 use crate::tasks::ApplyTask;
@@ -19,9 +18,9 @@ use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How soon after a reader found a broken record the store's owner hears of it, at the latest.
+/// How soon after a reader found a corrupt record the store's owner hears of it, at the latest.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
-/// Damage that lasts is examined again, because a compaction may have dropped the records, or more may have broken. The pause is
+/// Damage that lasts is examined again, because a compaction may have dropped the records, or more may be corrupt. The pause is
 /// `PAUSE_FACTOR` times as long as the examination, within these limits.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -31,7 +30,7 @@ const STEP_BYTES: u64 = 1 << 20;
 /// Between two passes, and before the first one: a start has better to do.
 const PASS_PAUSE: Duration = Duration::from_secs(60);
 
-/// Looks into what readers find broken, for as long as the member runs: single records are asked of other members, anything
+/// Looks into what readers find corrupt, for as long as the member runs: single records are asked of other members, anything
 /// else is the store's owner's matter. It ends if the disk is displaced, because a repair could overwrite someone else's files.
 pub(crate) async fn watch(reader: StoreReader, disk: Arc<dyn Disk>, apply: Sender<ApplyTask>, mailbox: Arc<Mailbox>) {
     let mut told = false;
@@ -76,7 +75,7 @@ pub(crate) async fn watch(reader: StoreReader, disk: Arc<dyn Disk>, apply: Sende
                     tracing::error!(
                         reason,
                         records,
-                        "stored records are broken: they are not served, and other members are asked for them; look at \
+                        "stored records are corrupt: they are not served, and other members are asked for them; look at \
                          this member's disk"
                     );
                 }
@@ -138,30 +137,34 @@ async fn pass(reader: &StoreReader, disk: &dyn Disk, metrics: &Metrics, bytes_pe
     Ok(total)
 }
 
-/// Returns whether this is a lone member that raised CORRUPT before it stopped. It forgot which record is broken, and
+/// Returns whether this is a single-node cluster that raised CORRUPT before it stopped. It forgot which record is corrupt, and
 /// would clear the alarm unless it reads them all.
 pub(crate) fn was_broken_alone(reader: &StoreReader) -> bool {
     matches!(&reader.cluster().members()[..], [only] if reader.health().has_corrupt_alarm(only.id))
 }
 
-/// Reads every record before clients are served. The store notes broken ones for repair.
+/// Reads every record before clients are served. The store notes corrupt ones for repair.
 pub(crate) fn check_at_start(reader: &StoreReader) {
     tracing::info!("starting initial corruption check");
     let mut scrub = reader.health().scrub();
     while !matches!(scrub.step(STEP_BYTES), Ok(Scrubbed::Ended(_))) {}
     match reader.health().corrupt_reason() {
         None => tracing::info!("initial corruption checking passed; no corruption"),
-        Some(_) => tracing::error!("found a broken record before anybody was served"),
+        Some(_) => tracing::error!("found a corrupt record before anybody was served"),
     }
 }
 
-/// Repairs what the start has found broken from the member's own log, if it has no other member to ask.
+/// Repairs what the start has found corrupt from the member's own log, if it has no other member to ask.
 pub(crate) fn repair_alone(reader: &StoreReader, log: &Recovered) {
     if reader.cluster().members().iter().filter(|member| !member.is_learner).count() == 1
         && !reader.health().is_quarantined()
         && let records @ 1.. = reader.repair().repair_from_log(&log.batches())
     {
         let reason = reader.health().corrupt_reason();
-        tracing::warn!(records, reason, "repaired broken records from the write-ahead log; look at this member's disk");
+        tracing::warn!(
+            records,
+            reason,
+            "repaired corrupt records from the write-ahead log; look at this member's disk"
+        );
     }
 }

@@ -118,7 +118,7 @@ impl Mailbox {
     }
 
     /// Returns whether a peer message of size `bytes` may be posted. If not, the task that reads the peer's connection
-    /// must pause and try again, which puts back-pressure on the peer. If the mailbox holds no peer message, a message
+    /// must pause and try again, which puts backpressure on the peer. If the mailbox holds no peer message, a message
     /// of any size is accepted.
     pub fn has_room_for_peer(&self, bytes: usize) -> bool {
         let state = self.state.lock();

@@ -1,6 +1,6 @@
-//! What a change of members means for this process: what the log says of it, and the end of a member that was removed.
+//! Logs changes of the membership, and makes the process exit when its member has been removed.
 //!
-//! Owns the notice of the own removal. The table of members is the store's, the connections are `peer`'s.
+//! The member table belongs to the store, and the connections to `peer`.
 
 use quorate_proto::etcdserverpb::Member;
 use quorate_timeline::standing::Verdict;

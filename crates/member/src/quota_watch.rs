@@ -1,9 +1,9 @@
-//! The quota over time: warns before the store is full, and takes the NOSPACE alarm back once there is room again.
+//! Warns before the store reaches its quota, and clears the NOSPACE alarm once there is space again.
 //!
-//! Owns when to look. The stages are [`quorate_store::meta::quota`]'s; raising is `request/space`'s, where the growing write comes
-//! by. Invariant: only alarms that the quota raised are taken back; what somebody raised by hand stays until somebody
-//! disarms it. A member that is gone or lags cannot see that there is room again, so the leader takes its alarm back. The member
-//! raises it again if it is still full when it has caught up.
+//! [`quorate_store::meta::quota`] defines the stages, and `request/space` raises the alarm. Only alarms that the quota
+//! raised are cleared: an alarm that an operator raised stays until it is disarmed. A member that is down or lags cannot
+//! see that there is space again, so the leader clears its alarm. The member raises it again if it is still full when it
+//! has caught up.
 
 use crate::handle::MemberHandle;
 use crate::peer::Transport;

@@ -1,4 +1,4 @@
-//! Ends the process after a fatal error.
+//! Exits the process after a fatal error.
 
 use quorate_store::storage::disk::Disk;
 use quorate_telemetry::logging::FATAL;

@@ -1,4 +1,4 @@
-//! Ties revisions to the time of day: while there are changes, the leader notes the time in the log.
+//! Maps revisions to the time of day: while there are writes, the leader records the time in the log.
 
 use crate::handle::MemberHandle;
 use quorate_net::beat;

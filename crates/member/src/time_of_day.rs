@@ -1,4 +1,4 @@
-//! Follows the members' wall clocks, and tells the node the time of day. The leader's node ends v2 keys when it hears it.
+//! Follows the members' wall clocks, and tells the node the time of day. The leader's node then expires v2 keys.
 
 use crate::cluster_clock::wall_ns;
 use crate::handle::MemberHandle;

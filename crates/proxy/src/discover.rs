@@ -1,7 +1,7 @@
-//! `--discovery-srv` of the proxies: the endpoints that a domain's name servers list.
+//! `--discovery-srv` of the proxies: looks up the endpoints in a domain's SRV records.
 //!
-//! The invariant: without `--insecure-discovery`, an endpoint counts only if it shows a certificate for the domain, so
-//! that whoever forges records gains nothing.
+//! Without `--insecure-discovery`, an endpoint is used only if it presents a certificate for the domain, so forged records
+//! have no effect.
 
 use quorate_dns::Srv;
 use quorate_go_compat::flags::Values;

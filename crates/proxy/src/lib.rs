@@ -1,6 +1,6 @@
-//! The programs that stand before a cluster instead of being a member of one.
+//! The gateway and the gRPC proxy, which run in front of a cluster.
 //!
-//! Owns their command lines. Neither holds data.
+//! This module reads their command lines. Neither program stores data.
 
 mod discover;
 mod grpc_proxy;
@@ -35,7 +35,8 @@ static GATEWAY_FLAGS: [Flag; 7] = [
 ];
 
 /// Runs the proxy that the first argument names, and returns its exit code. Returns `None` if it names no proxy.
-pub fn main(arguments: &[String]) -> Option<i32> {
+/// `called_as` is the name of this program in the help.
+pub fn main(called_as: &str, arguments: &[String]) -> Option<i32> {
     let (name, rest) = arguments.split_first()?;
     let run = match name.as_str() {
         "gateway" => gateway,
@@ -44,7 +45,7 @@ pub fn main(arguments: &[String]) -> Option<i32> {
     };
 
     quorate_daemon::raise_open_files();
-    Some(run(rest).err().unwrap_or(0))
+    Some(run(called_as, rest).err().unwrap_or(0))
 }
 
 /// Runs a proxy on this thread, which serves all its connections.
@@ -54,11 +55,18 @@ fn block_on(proxy: impl Future<Output = Result<(), String>>) -> Result<(), Strin
 }
 
 /// The flags of `etcd PROGRAM start`. For any other command line it prints help or an error, and gives the exit code.
-fn start_flags(program: &str, starts: &str, flags: &'static [Flag], arguments: &[String]) -> Result<Values, i32> {
+fn start_flags(
+    called_as: &str,
+    program: &str,
+    starts: &str,
+    flags: &'static [Flag],
+    arguments: &[String],
+) -> Result<Values, i32> {
     let (about, usage, fault) = match command_place(arguments).filter(|&place| arguments[place] == "start") {
         Some(place) => {
             let flags: Vec<&Flag> = flags.iter().collect();
-            let usage = format!("Usage:\n  etcd {program} start [flags]\n\nFlags:\n{}", flags_help(&flags, "start"));
+            let usage =
+                format!("Usage:\n  {called_as} {program} start [flags]\n\nFlags:\n{}", flags_help(&flags, "start"));
             match Values::read(&flags, &[&arguments[..place], &arguments[place + 1..]].concat()) {
                 Ok(values) => return Ok(values),
                 Err(fault) => (starts.to_owned(), usage, fault),
@@ -66,8 +74,8 @@ fn start_flags(program: &str, starts: &str, flags: &'static [Flag], arguments: &
         }
         None => {
             let usage = format!(
-                "Usage:\n  etcd {program} [command]\n\nAvailable Commands:\n  start       {starts}\n\nFlags:\n{}\n\
-                 Use \"etcd {program} [command] --help\" for more information about a command.\n",
+                "Usage:\n  {called_as} {program} [command]\n\nAvailable Commands:\n  start       {starts}\n\nFlags:\n{}\n\
+                 Use \"{called_as} {program} [command] --help\" for more information about a command.\n",
                 flags_help(&[], program)
             );
             (format!("{program} related command"), usage, Values::read(&[], arguments).err().unwrap_or(Fault::Help))
@@ -95,8 +103,8 @@ fn command_place(arguments: &[String]) -> Option<usize> {
 }
 
 /// `etcd gateway`.
-fn gateway(arguments: &[String]) -> Result<(), i32> {
-    let flags = start_flags("gateway", "start the gateway", &GATEWAY_FLAGS, arguments)?;
+fn gateway(called_as: &str, arguments: &[String]) -> Result<(), i32> {
+    let flags = start_flags(called_as, "gateway", "start the gateway", &GATEWAY_FLAGS, arguments)?;
     logging::start_default("info").inspect_err(|message| eprintln!("{message}")).map_err(|_| 1)?;
     block_on(start_gateway(&flags)).inspect_err(|message| println!("{message}")).map_err(|_| 1)
 }
@@ -158,7 +166,7 @@ mod tests {
         ] {
             let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
             static FLAGS: [Flag; 1] = [Flag::new("a", Kind::Text, "").short('a')];
-            let read = start_flags("gateway", "", &FLAGS, &words).ok();
+            let read = start_flags("etcd", "gateway", "", &FLAGS, &words).ok();
             assert_eq!(read.as_ref().map(|values| values.text("a")), expected, "{line}");
         }
     }

@@ -1,7 +1,7 @@
-//! The gateway: each connection goes to one endpoint, byte by byte.
+//! The gateway, a TCP proxy that forwards each connection to one endpoint.
 //!
-//! Owns which endpoint is next and which one is left out because nobody answers there. Knows nothing of what is said.
-//! Invariant: a connection that comes in is closed only when no endpoint is left, or one of its ends is done.
+//! It chooses the next endpoint, and skips those that do not answer. It does not look at the bytes. A client's connection
+//! is closed only when no endpoint is left, or when one side has closed it.
 
 use quorate_daemon::notify_ready;
 use quorate_dns::Srv;

@@ -1,4 +1,4 @@
-//! Asks all members that anybody knows of, on their peer ports.
+//! Queries all known members on their peer ports.
 
 use futures::future::join_all;
 use prost::Message;

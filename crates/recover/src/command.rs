@@ -1,4 +1,4 @@
-//! The course of `quorate recover`: it asks the members, lets `quorate-timeline` decide, and carries that out.
+//! The steps of `quorate recover`: it queries the members, lets `quorate-timeline` make a plan, and carries the plan out.
 
 use super::asker::Asker;
 use super::options::{self, HELP, Options};
@@ -28,7 +28,7 @@ const VISIT_PAUSE: Duration = Duration::from_secs(3);
 const REPORT_PAUSE: Duration = Duration::from_secs(10);
 /// Members notice within this time that their leader is gone.
 const SETTLING: Duration = Duration::from_secs(5);
-/// A member that has found its place in the new cluster answers again within this time.
+/// A member that has joined the new cluster answers again within this time.
 const RESTART_WAIT: Duration = Duration::from_secs(60);
 /// How long the command waits for the new cluster to serve, and for the other members to join it.
 const START_WAIT: Duration = Duration::from_secs(600);
@@ -310,7 +310,7 @@ impl Recovery {
         } else {
             let list = names(strangers.iter().copied(), ", ");
             say(&format!(
-                "\nThe recovered cluster serves. The data of {list} is of another history, and is not part of it."
+                "\nThe recovered cluster serves. The data of {list} is of another timeline, and is not part of it."
             ));
             say_all(report::later_writes(&strangers, serving));
             "Put that data aside, and join the cluster?"
@@ -324,7 +324,7 @@ impl Recovery {
         self.gather(seen, serving).await
     }
 
-    /// Has the members with old data give way, and waits until all that answer have their place.
+    /// Has the members with old data give way, and waits until all that answer have joined.
     async fn gather(&self, seen: &[Seen], serving: &Seen) -> anyhow::Result<()> {
         let unfinished = |reason: String| anyhow!("{reason}. {} serves; repeat this command", serving.name());
         let voters = votes::after_joining(seen, serving);

@@ -1,4 +1,4 @@
-//! A member's side of `quorate recover`, whether it runs or waits for its place. The peer port has checked the caller.
+//! A member's side of `quorate recover`, whether it runs or waits to join. The peer port has checked the caller.
 //!
 //! Invariant: a member that knows a leader takes no step that changes its data directory, unless the operator has named its
 //! cluster in `--fence`.
@@ -220,7 +220,7 @@ impl Desk {
             }
         };
         spawn_low_priority("recovery", work).map_err(|error| error.to_string())?;
-        tracing::warn!("preparing a new history for `quorate recover`; the present data is not changed");
+        tracing::warn!("preparing a new timeline for `quorate recover`; the present data is not changed");
         state.job =
             Some(Job { report: RecoveryJob { run, ..RecoveryJob::default() }, asked: Instant::now(), last_index });
         Ok(())

@@ -1,4 +1,4 @@
-//! `quorate recover`: brings back a cluster that has lost its quorum for good.
+//! `quorate recover`: disaster recovery for a cluster that has permanently lost its quorum.
 //!
 //! The command only asks, and `quorate-timeline` decides. The members do the work, since they have the directories, the credentials
 //! and the key:

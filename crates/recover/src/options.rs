@@ -8,27 +8,30 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The text of `quorate recover --help`.
-pub const HELP: &str = "Brings back a cluster that has lost its quorum for good, or takes a cluster back to an earlier time. Start all members
-that you have, also those without data, and run this on the machine of one. It shows what each member and the backup hold, asks, and
-makes a new cluster of the newest data. The members keep their old data in their data directories.
+pub const HELP: &str = "Disaster recovery: restores a cluster that has permanently lost its quorum, or does a point-in-time recovery.
 
-It refuses while the old cluster answers, at its peer ports or through its backup. For a copy, such as staging, use --drill.
+Start all members that you have, including those without data, and run this command on the machine of one of them. It shows what
+each member and the backup hold, asks for confirmation, and makes a new cluster from the newest data. The members keep their old
+data in their data directories.
+
+To prevent a split brain, the command refuses to run while the old cluster answers, at its peer ports or through its backup.
+To make a copy of a cluster, for example for staging, use --drill.
 
 Usage:
   quorate recover [flags] [the member's flags or --config-file=FILE]
 
 Flags:
-  --from=SOURCE         a member's name, \"backup\", the URL of a continuous backup, or the whole path of a snapshot file on this
+  --from=SOURCE         a member's name, \"backup\", the URL of a continuous backup, or the absolute path of a snapshot file on this
                         member (default: the newest data)
-  --to=MOMENT           a revision or a time in the backup, such as \"2026-12-24T10:15:00Z\" or \"2h ago\"
-  --order=NAME          the beginning of a backup series' name, if several clusters share the backup destination
-  --lost=NAME,...       members that do not answer, and that you have made sure do not run
+  --to=POINT            the restore point: a revision or a time in the backup, such as \"2026-12-24T10:15:00Z\" or \"2h ago\"
+  --order=NAME          the name of a backup series, or a prefix of it, if several clusters share the backup destination
+  --lost=NAME,...       members that do not answer, and that you have verified are not running
   --drill               make a harmless copy: it has another cluster ID, never writes to the source, and stops nobody else
   --undo                go back to the data from before the last recovery, or serve again after a fence that was a mistake
   --fence=ID            stop the cluster with this timeline ID although it serves; the refusal prints the ID
   --lock-pause=DURATION how long after the loss no new lock is granted, so that holders of lost locks notice (default 60s)
-  --dry-run             only show what there is
-  --yes                 do not ask
+  --dry-run             only show the members and the backup, and change nothing
+  --yes                 do not ask for confirmation
 
 The member's configuration names the other members and proves that you may do this. Without any, it is taken from the variable
 QUORATE_RECOVER_FLAGS, or else from /etc/quorate/quorate.yaml.
@@ -57,7 +60,7 @@ const SETTINGS_VARIABLE: &str = "QUORATE_RECOVER_FLAGS";
 const LOCK_PAUSE_S: i64 = 60;
 const LOCK_PAUSE_MAX: Duration = Duration::from_secs(24 * 3_600);
 
-/// The operator's wishes.
+/// The options that the operator gave.
 #[derive(Debug, Default)]
 pub(super) struct Options {
     pub(super) request: Request,

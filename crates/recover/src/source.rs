@@ -1,4 +1,4 @@
-//! A member's work on the data of a recovery: to look at a backup, and to build the new history. Both may take long.
+//! A member's work on the data of a recovery: it inspects a backup, and builds the new timeline. Both may take long.
 
 use anyhow::{Context, ensure};
 use quorate_backup::catalog::{Run, survey};
@@ -35,7 +35,7 @@ pub(super) fn now_s() -> i64 {
     quorate_go_compat::since_1970_ns(SystemTime::now()) / 1_000_000_000
 }
 
-/// The order with which a backup goes on after a new beginning.
+/// The backup series with which a backup goes on after a new beginning.
 pub fn next_series(config: &Config, url: Option<String>) -> NextSeries {
     NextSeries { run: rand::random::<u64>().max(1), unix_s: now_s(), url, flag_url: config.backup.to.clone() }
 }
@@ -54,7 +54,7 @@ fn is_file(source: &RecoverySource) -> anyhow::Result<bool> {
     let is_file = Path::new(&source.destination).is_absolute() && Path::new(&source.destination).is_file();
     ensure!(
         !is_file || (source.revision, source.unix_s) == (0, 0),
-        "a snapshot file has only one moment, so --to does not apply"
+        "a snapshot file has only one restore point, so --to does not apply"
     );
     Ok(is_file)
 }
@@ -121,7 +121,7 @@ pub(super) fn visit(config: &Config, inquiry: &Inquiry) -> Vec<Destination> {
     inquiry.urls.iter().map(|url| inquiry::visit(&Objects::new(url, Purpose::Upload), url, inquiry, &is_own)).collect()
 }
 
-/// Describes the newest end of the backup that holds the wanted moment. Of a file it only checks that it can be opened.
+/// Describes the newest end of the backup that holds the wanted restore point. Of a file it only checks that it can be opened.
 fn inspect_backup(config: &Config, source: &RecoverySource, indexes: &[u64]) -> anyhow::Result<Holding> {
     if is_file(source)? {
         std::fs::File::open(&source.destination).context("the member's user cannot read it")?;
@@ -148,8 +148,9 @@ fn inspect_backup(config: &Config, source: &RecoverySource, indexes: &[u64]) -> 
     let stretches = found.runs.iter().flat_map(|run| run.stretches());
     let origin = format!("It is order {}, of {}.", found.plan.run.directory, owner(&found.plan.run));
     let ended = manifest.filter(|manifest| manifest.has_ended);
-    let ended = ended.map(|_| "It was stopped or moved then. If it went on in another place, name that with --from.");
-    // The orders of its own ancestors are no surprise.
+    let ended =
+        ended.map(|_| "It was stopped or moved then. If it continued at another destination, name that with --from.");
+    // The backup series of its own ancestors are no surprise.
     let others = found.plan.others.clone().filter(|_| manifest.is_none_or(|manifest| manifest.ancestors.is_empty()));
     Ok(Holding {
         timeline: manifest.and_then(|manifest| manifest.timeline),
@@ -166,7 +167,7 @@ fn inspect_backup(config: &Config, source: &RecoverySource, indexes: &[u64]) -> 
     })
 }
 
-/// Builds the new history beside the member's data. Returns sentences on the result.
+/// Builds the new timeline beside the member's data. Returns sentences on the result.
 pub(super) fn prepare(
     config: &Config,
     plan: &RecoveryPlan,
@@ -227,7 +228,8 @@ fn cluster_of_file(config: &Config, plan: &RecoveryPlan, known: &[Run]) -> u64 {
     if plan.cluster_id == 0 { backed_up.map_or(0, |manifest| manifest.cluster_id) } else { plan.cluster_id }
 }
 
-/// The orders in the place of the flags and in that of the source, as far as they can be read now. Each place has its oldest first.
+/// The backup series at the destination of the flags and at that of the source, as far as they can be read now.
+/// The oldest series of each destination comes first.
 fn known_orders(config: &Config, plan: &RecoveryPlan) -> Vec<Run> {
     let mut places = vec![config.backup.to.as_str()];
     places.extend(plan.source.iter().map(|source| source.destination.as_str()));

@@ -1,4 +1,4 @@
-//! Decides how long a read waits for a broken record, while this member repairs it with another member's copy.
+//! Decides how long a read waits for a corrupt record, while this member repairs it with another member's copy.
 
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -8,7 +8,7 @@ const REPAIR_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Pause between two attempts to read the record.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The retry state of one read. Its timeout starts when the read first meets a broken record.
+/// The retry state of one read. Its timeout starts when the read first meets a corrupt record.
 #[derive(Default)]
 pub struct RepairWait {
     /// Time of the first failed attempt.

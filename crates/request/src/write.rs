@@ -92,7 +92,7 @@ impl Authorized {
         self.send(operation, None).await
     }
 
-    /// Fails if one of the values is broken and no repair comes in time. The values of a reply are read only as far as the
+    /// Fails if one of the values is corrupt and no repair comes in time. The values of a reply are read only as far as the
     /// work of one write allows.
     async fn ensure_readable(&self, needed: NeededValues) -> Result<(), Error> {
         let mut repair = RepairWait::default();

@@ -1,8 +1,8 @@
-//! Runs a member from its [`Config`] to its end.
+//! Runs a member with its [`Config`], from the start until the process exits.
 //!
 //! The order of the start matters. Certificates, keys and addresses are checked first, so that wrong settings leave no data behind.
 //! Then the directories are locked, and store and log are opened and verified. Only then does the member listen and serve. A graceful
-//! stop hands the leadership over, fails the waiting callers, completes the backup and writes a last checkpoint.
+//! stop transfers leadership, fails the waiting callers, completes the backup and writes a last checkpoint.
 
 mod check;
 mod data;

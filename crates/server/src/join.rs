@@ -1,7 +1,7 @@
-//! Joining a running cluster: what its members say of it, held against this member's settings.
+//! Joins a running cluster: compares the cluster's member list with this member's configuration.
 //!
-//! Owns the questions to the others' peer ports and every reason not to join. The log and the data come later, by raft.
-//! Invariant: whoever passes has the id that the cluster gave it, and knows everybody whom the cluster knows.
+//! This module queries the peer ports of the other members, and knows every reason not to join. Raft delivers the log and
+//! the data later. A member that passes has the id that the cluster gave it, and knows all other members.
 
 use anyhow::{anyhow, bail, ensure};
 use quorate_config::ClusterSettings;

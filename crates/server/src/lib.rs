@@ -1,4 +1,4 @@
-//! How a member begins, and its client port, which passes each request to the API or page that serves it.
+//! Starts a member, and runs its client port, which passes each request to the API or page that serves it.
 
 mod auto;
 pub mod boot;

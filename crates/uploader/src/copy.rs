@@ -1,4 +1,4 @@
-//! Copies of the whole store, and the removal of what is too old: long work beside the uploading of the log.
+//! Uploads full copies of the store and prunes old backups, in parallel with the upload of the log.
 
 use super::{Backup, unix_s};
 use quorate_backup::base;
@@ -21,7 +21,7 @@ enum Done {
     Pruned(Result<Pruned, StorageError>),
 }
 
-/// The work under way for one order, if there is any.
+/// The work under way for one series, if there is any.
 #[derive(Default)]
 pub(super) struct Chores {
     under_way: Option<oneshot::Receiver<Done>>,
@@ -39,7 +39,7 @@ impl Chores {
             Some(Ok(done)) => self.end(done, shipper, now),
         }
 
-        // Pruning comes first, since it tells which keys the older orders need.
+        // Pruning comes first, since it tells which keys the older series need.
         let pruning = shipper.begin_pruning(now);
         if pruning.is_none() && !shipper.wants_copy(now) {
             return;

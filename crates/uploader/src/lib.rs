@@ -1,7 +1,7 @@
 //! The member's part in the cluster's continuous backup.
 //!
-//! Owns the settings, what of the log stays until it is uploaded, and the thread that uploads. What is uploaded, and by which member,
-//! is decided in `quorate-backup`. Invariant: no caller waits for any of this, whatever becomes of the storage.
+//! This crate holds the settings, retains the log until it is uploaded, and runs the upload thread. `quorate-backup`
+//! decides what is uploaded, and by which member. No client waits for the backup, even if the backup destination fails.
 
 mod copy;
 mod lookout;
@@ -43,7 +43,7 @@ const CONFIRMATION_WAIT: Duration = Duration::from_secs(1);
 /// Settings of the backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupSettings {
-    /// `--quorate-backup-to`; empty: only what clients order.
+    /// `--quorate-backup-to`; empty: only clients start a backup.
     pub to: String,
     /// `--quorate-backup-key-file`.
     pub key_file: Option<PathBuf>,
@@ -64,7 +64,7 @@ impl BackupSettings {
     }
 }
 
-/// Whether a place has a copy of a store whose manifest `is_own` accepts. An order without a manifest may be any cluster's.
+/// Whether a destination has a copy of a store whose manifest `is_own` accepts. A series without a manifest may be any cluster's.
 pub fn holds_cluster(url: &str, is_own: impl Fn(&BackupManifest) -> bool) -> Result<bool, String> {
     let storage = quorate_object_storage::open(url, quorate_object_storage::Purpose::Upload)
         .map_err(|error| error.to_string())?;
@@ -157,7 +157,7 @@ impl Backup {
     /// Starts the thread if a backup runs. It ends by itself when there is none any more.
     fn keep_uploading(self: &Arc<Self>) {
         if self.handle.reader().backup().running().is_none() {
-            // Until there is a leader, the order may still lie in the log that is being replayed.
+            // Until there is a leader, the series may still lie in the log that is being replayed.
             self.is_starting.fetch_and(self.handle.status().leader == 0, Relaxed);
             return;
         }
@@ -172,7 +172,7 @@ impl Backup {
         }
     }
 
-    /// Has the thread take up a new order at once.
+    /// Has the thread take up a new series at once.
     pub fn wake(&self) {
         self.look_now.notify_one();
     }
@@ -197,7 +197,7 @@ impl Backup {
         }
     }
 
-    /// Ends this member's part without a last upload, which would make its history look alive beside its successor's.
+    /// Ends this member's part without a last upload, which would make its timeline look alive beside its successor's.
     pub fn abandon(&self) {
         self.bell.ring(End::Superseded);
     }

@@ -29,7 +29,7 @@ impl Backup {
         self.handle.reader().cluster().timeline().id
     }
 
-    /// Returns the watch for an order at this URL.
+    /// Returns the watch for a series at this URL.
     pub(super) fn lookout_at(&self, url: &str) -> Lookout {
         let mut owed = self.handle.reader().cluster().succession().notices;
         owed.retain(|notice| notice.url == url);

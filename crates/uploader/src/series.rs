@@ -1,6 +1,6 @@
-//! Orders that start, change and stop a backup: those of clients, and those of `--quorate-backup-to`.
+//! Starts, changes and stops a backup series, at the request of a client or of `--quorate-backup-to`.
 //!
-//! Invariant: an order changes only what was asked for. Retention, encryption and lineage pass from each order to the next.
+//! A request changes only what it names. Retention, encryption and lineage pass from each series to the next.
 
 use super::trial::{self, Outcome};
 use super::{Backup, LOOK_INTERVAL, unix_s};
@@ -22,14 +22,14 @@ const LAST_UPLOAD_WAIT: Duration = Duration::from_secs(20);
 /// Between two looks at that.
 const UPLOAD_LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Between two trials of a new place in the flags that does not work.
+/// Between two trials of a new destination in the flags that does not work.
 const MOVE_RETRY_PAUSE: Duration = Duration::from_secs(30);
 
-/// Why there is no order.
+/// Why there is no series.
 pub enum Refusal {
     /// The request lacks something.
     Invalid(&'static str),
-    /// The cluster or the place does not allow it.
+    /// The cluster or the destination does not allow it.
     Impossible(String),
     Call(CallError),
 }
@@ -37,14 +37,14 @@ pub enum Refusal {
 /// An order to propose, and what its caller must hear although it is carried out.
 pub(crate) type Wanted = (BackupSeries, Option<String>);
 
-/// The newest order and its mark. The order names its lineage, or none if that may be another cluster's.
+/// The newest series and its mark. The series names its lineage, or none if that may be another cluster's.
 fn current(backup: &Backup) -> (BackupSeries, BackupMark) {
     let state = backup.handle.reader().backup().state;
     let (series, mark) = (state.series.unwrap_or_default(), state.mark.unwrap_or_default());
     (BackupSeries { lineage: if is_contested(&mark) { 0 } else { names::lineage(&series) }, ..series }, mark)
 }
 
-/// The order after `last`, to a place.
+/// The series after `last`, to a destination.
 fn successor(last: &BackupSeries, url: &str, unix_s: i64) -> BackupSeries {
     let next = quorate_store::meta::backup::successor(last, rand::random::<u64>().max(1), unix_s);
     BackupSeries { url: url.to_owned(), retention: last.retention.or(Some(retention::DEFAULT)), ..next }
@@ -59,7 +59,7 @@ async fn require_level(backup: &Backup) -> Result<(), CallError> {
     require_feature_level(&backup.handle, &backup.peers, needed).await
 }
 
-/// The order for `ctl backup start`. With the same place and key, the running one goes on.
+/// The series for `ctl backup start`. With the same destination and key, the running one goes on.
 pub async fn start(backup: &Backup, request: BackupRequest) -> Result<Wanted, Refusal> {
     require_level(backup).await.map_err(Refusal::Call)?;
     let (last, mark) = current(backup);
@@ -69,7 +69,7 @@ pub async fn start(backup: &Backup, request: BackupRequest) -> Result<Wanted, Re
         return Err(Refusal::Invalid("say where to: s3://, gs://, az:// or a directory"));
     }
 
-    // The flag counts as followed, so that it does not take the backup back to its own place.
+    // The flag counts as followed, so that it does not take the backup back to its own destination.
     let flag_url = if last.flag_url.is_empty() { backup.settings.to.clone() } else { last.flag_url.clone() };
     let last = BackupSeries { retention: request.retention.or(last.retention), flag_url, ..last };
     let may_go_on = last.run != 0 && last.lineage != 0 && last.url == url;
@@ -100,7 +100,7 @@ pub async fn start(backup: &Backup, request: BackupRequest) -> Result<Wanted, Re
         backup.withdraw_notice(&url).await.map_err(|error| Refusal::Impossible(unusable("this member", &error)))?;
     }
 
-    // An order of release 0.2.0 names no key, but its uploader has one that fits unless it reports a problem.
+    // A series of release 0.2.0 names no key, but its uploader has one that fits unless it reports a problem.
     let is_unnamed = last.encrypted && last.key_id == 0;
     let is_same_key = if is_unnamed {
         key_id != 0 && mark.problem.is_empty() && mark.proven.is_some()
@@ -111,7 +111,7 @@ pub async fn start(backup: &Backup, request: BackupRequest) -> Result<Wanted, Re
         outcome.iter().filter(|(_, report)| report.is_none()).map(|(name, _)| name.as_str()).collect();
     let doubt = (!silent.is_empty()).then(|| {
         format!(
-            "the backup runs, but {} did not prove that it can use the place. Run this again when it is back",
+            "the backup runs, but {} did not prove that it can use the destination. Run this again when it is back",
             silent.join(", ")
         )
     });
@@ -124,7 +124,7 @@ fn has_moved(outcome: &Outcome, mark: &BackupMark) -> bool {
     mark.home != 0 && reports.any(|report| report.member == mark.member && report.home != mark.home)
 }
 
-/// Whether the place has a later order of the lineage than this cluster's last. A copy or its original has made it.
+/// Whether the destination has a later series of the lineage than this cluster's last. A copy or its original has made it.
 async fn is_overtaken(last: &BackupSeries, url: &str) -> bool {
     let (url, lineage) = (url.to_owned(), last.lineage);
     let latest_own = names::directory(&BackupSeries { run: u64::MAX, ..last.clone() });
@@ -135,17 +135,17 @@ async fn is_overtaken(last: &BackupSeries, url: &str) -> bool {
 fn unusable(member: &str, problem: &str) -> String {
     let is_read_only = problem.to_lowercase().contains("read-only file system");
     let advice = if is_read_only { ". Under systemd, add the directory to the service's ReadWritePaths=" } else { "" };
-    format!("{member} cannot use the place: {problem}{advice}")
+    format!("{member} cannot use the destination: {problem}{advice}")
 }
 
-/// The key of the members that answered, if all can use the place and have the same.
+/// The key of the members that answered, if all can use the destination and have the same.
 fn common_key(outcome: &Outcome) -> Result<u64, String> {
     let reports: Vec<_> = outcome.iter().filter_map(|(name, report)| Some((name, report.as_ref()?))).collect();
     if let Some((name, report)) = reports.iter().find(|(_, report)| !report.problem.is_empty()) {
         return Err(unusable(&format!("member {name}"), &report.problem));
     }
 
-    let key_id = reports.first().ok_or("no member could try the place in time")?.1.key_id;
+    let key_id = reports.first().ok_or("no member could test the destination in time")?.1.key_id;
     if reports.iter().any(|(_, report)| report.key_id != key_id) {
         let keys: Vec<_> =
             reports.iter().map(|(name, report)| format!("{name} has {}", describe(report.key_id))).collect();
@@ -154,7 +154,7 @@ fn common_key(outcome: &Outcome) -> Result<u64, String> {
     Ok(key_id)
 }
 
-/// The order for `ctl backup stop`, once the changes so far are uploaded.
+/// The series for `ctl backup stop`, once the changes so far are uploaded.
 pub async fn stop(backup: &Backup) -> Result<Wanted, Refusal> {
     require_level(backup).await.map_err(Refusal::Call)?;
     let (reader, deadline) = (backup.handle.reader(), Instant::now() + LAST_UPLOAD_WAIT);
@@ -185,7 +185,7 @@ pub async fn stop(backup: &Backup) -> Result<Wanted, Refusal> {
     Ok((BackupSeries { run: 0, ..current(backup).0 }, lack))
 }
 
-/// Checks that the storage has a way to an entry. Nobody looks at an order after its end.
+/// Checks that the storage has a way to an entry. Nobody looks at a series after its end.
 async fn find_end(series: &BackupSeries, index: u64) -> Result<(), String> {
     let (url, directory) = (series.url.clone(), names::directory(series));
     let listed = tokio::task::spawn_blocking(move || catalog::list(&open(&url, Purpose::Upload)?, &directory)).await;
@@ -241,7 +241,8 @@ async fn follow_once(backup: &Backup) -> Result<(), String> {
     if is_moving {
         series = successor(&last, url, unix_s(&backup.handle));
 
-        // A place that does not work ends no backup that runs. Without one it gets its order, so that status and metrics show why.
+        // A destination that does not work ends no backup that runs. Without one it gets its series, so that status and
+        // metrics show why.
         let outcome = trial::conduct(backup, url, names::directory(&series)).await;
         if last.run != 0
             && let Err(problem) = outcome.as_ref().map_err(String::clone).and_then(common_key)
@@ -249,7 +250,7 @@ async fn follow_once(backup: &Backup) -> Result<(), String> {
             tracing::warn!(
                 url = url.as_str(),
                 error = problem,
-                "the backup stays in its place: that of --quorate-backup-to does not work"
+                "the backup keeps its destination: that of --quorate-backup-to does not work"
             );
             tokio::time::sleep(MOVE_RETRY_PAUSE).await;
             return Ok(());

@@ -1,4 +1,4 @@
-//! Has every member try a place, through the log. [`quorate_backup::trial`] says what each does there.
+//! Has every member test a backup destination, through the log. [`quorate_backup::trial`] describes the test.
 
 use super::{Backup, unix_s};
 use quorate_backup::key::id_of;
@@ -72,7 +72,7 @@ async fn collect(backup: &Backup, trial: &BackupTrial) -> Result<Outcome, String
     }
 }
 
-/// Tries the place, and reports.
+/// Tries the destination, and reports.
 pub(super) async fn take_part(backup: Arc<Backup>, trial: BackupTrial) {
     let (handle, member) = (&backup.handle, backup.member.id);
     let has_reported = trial.reports.iter().any(|report| report.member == member);
@@ -97,7 +97,7 @@ pub(super) async fn take_part(backup: Arc<Backup>, trial: BackupTrial) {
     let _ = handle.propose(None, Operation::BackupReport(Box::new(report))).await;
 }
 
-/// Does something in the trial's place, on a thread that may wait.
+/// Does something in the trial's destination, on a thread that may wait.
 async fn in_place(
     trial: &BackupTrial,
     work: impl FnOnce(&dyn ObjectStorage, &BackupTrial) -> Result<(), StorageError> + Send + 'static,

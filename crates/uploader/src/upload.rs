@@ -1,4 +1,4 @@
-//! The thread that uploads, while this member is the one, and watches the one that is otherwise.
+//! The upload thread. It uploads while this member is the uploader, and otherwise monitors the member that is.
 
 use super::copy::Chores;
 use super::{Backup, unix_s};
@@ -37,7 +37,7 @@ impl Bell {
     }
 }
 
-/// Carries orders out until there is none any more, or the member stops.
+/// Uploads one backup series after another until there is none, or the member stops.
 pub(super) fn run(backup: &Arc<Backup>, runtime: &Handle) {
     while let Some(series) = backup.handle.reader().backup().running().map(|(series, _)| series.clone()) {
         let end = carry_out(backup, runtime, series);
@@ -67,7 +67,7 @@ fn carry_out(backup: &Arc<Backup>, runtime: &Handle, series: BackupSeries) -> En
         let now = surroundings(backup, &mark, begun);
         let end = stopping.or((!shipper.is_wanted(&view)).then_some(End::Series));
 
-        // This comes before any upload, which would make a replaced history look alive.
+        // This comes before any upload, which would make a replaced timeline look alive.
         if end.is_none() && !backup.look_out(&mut lookout, now.ms, &storage) {
             return End::Superseded;
         }

@@ -1,7 +1,6 @@
-//! Changes of users and roles of the v2 API: the order of their steps.
+//! Changes the users and roles of the v2 API.
 //!
-//! Invariant: a document is replaced only as the one that the change was made from, so that no grant or revocation of somebody else
-//! is lost.
+//! A document is replaced by compare-and-swap, so that no concurrent grant or revocation is lost.
 
 use bytes::Bytes;
 use quorate_member::CallError;

@@ -1,4 +1,4 @@
-//! `/v2/auth`: users, roles, and whether they count. Requests judged in etcd's order, and their answers.
+//! `/v2/auth`: manages users and roles, and turns authentication on and off. Requests are validated in etcd's order.
 
 use super::accounts::Accounts;
 use super::keys::failure as tree_failure;

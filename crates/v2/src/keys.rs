@@ -1,4 +1,4 @@
-//! `/v2/keys`: requests judged in etcd's order, and their answers.
+//! `/v2/keys`: validates requests in etcd's order, and answers them.
 
 use super::form::Form;
 use super::watch::Right;
@@ -67,7 +67,7 @@ pub(super) async fn answer(asker: &V2Request, head: &Parts, body: Sent, path: &[
 }
 
 async fn answer_asked(asker: &V2Request, asked: Asked, key: &[u8]) -> Response<ReplyBody> {
-    // Rights that change from here on are judged again.
+    // Permissions that change from here on are judged again.
     let mark = asker.rights_mark();
     let Some(call) = asker.authorize_key(key, asked.is_recursive()).await else { return unauthorized() };
     if let Some(admission) = admit(&call, &asked, key) {
@@ -121,7 +121,7 @@ async fn read(asker: &V2Request, head: &Parts, body: Sent, path: &[u8]) -> Resul
         Unread::Refused(status) => invalid_form(status.message.into_owned()),
     })?;
 
-    // The values and the path are copied, and wait with the request for its log-in and its command.
+    // The values and the path are copied, and wait with the request for its login and its command.
     let query = head.uri.query().unwrap_or("");
     let sent_bytes = bytes.len() + query.len() + 2 * path.len();
     if sent_bytes as u64 >= LARGE_BYTES {

@@ -1,7 +1,7 @@
-//! etcd's v2 API on the client port: `/v2/keys` and what stands beside it.
+//! etcd's v2 API on the client port: `/v2/keys` and the other paths below `/v2`.
 //!
-//! Owns the paths, methods, forms and texts, which are those of etcd 3.4. Does not own the tree (`quorate_store::v2`).
-//! Invariant: a request that is not below `/v2` costs one look at its path.
+//! The paths, methods, forms and texts are those of etcd 3.4. The tree of keys is in `quorate_store::v2`. Other requests
+//! pay only for one check of their path.
 
 mod accounts;
 mod auth;

@@ -1,6 +1,7 @@
-//! `?wait=true`: the head at once, the events as they come, one a line.
+//! `?wait=true`: sends the response headers at once, and then one line for each event.
 //!
-//! Invariant: nobody is sent an event that happened after he lost the right to it. Etcd looks at rights once, as the watch begins.
+//! A client gets no event that happened after it lost the permission to read it. etcd checks permissions only when the
+//! watch begins.
 
 use super::json;
 use bytes::Bytes;

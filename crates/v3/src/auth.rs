@@ -1,7 +1,6 @@
-//! The auth service: log-ins, users and roles.
+//! The auth service: logins, users and roles (RBAC).
 //!
-//! Owns the way of a password from the request to its hash, which alone is replicated. Who may change what, and what a
-//! change comes to, is the store's.
+//! A password is hashed here, and only its hash is replicated. The store decides who may make a change, and applies it.
 
 use crate::kv::done;
 use base64::Engine;
@@ -24,7 +23,7 @@ use quorate_store::auth::{Act, AuthError, AuthView};
 use quorate_store::error::Error;
 use tokio::time::timeout;
 
-/// How often a log-in is begun anew because the user's password changed meanwhile.
+/// How often a login is begun anew because the user's password changed meanwhile.
 const LOG_INS_MAX: usize = 8;
 
 /// Reads users and roles for the act that was authorized.

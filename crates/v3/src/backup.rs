@@ -1,4 +1,4 @@
-//! `quorate ctl backup`: what a member says of the cluster's continuous backup, and how a client changes it.
+//! `quorate ctl backup`: reports the status of the continuous backup, and starts, changes or stops it.
 
 use bytes::Bytes;
 use quorate_backup::health::Health;
@@ -15,7 +15,7 @@ pub(super) async fn backup(call: &Authorized, request: BackupRequest) -> Result<
     let handle = call.member();
     handle.read_barrier().await?;
     let action = request.action();
-    // An order is finished even if its client gives up, as one of release 0.2.0 does after 5 s.
+    // A change of the backup is finished even if its client gives up, as one of release 0.2.0 does after 5 s.
     let shortfall = match action {
         Action::Status => None,
         Action::Start | Action::Stop => {

@@ -1,7 +1,7 @@
-//! The cluster service: who the members are, and changes of them.
+//! The cluster service, which lists and changes the members.
 //!
-//! Owns the checks that need the asked member's view of the world (who is connected, who ever started), as in etcd with
-//! `--strict-reconfig-check`. What depends on the table of members alone is decided in the log, on every member alike.
+//! This module makes the checks of `--strict-reconfig-check`, which depend on which members are connected or have ever
+//! started. Checks that depend only on the member table are made when the change is applied, on every member alike.
 
 use crate::kv::unexpected;
 use bytes::Bytes;
@@ -62,7 +62,7 @@ pub(super) async fn member_add(call: &Authorized, request: MemberAddRequest) -> 
     Ok(framed(&MemberAddResponse { header: header(call), member: Some(member), members }))
 }
 
-/// What a new member begins as.
+/// The initial role of a new member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     /// It has a vote at once.

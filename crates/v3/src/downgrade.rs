@@ -1,7 +1,7 @@
 //! `Maintenance.Downgrade`.
 //!
-//! Owns the order of the questions. Whether a target is allowed is decided by [`quorate_store::meta::downgrade`], before the
-//! command is proposed and again when it is applied.
+//! [`quorate_store::meta::downgrade`] decides whether a target version is allowed, before the command is proposed and again
+//! when it is applied.
 
 use bytes::Bytes;
 use quorate_net::grpc::failure::{UNKNOWN_METHOD, WRONG_DOWNGRADE_VERSION};

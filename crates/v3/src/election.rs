@@ -1,4 +1,4 @@
-//! The election service: the leader is the oldest key of a queue, its word that key's value.
+//! The election service. The oldest key of a queue is the leader, and its value is the leader's proclamation.
 
 use crate::errors;
 use crate::queue::{CallPlace, OwnStore, commit, session, take_place};

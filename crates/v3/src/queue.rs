@@ -1,7 +1,7 @@
-//! How the lock and election services reach the store of their own member.
+//! The queue of waiting callers behind the lock and election services.
 //!
-//! [`quorate_store::kv::lock_queue`] decides whose turn it is. Owns what a member adds: a session for callers that brought none, and giving up
-//! the place of a call that ended before its turn came.
+//! [`quorate_store::kv::lock_queue`] decides whose turn it is. This module adds a session for callers that have none, and
+//! removes the key of a call that ended before its turn.
 
 use crate::checks::check_size;
 use crate::kv::{self, write_txn};

@@ -54,7 +54,7 @@ trait Records: Send + 'static {
     fn reading_work(&self) -> u64;
     /// See [`RangeItems::next_encoded`].
     fn next_encoded(&mut self, out: &mut Vec<u8>, bytes_max: usize) -> Result<bool, Error>;
-    /// After `next_encoded` has failed on a broken record, returns whether another member may be able to repair it.
+    /// After `next_encoded` has failed on a corrupt record, returns whether another member may be able to repair it.
     fn awaits_repair(&self) -> bool;
 
     /// Returns whether the records are too large or too many for one step. It must be called before any is read.

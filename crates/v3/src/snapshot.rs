@@ -1,8 +1,8 @@
-//! Maintenance.Snapshot: the store at one moment as etcd's backend file, then its SHA-256.
+//! Maintenance.Snapshot: streams the store at one revision as etcd's backend file, followed by its SHA-256.
 //!
-//! The file is made piece by piece as the caller takes it, on helper threads; the apply thread only says what there is.
-//! Snapshots share a bound of memory ([`SNAPSHOTS_KIB_MAX`]). A caller may pause for minutes, as backups do that go to slow storage. While
-//! it does, files stay on the disk that the store has replaced: a caller that pauses is given up when the disk gets tight.
+//! Helper threads produce the file piece by piece as the caller reads it. Snapshots share a bound of memory
+//! ([`SNAPSHOTS_KIB_MAX`]). A caller may pause for minutes, as backups to slow storage do. Meanwhile, files that the store
+//! has replaced stay on the disk, so a paused snapshot is cancelled when disk space runs low.
 
 use bytes::Bytes;
 use quorate_etcd_files::export::Export;

@@ -1,6 +1,6 @@
 //! The watch service, in which one client stream carries any number of watchers.
 //!
-//! Responses are built one chunk at a time, when the connection asks for more. This gives back-pressure: while a client
+//! Responses are built one chunk at a time, when the connection asks for more. This gives backpressure: while a client
 //! is slow, no events are taken from the store's watch hub, whose queue for the stream is bounded.
 //!
 //! Each watcher is authorized when it is created. If authentication was on at that time, the watcher is authorized

@@ -21,7 +21,7 @@ func TestNoSettingOrAnswerOfAStorageEndsAMember(t *testing.T) {
 		"no scheme":    {"s3://bucket/place", "AWS_ENDPOINT=" + strings.TrimPrefix(storage.URL, "http://"), "must begin with https://"},
 		"newline":      {"s3://bucket/place", "AWS_ACCESS_KEY_ID=test\n", "403 Forbidden"},
 		"two lines":    {"s3://bucket/place", "AWS_SESSION_TOKEN=one\ntwo", "check the URL, the endpoint and the credentials"},
-		"odd endpoint": {"s3://bucket/place", "AWS_ENDPOINT=" + storage.URL + "/a b", "cannot use the place"},
+		"odd endpoint": {"s3://bucket/place", "AWS_ENDPOINT=" + storage.URL + "/a b", "cannot use the destination"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := newPlace(t)
@@ -45,7 +45,7 @@ func TestATypoInTheFlagEndsNoBackupThatRuns(t *testing.T) {
 	s := Single(t, Programs(t).Server)
 	p.start(s)
 	restart(s, "--quorate-backup-to", p.path+"x")
-	s.AwaitLog("the backup stays in its place: that of --quorate-backup-to does not work")
+	s.AwaitLog("the backup keeps its destination: that of --quorate-backup-to does not work")
 	p.write(s, "later")
 	p.expect(p.value(), 0, "later")
 }

@@ -285,7 +285,7 @@ func TestARepairCostsWhatIsBroken(t *testing.T) {
 	// which a start reads whole.
 	Eventually(t, ReadyLimit, "the checkpoint after the repair", func() error {
 		log := victim.LogText()
-		if strings.LastIndex(log, "saved snapshot to disk") < strings.LastIndex(log, "repaired broken records") {
+		if strings.LastIndex(log, "saved snapshot to disk") < strings.LastIndex(log, "repaired corrupt records") {
 			return Wanted("no checkpoint since the repair")
 		}
 		return nil
@@ -440,7 +440,7 @@ func TestTheAlarmOfALoneMemberOutlivesARestartButNotARecovery(t *testing.T) {
 	s.Signal(syscall.SIGTERM)
 	s.AwaitExit(ReadyLimit)
 	s.Start("", "new")
-	s.AwaitLog("found a broken record before anybody was served")
+	s.AwaitLog("found a corrupt record before anybody was served")
 }
 
 // A member alone needs nobody if all the records that it still uses can be read.

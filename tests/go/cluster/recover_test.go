@@ -62,8 +62,8 @@ func TestAVolumeThatReturnsToAnEmptyClusterKeepsItsData(t *testing.T) {
 	a.wipe(back)
 	Must(t, os.Rename(back.DataDir+".real", back.DataDir))
 	a.start(back)
-	back.AwaitLog("refused a member with the data of another history")
-	a.recovers("the data of m0 is of another history", "--yes")
+	back.AwaitLog("refused a member with the data of another timeline")
+	a.recovers("the data of m0 is of another timeline", "--yes")
 
 	a.wipe(a.Members[1:]...)
 	a.start(a.Members[1:]...)

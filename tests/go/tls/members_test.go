@@ -16,7 +16,7 @@ import (
 	. "quorate/tests/harness"
 )
 
-const sharedWarning = "one authority signs for clients and members"
+const sharedWarning = "one CA signs for clients and members"
 
 // quorate runs the program under its own name, and gives what it prints.
 func quorate(t *testing.T, arguments ...string) (string, error) {

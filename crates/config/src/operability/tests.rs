@@ -1,4 +1,4 @@
-//! The settings of watching over a member as a user meets them.
+//! Tests the flags for compaction, metrics, logging and tracing.
 
 use super::*;
 use crate::{Config, ConfigError, Parsed, parse};

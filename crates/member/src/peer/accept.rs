@@ -1,4 +1,4 @@
-//! The peer port: a little HTTP for tools, and connections that other members upgrade for frames.
+//! The peer port. It answers a few HTTP requests of tools, and accepts the connections of other members.
 
 use super::answers::{PeerResponse, json, members_json, method_not_allowed, text, with_header};
 use super::frame::{FrameError, FrameReader};
@@ -264,7 +264,7 @@ fn refused(reason: &str, headers: &http::HeaderMap, transport: &Transport) -> Pe
         OTHER_FINGERPRINT => (StatusCode::PRECONDITION_FAILED, "refused a member that started from other data"),
         SUPERSEDED => (StatusCode::LOCKED, "refused a member with the data from before the recovery"),
         RECOVERED_BESIDE => (StatusCode::FAILED_DEPENDENCY, "refused a member with the data from before the recovery"),
-        OTHER_TIMELINE => (StatusCode::PRECONDITION_FAILED, "refused a member with the data of another history"),
+        OTHER_TIMELINE => (StatusCode::PRECONDITION_FAILED, "refused a member with the data of another timeline"),
         _ => (StatusCode::PRECONDITION_FAILED, "ignored streaming request"),
     };
     log_refusal(message, reason, headers, transport);
@@ -302,12 +302,12 @@ const OTHER_FINGERPRINT: &str = "seed mismatch: the two members were restored or
                           all members and restore one snapshot on each machine, or import one member and add the others with empty \
                           data folders";
 
-/// To a member of another founding, restore or recovery. Its ids may be the same, and Raft or a repair would overwrite its data.
+/// To a member of another bootstrap, restore or recovery. Its ids may be the same, and Raft or a repair would overwrite its data.
 const OTHER_TIMELINE: &str = "history mismatch: the data of the two members comes from different foundings, restores or recoveries, \
                              and both keep theirs. `quorate recover --dry-run` shows what each member has. To make a copy for \
                              staging, use `quorate recover --drill` (docs/disaster-recovery.md)";
 
-/// The sender's history. Older releases name none.
+/// The sender's timeline. Older releases name none.
 fn timeline_of(headers: &http::HeaderMap) -> TimelineId {
     let read = |text: &str| {
         let (id, index) = text.split_once('/')?;
@@ -341,7 +341,7 @@ fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Re
         Some(Certainty::Unconfirmed) => return Err(RECOVERED_BESIDE),
         None => {}
     }
-    // The advice on seeds is for members that have not run together yet.
+    // The advice on fingerprints is for members that have not run together yet.
     if !own.fits(timeline) && (fits_fingerprint || own.id != 0 && timeline.id != 0) {
         return Err(OTHER_TIMELINE);
     }

@@ -1,4 +1,4 @@
-//! Whether a peer's clock shows another time than this member's: log-ins and tokens expire by clocks.
+//! Detects clock drift between this member and a peer. Drift matters because tokens expire by the clock.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -35,7 +35,7 @@ pub(super) struct ClockWatch {
     told: Option<Instant>,
 }
 
-/// What a peer's clock showed at a moment.
+/// What a peer's clock showed at one instant.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reading {
     at: Instant,

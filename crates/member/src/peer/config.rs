@@ -21,7 +21,7 @@ pub struct PeerConfig {
     pub cluster_id: u64,
     /// This member.
     pub member_id: u64,
-    /// The history that this member's store and log showed when it started.
+    /// The timeline that this member's store and log showed when it started.
     pub first_timeline: TimelineId,
     /// A number that no other process has.
     pub process: u64,

@@ -68,7 +68,7 @@ impl DialError {
     }
 }
 
-/// Who connects to whom.
+/// The identities of both ends of a connection.
 #[derive(Clone, Default)]
 pub struct Route {
     pub cluster_id: u64,
@@ -76,9 +76,9 @@ pub struct Route {
     pub to: u64,
     /// This process.
     pub process: u64,
-    /// The seed of this member's store. A link outlives the first entry, which gives a new cluster its seed.
+    /// The fingerprint of this member's store. A link outlives the first entry, which gives a new cluster its fingerprint.
     pub fingerprint: Arc<AtomicU64>,
-    /// The same for its history, which gets its id later.
+    /// The same for its timeline, which gets its id later.
     pub timeline: Arc<Mutex<TimelineId>>,
     pub own_urls: OwnUrls,
     /// Shows that this member knows the cluster's token.

@@ -1,5 +1,5 @@
-//! What peers say, damaged from seeds: no panic, no room made for what is only announced, no depth that a thread's stack could
-//! not hold, and never a frame that nobody sent. `docs/testing.md` says more.
+//! Fuzzes the peer protocol. Corrupt input must not cause a panic, an allocation for data that is only announced, a stack
+//! overflow, or a frame that was never sent. See `docs/testing.md`.
 
 use super::frame::{FrameError, FrameReader, HEADER_BYTES, frame, frame_message};
 use crate::fuzz_mutate::Mutator;

@@ -80,10 +80,10 @@ pub const ETCD_CLUSTER_HEADER: &str = "x-etcd-cluster-id";
 pub const VERSION_HEADER: &str = "x-quorate-version";
 /// Header with the highest feature level that the sender's release understands.
 pub const LEVEL_HEADER: &str = "x-quorate-level";
-/// Header with the member's seed, in hex: the fingerprint of the data that it got from a restore or an import. If the
-/// header is 0 or absent, the seed is unknown.
+/// Header with the member's fingerprint, in hex: the fingerprint of the data that it got from a restore or an import. If the
+/// header is 0 or absent, the fingerprint is unknown.
 pub const FINGERPRINT_HEADER: &str = "x-quorate-seed";
-/// Header with the id of the sender's history and the index that goes with it, in hex and separated by a slash.
+/// Header with the id of the sender's timeline and the index that goes with it, in hex and separated by a slash.
 const TIMELINE_HEADER: &str = "x-quorate-history";
 /// Response header with the digest of the certificate with which the member connects, if that is not its listener's.
 const CERTIFICATE_HEADER: &str = "x-quorate-certificate";

@@ -1,6 +1,8 @@
-//! Questions over plain HTTP: for a place in the cluster, for a recovery, for a hash of the history, and for the promotion of a learner.
+//! Plain HTTP requests on the peer port: to join the cluster, to run a recovery, to hash the history of the keys, and to
+//! promote a learner.
 //!
-//! The last two are those of etcd's members; here only tools ask them. Invariants: a question has a bound in bytes and in time, and one hash is made at a time.
+//! The last two come from etcd's peer protocol, and only tools send them here. Each request is bounded in size and time,
+//! and only one hash is computed at a time.
 
 use super::answers::{PeerResponse, json, members_json, method_not_allowed, text, with_header};
 use super::trust::{Caller, Claim, Trust};
@@ -25,7 +27,7 @@ use tokio::time::timeout;
 /// Promotes a learner, if whoever the headers name may do that at the client port.
 pub type Promotion = Arc<dyn Fn(u64, HeaderMap) -> BoxFuture<'static, Result<(), Status>> + Send + Sync>;
 
-/// Answers a member without data that may ask for a place. It is given that member and its request.
+/// Answers a member without data that may ask to join. It is given that member and its request.
 pub type Admission = Arc<dyn Fn(Member, JoinRequest) -> BoxFuture<'static, JoinReply> + Send + Sync>;
 
 /// Answers a request of `quorate recover`.
@@ -53,7 +55,7 @@ async fn read_question(request: Request<Body>) -> Result<Bytes, (StatusCode, Str
     }
 }
 
-/// Reads the question of a member without data, if its caller may ask for a place. Returns the sender, too.
+/// Reads the question of a member without data, if its caller may ask to join. Returns the sender, too.
 pub async fn read_join(
     request: Request<Body>,
     caller: &Caller,
@@ -64,7 +66,7 @@ pub async fn read_join(
     Ok((permitted(request.member.clone(), &request.proof, caller, trust, members)?, request))
 }
 
-/// Reads a request of `quorate recover`, if its caller could ask for a place.
+/// Reads a request of `quorate recover`, if its caller could ask to join.
 pub async fn read_recovery(
     request: Request<Body>,
     caller: &Caller,
@@ -80,7 +82,7 @@ fn malformed() -> (StatusCode, String) {
     (StatusCode::BAD_REQUEST, "a request to join needs a name and peer URLs".to_owned())
 }
 
-/// Returns the sender of a request, if it may ask for a place.
+/// Returns the sender of a request, if it may ask to join.
 fn permitted(
     sender: Option<Member>,
     proof: &[u8],
@@ -128,7 +130,7 @@ impl Questions {
         answer.unwrap_or_else(|(status, reason)| text(status, format!("{reason}\n")))
     }
 
-    /// Answers a request whose claim to a place is in its body: one to join, or one of `quorate recover`.
+    /// Answers a request whose proof of membership is in its body: one to join, or one of `quorate recover`.
     pub(super) async fn answer_newcomer(
         &self,
         request: Request<Body>,

@@ -1,4 +1,4 @@
-//! When to tell again of something that lasts.
+//! Decides when to repeat a warning about a lasting condition.
 
 use std::time::{Duration, Instant};
 

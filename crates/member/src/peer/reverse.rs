@@ -1,8 +1,7 @@
-//! Reverse connections: a member that another one cannot connect to opens connections for that one to use.
+//! Reverse connections: if a peer cannot connect to a member, that member opens connections for the peer to use.
 //!
-//! Owns when they are offered, and how a member comes by one. What is said over them is what is said over any connection that the
-//! other member would have opened: the same requests, judged by the same checks (`accept`). Invariants: a member is offered one
-//! only while it has not connected by itself, and it holds one idle connection of a peer at the most.
+//! A reverse connection carries the same requests as an ordinary one, and they pass the same checks (`accept`). A member is
+//! offered one only while it has not connected by itself, and it holds at most one idle connection of each peer.
 
 use super::REVERSE_PATH;
 use super::accept;

@@ -1,4 +1,4 @@
-//! The cluster's token. It never travels: a request carries a keyed hash that names its sender.
+//! The cluster token. It is never sent: a request carries a keyed hash that identifies its sender.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;

@@ -74,9 +74,9 @@ struct Inner {
     offering: Offering,
     peers: Mutex<Peers>,
     own_urls: OwnUrls,
-    /// The seed with which all open connections were checked. It changes only under the lock of `peers`.
+    /// The fingerprint with which all open connections were checked. It changes only under the lock of `peers`.
     fingerprint: Arc<AtomicU64>,
-    /// The history that this member names to its peers. It changes only under the lock of `peers`.
+    /// The timeline that this member names to its peers. It changes only under the lock of `peers`.
     timeline: Arc<Mutex<TimelineId>>,
     /// Whether a member with restored or imported data has connected.
     has_met_data: AtomicBool,
@@ -92,7 +92,7 @@ struct Peers {
     /// Members that connected before the local log had their addition. They get a link, too. Otherwise a member with an
     /// outdated table could not reply to a leader that it does not know, and would never receive the newer table.
     remotes: BTreeMap<u64, Vec<Address>>,
-    /// The histories that the connected members have named.
+    /// The timelines that the connected members have named.
     timelines: BTreeMap<u64, TimelineId>,
     stopped: bool,
 }
@@ -133,27 +133,27 @@ impl Transport {
         &self.inner.config
     }
 
-    /// Returns the seed that this member sends to its peers.
+    /// Returns the fingerprint that this member sends to its peers.
     pub(super) fn fingerprint(&self) -> u64 {
         self.inner.fingerprint.load(Relaxed)
     }
 
-    /// Returns whether a peer with this seed may connect. The seed 0 matches any seed: a member that joined empty has
-    /// no seed until its first snapshot, and older releases send none.
+    /// Returns whether a peer with this fingerprint may connect. The fingerprint 0 matches any fingerprint: a member that
+    /// joined empty has no fingerprint until its first snapshot, and older releases send none.
     pub(super) fn accepts_fingerprint(&self, fingerprint: u64) -> bool {
         self.inner.has_met_data.fetch_or(fingerprint > EMPTY_FINGERPRINT, Relaxed);
-        // Compare with the store's seed, which may be newer than `Inner::fingerprint`.
+        // Compare with the store's fingerprint, which may be newer than `Inner::fingerprint`.
         let own = self.config().reader.cluster().fingerprint();
         fingerprint == own || fingerprint == 0 || own == 0
     }
 
-    /// Returns this member's history.
+    /// Returns this member's timeline.
     pub(super) fn timeline(&self) -> TimelineId {
         let timeline = self.config().reader.cluster().timeline();
         if timeline.id == 0 { self.config().first_timeline } else { TimelineId::of(&timeline, 0) }
     }
 
-    /// Notes the history of a peer that was accepted. It is checked again when this member learns the id of its own.
+    /// Notes the timeline of a peer that was accepted. It is checked again when this member learns the id of its own.
     pub(super) fn note_timeline(&self, from: u64, timeline: TimelineId) {
         self.inner.peers.lock().timelines.insert(from, timeline);
     }
@@ -175,8 +175,8 @@ impl Transport {
             return;
         }
 
-        // A snapshot or the first entry gives this member a seed. Peers that were accepted before that must reconnect,
-        // so that their seeds are checked.
+        // A snapshot or the first entry gives this member a fingerprint. Peers that were accepted before that must reconnect,
+        // so that their fingerprints are checked.
         let fingerprint = config.reader.cluster().fingerprint();
         let may_differ = fingerprint != EMPTY_FINGERPRINT || self.inner.has_met_data.load(Relaxed);
         let timeline = self.timeline();
@@ -338,7 +338,7 @@ impl Transport {
                 "remote-peer-id" = format!("{to:x}"),
                 wanted = request.records.len(),
                 sent = reply.records.len(),
-                "another member's records are broken: sent it what is whole here"
+                "another member's records are corrupt: sent it the intact copies of this member"
             );
             transport.send(to, &PeerMessage { kind: Some(Kind::RecordsReply(reply)) });
             transport.flush();

@@ -1,10 +1,10 @@
-//! [`Trust::permit`] decides who may act as a member. It judges every request to the peer port, whether this member runs or
-//! waits for its place. docs/security.md states the rule for operators.
+//! [`Trust::permit`] decides who may act as a member. It checks every request to the peer port, whether this member runs or
+//! waits to join. docs/security.md states the rule for operators.
 //!
-//! TLS has already refused the certificates that the peer port does not trust. That is not enough where one authority signs
-//! for both ports, because every client then passes TLS. Members of such clusters may have different tokens, or the default one,
-//! so the token alone cannot guard their connections. But each of them holds the certificate for the host in its peer URL, and a
-//! client does not.
+//! TLS has already refused the certificates that the peer port does not trust. That is not enough where one certificate
+//! authority (CA) signs for both ports, because every client then passes TLS. Members of such clusters may have different
+//! tokens, or the default one, so the token alone cannot guard their connections. But each of them holds the certificate
+//! for the host in its peer URL, and a client does not.
 //!
 //! A member that was down may not know that host, and only the leader can update its table. So it also believes the tables of the
 //! members that it knows, and a caller with the secret token. A member that has moved to a new host proves itself with its key
@@ -22,13 +22,13 @@ use std::sync::Arc;
 const NO_TOKEN: &str =
     "it refuses this member, which has neither its --initial-cluster-token nor a trusted peer certificate";
 const NO_CERTIFICATE: &str = "a reverse connection needs a certificate";
-const NOT_A_MEMBER: &str = "the certificate may be a client's: one authority signs for both ports, and the certificate is not that of \
+const NOT_A_MEMBER: &str = "the certificate may be a client's: one CA signs for both ports, and the certificate is not that of \
                             a known member's host. If the caller is a member, add its peer URL to --initial-cluster of the member \
                             that refuses it";
-const NOT_A_NEWCOMER: &str = "it refuses this member, whose certificate may be a client's, because one authority signs for both \
+const NOT_A_NEWCOMER: &str = "it refuses this member, whose certificate may be a client's, because one CA signs for both \
                               ports. Give all members one secret --initial-cluster-token";
 
-const UNTRUSTED_OWN: &str = "the authorities of the peer port do not trust --peer-client-cert-file, so this member's next connection to \
+const UNTRUSTED_OWN: &str = "the CAs of the peer port do not trust --peer-client-cert-file, so this member's next connection to \
                              a peer may fail: replace that certificate before any member restarts";
 
 /// Members read at most 4 KiB of an answer's head.
@@ -56,9 +56,9 @@ pub struct Trust {
 pub enum Caller {
     /// The listener asks for no certificate.
     Unchecked,
-    /// A certificate that only members get: it has an allowed name, or an authority that the client port does not share.
+    /// A certificate that only members get: it has an allowed name, or a CA that the client port does not share.
     Member,
-    /// A certificate of an authority that signs for clients, too.
+    /// A certificate of a CA that signs for clients, too.
     Doubtful(Arc<Credential>),
 }
 
@@ -73,7 +73,7 @@ pub enum Claim<'a> {
     Reverse(Sender<'a>),
     /// To found or join a cluster.
     Place { sender: &'a Member, proof: &'a [u8] },
-    /// To be known as a member with data at these peer URLs. That keeps an empty member from founding a cluster.
+    /// To be known as a member with data at these peer URLs. That keeps an empty member from bootstrapping a cluster.
     Existence(&'a [String]),
 }
 
@@ -102,7 +102,7 @@ impl Exposure {
     fn text(self) -> &'static str {
         match self {
             Self::SharedAuthority => {
-                "one authority signs for clients and members, so a client whose certificate names a member's host can act as a \
+                "one CA signs for clients and members, so a client whose certificate names a member's host can act as a \
                  member: set --peer-cert-allowed-cn to the members' common names, or give the members an authority of their own \
                  (\"Who may act as a member\" in docs/security.md)"
             }

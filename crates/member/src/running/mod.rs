@@ -1,4 +1,4 @@
-//! A member from its start to its end.
+//! The lifecycle of a member, from its start to its shutdown.
 //!
 //! The server stops a member in steps, because its own work lies between them: [`RunningMember::begin_stop`],
 //! [`RunningMember::hand_over`], [`RunningMember::refuse_callers`] and [`RunningMember::stop`].

@@ -144,7 +144,7 @@ impl RunningMember {
     }
 }
 
-/// The history of a member that starts. Its id may be in the log only, and peers connect before that is applied.
+/// The timeline of a member that starts. Its id may be in the log only, and peers connect before that is applied.
 fn first_timeline(store: &Store, log: &Recovered) -> TimelineId {
     let (timeline, applied_index) = (store.reader().cluster().timeline(), store.reader().applied_index());
     let commit = log.hard_state.commit.max(applied_index);

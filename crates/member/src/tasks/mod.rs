@@ -21,7 +21,7 @@ pub enum Defragmented {
     Wholly,
     /// Only a part, because the disk has no room to rewrite the remaining files.
     AsFarAsItFits,
-    /// Only a part, because a file with a broken record cannot be rewritten.
+    /// Only a part, because a file with a corrupt record cannot be rewritten.
     ExceptForDamage,
 }
 

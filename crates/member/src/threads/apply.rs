@@ -343,7 +343,7 @@ impl ApplyThread {
     }
 
     /// Applies the queued entries until none is left or the store cannot continue, for example because an entry needs a
-    /// broken record. Then starts a checkpoint if one is due.
+    /// corrupt record. Then starts a checkpoint if one is due.
     fn apply(&mut self) {
         let mut leases: Vec<LeaseChange> = Vec::new();
         let mut answers: Vec<(u64, Result<Reply, CallError>)> = Vec::new();
@@ -354,7 +354,7 @@ impl ApplyThread {
             let started = Instant::now();
             let applied = self.apply_loop.apply(entry, &|id| self.waiting.is_local(id));
             if let Err(error @ DiskError::Corrupt { .. }) = &applied {
-                die(&format!("an entry of the log needs a broken record; {}", advice(1)), error);
+                die(&format!("an entry of the log needs a corrupt record; {}", advice(1)), error);
             }
             let Some(mut outcome) = or_die(applied, "cannot apply an entry: this member stops") else { break };
             self.entries_since_checkpoint += 1;

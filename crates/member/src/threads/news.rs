@@ -8,7 +8,7 @@ use quorate_node::api::Input;
 use quorate_node::apply::News;
 use std::time::Instant;
 
-/// The most keys of broken records in a line of the log, and the most bytes of each.
+/// The most keys of corrupt records in a line of the log, and the most bytes of each.
 const KEYS_NAMED_MAX: usize = 20;
 const KEY_BYTES_MAX: usize = 256;
 
@@ -39,7 +39,7 @@ impl ApplyThread {
         tracing::error!(
             reason,
             "first-keys" = broken.iter().map(name).collect::<Vec<_>>().join(", "),
-            "stored records are broken, and requests that need their values fail; {advice}. The alarm also ends when their keys are \
+            "stored records are corrupt, and requests that need their values fail; {advice}. The alarm also ends when their keys are \
              overwritten or deleted, and then compacted"
         );
     }
@@ -52,7 +52,7 @@ impl ApplyThread {
                 News::Node(input) => self.notify_node(*input),
                 News::Stalled(reason) => tracing::warn!(
                     reason,
-                    "an entry of the log needs a record that is broken here: it waits until the record is repaired"
+                    "an entry of the log needs a record that is corrupt here: it waits until the record is repaired"
                 ),
                 News::RecordsRepaired { from, records, bytes, left } => {
                     self.metrics.repair.records.add(records);
@@ -63,7 +63,7 @@ impl ApplyThread {
                             bytes,
                             left,
                             "remote-peer-id" = format!("{from:x}"),
-                            "repaired broken records from another member"
+                            "repaired corrupt records from another member"
                         );
                     }
                 }

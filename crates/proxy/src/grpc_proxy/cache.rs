@@ -1,7 +1,7 @@
-//! Answers to serializable ranges, which many clients ask for at once: one of them is given to all, for a moment.
+//! Caches the responses to serializable ranges briefly, because many clients often ask for the same range.
 //!
-//! The invariants: an answer that began before a write through this proxy ended is given to nobody who asks after it, and
-//! no answer is older than [`AGE_MAX`].
+//! A client that asks after a write through this proxy never gets a response that was requested before that write ended. No
+//! response is older than [`AGE_MAX`].
 
 use bytes::Bytes;
 use futures::FutureExt;

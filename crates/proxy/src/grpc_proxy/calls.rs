@@ -1,7 +1,7 @@
-//! The way of one call: from a client's request to the cluster's answer.
+//! Forwards a client's call to the cluster, and the response back to the client.
 //!
-//! Messages pass as they are; only what a setting asks for is looked into. The invariant: who calls is told to the cluster,
-//! which judges every call by itself, so that no client sees what another one may.
+//! Messages are decoded only where a setting requires it. The proxy passes the caller's credentials on, and the cluster
+//! authorizes every call, so no client gets the permissions of another.
 
 use super::cache::Range;
 use super::namespace::{Namespace, TXN_LEVELS_MAX};

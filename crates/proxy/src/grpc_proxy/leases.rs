@@ -1,7 +1,7 @@
-//! Renewals of leases through the proxy.
+//! Forwards lease renewals.
 //!
-//! A renewal that a lost member did not answer is asked of another one: twice does no harm, and a lease must not end because
-//! one member does.
+//! If a member fails before it answers, the renewal is sent to another member. A duplicate renewal is harmless, and a lease
+//! must not expire because one member failed.
 
 use super::{Proxy, Stopping, passes};
 use bytes::Bytes;

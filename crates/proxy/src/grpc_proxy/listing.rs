@@ -1,7 +1,7 @@
-//! Where clients find this proxy, and others that serve the same cluster (`--resolver-prefix`).
+//! Registers the proxy, so that clients can discover all proxies of a cluster (`--resolver-prefix`).
 //!
-//! Each proxy puts a key with its address below the common prefix, in the form of etcd's clients for names, under a lease
-//! that it renews. The invariant: a proxy that is gone is listed no longer than its lease lives.
+//! Each proxy puts a key with its address below the common prefix, in the format of etcd's naming client. The key has a
+//! lease, so it disappears after the proxy has exited.
 
 use super::Proxy;
 use super::upstream::{placed, whole};

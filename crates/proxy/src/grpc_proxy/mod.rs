@@ -1,7 +1,7 @@
-//! `etcd grpc-proxy`: clients talk to it as to a member, and it asks the cluster.
+//! `quorate grpc-proxy`: serves clients as a member would, and forwards their calls to the cluster.
 //!
-//! Owns its start and its end. The way of a call is [`calls`]', watches are [`watch`]'s. It holds no data: whatever it
-//! answers, a member answered a moment ago.
+//! This module starts and stops the proxy. [`calls`] forwards calls, and [`watch`] serves watches. The proxy stores no
+//! data: every response comes from a recent response of a member.
 
 mod cache;
 mod calls;
@@ -87,8 +87,8 @@ fn passes(status: &Status, metadata: &HeaderMap) -> bool {
 }
 
 /// `etcd grpc-proxy`.
-pub(super) fn grpc_proxy(arguments: &[String]) -> Result<(), i32> {
-    let flags = start_flags("grpc-proxy", "start the grpc proxy", settings::FLAGS, arguments)?;
+pub(super) fn grpc_proxy(called_as: &str, arguments: &[String]) -> Result<(), i32> {
+    let flags = start_flags(called_as, "grpc-proxy", "start the grpc proxy", settings::FLAGS, arguments)?;
     let level = if flags.is_set("debug") { "debug" } else { "info" };
     let started = logging::start_default(level).and_then(|()| block_on(run(&flags)));
     started.inspect_err(|message| eprintln!("{message}")).map_err(|_| 1)

@@ -1,4 +1,4 @@
-//! What the proxy serves over plain HTTP: its health and the cluster's, its figures and a member's.
+//! The proxy's HTTP pages: the health and the metrics of the proxy and of the cluster.
 
 use super::{Proxy, upstream};
 use http::header::HeaderValue;

@@ -1,4 +1,4 @@
-//! What a member knows about one client connection.
+//! The statistics of one client connection.
 
 use super::ranking::add;
 use super::windows::Tables;

@@ -144,7 +144,7 @@ impl Activity {
     }
 
     /// Keeps a call that stood out. A client's refusals for one cause share an entry, and so do its delays by a limit.
-    /// A flood of either therefore displaces no others.
+    /// An overload of either therefore displaces no others.
     pub(crate) fn note_call(&self, call: NotableCall) {
         let key = call.key[..call.key.len().min(NAME_BYTES_MAX)].to_vec().into();
         let mut call = NotableCall { key, cause: cut(&call.cause).to_owned(), unix_s: self.unix_s(), count: 1, ..call };

@@ -1,8 +1,8 @@
 //! Finds the heaviest names in a stream of calls with bounded memory, by the Space-Saving algorithm.
 //!
 //! A full table keeps the names that are heaviest by calls, by bytes or by work, and evicts the rest. A name that enters later is ranked
-//! as if it had been the heaviest evicted one. So a new flood is not evicted by old names before it can outgrow them. The counts that a
-//! table reports are only those that it has seen, so they are never too high.
+//! as if it had been the heaviest evicted one. So a new heavy name is not evicted by old names before it can outgrow them.
+//! The counts that a table reports are only those that it has seen, so they are never too high.
 
 use foldhash::HashMap;
 use quorate_proto::quoratepb::{Counts, Ranked};

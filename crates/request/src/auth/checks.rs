@@ -1,7 +1,7 @@
-//! Checks of passwords that are under way, so that many log-ins of one user at a time cost one bcrypt.
+//! Merges concurrent checks of the same password, so that many logins of one user cost one bcrypt computation.
 //!
-//! Owns who waits for which check. Knows neither passwords nor hashes: a check is known by a keyed digest of both. The
-//! invariant: everybody who waits hears the outcome of a check that began with the same password against the same hash.
+//! A check is identified by a keyed digest of the password and the hash, and this module sees neither. Each waiting caller
+//! gets the outcome of a check of the same password against the same hash.
 
 use parking_lot::Mutex;
 use quorate_net::load::{Priority, may_hold};

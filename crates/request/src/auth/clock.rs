@@ -1,21 +1,21 @@
-//! The time, on each clock that tokens use, as an argument.
+//! A reading of the clocks by which tokens expire. It is passed as an argument.
 
 use quorate_member::MemberHandle;
 use quorate_store::meta::feature_level::FeatureLevel;
 use std::time::Instant;
 
-/// One moment.
+/// The time on each clock at one instant.
 #[derive(Clone, Copy, Debug)]
 pub struct ClockReading {
     /// On the clock that never goes back: for how long.
     pub(crate) monotonic: Instant,
     /// The time of day that the members agree on, ms since 1970.
     pub(crate) wall_ms: u64,
-    /// The cluster's steady clock. `None`: members of older releases remain, which know only the time of day.
+    /// The cluster's monotonic clock. `None`: members of older releases remain, which know only the time of day.
     pub cluster: Option<ClusterTime>,
 }
 
-/// A reading of the cluster's steady clock.
+/// A reading of the cluster's monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterTime {
     /// Names the clock: another one begins with each restart of all members.

@@ -1,10 +1,10 @@
-//! A proven identity, and what it is worth as users change.
+//! An authenticated identity, and whether it stays valid when users change.
 
 use quorate_proto::quoratepb::Caller;
 use quorate_store::auth::AuthView;
 use std::sync::Arc;
 
-/// Who calls.
+/// The identity of a caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The user; nobody may be called so.

@@ -1,8 +1,8 @@
 //! JSON Web Tokens with etcd's claims: `username`, `revision`, `exp`.
 //!
-//! Whoever holds the private key may issue them; members without it check only. Owns the compact form and the claims, not
-//! the keys ([`super::jwt_key`]). Invariant: nothing of a token is believed before its signature is good under the one
-//! method that was configured.
+//! A member needs the private key to issue tokens; without it, the member only verifies them. This module handles the
+//! compact form and the claims, and [`super::jwt_key`] the keys. No claim is trusted before the signature has been verified
+//! with the configured method.
 
 use crate::auth::clock::ClockReading;
 use crate::auth::jwt_key::{IssueError, JwtKey};

@@ -1,7 +1,7 @@
-//! The order in which passwords are hashed and checked: users take turns, and so do the connections that name one user.
+//! Fair queuing of password checks: round-robin among users, and among the connections of one user.
 //!
-//! All names that no user has count as one user. A full queue refuses the newest check of the longest line, so that a
-//! crowd refuses itself.
+//! All unknown user names count as one user. When the queue is full, it refuses the newest check of the user with the most
+//! checks, so an overload affects only its source.
 
 use quorate_net::fair::{CALL_WORK, FairQueue};
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
-//! Log-ins that were verified lately, so that a client that logs in again and again costs one bcrypt and not hundreds.
+//! A cache of recently verified logins, so that repeated logins of a client cost one bcrypt computation.
 //!
-//! Invariant: holds no password, but a keyed digest of it together with the bcrypt hash that it was verified against; the
-//! key is this process's own and random. So an entry is worth nothing for another hash, user or process.
+//! The cache holds no password, only a keyed digest of the password and its bcrypt hash. The key is random for each
+//! process, so an entry is useless for another hash, user or process.
 
 use crate::auth::checks::Question;
 use ring::hmac;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 /// Users remembered at the most.
 const LOGINS_MAX: usize = 1_024;
 
-/// How long a log-in is remembered.
+/// How long a login is remembered.
 const LOGIN_AGE_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Debug)]
@@ -21,7 +21,7 @@ struct Login {
     since: Instant,
 }
 
-/// The newest verified log-in of each user.
+/// The newest verified login of each user.
 #[derive(Debug)]
 pub(crate) struct Logins {
     key: hmac::Key,
@@ -58,7 +58,7 @@ impl Logins {
         digest.as_ref().try_into().expect("SHA-256 has 32 bytes")
     }
 
-    /// Remembers a verified log-in, unless there is no room.
+    /// Remembers a verified login, unless there is no room.
     pub(crate) fn remember(&mut self, name: &str, hash: &[u8], password: &[u8], now: Instant) {
         if self.entries.len() >= LOGINS_MAX && !self.entries.contains_key(name) {
             self.entries.retain(|_, login| now.saturating_duration_since(login.since) < LOGIN_AGE_MAX);

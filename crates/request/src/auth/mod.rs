@@ -1,10 +1,9 @@
-//! Who calls: passwords, tokens, certificates.
+//! Authentication by password, token or certificate.
 //!
-//! Owns how an identity is proven: the hashing and checking of passwords, the two kinds of tokens, what is taken from a
-//! call's metadata and its connection. Does not own users, roles and permissions, nor the decision who may do what: those
-//! are the store's (`quorate_store::auth`). Invariants: a password is in memory only while it is hashed or checked; no
-//! password, token or key is ever logged or replicated, but for the key that seals simple tokens, which is part of the
-//! auth state.
+//! This module hashes and checks passwords, issues and verifies both kinds of tokens, and reads the credentials of a call.
+//! Users, roles and permissions (RBAC) belong to the store (`quorate_store::auth`). A password is in memory only while it
+//! is hashed or checked. No password, token or key is logged or replicated, except for the key that seals simple tokens,
+//! which is part of the auth state.
 
 mod checks;
 mod clock;
@@ -32,7 +31,7 @@ pub(crate) use tokens::{Tokens, Unidentified, fingerprint};
 
 use options::TokenOptions;
 
-/// What proves identities on this member.
+/// Authenticates the callers of this member.
 #[derive(Debug)]
 pub struct Authenticator {
     pub tokens: Tokens,

@@ -1,4 +1,4 @@
-//! What `--auth-token` says: the kind of tokens, and a JWT's settings. Reads no file; see `super::jwt_key`.
+//! Parses `--auth-token`: the kind of tokens, and the settings of a JWT. `super::jwt_key` reads the key files.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

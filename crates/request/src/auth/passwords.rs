@@ -1,8 +1,8 @@
-//! Hashing and checking passwords: slow on purpose, so on threads of its own.
+//! Hashes and checks passwords on dedicated threads, because bcrypt is slow by design.
 //!
-//! Owns the threads; who is next is decided by [`Lines`]. There are at most half as many threads as processors, so that
-//! a flood of log-ins starves neither the consensus nor the calls; and they are as important as all others, so that on a
-//! machine that is busy with something else a log-in takes its share as every call does.
+//! [`Lines`] decides which check is next. There are at most half as many threads as processors, so that an overload of
+//! logins starves neither consensus nor other calls. The threads have normal priority, so that logins still get CPU time on
+//! a busy machine.
 
 use crate::auth::checks::{Checks, Joined};
 use crate::auth::lines::{Asker, Lines};
@@ -373,7 +373,7 @@ mod tests {
         });
     }
 
-    /// A thousand wrong log-ins wait when somebody comes whose password is right. Its check is among the next ones, by whomever
+    /// A thousand wrong logins wait when somebody comes whose password is right. Its check is among the next ones, by whomever
     /// the others were asked for.
     #[test]
     fn wrong_log_ins_push_nobody_back() {

@@ -1,7 +1,6 @@
-//! Tokens that were checked lately, so that a call does not pay for its signature again.
+//! A cache of recently verified tokens, so that not every call has to verify a signature.
 //!
-//! Owns when a token was last used. Invariant: an entry stands for a token whose signature was good under `key`; under
-//! another key nothing is left of it.
+//! It also records when each token was last used. An entry is valid only for the `key` with which its token was verified.
 
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -16,7 +15,7 @@ const GENERATION_TOKENS_MAX: usize = 32_768;
 /// Bytes of the tokens of one generation at the most.
 const GENERATION_BYTES_MAX: usize = 8 << 20;
 
-/// What a good token says.
+/// The content of a valid token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
     /// The user.

@@ -1,7 +1,7 @@
 //! Simple tokens: who logged in and when, sealed with the cluster's token key.
 //!
 //! The key is part of the replicated auth state, so each member accepts what any member issued: also one that was
-//! restarted, or that joined after the log-in; and a log-in costs no entry in the log. A token lives for a TTL after it was
+//! restarted, or that joined after the login; and a login costs no entry in the log. A token lives for a TTL after it was
 //! issued, or after the member that is asked saw it last. It ends sooner when its user's password changes or the user goes
 //! (the caller compares [`Session::revision`] with the user's), and when authentication is turned off, which takes the key
 //! away.
@@ -32,7 +32,7 @@ const CLUSTER_TIME_BYTES: usize = 8 + 8;
 pub struct SimpleTokens {
     ttl: Duration,
     sessions: Sessions,
-    /// The origin of the steady clock by which the sessions were admitted; 0: there was none yet.
+    /// The origin of the monotonic clock by which the sessions were admitted; 0: there was none yet.
     origin_ms: AtomicU64,
 }
 

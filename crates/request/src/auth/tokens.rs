@@ -1,4 +1,4 @@
-//! The kind of tokens that was chosen, and who a token stands for.
+//! Issues tokens of the configured kind, and finds the user of a token.
 
 use crate::auth::clock::ClockReading;
 use crate::auth::identity::{Identity, Standing};

@@ -1,4 +1,4 @@
-//! A running member's answer to one without data. Every member describes its cluster, and the leader adds the newcomer.
+//! Answers a member without data that asks to join. Every member describes its cluster, and the leader adds the new member.
 
 use quorate_config::{ClusterSettings, InitialClusterState};
 use quorate_member::MemberHandle;

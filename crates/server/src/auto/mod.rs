@@ -1,7 +1,7 @@
-//! `--initial-cluster-state=auto`: a member without data asks the others whether to found a cluster or to join one.
+//! `--initial-cluster-state=auto`: a member without data asks the others whether to bootstrap a cluster or to join one.
 //!
-//! It asks every member that it knows of, round after round, and answers their questions meanwhile (`waiting`). [`Census`] decides on
-//! founding. A running cluster's leader gives it a place under a new id (`admit`).
+//! It asks all known members repeatedly, and answers their questions meanwhile (`waiting`). [`Census`] decides whether to
+//! bootstrap. The leader of a running cluster adds the member under a new id (`admit`).
 
 mod admit;
 mod waiting;
@@ -34,7 +34,7 @@ const LISTENING: Duration = Duration::from_secs(2);
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
 /// How long a member may take to answer. A leader commits a change first.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// A member that founds closes its port for a moment. Only so long a failure is silence.
+/// A member that bootstraps closes its port for a moment. Only so long a failure is silence.
 const SILENCE: Duration = Duration::from_secs(1);
 /// The pause before the backup is listed again.
 const BACKUP_PAUSE: Duration = Duration::from_secs(5);
@@ -50,7 +50,7 @@ pub(crate) struct Ports {
     pub(crate) desk: Arc<Desk>,
 }
 
-/// Waits for a place, for as long as that takes. `first` are the members of `--initial-cluster`, and `cluster_id` is their cluster's.
+/// Waits to join, for as long as that takes. `first` are the members of `--initial-cluster`, and `cluster_id` is their cluster's.
 pub(crate) async fn find_place(
     config: &Config,
     first: Vec<Member>,
@@ -164,7 +164,7 @@ async fn backup_objection(place: &str, cluster_id: u64, token_hash: u64) -> Opti
         Ok(false) => None,
         Ok(true) => Some(format!(
             "the backup in {place} holds this cluster's data. Run `quorate recover` to bring it back (docs/disaster-recovery.md). \
-             {DRILL_ADVICE}. To begin empty, name another place in --quorate-backup-to"
+             {DRILL_ADVICE}. To begin empty, name another destination in --quorate-backup-to"
         )),
         Err(error) => {
             Some(format!("the backup in {place} may hold this cluster's data, and cannot be listed: {error}"))

@@ -1,4 +1,4 @@
-//! The ports of a member that waits for its place: questions of other members on the peer port, and probes on the metrics port.
+//! The ports of a member that waits to join: questions of other members on the peer port, and probes on the metrics port.
 
 use super::Ports;
 use http::header::HeaderValue;

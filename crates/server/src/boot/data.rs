@@ -1,4 +1,4 @@
-//! From directories to an open store and log: those of before, or new ones for a new cluster or a member that joins one.
+//! Opens the store and the log in the data directory, or creates them for a member that bootstraps or joins a cluster.
 
 use super::room::{self, make_room};
 use crate::auto::{self, Ports};
@@ -161,7 +161,7 @@ pub(super) struct Data {
     initial_members: Vec<Member>,
 }
 
-/// Opens store and log, or makes them for a new member. `ports` opens those on which it answers while it waits for its place.
+/// Opens store and log, or makes them for a new member. `ports` opens those on which it answers while it waits to join.
 pub(super) fn open_data(
     config: &Config,
     start: Option<Start>,
@@ -422,7 +422,7 @@ fn force_new_cluster(
     Ok(())
 }
 
-/// Applies the whole log of a member that is alone, and begins a history behind it. The log keeps the term.
+/// Applies the whole log of a member that is alone, and begins a timeline behind it. The log keeps the term.
 fn begin_timeline(
     config: &Config,
     mut store: Store,

@@ -1,4 +1,4 @@
-//! The start on a data directory of etcd, and what the log says about it. [`quorate_datadir::adopt`] does the work.
+//! Migrates a data directory of etcd at the start, and logs the result. [`quorate_datadir::adopt`] does the work.
 
 use anyhow::Context;
 use quorate_config::Config;
@@ -44,13 +44,13 @@ pub(super) fn import(config: &Config) -> anyhow::Result<()> {
     );
     if imported.lacks_v2 {
         tracing::warn!(
-            "the keys of the v2 API are left out, if there were any: etcd's snapshot of them is missing or broken"
+            "the keys of the v2 API are left out, if there were any: etcd's snapshot of them is missing or corrupt"
         );
     }
     if imported.denied > 0 {
         tracing::warn!(
             entries = imported.denied,
-            "entries of etcd's log are left out for lack of rights. If an older etcd was killed, it may have acknowledged them"
+            "entries of etcd's log are left out for lack of permissions. If an older etcd was killed, it may have acknowledged them"
         );
     }
     Ok(())

@@ -34,7 +34,7 @@ pub(super) struct Tls {
 }
 
 impl Tls {
-    /// Reads the certificates, keys and authorities that the flags name.
+    /// Reads the certificates, keys and CAs that the flags name.
     pub(super) fn load(config: &Config) -> anyhow::Result<Self> {
         let acceptor = |endpoint, addresses: &[Address], settings| {
             let is_asked_for = addresses.iter().any(Address::is_encrypted);
@@ -112,7 +112,7 @@ impl Claims {
         Self::each(config, tls)
     }
 
-    /// Opens the ports on which a member without data answers while it waits for its place.
+    /// Opens the ports on which a member without data answers while it waits to join.
     pub(super) fn while_waiting(config: &Config, tls: &Tls, desk: Arc<Desk>) -> anyhow::Result<auto::Ports> {
         let Self { peers, metrics, .. } = Self::each(config, tls)?;
         Ok(auto::Ports { peers: listen_all(peers)?, metrics: listen_all(metrics)?, trust: tls.trust.clone(), desk })

@@ -1,4 +1,4 @@
-//! The moment from which a member serves: it is known to its cluster by name and addresses.
+//! Makes a member ready to serve: it publishes its name and addresses to the cluster.
 
 use quorate_config::Config;
 use quorate_daemon::notify_ready;

@@ -1,8 +1,7 @@
-//! Room on the disk for a start after it was full.
+//! Reserves disk space, so that a member can restart after its disk was full.
 //!
-//! Such a start needs more than was there at the end: the store takes once more what the log holds, and somebody wants to compact.
-//! So the member keeps a file that is given up then, and made again once there is room. Without it the disk's last bytes would go
-//! to whatever was written last.
+//! Such a start needs extra space, because the store replays the log, and the operator has to compact. So the member keeps
+//! a reserve file, which it deletes in that case and creates again once there is space.
 
 use quorate_datadir::held::HeldDirectories;
 use quorate_datadir::layout::{DataDirectories, WAL_SEGMENT_BYTES};

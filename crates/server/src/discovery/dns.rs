@@ -1,6 +1,6 @@
-//! `--discovery-srv`: the first members as a domain's SRV records list them.
+//! `--discovery-srv`: finds the initial members in a domain's SRV records.
 //!
-//! Owns the names that members get: the own one by the address that the own URL leads to, the others numbers, as in etcd.
+//! As in etcd, the record that resolves to this member's URL gets its name, and the other members get numbers as names.
 
 use super::is_auto;
 use anyhow::{anyhow, ensure};

@@ -1,6 +1,7 @@
-//! Finding the first members where `--initial-cluster` does not list them.
+//! Discovers the initial members if `--initial-cluster` does not list them.
 //!
-//! Owns the ways to find them, each a file. What they make together is `boot`'s. Invariant: only a member without data asks.
+//! Each method has its own file, and `boot` bootstraps the cluster from the result. Only a member without data uses
+//! discovery.
 
 mod dns;
 mod registry;
@@ -45,7 +46,7 @@ pub(crate) fn find_members<'a>(config: &'a Config, runtime: &Runtime) -> anyhow:
         }
         Finding::Service(url) => {
             found.cluster.initial_cluster_token.clone_from(url);
-            // A stranger to the members: the system's authorities vouch for it, whatever their own certificates are.
+            // A stranger to the members: the system's CAs vouch for it, whatever their own certificates are.
             let dialer = TlsDialer::new(&TlsSettings::default(), Protocol::Http1)?;
             found.cluster.initial_cluster = runtime.block_on(service::join(&config.cluster, url, &dialer))?;
         }
@@ -62,7 +63,7 @@ struct Registered<Position> {
     position: Position,
 }
 
-/// With `auto`, a member may be registered already, or not be among the first ones. The other members then decide on its place.
+/// With `auto`, a member may be registered already, or not be among the first ones. The other members then decide whether it joins.
 fn is_auto(config: &ClusterSettings) -> bool {
     config.initial_cluster_state == InitialClusterState::Auto
 }

@@ -1,7 +1,7 @@
-//! `--discovery-token`: the first members tell each other in a store with etcd's v3 API, Quorate or etcd.
+//! `--discovery-token`: the initial members register in a store with etcd's v3 API, either Quorate or etcd.
 //!
-//! Owns the protocol, which is that of etcd's members: `_config/size` below the token's place says how many there are;
-//! each puts a key of its id, with its name and URLs as value; the first of them by creation are the cluster.
+//! The protocol is etcd's. The key `_config/size` below the token's prefix holds the size of the cluster. Each member puts
+//! a key with its id, and its name and URLs as the value. The members that register first form the cluster.
 
 use super::{Pauses, Registered, SIZE_MAX, WAIT_TIMEOUT, is_auto, own_entry, parse_size, settled};
 use anyhow::{Context, anyhow, bail, ensure};

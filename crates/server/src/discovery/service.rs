@@ -1,7 +1,7 @@
-//! `--discovery`: the first members tell each other at one URL of etcd's v2 API, which any Quorate serves.
+//! `--discovery`: the initial members register at one URL of etcd's v2 API, which Quorate also serves.
 //!
-//! Owns the protocol: `_config/size` below the URL says how many there are; each puts a key of its id, with its name and
-//! URLs as value; the first of them by creation are the cluster. Invariant: a member's key is made once, and never changed.
+//! The key `_config/size` below the URL holds the size of the cluster. Each member creates a key with its id, and its name
+//! and URLs as the value, and never changes it. The members that register first form the cluster.
 
 use super::{Pauses, RETRY_PAUSE, Registered, WAIT_TIMEOUT, is_auto, own_entry, parse_size, settled};
 use anyhow::{anyhow, bail, ensure};

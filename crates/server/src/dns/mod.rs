@@ -1,7 +1,7 @@
 //! The member's DNS server (`--quorate-dns-listen`), which publishes the instances below one prefix of keys.
 //!
 //! It has a thread of its own with a low priority, and its own copy of the zone, which a watch keeps current. A query never touches
-//! the store, so it needs no quorum, and a flood of queries takes no lock that other clients need.
+//! the store, so it needs no quorum, and an overload of queries takes no lock that other clients need.
 
 mod age;
 mod follow;

@@ -54,7 +54,7 @@ pub(super) async fn serve(socket: UdpSocket, published: Arc<Published>) {
             let _ = send(&socket, &response, arrival);
         }
 
-        // A flood must leave turns for the connections, and for the changes of the zone.
+        // An overload must leave turns for the connections, and for the changes of the zone.
         tokio::task::consume_budget().await;
     }
 }

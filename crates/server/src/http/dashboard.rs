@@ -1,7 +1,7 @@
 //! `/dashboard`: one self-contained page that shows the cluster and edits its keys.
 //!
 //! Owns the page and the headers that restrict it in browsers. Invariant: the page is the same for all users and holds no
-//! data of the cluster. It reads through the JSON gateway and `/metrics` with the rights of the user that logs in. It
+//! data of the cluster. It reads through the JSON gateway and `/metrics` with the permissions of the user that logs in. It
 //! changes keys in transactions that compare their revisions with those that the user saw. It also revokes leases, sets
 //! limits and closes connections.
 

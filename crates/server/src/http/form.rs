@@ -1,7 +1,7 @@
-//! The form of an HTTP/1 request: what Go's server refuses before it looks for who would answer.
+//! Rejects the malformed HTTP/1 requests that Go's server rejects before routing.
 //!
-//! A request that two programs on its way could take for two different ones (two hosts, none, a target that is none) is
-//! answered by neither.
+//! A request with two hosts, no host or an invalid target is refused, because a proxy and the server could read it
+//! differently.
 
 use http::header::{CONNECTION, EXPECT, HOST, HeaderValue, TRANSFER_ENCODING};
 use http::{Method, Request, Response, StatusCode, Version};

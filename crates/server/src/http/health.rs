@@ -1,4 +1,4 @@
-//! Whether this member serves: `/health`, `/livez`, `/readyz`.
+//! The health checks: `/health`, `/livez` and `/readyz`.
 
 use crate::state::ServerState;
 use http::header::{HeaderValue, X_CONTENT_TYPE_OPTIONS};

@@ -66,7 +66,7 @@ fn refuse<B>(server: &ServerState, info: &ConnectionInfo, request: &Request<B>) 
         return server.http.refuse_host(request);
     }
     let names_user = info.common_name.as_deref().is_some_and(|name| !name.is_empty());
-    // The refusal is only a warning for clients that expect rights from the name. The dashboard asks for a password.
+    // The refusal is only a warning for clients that expect permissions from the name. The dashboard asks for a password.
     let is_gateway =
         asked_path(request.uri().path()).starts_with(routes::ROOT) && request.uri().query() != Some("dashboard");
     let ignored = names_user && is_gateway && server.http.gateway && server.handle.reader().access().auth_enabled();

@@ -1,6 +1,6 @@
-//! Further addresses for whoever watches (`--listen-metrics-urls`): `/metrics` and health, nothing else.
+//! Additional addresses for monitoring (`--listen-metrics-urls`), which serve only `/metrics` and the health checks.
 //!
-//! The invariant: however many connect here, the client port keeps its own room.
+//! Their connections do not count against the limit of the client port.
 
 use crate::http::answer_watching;
 use crate::state::ServerState;

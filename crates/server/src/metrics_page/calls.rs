@@ -1,4 +1,4 @@
-//! What clients' calls came to.
+//! Metrics of client calls.
 
 use super::by_success;
 use crate::state::ServerState;

@@ -1,4 +1,4 @@
-//! How long the disk takes.
+//! Metrics of disk latency.
 
 use crate::state::ServerState;
 use quorate_telemetry::metrics::exposition::Exposition;

@@ -1,4 +1,4 @@
-//! Puts the page together: what was counted, and what the store, the node and the process say of themselves.
+//! Assembles `/metrics` from the counters and from the state of the store, the node and the process.
 
 mod calls;
 mod disk;

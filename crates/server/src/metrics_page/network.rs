@@ -1,4 +1,4 @@
-//! Traffic with the other members.
+//! Metrics of the traffic with other members.
 
 use crate::state::ServerState;
 use quorate_member::peer::Exposure;
@@ -41,7 +41,7 @@ pub(super) fn network(out: &mut Exposition, server: &ServerState) {
     let exposure = server.trust.exposure();
     out.gauge(
         "quorate_peer_authority_shared",
-        "1 if one authority signs for clients and members, and no names are allowed.",
+        "1 if one certificate authority (CA) signs for clients and members, and no names are allowed.",
     )
     .show(u64::from(exposure == Some(Exposure::SharedAuthority)));
     out.gauge("quorate_peer_port_open", "1 if clients need a certificate, but callers of the peer port do not.")

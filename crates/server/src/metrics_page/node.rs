@@ -1,4 +1,4 @@
-//! What consensus says of itself, and what this member is.
+//! Metrics of consensus, and of this member's role and version.
 
 use super::by_success;
 use crate::state::ServerState;

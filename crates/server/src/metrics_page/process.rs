@@ -1,4 +1,4 @@
-//! What the operating system and the runtime say of the process.
+//! Metrics of the process, from the operating system and the runtime.
 
 use crate::state::ServerState;
 use quorate_telemetry::metrics::common::{client_memory, figures};

@@ -1,4 +1,4 @@
-//! What the store says of itself.
+//! Metrics of the store.
 
 use crate::state::ServerState;
 use quorate_proto::etcdserverpb::AlarmType;

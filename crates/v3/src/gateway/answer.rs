@@ -1,4 +1,4 @@
-//! From a request to its answer: finding the method, making the call, writing what it gave.
+//! Serves one request of the JSON gateway: finds the method, makes the call, and writes the response.
 
 use super::requests::{Messages, Taken, Values};
 use super::{decode, metadata};

@@ -1,7 +1,7 @@
-//! JSON into a message's bytes, as Go's `protojson` reads it with unknown fields discarded.
+//! Converts JSON into an encoded protobuf message, as Go's `protojson` does with unknown fields discarded.
 //!
-//! Takes a value that [`super::scan`] let through, so what is left to find wrong is what it means: types, duplicates, text
-//! that is no Unicode. One pass with a stack of its own; no depth of the input reaches the thread's stack.
+//! [`super::scan`] has checked the syntax, so the remaining errors are wrong types, duplicates and invalid Unicode. The
+//! decoder makes one pass with an explicit stack, so deep input cannot overflow the thread's stack.
 
 use super::{base64, integer};
 use prost::encoding::{encode_varint, encoded_len_varint};

@@ -1,5 +1,5 @@
-//! Mutated requests: whatever comes, the decoder answers, what it takes is a message, and printing it gives the same message
-//! again.
+//! Fuzzes the JSON decoder. It must always return, produce only valid messages, and decode a printed message to the same
+//! message.
 
 use super::decode::decode;
 use super::scan::{Scanner, Step};

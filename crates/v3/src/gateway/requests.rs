@@ -1,7 +1,6 @@
-//! JSON values out of a request's body, one after the other, and the same as framed messages.
+//! Splits a request body into JSON values, and converts them into framed messages.
 //!
-//! What waits in memory is one value and the piece of the body that completed it; a value is refused as soon as it is longer
-//! than its bound.
+//! Only one value and the chunk that completed it are in memory. A value is refused as soon as it exceeds its size limit.
 
 use super::decode;
 use super::scan::{Scanner, Step};

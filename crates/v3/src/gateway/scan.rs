@@ -1,7 +1,7 @@
-//! Where a JSON value ends, byte by byte, and what is wrong with it when it is none.
+//! Finds the end of a JSON value, byte by byte, and reports syntax errors.
 //!
-//! Knows no message. The texts are those of Go's `encoding/json`; the stack of open arrays and objects is bounded, so what
-//! passes may be decoded without a look at its depth.
+//! The error texts are those of Go's `encoding/json`. The nesting depth is bounded here, so the decoder does not have to
+//! check it.
 
 /// Arrays and objects in each other (Go's bound).
 const DEPTH_MAX: usize = 10_000;

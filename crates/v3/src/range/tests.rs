@@ -8,7 +8,7 @@ use quorate_net::load::Loads;
 use quorate_proto::etcdserverpb::{RangeResponse, RangeStreamResponse};
 use quorate_proto::mvccpb::KeyValue;
 
-/// Records in memory. Reading a `None` fails as a broken record does.
+/// Records in memory. Reading a `None` fails as a corrupt record does.
 struct InMemory {
     records: std::vec::IntoIter<Option<KeyValue>>,
     bytes: u64,

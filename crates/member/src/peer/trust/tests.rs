@@ -113,7 +113,7 @@ fn a_client_certificate_of_a_shared_authority_makes_no_member() {
 
 #[test]
 fn an_own_authority_or_an_allowed_name_needs_no_token() {
-    // The two authorities have one name, as those of two runs of a script do.
+    // The two CAs have one name, as those of two runs of a script do.
     let (directory, peers, clients) =
         (Directory::new("own"), CertificateAuthority::new("same"), CertificateAuthority::new("same"));
     let peer = port(&directory, "peer", &peers.sign(&Wanted::new("m1", &["m1.test"])), &peers.pem());

@@ -1,7 +1,7 @@
 //! Watches through the proxy.
 //!
-//! Owns one client's stream: its watchers, their ids, and what it is told of its progress. Where events come from is
-//! [`source`]'s, who hears them together [`shares`]'.
+//! This module serves one client's stream: its watchers, their ids, and its progress notifications. [`source`] receives the
+//! events from the cluster, and [`shares`] coalesces equal watches.
 
 mod outbox;
 mod passage;

@@ -1,6 +1,7 @@
-//! What waits to be told to one client's stream of watches.
+//! The queue of responses for one client's watch stream.
 //!
-//! Bounded in messages and in bytes: whoever finds it full waits, or takes its watcher aside.
+//! It is bounded in messages and in bytes. When it is full, a sender waits (backpressure), or takes the watcher out of its
+//! shared watch.
 
 use super::progress::Progress;
 use bytes::Bytes;

@@ -1,9 +1,8 @@
-//! Equal watches of many clients, kept as one at the cluster.
+//! Coalesces equal watches of many clients into one watch at the cluster.
 //!
-//! Each watcher begins with a watch of its own, so that the cluster judges it and says where it begins. Once it has caught
-//! up, it joins the watch that others with equal terms have already, or makes its own the one to join. A watcher whose
-//! client is slow leaves again, and holds up nobody. The invariant: a watcher is given every event from its beginning on,
-//! once and in order, whichever watch it hears them from.
+//! Each watcher begins with a watch of its own, so that the cluster authorizes it and reports its start revision. Once it
+//! has caught up, it joins an equal shared watch, or offers its own for sharing. A watcher with a slow client leaves again,
+//! so that it delays no others. A watcher gets every event exactly once and in order, whichever watch delivers it.
 
 use super::outbox::{Outbox, Outgoing};
 use super::progress::Progress;

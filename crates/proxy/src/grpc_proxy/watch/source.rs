@@ -1,7 +1,7 @@
-//! One watch at the cluster, kept up while members come and go.
+//! One watch at the cluster, which survives the failure of members.
 //!
-//! Owns where it is, and goes on from there at another member. The invariant: every event is heard once, in order, and
-//! events of one revision together.
+//! It tracks its revision, and resumes from there at another member. Every event is delivered once and in order, and the
+//! events of one revision are delivered together.
 
 use super::outbox::{Piece, response_head};
 use super::passage::Passage;

@@ -1,4 +1,4 @@
-//! Every method signs what it verifies, in each form its key may come in; and nothing else is believed.
+//! Tests that each signing method verifies its own tokens, with every format of its key, and rejects all others.
 
 use super::*;
 use crate::auth::options::SignMethod;

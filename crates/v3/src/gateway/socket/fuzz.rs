@@ -1,5 +1,5 @@
-//! What clients say over WebSocket, damaged from seeds: no panic, and the same requests however the bytes are cut on their way.
-//! `docs/testing.md` says more.
+//! Fuzzes the WebSocket input. It must not cause a panic, and must yield the same requests however the bytes are split. See
+//! `docs/testing.md`.
 
 use super::{
     AUTHORIZATION, COOKIE, Duplex, HeaderMap, HeaderValue, MESSAGE_BYTES_MAX, Role, SEC_WEBSOCKET_KEY,
