@@ -18,12 +18,8 @@ type benchResult struct {
 
 // benchLine takes the work as words with blanks between them.
 func benchLine(members []*harness.Server, length time.Duration, work string, more ...string) []string {
-	var endpoints []string
-	for _, member := range members {
-		endpoints = append(endpoints, member.ClientURL)
-	}
 	line := append([]string{tools, "bench", "--write-out=json"}, strings.Fields(work)...)
-	return append(append(line, "--endpoints="+strings.Join(endpoints, ","), "--duration="+length.String()), more...)
+	return append(append(line, "--endpoints="+strings.Join(clientURLs(members), ","), "--duration="+length.String()), more...)
 }
 
 // bench starts the work. The returned function waits for its result, and fails the run if a call failed.

@@ -75,10 +75,10 @@ func costs(ctx context.Context) {
 
 // count adds the cost of each kind of call to the tallies. Callgrind, which counts inside the process, needs members of its own.
 func (r *run) count(s setting, isSlowed bool, tallies map[string]tally) {
-	calls, folder := scaled(s.calls), r.TempDir()
+	calls, directory := scaled(s.calls), r.TempDir()
 	c := harness.StartClusterOf(r, r.asEtcd(), s.members, func(member *harness.Server) {
 		if isSlowed {
-			member.Wrapper = underCallgrind(folder)
+			member.Wrapper = underCallgrind(directory)
 			member.AddFlags("--heartbeat-interval=500", "--election-timeout=5000", "--warning-apply-duration=1m")
 			s.callers = min(s.callers, callgrindCallers)
 		}
@@ -93,7 +93,7 @@ func (r *run) count(s setting, isSlowed bool, tallies map[string]tally) {
 
 	read := r.kernelMeter(c)
 	if isSlowed {
-		calls, read = max(1, calls/callgrindPart), r.callgrindMeter(c.Members, folder)
+		calls, read = max(1, calls/callgrindPart), r.callgrindMeter(c.Members, directory)
 	}
 	for _, k := range kinds {
 		row := k.name + ": " + s.name

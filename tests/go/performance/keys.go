@@ -55,7 +55,28 @@ func ranges(r *run, member *harness.Server, count int) {
 	}
 
 	r.addMillis("count of all keys: median", median(5, clientv3.WithCountOnly()))
-	r.addMillis("page of 500: median", median(5, clientv3.WithLimit(500)))
+	r.addMillis("first page of 500: median", median(5, clientv3.WithLimit(500)))
+	r.addMillis("later page of 500, after a write: median", laterPages(r, client))
 	extra := r.extraMemory(member, func() { r.addSeconds("list of all keys", median(1)) })
 	r.addBytes("list of all keys: additional memory", extra)
+}
+
+// laterPages continues a list at the revision of its first page, while the store moves on.
+func laterPages(r *run, client *clientv3.Client) time.Duration {
+	page, err := client.Get(r.ctx, smallPrefix, clientv3.WithPrefix(), clientv3.WithLimit(500))
+	r.must(err)
+	rest := []clientv3.OpOption{
+		clientv3.WithRange(clientv3.GetPrefixRangeEnd(smallPrefix)), clientv3.WithLimit(500), clientv3.WithRev(page.Header.Revision),
+	}
+
+	var times samples
+	for i := 0; i < 5 && page.More; i++ {
+		_, err = client.Put(r.ctx, "/elsewhere", "")
+		r.must(err)
+		began := time.Now()
+		page, err = client.Get(r.ctx, string(page.Kvs[len(page.Kvs)-1].Key)+"\x00", rest...)
+		r.must(err)
+		times.add(began)
+	}
+	return times.quantile(0.5)
 }

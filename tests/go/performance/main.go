@@ -20,30 +20,36 @@ import (
 )
 
 var (
-	scale     = flag.Float64("scale", 1, "factor for all sizes and durations; 0.01 makes a smoke run")
-	gigabytes = flag.Float64("gigabytes", 30, "size of the store in the part pods")
-	budget    = flag.Duration("budget", 20*time.Minute, "time for the whole run; a part that exceeds its share prints the rows that it has")
-	echoAt    = flag.String("echo", "", "only return UDP datagrams at this address; the part others starts this itself")
+	scale       = flag.Float64("scale", 1, "factor for all sizes and durations; 0.01 makes a smoke run")
+	gigabytes   = flag.Float64("gigabytes", 30, "size of the store in the part pods")
+	fillTime    = flag.Duration("fill", 10*time.Minute, "how long the part rolling fills the store of each program")
+	quorateLoad = flag.Float64("quorate-load", 0, "Quorate's largest load in writes/s, for the part rolling without the part largest")
+	etcdLoad    = flag.Float64("etcd-load", 0, "etcd's largest load in writes/s, for the part rolling without the part largest")
+	budget      = flag.Duration("budget", time.Hour, "time for the whole run; a part that exceeds its share prints the rows that it has")
+	echoAt      = flag.String("echo", "", "only return UDP datagrams at this address; the part others starts this itself")
 )
 
 type part struct {
 	name    string
 	measure func(context.Context)
-	// Earlier parts must leave this share of the budget.
-	share float64
+	// The usual time on two cores decides the part's share of the budget.
+	minutes float64
 }
 
-var parts = []part{
-	{"kubernetes", kubernetes, 0.15},
-	{"calls", calls, 0.09},
-	{"others", others, 0.15},
-	// These come last, because the machine is unsteady for minutes after it has freed their files and memory.
-	{"keys", keys, 0.25},
-	{"pods", largeStore, 0.33},
+func allParts() []part {
+	return []part{
+		{"costs", costs, 4},
+		{"kubernetes", kubernetes, 2.5},
+		{"largest", largestLoad, 4},
+		{"calls", calls, 1.5},
+		{"others", others, 2.5},
+		{"replicas", readReplicas, 2},
+		// These come last, because the machine is unsteady for minutes after it has freed their files and memory.
+		{"rolling", rolling, 4.5 + fillTime.Minutes() + min(3, fillTime.Minutes())},
+		{"keys", keys, 5},
+		{"pods", largeStore, 0.5 + *gigabytes/4},
+	}
 }
-
-// These parts run only if they are named: costs needs root and valgrind, and the budget has no room for replicas.
-var askedParts = []part{{"costs", costs, 0}, {"replicas", readReplicas, 0}}
 
 // These are the measured programs, and Quorate under the name that offers its tools.
 var (
@@ -57,12 +63,13 @@ func main() {
 	if *echoAt != "" {
 		log.Fatal(echo(*echoAt))
 	}
-	chosen := parts
-	if flag.NArg() > 0 {
-		chosen = slices.DeleteFunc(slices.Concat(askedParts, parts), func(p part) bool { return !slices.Contains(flag.Args(), p.name) })
-	}
+	// The part costs runs only if it is named, because it needs root and valgrind.
+	chosen := slices.DeleteFunc(allParts(), func(p part) bool {
+		return !slices.Contains(flag.Args(), p.name) && (flag.NArg() > 0 || p.name == "costs")
+	})
 	if len(chosen) < flag.NArg() || os.Getenv("QUORATE_BIN") == "" {
-		log.Fatal("usage: QUORATE_BIN=FILE PEER_BIN=FILE performance [FLAG...] [costs] [replicas] [kubernetes] [calls] [keys] [pods] [others]")
+		log.Fatal("usage: QUORATE_BIN=FILE PEER_BIN=FILE performance [FLAG...] " +
+			"[costs] [kubernetes] [largest] [calls] [others] [replicas] [rolling] [keys] [pods]")
 	}
 
 	// The load shares the processors with the members, so it trades memory for fewer collections.
@@ -83,11 +90,17 @@ func main() {
 
 func measureParts(ctx context.Context, chosen []part) {
 	end := time.Now().Add(*budget)
-	for i, p := range chosen {
-		deadline := end
-		for _, later := range chosen[i+1:] {
-			deadline = deadline.Add(-time.Duration(later.share * float64(*budget)))
+	minutes := func(parts []part) (sum float64) {
+		for _, p := range parts {
+			sum += p.minutes
 		}
+		return sum
+	}
+
+	for i, p := range chosen {
+		// A part may overrun its share, but must leave the later ones two thirds of theirs.
+		reserved := minutes(chosen[i+1:]) / minutes(chosen) * 2 / 3
+		deadline := end.Add(-time.Duration(reserved * float64(*budget)))
 		began := time.Now()
 		limited, cancel := context.WithDeadline(ctx, deadline)
 		p.measure(limited)
@@ -102,8 +115,8 @@ func findPrograms(r *run) {
 	r.must(err)
 
 	// Quorate chooses its program by the name that it is called by.
-	folder := r.TempDir()
-	quorate, tools = subject{"Quorate", folder + "/etcd"}, folder+"/quorate"
+	directory := r.TempDir()
+	quorate, tools = subject{"Quorate", directory + "/etcd"}, directory+"/quorate"
 	r.must(os.Symlink(binary, quorate.binary))
 	r.must(os.Symlink(binary, tools))
 

@@ -113,22 +113,22 @@ func (r *run) busyTime(thread int) (column string, nanoseconds float64) {
 	return column, number(string(times), "")
 }
 
-func underCallgrind(folder string) []string {
-	return []string{"valgrind", "--tool=callgrind", "--fair-sched=yes", "--compress-strings=no", "--callgrind-out-file=" + folder + "/%p"}
+func underCallgrind(directory string) []string {
+	return []string{"valgrind", "--tool=callgrind", "--fair-sched=yes", "--compress-strings=no", "--callgrind-out-file=" + directory + "/%p"}
 }
 
 // Rust's allocator calls only these functions of mimalloc. Their calls among each other are left out below.
 var allocators = map[string]bool{"mi_malloc_aligned": true, "mi_zalloc_aligned": true, "mi_realloc_aligned": true}
 
 // callgrindMeter reads the instructions outside the kernel, and the calls of the allocator. Each dump holds what came since the last one.
-func (r *run) callgrindMeter(members []*harness.Server, folder string) meter {
+func (r *run) callgrindMeter(members []*harness.Server, directory string) meter {
 	var instructionCount, allocationCount float64
 	return func() tally {
 		for _, member := range members {
 			r.output("vgdb", "--max-invoke-ms=0", fmt.Sprint("--pid=", member.PID()), "dump")
 		}
 
-		dumps, err := filepath.Glob(folder + "/*.*")
+		dumps, err := filepath.Glob(directory + "/*.*")
 		r.must(err)
 		for _, dump := range dumps {
 			text := r.read(dump)

@@ -18,7 +18,7 @@ func others(ctx context.Context) {
 	table(ctx, "256 calls in flight on 16 connections of `quorate bench`, one member", inFlight, quorate, etcd)
 	table(ctx, "The v2 API: 256 clients of `quorate bench`, one member", v2, quorate, oldEtcd)
 	table(ctx, "Beside a flood: p99 of two clients with 200 calls/s each, one member", floods, quorate, etcd)
-	table(ctx, "Continuous backup of Quorate to a folder: 5,000 puts/s, three members", continuousBackup,
+	table(ctx, "Continuous backup of Quorate to a directory: 5,000 puts/s, three members", continuousBackup,
 		subject{withBackup, quorate.binary}, subject{"without", quorate.binary})
 	table(ctx, "Restore: Quorate from its continuous backup, etcd from a snapshot", restore, quorate, etcd)
 	table(ctx, fmt.Sprintf("A member of three catches up on %s pods", grouped(scaled(missedPods))), catchUp, quorate)
@@ -35,6 +35,7 @@ func inFlight(r *run) {
 
 	authority := harness.NewAuthority(r, "performance")
 	members = harness.StartClusterOf(r, r.binary, 1, func(member *harness.Server) {
+		r.configure(member)
 		own := authority.Issue("member", harness.For(member.Endpoint()))
 		// Logins are not the subject, so they get the lowest cost.
 		member.Secure(authority.Trusting(), "--cert-file="+own.CertFile, "--key-file="+own.KeyFile, "--bcrypt-cost=4")
@@ -144,5 +145,5 @@ func restore(r *run) {
 		r.must(file.Close())
 		line = []string{harness.Programs(r).PeerUtility, "snapshot", "restore", file.Name(), target}
 	}
-	r.addSeconds(grouped(count)+" keys into a data folder", timed(func() { r.output(line...) }))
+	r.addSeconds(grouped(count)+" keys into a data directory", timed(func() { r.output(line...) }))
 }

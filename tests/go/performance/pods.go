@@ -112,14 +112,21 @@ func alphabetOf(text string) string {
 
 // value writes a version of pod number i of count into the buffer.
 func (m *podMaker) value(buffer []byte, i, count, version int) []byte {
-	pod := append(buffer[:0], m.Encoded...)
 	deployments := (count + replicas - 1) / replicas
-	deployment := i % deployments
+	pod := m.variant(buffer, i, i%deployments, version)
+	// Random names could collide within a deployment.
+	pod[m.nameAt+len(m.Name)-1] = 'a' + byte(i/deployments)
+	return pod
+}
+
+// variant writes a version of pod number i, which belongs to the deployment, into the buffer.
+func (m *podMaker) variant(buffer []byte, i, deployment, version int) []byte {
+	pod := append(buffer[:0], m.Encoded...)
 	seeds := [...]uint64{
-		ofNamespace:  scatter(deployment % max(1, deployments/deploymentsPerNamespace)),
+		ofNamespace:  scatter(deployment / deploymentsPerNamespace),
 		ofDeployment: scatter(deployment),
 		ofPod:        scatter(i),
-		ofVersion:    scatter(i + version*count),
+		ofVersion:    scatter(i) + scatter(version),
 	}
 
 	var random rand.PCG
@@ -135,8 +142,6 @@ func (m *podMaker) value(buffer []byte, i, count, version int) []byte {
 			copy(pod[at:], text)
 		}
 	}
-	// Random names could collide within a deployment.
-	pod[m.nameAt+len(m.Name)-1] = 'a' + byte(i/deployments)
 
 	// A time is a varint, which has five bytes for all of these years.
 	for place, offsets := range m.timeOffsets {

@@ -1,6 +1,6 @@
 package main
 
-// A run owns the members, clients and folders of one column of a table. It takes the place of a test for the harness.
+// A run owns the members, clients and directories of one column of a table. It takes the place of a test for the harness.
 
 import (
 	"bytes"
@@ -64,10 +64,10 @@ func (r *run) Errorf(format string, args ...any) {
 }
 
 func (r *run) TempDir() string {
-	folder, err := os.MkdirTemp("", "quorate-performance-")
+	directory, err := os.MkdirTemp("", "quorate-performance-")
 	r.must(err)
-	r.Cleanup(func() { os.RemoveAll(folder) })
-	return folder
+	r.Cleanup(func() { os.RemoveAll(directory) })
+	return directory
 }
 
 func (r *run) must(err error) {
@@ -92,20 +92,33 @@ func (r *run) await(condition func() bool) {
 	}
 }
 
-const largeQuota = "--quota-backend-bytes=8000000000"
+// This is the largest quota that etcd recommends.
+const quotaBytes = 8_000_000_000
+
+var largeQuota = fmt.Sprint("--quota-backend-bytes=", quotaBytes)
 
 // start returns fresh members. Earlier work is flushed first, so that it does not slow their disk.
 func (r *run) start(size int, flags ...string) *harness.Cluster {
 	syscall.Sync()
-	return harness.StartCluster(r, r.binary, size, append([]string{largeQuota}, flags...)...)
+	return harness.StartClusterOf(r, r.binary, size, func(member *harness.Server) { r.configure(member, flags...) })
+}
+
+// configure gives etcd its best settings, and leaves Quorate's defaults. Since 3.6, etcd's defaults already include the faster
+// freelist (map) and a snapshot count that saves memory (10,000).
+func (r *run) configure(member *harness.Server, flags ...string) {
+	member.AddFlags(largeQuota)
+	if r.subject == etcd {
+		// On a port that also serves HTTP, gRPC over TLS goes through Go's HTTP handler, which costs several times as much.
+		member.PagesURL = "http://" + harness.Address(r)
+		// Under load, etcd would otherwise spend time on a warning for each slow request.
+		member.AddFlags("--listen-client-http-urls="+member.PagesURL, "--log-level=error")
+	}
+	member.AddFlags(flags...)
 }
 
 // clients returns official clients, each with a connection to every given member.
 func (r *run) clients(count int, members ...*harness.Server) (all []*clientv3.Client) {
-	config := clientv3.Config{Context: r.ctx, Logger: zap.NewNop(), TLS: members[0].TLS}
-	for _, member := range members {
-		config.Endpoints = append(config.Endpoints, member.ClientURL)
-	}
+	config := clientv3.Config{Context: r.ctx, Logger: zap.NewNop(), TLS: members[0].TLS, Endpoints: clientURLs(members)}
 	for range count {
 		client, err := clientv3.New(config)
 		r.must(err)
@@ -113,6 +126,13 @@ func (r *run) clients(count int, members ...*harness.Server) (all []*clientv3.Cl
 		all = append(all, client)
 	}
 	return all
+}
+
+func clientURLs(members []*harness.Server) (urls []string) {
+	for _, member := range members {
+		urls = append(urls, member.ClientURL)
+	}
+	return urls
 }
 
 // launch starts a program that ends with the run at the latest. The returned function waits for its output.

@@ -15,6 +15,13 @@ import (
 type unit struct {
 	suffix         string
 	higherIsBetter bool
+	isUnranked     bool
+}
+
+// unranked is for a figure that only describes the conditions, so that neither column is the better one.
+func (u unit) unranked() unit {
+	u.isUnranked = true
+	return u
 }
 
 var (
@@ -25,6 +32,8 @@ var (
 	secs      = unit{suffix: " s"}
 	megabytes = unit{suffix: " MB"}
 	ofACore   = unit{suffix: " % of a core"}
+
+	megabytesPerSecond = unit{suffix: " MB/s"}
 )
 
 type figure struct {
@@ -33,7 +42,9 @@ type figure struct {
 	unit
 }
 
+// add also logs the figure at once, so that a run that is cut short leaves what it has measured.
 func (r *run) add(row string, value float64, u unit) {
+	log.Printf("    %s: %s: %s%s", r.title, row, decimal(value, 3), u.suffix)
 	r.figures = append(r.figures, figure{row, value, u})
 }
 func (r *run) addBytes(row string, count int)        { r.add(row, float64(count)/1e6, megabytes) }
@@ -94,7 +105,7 @@ func cells(row string, runs []*run) []string {
 	if theirs != 0 {
 		texts[3] = decimal(ours/theirs, 2)
 	}
-	if ours != theirs && (ours < theirs) == found[0].higherIsBetter {
+	if !found[0].isUnranked && ours != theirs && (ours < theirs) == found[0].higherIsBetter {
 		for i, text := range texts {
 			if text != "" {
 				texts[i] = "**" + text + "**"

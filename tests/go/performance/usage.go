@@ -3,6 +3,7 @@ package main
 // These functions read what members use: processor time, memory and disk.
 
 import (
+	"cmp"
 	"fmt"
 	"io/fs"
 	"os"
@@ -47,27 +48,42 @@ func (r *run) cpu(pid int) time.Duration {
 	return time.Duration(now.Nano())
 }
 
-// usage is summed over members.
+// usage is summed over members. generatorCPU is the time of this program.
 type usage struct {
-	cpu, elapsed time.Duration
-	dirtiedBytes int
+	cpu, generatorCPU, elapsed time.Duration
+	dirtiedBytes               int
 }
 
-func (u usage) percent() float64            { return 100 * u.cpu.Seconds() / u.elapsed.Seconds() }
+func (u usage) percent() float64 { return 100 * u.cpu.Seconds() / u.elapsed.Seconds() }
+func (u usage) generatorPercent() float64 {
+	return 100 * u.generatorCPU.Seconds() / u.elapsed.Seconds()
+}
 func (u usage) microsPer(count int) float64 { return u.cpu.Seconds() * 1e6 / float64(count) }
 
 // during returns what the members use while the work runs.
 func (r *run) during(members []*harness.Server, work func()) (u usage) {
 	count := func(sign int) {
+		u.generatorCPU += time.Duration(sign) * r.cpu(os.Getpid())
 		for _, member := range members {
 			u.cpu += time.Duration(sign) * r.cpu(member.PID())
-			u.dirtiedBytes += sign * int(number(r.read(fmt.Sprintf("/proc/%d/io", member.PID())), "write_bytes"))
+			u.dirtiedBytes += sign * r.ioCounter(member, "write_bytes")
 		}
 	}
 	count(-1)
 	u.elapsed = timed(work)
 	count(1)
 	return u
+}
+
+func (r *run) ioCounter(member *harness.Server, name string) int {
+	return int(number(r.read(fmt.Sprintf("/proc/%d/io", member.PID())), name))
+}
+
+// freeDisk returns the bytes that are available below TMPDIR.
+func (r *run) freeDisk() int {
+	var status syscall.Statfs_t
+	r.must(syscall.Statfs(os.TempDir(), &status))
+	return int(status.Bavail) * int(status.Bsize)
 }
 
 // deviceWrites returns the bytes that the device below TMPDIR has taken from all processes, or 0 if the file system names no device.
@@ -103,8 +119,8 @@ func largest(members []*harness.Server, of func(*harness.Server) int) (most int)
 }
 
 // diskUsed counts allocated blocks. It skips files that the member removes meanwhile.
-func diskUsed(folder string) (total int) {
-	filepath.WalkDir(folder, func(path string, _ fs.DirEntry, _ error) error {
+func diskUsed(directory string) (total int) {
+	filepath.WalkDir(directory, func(path string, _ fs.DirEntry, _ error) error {
 		var status syscall.Stat_t
 		if syscall.Lstat(path, &status) == nil {
 			total += int(status.Blocks) * 512
@@ -114,9 +130,19 @@ func diskUsed(folder string) (total int) {
 	return total
 }
 
+// metric returns the sum of a metric over all its labels, or 0 if the member does not have it.
+func (r *run) metric(member *harness.Server, name string) (sum float64) {
+	_, page := harness.Page(r, cmp.Or(member.PagesURL, member.ClientURL)+"/metrics")
+	for sample, value := range harness.Samples(page) {
+		if sample == name || strings.HasPrefix(sample, name+"{") {
+			sum += number(value, "")
+		}
+	}
+	return sum
+}
+
 func isCompressing(r *run, member *harness.Server) bool {
-	_, metrics := harness.Page(r, member.ClientURL+"/metrics")
-	return number(metrics, "quorate_store_compression_pending_segments ") > 0
+	return r.metric(member, "quorate_store_compression_pending_segments") > 0
 }
 
 // awaitCompression waits until no member has segments left to compress.
