@@ -13,7 +13,7 @@ func (s *shell) fails(commands, reason string) {
 	}
 }
 
-// The functions of machines.sh meet the mistakes that operations.md and security.md list.
+// The functions of machines.sh are tested with the mistakes that operations.md and security.md list.
 func TestRollout(t *testing.T) {
 	t.Parallel()
 	s := withMachines(t)
@@ -36,7 +36,7 @@ func TestRollout(t *testing.T) {
 	refuses("rollout", "--election-timeout")
 	set("quorate-dns-listen: 10.0.0.1:8053")
 	refuses("rollout", "10.0.0.1 is not an address of this machine")
-	refuses("rollout m9", "m9 is no member")
+	refuses("rollout m9", "m9 is not a member")
 	set("auto-compaction-retension: 2h")
 	refuses("rollout", "m3 would ignore the unknown key")
 	set("force-new-cluster: true")
@@ -54,7 +54,21 @@ func TestRollout(t *testing.T) {
 	set("")
 	s.succeeds("cp prod/m1/member.yaml m1.yaml && sed -i '/^listen-peer-urls/s/:2380/:12380/' prod/m1/member.yaml")
 	refuses("rollout m1", "the listen-peer-urls of m1 would change")
-	s.succeeds("cp m1.yaml prod/m1/member.yaml")
+	refuses("rollout --overwrite", "change one member at a time")
+	s.succeeds("sed -i s/:2380/:12380/ prod/m1/member.yaml")
+	refuses("rollout --overwrite", "member update m1 --peer-urls=https://10.0.0.1:12380")
+	s.succeeds("quorate ctl member update m1 --peer-urls=https://10.0.0.1:12380 && rollout m1")
+	s.succeeds("cp m1.yaml prod/m1/member.yaml && quorate ctl member update m1 --peer-urls=https://10.0.0.1:2380 && rollout m1")
+
+	// The member could start with this certificate, and would look healthy.
+	s.succeeds("cp prod/m2/peer.* prod/m1")
+	refuses("rollout --overwrite", "valid for 10.0.0.2, not 10.0.0.1")
+	refuses("send --overwrite m1", "valid for 10.0.0.2, not 10.0.0.1")
+	s.succeeds("quorate_verify=no send m1 && cp stale/m1/peer.* prod/m1 && send m1")
+
+	// A warning about the backup does not mean that the member is down.
+	s.succeeds(`(quorate() { echo "$ETCDCTL_ENDPOINTS is unhealthy: NOSPACE"; echo 'Warning: backup: connection refused'; false; }
+		! quorate_is_out https://10.0.0.1:2379)`)
 
 	s.succeeds("cp prod/m1/peer.crt prod/m1/server.crt")
 	refuses("rollout m1", "client TLS")
@@ -107,4 +121,8 @@ func TestRollout(t *testing.T) {
 	s.succeeds("mv $MACHINES/away $MACHINES/10.0.0.1 && send m1")
 	s.succeeds("(for n in 1 2 3; do cmp prod/m$n/server.crt $MACHINES/10.0.0.$n/etc/quorate/server.crt || exit; done)")
 	refuses("(. stale/machines.sh; send m2)", "server.crt on 10.0.0.2 was changed there, or comes from another directory")
+
+	// Without client-cert-auth, a certificate names no user.
+	s.succeeds("sed -i '0,/^  client-cert-auth/{/^  client-cert-auth/d}' prod/cluster.yaml")
+	s.succeeds("ETCDCTL_USER=root ETCDCTL_PASSWORD=$(cat prod/root/password) rollout m1")
 }

@@ -1,21 +1,24 @@
-//! `--check-config`: finds the settings with which a start would fail, while the member may be running.
+//! `--check-config`: finds a configuration with which a start would fail, and certificates that others would reject. The
+//! member may be running.
 //!
-//! Invariant: it writes and locks no file, takes none of the member's ports, and connects to nobody.
+//! Invariant: it writes and locks no file, takes none of the member's ports, and connects to no other process.
 
 use super::data::ensure_can_begin;
 use super::ports::Tls;
 use anyhow::{Context, bail, ensure};
 use quorate_config::Config;
 use quorate_go_compat::since_1970_ns;
-use quorate_go_compat::urls::Address;
-use quorate_net::tls::TlsSettings;
+use quorate_go_compat::urls::{Address, parse};
+use quorate_net::socket::{Remote, Socket};
+use quorate_net::tls::{Endpoint, Protocol, TlsAcceptor, TlsDialer, TlsSettings, handshake_text};
 use quorate_request::auth::Authenticator;
 use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
+use tokio::net::UnixStream;
 
-/// Reads the files that the settings name, as a start does. Returns the warnings that the start would log.
+/// Reads the files that the configuration names, as a start does. Returns the warnings.
 pub(crate) fn check(mut config: Config) -> anyhow::Result<Vec<String>> {
     ensure_can_begin(&config)?;
     ensure_own_addresses(&config)?;
@@ -48,7 +51,65 @@ pub(crate) fn check(mut config: Config) -> anyhow::Result<Vec<String>> {
     let now_s = since_1970_ns(SystemTime::now()) / 1_000_000_000;
     let expired = tls.certificates().into_iter().filter(|(_, acceptor)| acceptor.not_after() < now_s);
     warnings.extend(expired.map(|(port, _)| format!("the certificate of the {port} port has expired")));
+    warnings.extend(rejected_certificates(&config)?);
     Ok(warnings)
+}
+
+/// Returns a warning for each port whose certificate the other side would reject.
+///
+/// These are not errors, because the check assumes that the other members have this member's TLS configuration.
+fn rejected_certificates(config: &Config) -> anyhow::Result<Vec<String>> {
+    // The client port's CA file says who signs for clients. Which CAs the clients trust is unknown.
+    let TlsSettings { cert_file, key_file, .. } = config.clients.tls.clone();
+    let for_clients = TlsSettings { cert_file, key_file, ..TlsSettings::default() };
+    let ports = [
+        ("peer", &config.peers.tls, &config.peers.listen_urls, &config.cluster.initial_advertise_peer_urls),
+        ("client", &for_clients, &config.clients.listen_urls, &config.clients.advertise_urls),
+    ];
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut warnings = Vec::new();
+    for (port, settings, listening, advertised) in ports {
+        if !listening.iter().any(Address::is_encrypted) {
+            continue;
+        }
+
+        // The other side tries each URL, so one that works is enough.
+        let urls = advertised.iter().filter_map(|url| parse(url).ok()).filter(|url| url.scheme == "https");
+        let failures: Option<Vec<_>> = urls.map(|url| runtime.block_on(handshake(settings, &url.host)).err()).collect();
+        if let Some(reason) = failures.unwrap_or_default().first() {
+            // `rollout` and `send` stop at this warning.
+            warnings.push(format!("the certificate of the {port} port would be rejected: {reason}"));
+        }
+    }
+    Ok(warnings)
+}
+
+/// Performs a TLS handshake of this member with itself over a socket pair, as if it were dialed at `host`.
+async fn handshake(settings: &TlsSettings, host: &str) -> anyhow::Result<()> {
+    // The system's CAs depend on the service's environment. Without a CA file, each side therefore trusts the other's
+    // certificate itself, and still verifies its dates, usage and names. The source address is unknown as well.
+    let trusting = |certificate: Option<&PathBuf>| TlsSettings {
+        trusted_ca_file: settings.trusted_ca_file.as_ref().or(certificate).cloned(),
+        skip_client_san_verification: true,
+        ..settings.clone()
+    };
+    let outgoing = settings.client_cert_file.as_ref().or(settings.cert_file.as_ref());
+    let acceptor = TlsAcceptor::new(Endpoint::Peer, &trusting(outgoing.filter(|_| settings.client_cert_auth)))?;
+    let dialer = TlsDialer::new(&trusting(settings.cert_file.as_ref()), Protocol::Http1)?;
+
+    let (near, far) = UnixStream::pair()?;
+    let (dialed, accepted) =
+        tokio::join!(dialer.connect(Socket::Unix(near), host), acceptor.accept(Socket::Unix(far), Remote::Unix));
+    if let Err(error) = &dialed {
+        bail!("{}", handshake_text(error));
+    }
+    ensure!(
+        accepted.is_some(),
+        "it is not accepted on outgoing connections. Check its extended key usage (clientAuth), its CA and its dates, \
+         the allowed names, and the revocation list"
+    );
+    Ok(())
 }
 
 /// Returns the flag, the host and the port of each TCP listener.
@@ -91,7 +152,7 @@ fn ensure_distinct_ports(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Opening the storage would need the service's credentials, so only the kind of URL is checked.
+/// Opening the backup destination would need the service's credentials, so only the scheme of its URL is checked.
 fn ensure_backup_scheme(url: &str) -> anyhow::Result<()> {
     let scheme = url.split_once("://").map_or("file", |(scheme, _)| scheme);
     ensure!(
@@ -108,7 +169,7 @@ fn ensure_log_directories(config: &Config) -> anyhow::Result<()> {
     let audit = config.audit.iter().map(|audit| ("quorate-audit-log", audit.path.as_path()));
 
     for (flag, file) in logs.chain(audit) {
-        let directory = file.parent().with_context(|| format!("--{flag}: {} is no file", file.display()))?;
+        let directory = file.parent().with_context(|| format!("--{flag}: {} is not a file", file.display()))?;
         let exists = directory.as_os_str().is_empty() || directory.is_dir();
         ensure!(exists, "--{flag}: the directory {} does not exist", directory.display());
     }

@@ -1,11 +1,12 @@
-# shellcheck shell=bash disable=SC2029
-# Brings the files of this directory to the members' machines, with ssh and sudo. In bash or zsh: . DIRECTORY/machines.sh
+# shellcheck shell=bash disable=SC2029,SC2030,SC2031
+# Deploys the files of this directory to the members' machines, with ssh and sudo. In bash or zsh: . DIRECTORY/machines.sh
 #
 #   send [NAME...]       installs the certificates. It tries every machine, and names those that it missed.
-#   rollout [NAME...]    checks the new files on every machine, and then restarts one member after the other.
-#     --skip=NAME,NAME   goes on although these members are down
+#   rollout [NAME...]    checks the new files on every machine, and then restarts the members one at a time.
+#     --skip=NAME,NAME   continues although these members are down
 #
-# Both compare the directory with what runs, and stop if something would be lost. --overwrite before the names goes on.
+# Both compare the directory with what runs, and stop if something would be lost, unless --overwrite precedes the names.
+# Both refuse a certificate that the member itself would reject. If its peers do accept it, run: quorate_verify=no rollout
 #
 # It expects the Debian package. Adapt it to your machines: `quorate init` writes it only if it is missing.
 
@@ -25,7 +26,7 @@ send() (
   while read -r name host _ <&3; do
     quorate_send "$name" "$host" "$overwrite" || missed="$missed $name"
   done 3<<< "$members"
-  [ -z "$missed" ] || quorate_fail "these members did not get their certificates:$missed. When that is mended, run: send$missed"
+  [ -z "$missed" ] || quorate_fail "these members did not get their certificates:$missed. Correct the cause, and run: send$missed"
 )
 
 rollout() (
@@ -41,7 +42,8 @@ rollout() (
 
   echo "Using $quorate_directory" >&2
   quorate init "$quorate_directory" > /dev/null || exit
-  # The settings of the operator's shell must not change whom the checks ask, or how the answers look.
+  # The variables of the operator's shell must not change which cluster is asked, or how the answers look.
+  quorate_user=${ETCDCTL_USER-} quorate_password=${ETCDCTL_PASSWORD-}
   for variable in $(env | sed -n 's/^\(ETCDCTL_[A-Za-z0-9_]*\)=.*/\1/p'); do unset "$variable"; done
   # shellcheck disable=SC1091
   . "$quorate_directory/env"
@@ -51,7 +53,7 @@ rollout() (
   # No machine changes unless every machine has accepted its new files. The operator sees all objections before overriding them.
   while read -r name host _ <&3; do
     case $skipped, in *,"$name",*) continue ;; esac
-    quorate_prepare "$name" "$host" "$statuses" || case $? in
+    quorate_prepare "$name" "$host" "$statuses" "$*" || case $? in
       "$quorate_objection") objected=yes ;;
       *) quorate_fail "stopped at $name. No member was restarted" ;;
     esac
@@ -62,7 +64,7 @@ rollout() (
   while read -r name host url <&3; do
     case $skipped, in *,"$name",*) continue ;; esac
 
-    # The new settings may name other client URLs than those at which the members run.
+    # The new configuration may name other client URLs than those at which the members run.
     installed=$(quorate_installed "$host") || quorate_fail "cannot read the configuration of $name"
     running=$(quorate_setting advertise-client-urls <<< "$installed")
     endpoints=${running:+$running,}$ETCDCTL_ENDPOINTS no_quorum=''
@@ -88,12 +90,12 @@ rollout() (
 
   while read -r name _ url <&3; do
     case $leaderless, in *,"$name",*) ;; *) continue ;; esac
-    quorate_await "$url" || quorate_fail "$name is not healthy. If other members still have wrong settings, run: rollout"
+    quorate_await "$url" || quorate_fail "$name is not healthy. If other members still have a wrong configuration, run: rollout"
     echo "$name is healthy"
   done 3<<< "$members"
 )
 
-# Ends the calling function, which runs in a subshell.
+# Exits the calling function, which runs in a subshell.
 quorate_fail() {
   echo "Error: $1" >&2
   exit 1
@@ -103,7 +105,7 @@ quorate_fail() {
 quorate_members() (
   for name in "$@"; do
     awk -v name="$name" '$1 == name { print; found = 1 } END { exit !found }' "$quorate_directory/members.txt" ||
-      quorate_fail "$name is no member"
+      quorate_fail "$name is not a member"
   done
   [ $# -gt 0 ] || while read -r name rest; do
     if [ -d "$quorate_directory/$name" ]; then echo "$name $rest"; fi
@@ -138,10 +140,19 @@ quorate_send() (
   # Release 0.4.0 has no check, and its members need certificates, too.
   said=$(quorate_check "$1" "$2" "$files" 2>&1) || [[ $said = *'not defined: -check-config'* ]] ||
     quorate_fail "$1 could not start with these certificates: ${said#Error: }"
+  quorate_ensure_accepted "$1" "$said"
   quorate_install "$1" "$2" "$files"
 )
 
-# quorate_prepare NAME HOST STATUSES: checks a member's new files, and compares them with what runs. It changes nothing.
+# quorate_ensure_accepted NAME OUTPUT_OF_CHECK: exits if others would reject a certificate of the member. Health does not show
+# that, because open connections survive, and because a member that its peers cannot dial still dials them.
+quorate_ensure_accepted() {
+  rejected=$(sed -n 's/^Warning: \(.* port would be rejected: \)/\1/p' <<< "$2")
+  [ -z "$rejected" ] || [ "${quorate_verify-}" = no ] ||
+    quorate_fail "the files of $1 were not installed, because $rejected. \`quorate cert renew DIRECTORY $1=HOST\` issues a certificate"
+}
+
+# quorate_prepare NAME HOST STATUSES CHOSEN_NAMES: checks a member's new files, and compares them with what runs. It changes nothing.
 quorate_prepare() (
   code=0 files=$(quorate_files "$1")
   installed=$(quorate_installed "$2") || exit 1
@@ -150,6 +161,7 @@ quorate_prepare() (
   [ "$code" = 0 ] || [ "$code" = "$quorate_objection" ] || exit 1
 
   said=$(quorate_check "$1" "$2" "$files" 2>&1) || { echo "$said" >&2 && exit 1; }
+  quorate_ensure_accepted "$1" "$said"
   grep -v '^The ' <<< "$said" >&2 || true
   case $said in
     *'Warning: force-new-cluster:'*)
@@ -160,16 +172,16 @@ quorate_prepare() (
       ;;
   esac
 
-  # A member that the others cannot reach still dials them, and looks healthy until the last one has restarted.
-  for key in listen-peer-urls initial-advertise-peer-urls; do
-    quorate_changes "$1" "$key" "$installed" || continue
-    echo "Error: the $key of $1 would change, and the other members may no longer reach it. Move one member at a time, with" \
-      "\`quorate ctl member update\` and \`rollout --overwrite $1\`: see \"Change a member's address\" in operations.md" >&2
-    code=$quorate_objection
-  done
-
   statuses=$3 running=$(quorate_setting advertise-client-urls <<< "$installed")
   if [[ $statuses != *DBSizeInUse* && -n $running ]]; then statuses=$(quorate_status "$running"); fi
+
+  for key in initial-advertise-peer-urls listen-peer-urls; do
+    quorate_changes "$1" "$key" "$installed" || continue
+    quorate_may_move "$1" "$key" "$(quorate_cluster "${running:+$running,}$ETCDCTL_ENDPOINTS")" "$statuses" "$4" || code=$?
+    [ "$code" != 1 ] || exit 1
+    break
+  done
+
   if [[ $statuses != *DBSizeInUse* ]] && quorate_changes "$1" quota-backend-bytes "$installed"; then
     echo "Error: the quota-backend-bytes of $1 would change, and the size of the data is unknown, because no member reports it" >&2
     code=$quorate_objection
@@ -185,6 +197,38 @@ quorate_prepare() (
   fi
   exit "$code"
 )
+
+# quorate_may_move NAME KEY CLUSTER STATUSES CHOSEN_NAMES: succeeds if the member would listen at the peer URLs that the member list
+# has for it. A member that its peers cannot dial still dials them, and looks healthy until the last one has restarted.
+quorate_may_move() (
+  config=$quorate_directory/$1/quorate.yaml
+  advertised=$(quorate_setting initial-advertise-peer-urls < "$config")
+  listening=,$(quorate_setting listen-peer-urls < "$config"),
+  listed=$(awk -v name="$1" '$1 == name { print $2 }' <<< "$3")
+  has_leader=$(grep '^"Leader" : [1-9]' <<< "$4" || true)
+
+  if [ "$(quorate_lines "$advertised")" != "$(quorate_lines "$listed")" ]; then
+    reason="the $2 of $1 would change, and the member list does not have $advertised for it"
+    # Without a quorum, the list cannot be updated, and a restart has no quorum to lose.
+    [ -z "$has_leader" ] || [ -z "$listed" ] ||
+      quorate_fail "$reason. Move one member at a time: quorate ctl member update $1 --peer-urls=$advertised && rollout $1"
+  else
+    while read -r url; do
+      case $listening in *,"$url",* | *,"${url%%:*}://0.0.0.0:${url##*:}",* | *,"${url%%:*}://[::]:${url##*:}",*) exit 0 ;; esac
+    done <<< "$(quorate_lines "$advertised")"
+
+    reason="the $2 of $1 would change, and it may not listen at $advertised, where its peers dial it"
+    [ -z "$has_leader" ] || [ "$5" = "$1" ] ||
+      quorate_fail "$reason. If that URL does lead there, as with NAT or a DNS name, change one member at a time: rollout --overwrite $1"
+  fi
+  echo "Error: $reason" >&2
+  exit "$quorate_objection"
+)
+
+# Prints the items of a comma-separated list as sorted lines.
+quorate_lines() {
+  tr , '\n' <<< "$1" | sed '/^$/d' | sort -u
+}
 
 # quorate_changes NAME KEY INSTALLED: succeeds if the member's new file gives a key another value than the installed one.
 quorate_changes() {
@@ -224,7 +268,7 @@ quorate_check() (
 
 # quorate_install NAME HOST FILES
 quorate_install() (
-  # The history must also know the files that the operator has put into the member's directory.
+  # .history must also list the files that the operator has put into the member's directory.
   history_file=$quorate_directory/$1/.history
   umask 077
   while read -r file; do
@@ -235,7 +279,7 @@ quorate_install() (
   quorate_with_files "$1" "$2" "$3" "sudo mv $quorate_etc/.new/* $quorate_etc"
 )
 
-# quorate_with_files NAME HOST FILES COMMAND: runs a command on the machine while these files lie in .new, which the member does not read.
+# quorate_with_files NAME HOST FILES COMMAND: runs a command on the machine while these files are in .new, which the member does not read.
 quorate_with_files() (
   stage=$(mktemp -d -t quorate.XXXXXX) || exit
   trap 'rm -rf "$stage"' EXIT
@@ -253,15 +297,29 @@ quorate_quote() {
   sed "s/'/'\\\\''/g; s/.*/'&'/" <<< "$1" | tr '\n' ' '
 }
 
+# quorate_ctl URLS WORD...: runs `quorate ctl` as the file env says, and prints its output and its errors. If a member takes no user
+# from the certificate, the command is repeated with the login of the operator's shell.
+quorate_ctl() (
+  export ETCDCTL_ENDPOINTS="$1"
+  shift
+  said=$(quorate ctl "$@" 2>&1) && code=0 || code=$?
+  if [[ $said = *'user name is empty'* && -n ${quorate_user-} ]]; then
+    said=$(ETCDCTL_USER=$quorate_user ETCDCTL_PASSWORD=$quorate_password quorate ctl "$@" 2>&1 < /dev/null) && code=0 || code=$?
+  fi
+  printf '%s\n' "$said"
+  exit "$code"
+)
+
 # Prints the status of each member that answers at these URLs.
 quorate_status() {
-  ETCDCTL_ENDPOINTS=$1 quorate ctl endpoint status -w fields 2> /dev/null || true
+  quorate_ctl "$1" endpoint status -w fields | grep '^"' || true
 }
 
-# Prints the members of the cluster at these URLs, like quorate_members. One that has never started has only its id.
+# Prints the name, the peer URLs and a client URL of each member of the cluster at these URLs. A member that has never started
+# has its ID as its name, and no client URL.
 quorate_cluster() {
-  ETCDCTL_ENDPOINTS=$1 quorate ctl member list --consistency=s -w simple 2> /dev/null |
-    awk -F ', ' '{ sub(/,.*/, "", $5); print ($3 == "" ? $1 : $3), "-", $5 }' || true
+  quorate_ctl "$1" member list --consistency=s -w simple |
+    awk -F ', ' '$2 ~ /^(un)?started$/ { sub(/,.*/, "", $5); print ($3 == "" ? $1 : $3), $4, $5 }' || true
 }
 
 # Succeeds if the member at a URL answers, and says that it has no leader.
@@ -272,10 +330,11 @@ quorate_has_no_leader() {
 # Succeeds if a member is down or has no leader, at each of its URLs. Its restart then takes nothing from the quorum.
 quorate_is_out() (
   while read -r url <&4; do
-    # The check of health outlasts an ordinary election.
-    if said=$(ETCDCTL_ENDPOINTS=$url quorate ctl health 2>&1); then exit 1; fi
-    [[ $said = *'connection refused'* ]] || quorate_has_no_leader "$url" || exit 1
-  done 4<<< "$(tr , '\n' <<< "$1" | grep . | sort -u)"
+    # The health check outlasts an ordinary election.
+    if said=$(quorate_ctl "$url" health); then exit 1; fi
+    # The warnings may quote the refused connections of others, such as the backup's.
+    grep -q '^[^ ]* is unhealthy: .*connection refused' <<< "$said" || quorate_has_no_leader "$url" || exit 1
+  done 4<<< "$(quorate_lines "$1")"
 )
 
 # quorate_may_stop NAME CLUSTER SKIPPED: waits until all other members are healthy, also those that this directory lacks.
@@ -292,7 +351,7 @@ quorate_may_stop() (
 # A full store does not count, because a higher quota needs a rollout.
 quorate_await() (
   end=$((SECONDS + quorate_patience))
-  until said=$(ETCDCTL_ENDPOINTS=$1 quorate ctl health 2>&1); do
+  until said=$(quorate_ctl "$1" health); do
     case $said in *'Active Alarm(s): NOSPACE '*) [[ $said = *CORRUPT* ]] || exit 0 ;; esac
     if [ -n "${2-}" ] && quorate_has_no_leader "$1"; then exit 0; fi
     if [ $SECONDS -ge $end ]; then echo "$said" >&2 && exit 1; fi
