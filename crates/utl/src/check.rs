@@ -1,4 +1,4 @@
-//! `check`: whether a data directory is sound.
+//! `check`: verifies the checksums in the data directory of a stopped member.
 
 use super::directories::{directories, path};
 use quorate_cli::failure::Failure;
@@ -20,7 +20,12 @@ pub(super) fn check(values: &Values) -> Result<(), Failure> {
     match form {
         Format::Json => println!("{}", json_text(&report)),
         Format::Simple => print!("{}", simple_text(&report, &directory.data.display().to_string())),
-        _ => return Err(Failure::new(quorate_cli::failure::FEATURE, "check writes simple or json")),
+        _ => {
+            return Err(Failure::new(
+                quorate_cli::failure::FEATURE,
+                "check supports only the output formats simple and json",
+            ));
+        }
     }
     if report.findings.is_empty() { Ok(()) } else { Err(Failure::failed("")) }
 }

@@ -44,7 +44,7 @@ pub fn backup_main(arguments: Vec<String>) -> i32 {
     choose(&backup::ROOT, backup::PROGRAM, &arguments)
 }
 
-/// Runs etcdutl's commands; `arguments` are the words behind the program's name. Returns the exit code.
+/// Runs etcdutl's commands; `arguments` are the words after the program's name. Returns the exit code.
 pub fn main(arguments: Vec<String>, called: Called) -> i32 {
     let program = match called {
         Called::AsEtcd => "etcdutl",
@@ -123,7 +123,7 @@ fn show(selection: Selection<Action>, program: &str) -> i32 {
     }
 }
 
-/// Says why words cannot be read; etcdutl says it twice.
+/// Prints why the command line is invalid. etcdutl prints the reason twice.
 fn refuse(refusal: &Refusal, program: &str) -> i32 {
     eprint!("{refusal}");
     if program == ROOT.name() {

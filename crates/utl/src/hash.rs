@@ -1,4 +1,4 @@
-//! `hashkv`.
+//! `hashkv`: prints the hash of the key history in a snapshot file.
 
 use super::directories::ensure_file;
 use super::output;

@@ -1,4 +1,4 @@
-//! `import`: converts the data directory of a stopped etcd into a new directory of Quorate.
+//! `import`: converts the data directory of a stopped etcd into a new data directory for Quorate.
 
 use super::directories::{cluster, directories, next_step, path, revision_bump};
 use quorate_cli::failure::Failure;
@@ -38,7 +38,7 @@ pub(super) fn import(values: &Values) -> Result<(), Failure> {
     if imported.lacks_v2 {
         println!(
             "Left out: the keys of the v2 API, if there were any. Their newest snapshot (member/snap/*.snap) or files of the \
-             log behind it are missing or broken."
+             log after it are missing or corrupt."
         );
     }
     if imported.uncommitted > 0 {
@@ -50,14 +50,14 @@ pub(super) fn import(values: &Values) -> Result<(), Failure> {
     }
     if imported.denied > 0 {
         println!(
-            "Left out: {} entries of its log, for lack of rights. Older releases of etcd check less. If etcd was killed, it may have \
+            "Left out: {} entries of its log, for lack of permissions. Older releases of etcd check fewer of them. If etcd was killed, it may have \
              acknowledged them: start it, stop it with SIGTERM, and import again.",
             imported.denied
         );
     }
     if imported.has_other_voters {
         println!(
-            "The old cluster had other members. If clients wrote while it was stopped member by member, those have more: import \
+            "The old cluster had other members. If clients wrote while the members were being stopped, the others have more data: import \
              the directory with the highest revision."
         );
     }
@@ -65,7 +65,7 @@ pub(super) fn import(values: &Values) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What the v2 API had; `None`: nothing.
+/// Describes the data of the v2 API, if there is any.
 fn v2_text(tree: &V2Record) -> Option<String> {
     let count = |directory: &[u8]| tree.nodes.iter().filter(|node| node.path.starts_with(directory)).count();
     let (keys, users, roles) = (count(b"/1/"), count(b"/2/users/"), count(b"/2/roles/"));

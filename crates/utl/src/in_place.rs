@@ -1,7 +1,7 @@
 //! etcdutl's commands that change a data directory in place: `defrag` and `migrate`.
 //!
-//! Our directories need no migration, so that command says why and succeeds. On a directory of etcd both refuse and say what
-//! to do.
+//! Quorate's data directories need no schema migration, so `migrate` says so and succeeds. Both commands refuse a data
+//! directory of etcd.
 
 use super::directories::{io_text, path};
 use super::log;
@@ -33,7 +33,7 @@ fn look(values: &Values) -> DirectoryKind {
     let file = directories.member().join("snap").join("db");
     match std::fs::metadata(&file) {
         Err(error) => DirectoryKind::Neither(io_text("stat", &file.display().to_string(), &error)),
-        Ok(_) => DirectoryKind::Neither(format!("{} is no file", file.display())),
+        Ok(_) => DirectoryKind::Neither(format!("{} is not a file", file.display())),
     }
 }
 
@@ -59,7 +59,9 @@ pub(super) fn defrag(values: &Values) -> Result<(), Failure> {
             log::info("backend/backend.go:602", "finished defragmenting directory", &directory);
             Ok(())
         }
-        DirectoryKind::Etcds => failed("this is a directory of etcd: use etcd's own etcdutl on it, or `import` it"),
+        DirectoryKind::Etcds => {
+            failed("this is a data directory of etcd: use etcd's own etcdutl on it, or `import` it")
+        }
         DirectoryKind::Neither(reason) => failed(&reason),
     }
 }
@@ -94,9 +96,9 @@ pub(super) fn migrate(values: &Values) -> Result<(), Failure> {
             );
             Ok(())
         }
-        DirectoryKind::Etcds => Err(Failure::failed(
-            "this is a directory of etcd: use etcd's own etcdutl on it, or `import` it into one of Quorate's",
-        )),
+        DirectoryKind::Etcds => {
+            Err(Failure::failed("this is a data directory of etcd: use etcd's own etcdutl on it, or `import` it"))
+        }
         DirectoryKind::Neither(reason) => Err(Failure::failed(reason)),
     }
 }

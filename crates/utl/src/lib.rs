@@ -1,5 +1,5 @@
-//! `utl`: the commands for the files of a stopped member. It has the arguments and output of etcdutl 3.7.5, and further
-//! commands.
+//! `utl`: the commands that work on files, namely `quorate utl`, `backup`, `init` and `cert`. `quorate utl` has the arguments
+//! and output of etcdutl 3.7.5, and further commands.
 //!
 //! `quorate_datadir` and `quorate_etcd_files` do the work on files. Every command that changes something reports what
 //! it changed.

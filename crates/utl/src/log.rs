@@ -1,6 +1,6 @@
-//! Log lines as etcdutl writes them: time, level, place in its code, text, fields.
+//! Log lines as etcdutl writes them: the time, the level, the source location, the message and the fields.
 //!
-//! They go to the standard error, so that the standard output has only the result.
+//! They go to standard error, so that standard output has only the result.
 
 use quorate_go_compat::Timestamp;
 use serde_json::Value;
@@ -14,7 +14,7 @@ fn line(place: &str, text: &str, fields: &[(&str, Value)]) -> String {
     format!("info\t{place}\t{text}{fields}")
 }
 
-/// A value with a blank behind each comma, as in etcdutl's lists.
+/// A value with a space after each comma, as in etcdutl's lists.
 fn spaced(value: &Value) -> String {
     match value {
         Value::Array(items) => format!("[{}]", items.iter().map(spaced).collect::<Vec<_>>().join(", ")),

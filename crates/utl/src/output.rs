@@ -1,4 +1,4 @@
-//! The forms of answers: simple, fields, json, protobuf, table.
+//! The output formats: simple, fields, json, protobuf and table.
 //!
 //! Every format matches etcdutl's byte for byte.
 

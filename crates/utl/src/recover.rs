@@ -1,4 +1,4 @@
-//! `recover`: a new cluster of one member, out of a directory that survived.
+//! `recover`: creates a single-node cluster from the data directory of a surviving member.
 //!
 //! It names every loss, and keeps the new directory only if the operator agrees.
 
@@ -31,13 +31,13 @@ pub(super) fn recover(values: &Values) -> Result<(), Failure> {
     let source = DataDirectories { data: path(from), wal: (!old_wal.is_empty()).then(|| path(old_wal)) };
     let survivor = survey(&source)?;
     let (old_name, old_urls) = survivor.member();
-    // A member that ended before it could tell its name has none in its own data.
+    // A member that exited before it published its name has none in its data.
     let old_name = if old_name.is_empty() { NAME_DEFAULT.to_owned() } else { old_name };
     let name = values.given("name").map_or(old_name, str::to_owned);
     let urls = values.given("initial-advertise-peer-urls").map_or_else(|| old_urls.join(","), str::to_owned);
     if urls.is_empty() {
         return Err(Failure::failed(
-            "which member this was is not known any more: give --initial-advertise-peer-urls (and --name)",
+            "the data directory no longer says which member it belongs to: give --initial-advertise-peer-urls (and --name)",
         ));
     }
     let members: Vec<String> = urls.split(',').map(|url| format!("{name}={url}")).collect();
@@ -48,7 +48,7 @@ pub(super) fn recover(values: &Values) -> Result<(), Failure> {
 
     let agree = |outlook: &Outlook| {
         writeln!(std::io::stdout(), "{}", report(outlook, revision_bump).join("\n"))?;
-        ensure!(values.is_set("yes") || is_agreed(&directories)?, "nothing was made");
+        ensure!(values.is_set("yes") || is_agreed(&directories)?, "no data directory was created");
         Ok(())
     };
     let mut progress = Progress::new("records");
@@ -59,7 +59,7 @@ pub(super) fn recover(values: &Values) -> Result<(), Failure> {
     println!("Recovered into {}: revision {}", directories.data.display(), built.checkpoint.revision);
     if let Some(series) = built.checkpoint.backup.and_then(|backup| backup.series).filter(|series| series.run != 0) {
         println!(
-            "The backup goes on in {}, as a new order. If this is a copy, end it with `quorate ctl backup stop`, or make the copy with `quorate recover --drill`.",
+            "The backup continues in {}, as a new backup series. If this cluster is a copy, stop its backup with `quorate ctl backup stop`, or make the copy with `quorate recover --drill`.",
             series.url
         );
     }
@@ -151,8 +151,11 @@ fn report_store(losses: &Losses, lines: &mut Vec<String>) {
 }
 
 fn is_agreed(directories: &DataDirectories) -> anyhow::Result<bool> {
-    ensure!(std::io::stdin().is_terminal(), "nobody to ask: say --yes to go on");
-    print!("Make a new cluster of one member in {}? [y/N] ", directories.data.display());
+    ensure!(
+        std::io::stdin().is_terminal(),
+        "cannot ask for confirmation, because standard input is not a terminal: give --yes to continue"
+    );
+    print!("Create a single-node cluster in {}? [y/N] ", directories.data.display());
     let _ = std::io::stdout().flush();
     let mut answer = String::new();
     std::io::stdin().lock().read_line(&mut answer)?;

@@ -1,4 +1,4 @@
-//! `snapshot status` and `snapshot restore`.
+//! `snapshot status` and `snapshot restore`: describe a snapshot file, and create a data directory from it.
 
 use super::action::OWN_PROGRAM;
 use super::directories::{client_warning, cluster, directories, ensure_file, io_text, next_step, path, revision_bump};
@@ -16,7 +16,7 @@ use quorate_go_compat::flags::Values;
 use quorate_store::meta::timeline::Beginning;
 use serde_json::Value;
 
-/// Where etcdutl's code says what a restore says.
+/// The source locations in etcdutl's log lines of a restore.
 const RESTORING: &str = "snapshot/v3_snapshot.go:306";
 const RESTORED: &str = "snapshot/v3_snapshot.go:334";
 const TRIMMING: &str = "schema/membership.go:125";
@@ -70,7 +70,7 @@ pub(super) fn restore(values: &Values) -> Result<(), Failure> {
         ("snap-dir", directories.member().join("snap").display().to_string().into()),
         ("initial-memory-map-size", values.uint("initial-memory-map-size").into()),
     ];
-    // Called as etcdutl it writes that tool's log; to people it says what there is and what to do with it.
+    // As etcdutl, the command writes that tool's log. As `quorate utl`, it prints the result and the next step instead.
     let info = |place: &str, text: &str, fields: &[(&str, Value)]| {
         if values.program != OWN_PROGRAM {
             log::info(place, text, fields);

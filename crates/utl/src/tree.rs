@@ -43,7 +43,7 @@ static RESTORE_FLAGS: [Flag; 10] = [
 static IMPORT_FLAGS: [Flag; 9] = [
     DATA_DIR,
     WAL_DIR,
-    Flag::new("etcd-wal-dir", Kind::Text, "The --wal-dir that etcd was started with, if it was"),
+    Flag::new("etcd-wal-dir", Kind::Text, "The --wal-dir of etcd, if it had one"),
     INITIAL_CLUSTER,
     TOKEN,
     PEER_URLS,
@@ -55,20 +55,20 @@ static IMPORT_FLAGS: [Flag; 9] = [
 static RECOVER_FLAGS: [Flag; 9] = [
     DATA_DIR,
     WAL_DIR,
-    Flag::new("old-wal-dir", Kind::Text, "The --wal-dir that the surviving member was started with, if it was"),
-    Flag::new("initial-cluster-token", Kind::Text, "Token of the new cluster: another one than the old cluster's")
+    Flag::new("old-wal-dir", Kind::Text, "The --wal-dir of the surviving member, if it had one"),
+    Flag::new("initial-cluster-token", Kind::Text, "Token of the new cluster, which must differ from that of the old cluster")
         .or("recovered-cluster"),
-    Flag::new("initial-advertise-peer-urls", Kind::Text, "Peer URLs of the new member (the old ones if none given)"),
-    Flag::new("name", Kind::Text, "Name of the new member (the old one if none given)"),
+    Flag::new("initial-advertise-peer-urls", Kind::Text, "Peer URLs of the new member (default: the old URLs)"),
+    Flag::new("name", Kind::Text, "Name of the new member (default: the old name)"),
     Flag::new(
         "bump-revision",
         Kind::Uint,
-        "How far the revision jumps, with all before marked as compacted, so that nobody takes the new cluster for the old one; \
-         0 keeps the revision and older values",
+        "How much to increase the revision. Earlier revisions are marked as compacted, so that clients do not mistake the new \
+         cluster for the old one. 0 keeps the revision and the history",
     )
     .or("1000000000"),
-    Flag::new("mark-compacted", Kind::Bool, "Goes without saying when the revision jumps"),
-    Flag::new("yes", Kind::Bool, "Make it without asking"),
+    Flag::new("mark-compacted", Kind::Bool, "Implied unless --bump-revision is 0"),
+    Flag::new("yes", Kind::Bool, "Do not ask for confirmation"),
 ];
 
 static SNAPSHOT: [Command<Action>; 2] = [
@@ -77,7 +77,7 @@ static SNAPSHOT: [Command<Action>; 2] = [
         "Restores an etcd member snapshot to an etcd directory",
         run(snapshot::restore),
     )
-    .long("Makes a data directory of a snapshot file, in etcd's way. `quorate recover --from=FILE` restores the same file,\n\
+    .long("Creates a data directory from a snapshot file, as etcdutl does. `quorate recover --from=FILE` restores the same file,\n\
            and also protects the clients that kept running.")
     .with_recovery_guide()
     .flags(&RESTORE_FLAGS),
@@ -110,7 +110,7 @@ pub(super) static ROOT: Command<Action> = Command {
                 .own()
                 .flags(&[
                     Flag::new("data-dir", Kind::Text, "Path to the data directory of a stopped member"),
-                    Flag::new("wal-dir", Kind::Text, "The --wal-dir that the member is started with, if it is"),
+                    Flag::new("wal-dir", Kind::Text, "The --wal-dir of the member, if it has one"),
                 ]),
             completion(Action::Completion),
             Command::leaf(
@@ -132,7 +132,7 @@ pub(super) static ROOT: Command<Action> = Command {
             Command::leaf("help [command]", "Help about any command", Action::Help),
             Command::leaf(
                 "import <etcd data dir> --data-dir {output dir} [options]",
-                "Makes a data directory of the one of a stopped etcd (3.4 to 3.8)",
+                "Migrates the data directory of a stopped etcd (3.4 to 3.8) into a new data directory",
                 run(import::import),
             )
             .own()
@@ -158,11 +158,11 @@ pub(super) static ROOT: Command<Action> = Command {
             ]),
             Command::leaf(
                 "recover <surviving data dir> --data-dir {output dir} [options]",
-                "Salvages a damaged data directory into a new cluster of one member",
+                "Salvages a damaged data directory into a new single-node cluster",
                 run(recover::recover),
             )
             .long(
-                "Salvages a damaged data directory into a new cluster of one member, and leaves the old directory unchanged.\n\
+                "Salvages a damaged data directory into a new single-node cluster, and leaves the old directory unchanged.\n\
                  It names every key that is lost. Restart the clients that kept running.",
             )
             .with_recovery_guide()

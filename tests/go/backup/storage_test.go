@@ -69,7 +69,7 @@ func TestTheBackupGoesOnInEachNewHistory(t *testing.T) {
 	stop(s)
 	recovered := NewServer(t, Programs(t).Server, "recovered")
 	p.expect(run(t, "", p.quorate, "utl", "recover", s.DataDir, "--yes", "--data-dir", recovered.DataDir, "--name=recovered",
-		"--initial-advertise-peer-urls", recovered.PeerURL), 0, "The backup goes on")
+		"--initial-advertise-peer-urls", recovered.PeerURL), 0, "The backup continues")
 	recovered.Start("", "new")
 	recovered.AwaitReady()
 	p.write(recovered, "recovered")

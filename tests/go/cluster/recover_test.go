@@ -92,7 +92,7 @@ func TestARecoveryTakesTheNewestSurvivorAndTheOthersGiveWay(t *testing.T) {
 
 	a.recovers("m2: no data\nm3: no data\nm4: no data", "--dry-run")
 	a.recovers("Lost: the later changes that m1 has", "--dry-run", "--from=m0")
-	a.recovers("nobody to ask")
+	a.recovers("cannot ask for confirmation")
 	a.recovers("m1 keeps its old data", "--yes")
 	a.awaitVoters(newer, "m0", "m1", "m2", "m3", "m4")
 	kept, _ := filepath.Glob(filepath.Join(older.DataDir, "before-recovery-*"))

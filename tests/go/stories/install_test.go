@@ -63,7 +63,7 @@ func withMachines(t *testing.T) *shell {
 	return s
 }
 
-// The cluster of install.md is set up as typed. Then its certificates are renewed and both authorities are replaced, as security.md
+// The cluster of install.md is set up as typed. Then its certificates are renewed and both CAs are rotated, as security.md
 // says. A member restarts after each step, because only new connections check certificates.
 func TestInstalledCluster(t *testing.T) {
 	t.Parallel()
@@ -102,14 +102,14 @@ func TestInstalledCluster(t *testing.T) {
 		{"ca.crt", "root/client", "https://10.0.0.1:2379/version"},
 		{"peer-ca.crt", "m1/peer", "https://10.0.0.1:2380/version"},
 	} {
-		ask := func(folder string) string {
-			shown := "$PWD/" + folder + "/" + port.shown
+		ask := func(directory string) string {
+			shown := "$PWD/" + directory + "/" + port.shown
 			// The peer port checks the address that a certificate comes from.
 			return s.run("nsenter --net=/run/netns/10.0.0.1 curl -s --noproxy '*' --cacert prod/" + port.trusted +
 				" --cert " + shown + ".crt --key " + shown + ".key " + port.url)
 		}
 		if present, old := ask("prod"), ask("old"); !strings.Contains(present, "etcdserver") || strings.Contains(old, "etcdserver") {
-			t.Errorf("%s answers the new authority with %q, and the old one with %q", port.url, present, old)
+			t.Errorf("%s answers the new CA with %q, and the old one with %q", port.url, present, old)
 		}
 	}
 }

@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # Machines from 10.0.0.1 on, as the Debian package leaves them. Source it in a shell with networks and mounts of its own.
 #
-# Each machine has its own network, /etc, /var/lib and home folder. The functions stand in for ssh, scp, sudo and systemctl. The member
-# runs as the package's user, with the command and the first settings of the package; packaging/check runs it under systemd itself.
+# Each machine has its own network, /etc, /var/lib and home directory. The functions stand in for ssh, scp, sudo and systemctl. The member
+# runs as the package's user, with the command and the initial configuration of the package; packaging/check runs it under systemd itself.
 
 export MACHINES=$PWD/machines PACKAGING
 PACKAGING=$(dirname "${BASH_SOURCE[0]}")/../../../packaging
@@ -13,7 +13,7 @@ ssh() {
   ADDRESS=$1 nsenter --net="/run/netns/$1" unshare --mount bash -c "$enter" "$MACHINES/$1" "${*:2}" < /dev/null
 }
 
-# scp FLAGS FOLDER HOST:
+# scp FLAGS DIRECTORY HOST:
 scp() { cp -r "$2" "$MACHINES/${3%:}/home"; }
 
 sudo() { "$@"; }
@@ -28,7 +28,7 @@ systemctl() {
         >> "$MACHINES/../$ADDRESS.log" 2>&1 &
       ;;
     stop)
-      # A member that was removed may end by itself meanwhile.
+      # A member that was removed may exit by itself meanwhile.
       ip netns pids "$ADDRESS" | while read -r id; do
         if [ "$(cat "/proc/$id/comm" 2> /dev/null)" = quorate ]; then kill "$id" 2> /dev/null; fi
       done
@@ -40,7 +40,7 @@ export -f sudo systemctl
 
 # Makes the machines 10.0.0.1 to 10.0.0.3.
 make_machines() {
-  # The package's user may not enter the folder in which the program was built.
+  # The package's user may not enter the directory in which the program was built.
   touch /run/netns/quorate
   mount --bind "$(command -v quorate)" /run/netns/quorate
   ip link add machines type bridge

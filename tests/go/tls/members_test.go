@@ -218,7 +218,7 @@ func TestTheStepsOfAReplacementKeepTheFolderWhole(t *testing.T) {
 	if said := mustRun(t, "cert", "list", pki); !strings.Contains(said, " 2 days") {
 		t.Errorf("a certificate has lost its date: %s", said)
 	}
-	refuses("would pass for members", "authority", "retire", pki, "clients")
+	refuses("could act as members", "authority", "retire", pki, "clients")
 	mustRun(t, "cert", "authority", "retire", pki, "members")
 	mustRun(t, "cert", "authority", "retire", pki, "clients")
 
@@ -302,13 +302,13 @@ func TestInitAndCertOverwriteNothing(t *testing.T) {
 		"init FOLDER a=10.0.0.3 b=10.0.0.3":    "the same host",
 		"init FOLDER root=10.0.0.3":            "no member can be named root",
 		"cert user FOLDER m1":                  "exists",
-		"cert user FOLDER ../out":              "no name",
+		"cert user FOLDER ../out":              "not a valid name",
 		"cert user FOLDER app --days=0":        "--days",
 		"cert member FOLDER m1=10.0.0.3":       "exists",
 		"cert member FOLDER m3=10.0.0.1":       "the same host",
-		"cert renew FOLDER m1 nobody":          "no directory of a member",
+		"cert renew FOLDER m1 nobody":          "not the directory of a member",
 		"cert renew FOLDER/m1":                 "ca.key is missing",
-		"cert authority retire FOLDER members": "no old authority",
+		"cert authority retire FOLDER members": "no old CA",
 	} {
 		said, err := quorate(t, strings.Fields(strings.Replace(line, "FOLDER", folder, 1))...)
 		if err == nil || !strings.Contains(said, reason) || contents() != before {

@@ -1,7 +1,7 @@
 //! `quorate backup`: lists, verifies, restores and prunes a continuous backup. `quorate ctl backup` starts one.
 //!
 //! Invariants: only `prune` changes the backup, and it can show first what it would remove. A restore leaves either a
-//! directory with the wanted moment, or none.
+//! data directory at the wanted restore point, or none.
 
 mod prune;
 mod tree;
@@ -26,9 +26,9 @@ use quorate_store::meta::timeline::Beginning;
 /// The command path that help and errors show.
 pub(super) const PROGRAM: &str = "quorate backup";
 
-const WANTED: &str = "say where the backup is: s3://BUCKET/PREFIX, gs://, az:// or a directory";
+const WANTED: &str = "name the backup destination: s3://BUCKET/PREFIX, gs://, az:// or a directory";
 
-/// The place that the only word names, and its orders.
+/// Opens the backup destination that the only argument names, and lists its backup series.
 fn surveyed(values: &Values) -> Result<(Objects, Vec<Run>), Failure> {
     let [url] = &values.words[..] else { return Err(Failure::arguments(WANTED)) };
     let storage = open(url, Purpose::Read).map_err(anyhow::Error::from)?;
@@ -36,7 +36,7 @@ fn surveyed(values: &Values) -> Result<(Objects, Vec<Run>), Failure> {
     Ok((storage, runs))
 }
 
-/// What the flags want restored.
+/// Finds the restore point that the flags select.
 fn chosen(values: &Values, words: usize) -> Result<RestorePoint, Failure> {
     if values.words.len() != words {
         return Err(Failure::arguments(WANTED));
@@ -78,7 +78,7 @@ pub(super) fn list(values: &Values) -> Result<(), Failure> {
     }
 
     if runs.iter().all(|run| run.sound().bases.is_empty()) {
-        return Err(Failure::failed("there is no whole copy of a store"));
+        return Err(Failure::failed("nothing can be restored, because the backup has no complete copy of a store"));
     }
     Ok(())
 }
@@ -111,10 +111,10 @@ pub(super) fn restore(values: &Values) -> Result<(), Failure> {
 
 pub(super) fn export(values: &Values) -> Result<(), Failure> {
     let [_, file] = &values.words[..] else {
-        return Err(Failure::arguments("export takes a backup's URL and the name of a file"));
+        return Err(Failure::arguments("export takes the backup destination and the name of a file"));
     };
     if path(file).exists() {
-        return Err(Failure::failed(format!("{file} exists already")));
+        return Err(Failure::failed(format!("{file} already exists")));
     }
     let mut found = chosen(values, 2)?;
     found.accepts_differences = values.is_set("accept-differences");

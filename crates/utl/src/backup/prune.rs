@@ -1,4 +1,4 @@
-//! `backup prune`: removes what need not be kept, by the times that each cluster has noted, or by those of the flags.
+//! `backup prune`: removes the objects that are past their retention, as each cluster has recorded it or as the flags give it.
 
 use super::surveyed;
 use quorate_backup::catalog::Run;
@@ -13,7 +13,7 @@ use quorate_go_compat::flags::Values;
 use quorate_go_compat::size_text;
 use quorate_proto::quoratepb::BackupRetention;
 
-/// For an order of release 0.2.0, which does not say how long it is kept.
+/// The retention of a backup series of release 0.2.0, which records none.
 const FOR_EVER: BackupRetention = BackupRetention { all_s: i64::MAX, hourly_s: i64::MAX, daily_s: i64::MAX };
 
 pub(super) fn prune(values: &Values) -> Result<(), Failure> {
@@ -21,8 +21,7 @@ pub(super) fn prune(values: &Values) -> Result<(), Failure> {
     let ((storage, runs), now_s) = (surveyed(values)?, now_s());
     let chosen: Vec<&Run> = runs.iter().filter(|run| run.directory.starts_with(values.text("order"))).collect();
     if !given.is_empty() && chosen.iter().any(|run| has_rival(&chosen, run.lineage(), now_s)) {
-        let message =
-            "several clusters back up to this place: choose an order with --order, as `quorate backup list` shows it";
+        let message = "several clusters back up to this destination: choose a backup series with --order, as `quorate backup list` shows it";
         return Err(Failure::failed(message));
     }
 
@@ -37,7 +36,7 @@ pub(super) fn prune(values: &Values) -> Result<(), Failure> {
             );
         }
 
-        // The last moment of a cluster stays, unless the user knows better. An order without a copy has none.
+        // A cluster's latest restore point is kept, unless --running names another series. A series without a copy has none.
         let succeeds = |other: &Run| {
             other.directory > run.directory && (run.manifest.is_none() || other.lineage() == run.lineage())
         };

@@ -12,19 +12,22 @@ use quorate_cli::restored::KEY_FILE;
 use quorate_cli::retention::{KEEP, KEEP_DAILY, KEEP_HOURLY};
 use quorate_go_compat::flags::{Flag, Kind};
 
-const TO: Flag =
-    Flag::new("to", Kind::Text, "The moment: a revision, a time (\"2026-12-24T10:15:00Z\", \"2h ago\"), or \"end\"")
-        .or("end");
+const TO: Flag = Flag::new(
+    "to",
+    Kind::Text,
+    "The restore point: a revision, a time (\"2026-12-24T10:15:00Z\", \"2h ago\"), or \"end\"",
+)
+.or("end");
 const FROM_ORDER: Flag = Flag::new(
     "order",
     Kind::Text,
-    "Beginning of an order's name, as `list` shows it, if several clusters share the place",
+    "Beginning of the name of a backup series, as `list` shows it, if several clusters share the destination",
 );
 
 const ACCEPT_DIFFERENCES: Flag = Flag::new(
     "accept-differences",
     Kind::Bool,
-    "Go on where the restored data differs from what a member had that uploaded it",
+    "Continue even if the restored data differs from the data of the member that uploaded it",
 );
 
 static RESTORE_FLAGS: [Flag; 12] = [
@@ -49,32 +52,32 @@ pub(crate) static ROOT: Command<Action> = Command::parent(
         completion(Action::Completion),
         Command::leaf(
             "export <url> <filename>",
-            "Writes a moment as etcd's snapshot file, for etcdutl and `quorate utl`",
+            "Writes a restore point as an etcd snapshot file, for etcdutl and `quorate utl`",
             run(export),
         )
         .flags(&[TO, FROM_ORDER, KEY_FILE, ACCEPT_DIFFERENCES])
         .with_recovery_guide()
         .lesson("PROGRAM export s3://backups/prod etcd.db --to=\"2h ago\""),
         Command::leaf("help [command]", "Help about any command", Action::Help),
-        Command::leaf("list <url>", "Lists what can be restored", run(list))
+        Command::leaf("list <url>", "Lists the backup series, and the periods for which point-in-time recovery is possible", run(list))
             .with_recovery_guide()
             .lesson("PROGRAM list s3://backups/prod"),
-        Command::leaf("prune <url>", "Removes what need not be kept any more", run(prune))
+        Command::leaf("prune <url>", "Removes the objects that are past their retention", run(prune))
             .with_recovery_guide()
             .flags(&[
                 KEEP,
                 KEEP_HOURLY,
                 KEEP_DAILY,
                 FROM_ORDER,
-                Flag::new("running", Kind::Text, "Beginning of the name of the order that members still carry out"),
-                Flag::new("dry-run", Kind::Bool, "Only say what would be removed"),
+                Flag::new("running", Kind::Text, "Beginning of the name of the backup series to which the members still upload"),
+                Flag::new("dry-run", Kind::Bool, "Only list the objects that would be removed"),
             ])
-            .long("The members do this by themselves, as `quorate ctl backup start` told them. Times that are not given here stay \
-                 as they were told.")
+            .long("The members prune the backup automatically, with the retention that was given to `quorate ctl backup start`.\n\
+                   That retention also applies here, except for the periods that you set with flags.")
             .lesson("PROGRAM prune /backup --keep=24h --dry-run"),
         Command::leaf(
             "restore <url> --data-dir {output dir} [options]",
-            "Makes a data directory of a restore point, in etcd's way; prefer `quorate recover`",
+            "Creates a data directory from a restore point, like `etcdutl snapshot restore`; prefer `quorate recover`",
             run(restore),
         )
         .with_recovery_guide()
@@ -82,7 +85,7 @@ pub(crate) static ROOT: Command<Action> = Command::parent(
         .lesson("PROGRAM restore s3://backups/prod --to=\"2026-12-24T10:15:00Z\" --data-dir=new"),
         Command::leaf(
             "verify <url>",
-            "Restores into a temporary directory, compares with what the members had, and reads all other objects",
+            "Restores into a temporary directory, compares the result with the members' data, and reads all other objects",
             run(verify),
         )
         .flags(&[TO, FROM_ORDER, KEY_FILE])

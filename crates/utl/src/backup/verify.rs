@@ -1,5 +1,4 @@
-//! `backup verify`: restores a moment. Without `--to` it also reads all other objects of the cluster, and looks for
-//! gaps.
+//! `backup verify`: performs a trial restore. Without `--to`, it also reads the cluster's other objects, and looks for gaps.
 
 use super::chosen;
 use quorate_backup::catalog::{Run, Stretch};
@@ -17,7 +16,7 @@ use quorate_go_compat::flags::Values;
 use quorate_proto::quoratepb::BackupManifest;
 use std::collections::BTreeMap;
 
-/// The first copy of an order is taken within this time of its first upload, s.
+/// The first copy of a backup series is taken within this many seconds of its first upload.
 const FIRST_COPY_S: i64 = 2;
 
 pub(super) fn verify(values: &Values) -> Result<(), Failure> {
@@ -42,11 +41,13 @@ pub(super) fn verify(values: &Values) -> Result<(), Failure> {
     flaws.lines.iter().for_each(|line| println!("{line}"));
     match flaws.unknown_damage {
         0 => Ok(()),
-        count => Err(Failure::failed(format!("{} cannot be read: check the storage", counted(count, "object")))),
+        count => {
+            Err(Failure::failed(format!("{} cannot be read: check the backup destination", counted(count, "object"))))
+        }
     }
 }
 
-/// What is wrong beside the restored moment.
+/// The problems outside the restore point that was verified.
 #[derive(Default)]
 struct Flaws {
     lines: Vec<String>,
@@ -59,7 +60,7 @@ impl Flaws {
         let manifest = run.manifest.clone().unwrap_or_default();
         if run.directory != found.plan.run.directory && !key::fits(found.key.as_ref(), manifest.key_id) {
             self.lines.push(format!(
-                "Order {} was not read: it needs {}.",
+                "Backup series {} was not read: it needs {}.",
                 run.directory,
                 key::describe(manifest.key_id)
             ));
@@ -70,7 +71,7 @@ impl Flaws {
         let sound = run.only(|path| !damaged.contains_key(path));
         self.lines.extend(gaps(&sound));
         if sound.bases.is_empty() && !run.logs.is_empty() {
-            self.lines.push(format!("Order {} has no whole copy of the store.", run.directory));
+            self.lines.push(format!("Backup series {} has no complete copy of the store.", run.directory));
         }
         self.lines.extend(damaged.iter().map(|(name, reason)| format!("{name}: {reason}")));
         self.unknown_damage += damaged.keys().filter(|name| !manifest.damaged.contains(name)).count() as u64;
@@ -105,7 +106,7 @@ fn damage_of(found: &RestorePoint, run: &Run, object: &Listed) -> anyhow::Result
     }
 }
 
-/// The gaps in the time of which every revision is to be kept.
+/// Returns the gaps in the period for which the retention keeps every revision.
 fn gaps(run: &Run) -> Vec<String> {
     let retention = run.manifest.as_ref().and_then(|manifest| manifest.retention).unwrap_or(retention::DEFAULT);
     let is_unplanned = |stretch: &Stretch| stretch.from.unix_s > now_s().saturating_sub(retention.all_s);
@@ -115,7 +116,7 @@ fn gaps(run: &Run) -> Vec<String> {
     for (position, stretch) in stretches.iter().enumerate().filter(|(_, stretch)| is_unplanned(stretch)) {
         let (revision, since) = (stretch.from.revision, time(stretch.since_s()));
         if let Some(before) = stretches[..position].last() {
-            // A new copy is ahead of the log for a moment.
+            // A new copy is briefly ahead of the log.
             let is_ahead = |manifest: &BackupManifest| manifest.index <= before.last && !manifest.has_ended;
             if run.manifest.as_ref().is_some_and(is_ahead) && run.logs.iter().all(|log| log.last <= before.last) {
                 continue;

@@ -1,6 +1,6 @@
-//! `bbolt`: the commands that etcdutl 3.8 has for looking into a snapshot or etcd's data file.
+//! `bbolt`: the commands that etcdutl 3.8 has for inspecting a snapshot or etcd's data file.
 //!
-//! Invariant: for a sound file the standard output is that of bbolt's tool, and no command changes the file.
+//! Invariant: for an intact file, the standard output is that of bbolt's tool, and no command changes the file.
 
 mod buckets;
 mod pages;
@@ -85,7 +85,7 @@ pub(super) static COMMANDS: [Command<Action>; 13] = [
         pages::item,
     ),
     command("pages <file>", "Lists the pages and their kinds", &[], pages::list),
-    command("stats <file> [bucket prefix]", "Prints how much room the buckets take", &[], buckets::stats),
+    command("stats <file> [bucket prefix]", "Prints how much space the buckets use", &[], buckets::stats),
     // Without this entry, etcdutl's rules would answer these with the help text and success.
     Command {
         aliases: &["bench", "version"],

@@ -98,7 +98,7 @@ pub(super) fn show(values: &Values) -> Result<(), Failure> {
         return Err(Failure::failed("give either numbers of pages or --all"));
     }
     let mut is_first = true;
-    // People look at pages of damaged files, so a bad page does not end the command.
+    // People look at pages of damaged files, so a bad page does not stop the command.
     let mut show_one = |id: u64| {
         if !std::mem::take(&mut is_first) {
             println!("{SEPARATOR}");

@@ -1,8 +1,8 @@
-//! `quorate cert authority`: replaces the authority of a port while its cluster runs.
+//! `quorate cert authority`: rotates the certificate authority (CA) of a port while the cluster runs.
 //!
-//! `add` puts a new authority in front of the old one, so that both are trusted and the new one signs. `renew` signs
-//! the port's certificates anew, and `retire` removes the old one. Each step can be repeated after an interruption,
-//! because the key file always holds the key of the first authority.
+//! `add` puts a new CA in front of the old one, so that both are trusted and the new one signs. `renew` reissues
+//! the port's certificates, and `retire` removes the old one. Each step can be repeated after an interruption,
+//! because the key file always holds the key of the first CA.
 
 use super::certificate::{Certificate, new_authority};
 use super::directory::{CertificateAuthorities, Directory, Files, LEAVES, Port};
@@ -11,7 +11,7 @@ use quorate_cli::new_member::path;
 use quorate_go_compat::flags::Values;
 
 fn chosen(values: &Values) -> Result<(Directory, Port), Failure> {
-    let wanted = || Failure::arguments("name the directory, and whose authority it is: members or clients");
+    let wanted = || Failure::arguments("name the directory, and the CA to rotate: members or clients");
     let [directory, word] = &values.words[..] else { return Err(wanted()) };
     let port = [Port::Client, Port::Peer].into_iter().find(|port| port.word() == word).ok_or_else(wanted)?;
     Ok((Directory::open(path(directory))?, port))
@@ -37,28 +37,28 @@ pub(super) fn add(values: &Values) -> Result<(), Failure> {
 
     let (file, whom) = (port.authorities_file(), port.word());
     match is_under_way {
-        true => println!("The {whom} already have a new authority beside the old one."),
-        false => println!("The {whom} have a new authority beside the old one."),
+        true => println!("The {whom} already have a new CA beside the old one."),
+        false => println!("The {whom} have a new CA beside the old one."),
     }
     println!("Copy {file} to {}.", receivers(port));
     if is_first {
-        println!("Make it the members' --peer-trusted-ca-file, and restart them one after the other.");
+        println!("Make it the members' --peer-trusted-ca-file, and restart them one at a time.");
     }
     println!("Only then run `quorate cert authority renew`.");
     Ok(())
 }
 
-/// The authorities of a port at which a replacement is under way.
+/// Returns the CAs of a port, and fails unless a rotation is in progress.
 fn under_way(directory: &Directory, port: Port) -> Result<CertificateAuthorities, Failure> {
     let authorities = directory.authorities(port)?;
     if directory.signing_port(port) != port || authorities.all.len() == 1 {
-        let reason = format!("the {} have no old authority: begin with `quorate cert authority add`", port.word());
+        let reason = format!("the {} have no old CA: begin with `quorate cert authority add`", port.word());
         return Err(Failure::failed(reason));
     }
     Ok(authorities)
 }
 
-/// The certificates of a port that an old authority has signed, each with its path without the ending.
+/// Returns the certificates of a port that an old CA has signed, each with its path without the extension.
 fn outdated(
     directory: &Directory,
     port: Port,
@@ -79,8 +79,7 @@ fn outdated(
     Ok(found)
 }
 
-/// `cert authority renew`. The certificates keep their dates, and those of the other port stay as their holders have
-/// them.
+/// `cert authority renew`. The certificates keep their expiry dates, and those of the other port do not change.
 pub(super) fn renew(values: &Values) -> Result<(), Failure> {
     let (directory, port) = chosen(values)?;
     let authorities = under_way(&directory, port)?;
@@ -91,7 +90,7 @@ pub(super) fn renew(values: &Values) -> Result<(), Failure> {
     }
     directory.replace(&files)?;
 
-    println!("The new authority has signed all certificates that the old one had signed.");
+    println!("The new CA has signed all certificates that the old one had signed.");
     println!("Copy the .crt and .key files to {}. Only then run `quorate cert authority retire`.", receivers(port));
     Ok(())
 }
@@ -101,17 +100,17 @@ pub(super) fn retire(values: &Values) -> Result<(), Failure> {
     let (directory, port) = chosen(values)?;
     let authorities = under_way(&directory, port)?;
     if let Some((stem, _)) = outdated(&directory, port, &authorities)?.first() {
-        let reason = "is not signed by the new authority: run `quorate cert authority renew`, and copy the files first";
+        let reason = "is not signed by the new CA: run `quorate cert authority renew`, and copy the files first";
         return Err(Failure::failed(format!("{}.crt {reason}", directory.show(stem))));
     }
 
-    // An authority that only the peer port trusts makes members, and this one has signed for clients.
+    // Any certificate of a CA that only the peer port trusts counts as a member's, and this CA has signed for clients.
     let (newest, old) = authorities.all.split_first().expect("a file has at least one");
     if port == Port::Client && directory.has_peer_authority() {
         let of_peers = directory.certificates(Port::Peer.authorities_file())?;
         if of_peers.iter().any(|trusted| old.iter().any(|old| trusted.is_signed_by(old))) {
             return Err(Failure::failed(
-                "the members still trust this authority, so its clients would pass for members: retire it for the members first",
+                "the members still trust this CA, so its clients could act as members: retire it for the members first",
             ));
         }
     }
@@ -121,15 +120,13 @@ pub(super) fn retire(values: &Values) -> Result<(), Failure> {
     distribute(&directory, port, &newest.pem(), &mut files)?;
     directory.replace(&files)?;
 
-    println!("The {} have only the new authority.", port.word());
+    println!("The {} have only the new CA.", port.word());
     println!("Copy {} to {}.", port.authorities_file(), receivers(port));
-    println!(
-        "Connections that are open stay open. To end those of the old authority, restart the members one after the other."
-    );
+    println!("Open connections stay open. To close those that use the old CA, restart the members one at a time.");
     Ok(())
 }
 
-/// Adds the copies of a port's authorities, and then the original, which marks the step as done.
+/// Adds the copies of a port's CAs, and then the original, which marks the step as done.
 fn distribute(directory: &Directory, port: Port, bundle: &str, files: &mut Files) -> anyhow::Result<()> {
     for holder in directory.holders()? {
         if port == Port::Client || directory.has(&format!("{holder}/peer.crt")) {

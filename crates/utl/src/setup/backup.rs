@@ -1,4 +1,4 @@
-//! The continuous backup in a cluster's directory: its settings, its keys and its credentials.
+//! The continuous backup in a cluster's directory: its configuration, its keys and its credentials.
 //!
 //! Invariant: no key is ever replaced, because the backup cannot be read without it.
 
@@ -55,7 +55,11 @@ pub(super) fn set_up(
     let needs_key = wanted.key.is_some() || wanted.url.is_some();
     if let Some(given) = wanted.key {
         let is_same = is_same_key(keys.entry(KEY_FILE.to_owned()).or_insert_with(|| given.clone()), &given);
-        ensure!(is_same, "{} holds another key than --backup-key, and no key is overwritten", directory.show(KEY_FILE));
+        ensure!(
+            is_same,
+            "{} contains a different key from --backup-key, and no key is overwritten",
+            directory.show(KEY_FILE)
+        );
     }
 
     if let Some(url) = wanted.url {
@@ -66,7 +70,7 @@ pub(super) fn set_up(
     }
 
     if needs_key {
-        // A key that the settings already name may exist only on the machines, so no second one is made.
+        // A key that the configuration already names may exist only on the machines, so no second one is made.
         let named =
             sources.members.iter().find_map(|member| member.config(&sources.shared).entry(KEY_SETTING).cloned());
         let key_setting = named.unwrap_or_else(|| {
@@ -91,7 +95,9 @@ pub(super) fn set_up(
                 files.add(file, key);
             } else if !is_same_key(&directory.bytes(&file)?, key) {
                 let [copy, original] = [&file, name].map(|file| directory.show(file));
-                sources.warnings.push(format!("{copy} differs from {original}, and stays. A new key needs a new name"));
+                sources.warnings.push(format!(
+                    "{copy} differs from {original}, and was left unchanged. A new key needs a new name"
+                ));
             }
         }
     }
@@ -99,7 +105,7 @@ pub(super) fn set_up(
     let own_directory = format!("{}/", sources.config_dir());
     let named = sources.shared.document.string(KEY_SETTING).and_then(|file| file.strip_prefix(&own_directory));
     if let Some(name) = named.filter(|name| is_key_file(name) && !keys.contains_key(*name)) {
-        sources.warnings.push(format!("the settings name the key {name}. Copy it to {}", directory.show(name)));
+        sources.warnings.push(format!("the configuration names the key {name}. Copy it to {}", directory.show(name)));
     }
 
     if directory.has_file(CREDENTIALS_FILE) {

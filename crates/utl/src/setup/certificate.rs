@@ -1,4 +1,4 @@
-//! Makes and reads certificates. It knows no files.
+//! Creates and parses certificates and certificate authorities (CAs), without touching files.
 //!
 //! Keys are P-256 in PKCS #8, the one form that the gRPC libraries of Go, Python and Java all read.
 
@@ -17,7 +17,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
 const AUTHORITY_DAYS: u32 = 3_650;
-/// A certificate begins this much in the past, so that a machine whose clock is behind accepts it.
+/// A certificate's validity begins this far in the past, so that a machine whose clock is behind accepts it.
 const BACKDATING: Duration = DAY;
 
 /// The name, hosts and usages in a certificate. A renewal keeps them all.
@@ -40,7 +40,7 @@ pub(super) struct Certificate {
     pub(super) names: CertificateNames,
 }
 
-/// An authority with its key.
+/// A CA with its key.
 pub(super) struct Signer {
     issuer: Issuer<'static, KeyPair>,
     not_after: SystemTime,
@@ -54,7 +54,7 @@ impl Certificate {
             Some(Self { names: CertificateNames::read(&der)?, der })
         };
         let all: Option<Vec<Self>> = CertificateDer::pem_slice_iter(pem.as_bytes()).map(read).collect();
-        all.filter(|all| !all.is_empty()).context("it holds no certificate, or a damaged one")
+        all.filter(|all| !all.is_empty()).context("it contains no certificate, or a damaged one")
     }
 
     fn parsed(&self) -> X509Certificate<'_> {
@@ -89,8 +89,7 @@ impl Certificate {
     }
 }
 
-/// Makes an authority. Its name ends in a random number, because clients choose a certificate by the name of its
-/// authority.
+/// Creates a CA. Its name ends in a random number, because clients choose a certificate by the name of its CA.
 pub(super) fn new_authority(purpose: &str) -> anyhow::Result<Pair> {
     let name = format!("Quorate {purpose} {:08x}", rand::random::<u32>());
     let mut parameters = parameters(&name, Vec::new(), SystemTime::now() + DAY * AUTHORITY_DAYS)?;
@@ -107,10 +106,7 @@ impl Signer {
         let public = authority.parsed().public_key().subject_public_key.data.to_vec();
         let mut keys = PrivateKeyDer::pem_slice_iter(keys.as_bytes()).filter_map(|der| key_pair(&der.ok()?));
         let key = keys.find(|key| key.public_key_raw() == public).ok_or_else(|| {
-            anyhow!(
-                "it holds no key of the authority {:?} in PKCS #8 without a passphrase",
-                authority.names.common_name
-            )
+            anyhow!("it contains no key of the CA {:?} in PKCS #8 without a passphrase", authority.names.common_name)
         })?;
         Ok(Self { issuer: Issuer::from_ca_cert_der(&authority.der, key)?, not_after: authority.not_after() })
     }
@@ -119,11 +115,10 @@ impl Signer {
         self.issuer.key().serialize_pem()
     }
 
-    /// Signs a certificate with a new key. It ends with the authority at the latest, since nobody would accept it
-    /// afterwards.
+    /// Signs a certificate with a new key. It expires with the CA at the latest, since nobody would accept it afterwards.
     pub(super) fn issue(&self, holder: &Holder, not_after: SystemTime) -> anyhow::Result<Pair> {
         let now = SystemTime::now();
-        ensure!(now < self.not_after, "the authority has expired: replace it with `quorate cert authority add`");
+        ensure!(now < self.not_after, "the CA has expired: rotate it with `quorate cert authority add`");
 
         let mut parameters = parameters(&holder.name, holder.hosts.clone(), self.not_after.min(not_after))?;
         parameters.is_ca = IsCa::ExplicitNoCa;

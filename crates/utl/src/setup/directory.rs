@@ -1,6 +1,6 @@
 //! The files of a cluster's directory: their names, and how they are read, created and replaced.
 //!
-//! Only certificates are readable by others. A command holds the directory's lock until it ends.
+//! Only certificates are readable by others. A command holds the directory's lock until it exits.
 
 use super::certificate::{Certificate, Pair, Signer};
 use anyhow::{Context, anyhow, bail, ensure};
@@ -15,18 +15,18 @@ use std::path::{Path, PathBuf};
 /// In a member's subdirectory: a line with the SHA-256 of each version of its files. `machines.sh` reads and extends it.
 const HISTORY_FILE: &str = ".history";
 
-/// The port for which an authority signs.
+/// The port for which a CA signs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Port {
     Client,
     Peer,
 }
 
-/// The certificates that a subdirectory may hold, without the ending, and their ports.
+/// The certificates that a subdirectory may hold, without the extension, and their ports.
 pub(super) const LEAVES: [(&str, Port); 3] = [("server", Port::Client), ("peer", Port::Peer), ("client", Port::Client)];
 
 impl Port {
-    /// The file with the port's authorities. The first one signs, and the others are being replaced.
+    /// The file with the port's CAs. The first one signs, and the others are being retired.
     pub(super) fn authorities_file(self) -> &'static str {
         match self {
             Self::Client => "ca.crt",
@@ -86,7 +86,7 @@ impl Files {
     }
 }
 
-/// The authorities of one port.
+/// The CAs of one port.
 pub(super) struct CertificateAuthorities {
     pub(super) all: Vec<Certificate>,
     pub(super) signer: Signer,
@@ -111,7 +111,7 @@ pub(super) struct Directory {
 
 impl Directory {
     pub(super) fn open(path: PathBuf) -> anyhow::Result<Self> {
-        ensure!(path.is_dir(), "{} is no directory: name the one that `quorate init` wrote", path.display());
+        ensure!(path.is_dir(), "{} is not a directory: name the one that `quorate init` wrote", path.display());
         let lock = File::open(&path).and_then(|lock| lock.lock().map(|()| lock));
         Ok(Self { lock: lock.map_err(failed("open", &path))?, path })
     }
@@ -151,12 +151,11 @@ impl Directory {
         Certificate::read_all(&self.read(file)?).with_context(|| self.show(file))
     }
 
-    /// Reads a certificate that is to be signed anew. A stray one of another cluster must not become one of this
-    /// cluster.
+    /// Reads a certificate that is to be reissued. A stray certificate of another cluster must not become valid in this one.
     pub(super) fn leaf(&self, file: &str, authorities: &CertificateAuthorities) -> anyhow::Result<Certificate> {
         let leaf = self.certificates(file)?.remove(0);
         let is_own = authorities.all.iter().any(|authority| leaf.is_signed_by(authority));
-        ensure!(is_own, "{} is not signed by an authority of this directory: move it away", self.show(file));
+        ensure!(is_own, "{} is not signed by a CA of this directory: move it away", self.show(file));
         Ok(leaf)
     }
 
@@ -177,14 +176,14 @@ impl Directory {
         Ok(names)
     }
 
-    /// Whether the peer port has an authority of its own. A member's copy counts, so that a lost file is reported as
+    /// Whether the peer port has its own CA. A member's copy counts, so that a lost file is reported as
     /// missing.
     pub(super) fn has_peer_authority(&self) -> bool {
         let file = Port::Peer.authorities_file();
         self.has(file) || self.holders().unwrap_or_default().iter().any(|holder| self.has(&format!("{holder}/{file}")))
     }
 
-    /// The port whose authority signs for `port`.
+    /// The port whose CA signs for `port`.
     pub(super) fn signing_port(&self, port: Port) -> Port {
         if self.has_peer_authority() { port } else { Port::Client }
     }
@@ -193,7 +192,7 @@ impl Directory {
         let port = self.signing_port(port);
         ensure!(
             self.has(port.key_file()),
-            "{} is missing: name the directory that `quorate init` wrote, with the keys of its authorities",
+            "{} is missing: name the directory that `quorate init` wrote, with the keys of its CAs",
             self.show(port.key_file())
         );
 
@@ -222,7 +221,7 @@ impl Directory {
         written
     }
 
-    /// Writes files in their order. Each one appears whole, so a member may read it at any time.
+    /// Writes files in their order. Each one is replaced atomically, so a member may read it at any time.
     pub(super) fn replace(&self, files: &Files) -> anyhow::Result<()> {
         self.extend_histories(files)?;
         for (file, contents) in &files.0 {
@@ -269,7 +268,7 @@ fn history_line(contents: &[u8]) -> String {
 }
 
 fn write_whole(path: &Path, contents: &[u8]) -> io::Result<()> {
-    // Settings may be a link into the operator's repository, which must get the change.
+    // A configuration file may be a link into the operator's repository, which must get the change.
     let is_link = path.extension().is_some_and(|ending| ending == "yaml") && path.is_symlink();
     let path = &if is_link { path.canonicalize()? } else { path.to_owned() };
 

@@ -56,7 +56,7 @@ impl Document {
                 let map: Mapping = serde_yaml_ng::from_str(text)?;
                 let entry = |(key, value): (Value, Value)| Some(Entry::new(&key.as_str()?.to_ascii_lowercase(), value));
                 let entries = map.into_iter().map(entry).collect::<Option<_>>();
-                Self { entries: entries.ok_or_else(|| anyhow::anyhow!("a key is not a text"))?, ..Self::default() }
+                Self { entries: entries.ok_or_else(|| anyhow::anyhow!("a key is not a string"))?, ..Self::default() }
             }
         };
         ensure!(!document.has("<<"), "it has a merge key: write the keys of `<<` out");

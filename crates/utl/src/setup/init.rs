@@ -61,13 +61,13 @@ fn create(
 
     let names: Vec<&str> = sources.members.iter().map(|member| member.name.as_str()).collect();
     let config_dir = values.text("config-dir");
-    let secrets = if directory.has(backup::KEY_FILE) { "authorities and of the backup" } else { "authorities" };
+    let secrets = if directory.has(backup::KEY_FILE) { "CAs and of the backup" } else { "CAs" };
     print!(
         "Wrote a directory for each member: {names}. The next steps:\n\
          1. Copy the files of each member's directory to {config_dir} on its machine, and start the member there.\n\
-         2. Turn on users:\n     . {environment}\n     quorate ctl auth apply {users}\n\
+         2. Enable authentication:\n     . {environment}\n     quorate ctl auth apply {users}\n\
          3. Keep {directory} safe, and away from the members. It holds the keys of the {secrets}, and root's password.\n\
-         Change settings only in {shared} and in each member's {OWN_FILE}, and not on the machines.\n",
+         Change the configuration only in {shared} and in each member's {OWN_FILE}, and not on the machines.\n",
         names = names.join(", "),
         environment = shell_word(&directory.show(ENVIRONMENT_FILE)),
         users = shell_word(&directory.show(USERS_FILE)),
@@ -84,7 +84,7 @@ fn create(
 fn refresh(directory: &Directory, backup: Wanted, values: &Values) -> Result<(), Failure> {
     let (mut sources, mut files) = (Sources::load(directory)?, Files::default());
     if sources.members.is_empty() {
-        return Err(Failure::arguments(format!("{} holds no member's settings; {USAGE}", values.words[0])));
+        return Err(Failure::arguments(format!("{} contains no member's configuration; {USAGE}", values.words[0])));
     }
 
     // A running member would not find its data or its certificates if these paths changed.
@@ -93,7 +93,9 @@ fn refresh(directory: &Directory, backup: Wanted, values: &Values) -> Result<(),
     for (flag, present) in present {
         if values.given(flag).is_some_and(|given| present.map(path) != Some(path(given))) {
             let file = directory.show(SHARED_FILE);
-            return Err(Failure::failed(format!("{file} exists with another --{flag}, and nothing is overwritten")));
+            return Err(Failure::failed(format!(
+                "{file} exists with a different --{flag}, and nothing is overwritten"
+            )));
         }
     }
 
@@ -108,7 +110,7 @@ fn refresh(directory: &Directory, backup: Wanted, values: &Values) -> Result<(),
     Ok(())
 }
 
-/// Returns the settings of a new cluster, and its files that are not generated from them.
+/// Returns the configuration of a new cluster, and the files that are not generated from it.
 fn first_files(members: &[Member], values: &Values) -> Result<(Sources, Files), Failure> {
     let (cluster, not_after): (Vec<Listed>, _) =
         (members.iter().map(Member::listed).collect(), end_of_validity(values)?);
@@ -118,7 +120,7 @@ fn first_files(members: &[Member], values: &Values) -> Result<(Sources, Files), 
     taken.extend(ports.iter().flat_map(|port| [port.authorities_file(), port.key_file()]));
     if let Some(member) = members.iter().find(|member| taken.contains(&member.name.as_str())) {
         return Err(Failure::arguments(format!(
-            "no member can be named {}: the directory needs that name",
+            "no member can be named {}, because the directory uses that name for something else",
             member.name
         )));
     }
@@ -153,7 +155,7 @@ fn secret() -> String {
 /// The script finds its own directory, so the directory may be moved, or be written from a container.
 fn environment(cluster: &[Listed]) -> String {
     format!(
-        "# Makes `quorate ctl` and etcdctl act as root. In bash or zsh: . FOLDER/env\n\
+        "# Makes `quorate ctl` and etcdctl act as root. In bash or zsh: . DIRECTORY/env\n\
          {}\n\
          quorate_root=$(CDPATH= cd -- \"$(dirname -- \"${{BASH_SOURCE:-$0}}\")\" > /dev/null && pwd)/{ROOT}\n\
          export ETCDCTL_CACERT=\"$quorate_root/ca.crt\"\n\

@@ -20,7 +20,8 @@ pub(super) fn compare(directory: &Directory, name: &str) -> anyhow::Result<()> {
     let installed = Document::read(&text).with_context(|| format!("the file on the machine of {name}"))?;
 
     let sources = Sources::load(directory)?;
-    let member = sources.find(name).with_context(|| format!("{} is no member's directory", directory.show(name)))?;
+    let member =
+        sources.find(name).with_context(|| format!("{} is not the directory of a member", directory.show(name)))?;
     let wanted = member.config(&sources.shared);
 
     let mut objections = Vec::new();
@@ -52,7 +53,7 @@ fn foreign_settings(
     let owner = installed.string("name").unwrap_or("default");
     if owner != name && !is_generated(text) {
         return Ok(Some(format!(
-            "the machine of {name} has the settings of a member named {owner:?}. Check its host. \
+            "the machine of {name} has the configuration of a member named {owner:?}. Check its host. \
              If the machine is new, copy the files and start the member as install.md says"
         )));
     }

@@ -16,7 +16,7 @@ use std::time::SystemTime;
 const DAYS_MAX: u32 = 3_650;
 const REPLICA_SETTING: &str = "quorate-replica";
 
-/// The time that `--days` names.
+/// Returns the expiry time that `--days` gives.
 pub(super) fn end_of_validity(values: &Values) -> Result<SystemTime, Failure> {
     let days = u32::try_from(values.int("days")).ok().filter(|days| (1..=DAYS_MAX).contains(days));
     days.map(|days| SystemTime::now() + DAY * days)
@@ -37,7 +37,7 @@ pub(super) fn add_user(
     Ok(())
 }
 
-/// Adds the certificates of a member. Without `peers`, the authority of the clients signs both.
+/// Adds the certificates of a member. Without `peers`, the clients' CA signs both.
 pub(super) fn add_member(
     files: &mut Files,
     member: &Member,
@@ -73,7 +73,7 @@ pub(super) fn user(values: &Values) -> Result<(), Failure> {
     let is_odd = name.starts_with('.') || name.contains(|letter: char| "/=".contains(letter) || letter.is_control());
     if is_odd || !(1..=NAME_CHARS_MAX).contains(&name.chars().count()) {
         return Err(Failure::arguments(format!(
-            "{name:?} is no name for a user's directory: use up to 64 characters, without '/', '=' or a leading '.'"
+            "{name:?} is not a valid name for a user's directory: use up to 64 characters, without '/', '=' or a leading '.'"
         )));
     }
 
@@ -93,7 +93,7 @@ pub(super) fn user(values: &Values) -> Result<(), Failure> {
     match user {
         "" => println!("The certificate names no user, so its client logs in with a password."),
         user => {
-            println!("The certificate stands for the user {user:?}. Add that user and its role with `quorate ctl`.")
+            println!("The certificate identifies the user {user:?}. Add that user and its role with `quorate ctl`.")
         }
     }
     Ok(())
@@ -139,7 +139,10 @@ pub(super) fn member(values: &Values) -> Result<(), Failure> {
     match &new {
         Some(member) => sources.add(member),
         None if sources.find(&name).is_none() => {
-            return Err(Failure::failed(format!("{} exists, but has no settings for {name}", directory.show(&name))));
+            return Err(Failure::failed(format!(
+                "{} exists, but has no configuration for {name}",
+                directory.show(&name)
+            )));
         }
         None => {}
     }
@@ -152,16 +155,18 @@ pub(super) fn member(values: &Values) -> Result<(), Failure> {
         let role = if is_replica { "replica" } else { "voter" };
         println!("Wrote {}. The member joins as a {role} when it starts.", directory.show(&name));
     } else if has_new_role {
-        let text = "the role counts only when a member joins. If it has joined, remove it and start it without data";
+        let text = "the role applies only when a member joins. If the member has joined, remove it and start it with an empty data directory";
         sources.warnings.push(text.to_owned());
     }
     Ok(update::write(&directory, &sources, &files)?)
 }
 
-/// A directory of `make.sh` has no settings.
+/// A directory of `make.sh` has no configuration.
 fn write_certificates_alone(directory: &Directory, name: &str, files: &Files, values: &Values) -> Result<(), Failure> {
     if let Some(flag) = ["role", "priority"].into_iter().find(|flag| values.is_given(flag)) {
-        return Err(Failure::failed(format!("--{flag} needs a directory of `quorate init`, which holds the settings")));
+        return Err(Failure::failed(format!(
+            "--{flag} needs a directory of `quorate init`, which holds the configuration"
+        )));
     }
 
     directory.write_new(files)?;
@@ -210,17 +215,17 @@ pub(super) fn renew(values: &Values) -> Result<(), Failure> {
         chosen.iter().filter(|word| word.contains('=') && !directory.has(word)).map(|word| Member::parse(word));
     let extended = extended.collect::<Result<Vec<_>, _>>().map_err(Failure::arguments)?;
     if let Some(other) = extended.iter().find(|member| !directory.has(&format!("{}/peer.crt", member.name))) {
-        return Err(Failure::failed(format!("{} is no directory of a member", directory.show(&other.name))));
+        return Err(Failure::failed(format!("{} is not the directory of a member", directory.show(&other.name))));
     }
     let plain =
         chosen.iter().filter(|word| !word.contains('=') || directory.has(word)).map(|name| name.trim_end_matches('/'));
     let chosen: Vec<&str> = plain.chain(extended.iter().map(|member| member.name.as_str())).collect();
     if let Some(unknown) = chosen.iter().find(|name| !holders.iter().any(|holder| holder == *name)) {
-        return Err(Failure::failed(format!("{} is no directory of a member or a user", directory.show(unknown))));
+        return Err(Failure::failed(format!("{} is not the directory of a member or a user", directory.show(unknown))));
     }
     holders.retain(|holder| chosen.is_empty() || chosen.contains(&holder.as_str()));
     if holders.is_empty() {
-        return Err(Failure::failed(format!("{} holds no directory of a member or a user", directory.show(""))));
+        return Err(Failure::failed(format!("{} contains no directory of a member or a user", directory.show(""))));
     }
 
     let mut files = Files::default();

@@ -1,4 +1,4 @@
-//! `quorate cert list`: what expires when.
+//! `quorate cert list`: lists the certificates by their expiry dates.
 
 use super::certificate::{Certificate, DAY};
 use super::directory::Directory;
@@ -12,7 +12,7 @@ pub(super) fn list(values: &Values) -> Result<(), Failure> {
     let [directory] = &values.words[..] else { return Err(Failure::arguments("name one directory")) };
     let directory = Directory::open(path(directory))?;
 
-    // A subdirectory's copy of an authority would only repeat its line.
+    // A subdirectory's copy of a CA would only repeat its line.
     let mut files = directory.names("")?;
     let own = files.clone();
     for holder in directory.holders()? {
@@ -29,7 +29,7 @@ pub(super) fn list(values: &Values) -> Result<(), Failure> {
         }
     }
     if found.is_empty() && unreadable.is_empty() {
-        return Err(Failure::failed(format!("{} holds no .crt file", directory.show(""))));
+        return Err(Failure::failed(format!("{} contains no .crt file", directory.show(""))));
     }
 
     found.sort_by_key(|(_, certificate)| certificate.names.not_after / DAY.as_secs().cast_signed());

@@ -1,4 +1,4 @@
-//! A member as the operator names it, `NAME=HOST[,HOST...]`, its first settings, and the lists that name all members.
+//! A member as the operator names it, `NAME=HOST[,HOST...]`, its initial configuration, and the lists that name all members.
 
 use super::document::{Document, Entry};
 use anyhow::{Context, ensure};
@@ -14,7 +14,7 @@ pub(super) const NAME_CHARS_MAX: usize = 64;
 /// A member that is to be set up.
 pub(super) struct Member {
     pub(super) name: String,
-    /// The first host stands in the member's URLs. Its certificates are valid for all of them.
+    /// The first host is used in the member's URLs. Its certificates are valid for all of them.
     pub(super) hosts: Vec<String>,
 }
 
@@ -35,12 +35,12 @@ impl Member {
         let is_plain = name.starts_with(|first: char| first.is_ascii_alphanumeric())
             && name.chars().all(|letter| letter.is_ascii_alphanumeric() || "._-".contains(letter));
         if !is_plain || name.len() > NAME_CHARS_MAX {
-            return Err(format!("{name:?} is no name for a member: use up to 64 letters, digits, '.', '_' and '-'"));
+            return Err(format!("{name:?} is not a valid member name: use up to 64 letters, digits, '.', '_' and '-'"));
         }
 
         let hosts = hosts.split(',').map(parse_host).collect::<Result<Vec<_>, _>>()?;
         if hosts[0].starts_with('*') {
-            return Err(format!("the first host of {name} stands in its URLs, so it cannot be a wildcard"));
+            return Err(format!("the first host of {name} is used in its URLs, so it cannot be a wildcard"));
         }
         Ok(Self { name: name.to_owned(), hosts })
     }
@@ -65,7 +65,7 @@ impl Member {
         let host = &self.hosts[0];
         let listening = if host == "localhost" || host.parse::<IpAddr>().is_ok() { host } else { "0.0.0.0" };
 
-        let head = "# The settings of this member alone. A key here replaces the whole key of cluster.yaml.\n";
+        let head = "# The configuration of this member alone. A key here replaces the whole key of cluster.yaml.\n";
         let mut own = Document::read(head).expect("it is a comment");
         let Listed { name, peer_urls, client_urls, .. } = self.listed();
         for (key, value) in [
@@ -112,7 +112,7 @@ fn parse_host(text: &str) -> Result<String, String> {
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
     if let Ok(address) = bare.parse::<IpAddr>() {
         return match address.is_unspecified() {
-            true => Err(format!("{text} is no address by which others reach a member")),
+            true => Err(format!("{text} is not an address at which others can reach a member")),
             false => Ok(address.to_canonical().to_string()),
         };
     }
@@ -120,7 +120,7 @@ fn parse_host(text: &str) -> Result<String, String> {
     let name = text.strip_suffix('.').unwrap_or(text);
     match rustls::pki_types::DnsName::try_from(name.strip_prefix("*.").unwrap_or(name)) {
         Ok(_) => Ok(name.to_ascii_lowercase()),
-        Err(_) => Err(format!("{text:?} is no host: give an IP address or a DNS name, without a scheme or a port")),
+        Err(_) => Err(format!("{text:?} is not a host: give an IP address or a DNS name, without a scheme or a port")),
     }
 }
 
@@ -140,7 +140,7 @@ pub(super) fn ensure_distinct(cluster: &[Listed]) -> anyhow::Result<()> {
             ensure!(one.name != other.name, "two members have the name {}", one.name);
             ensure!(
                 one.peer_urls != other.peer_urls,
-                "{} and {} have the same host: each member needs an address of its own",
+                "{} and {} have the same host: each member needs its own address",
                 other.name,
                 one.name
             );
@@ -155,7 +155,7 @@ impl Listed {
             let urls = config.string(key).with_context(|| format!("it lacks {key}"))?;
             let urls: Vec<&str> = urls.split(',').map(str::trim).collect();
             let addresses: Option<Vec<_>> = urls.iter().map(|url| parse_url(url).ok()).collect();
-            let first = addresses.with_context(|| format!("{key} holds no URLs"))?.remove(0);
+            let first = addresses.with_context(|| format!("{key} is not a list of URLs"))?.remove(0);
             anyhow::Ok((urls.join(","), first.host))
         };
         let ((peer_urls, host), (client_urls, _)) =
@@ -180,7 +180,7 @@ pub(super) fn shared_settings(
 
     let text = format!(
         "\
-# The settings of all members. Each key is a flag of `quorate server --help` without its dashes.
+# The configuration of all members. Each key is a flag of `quorate server --help` without its dashes.
 # After a change, run `rollout` of machines.sh. `quorate init DIRECTORY` only generates each member's quorate.yaml.
 data-dir: {data_dir}
 
@@ -197,7 +197,7 @@ client-transport-security:
   trusted-ca-file: {ca}
   client-cert-auth: true
 
-# Members have an authority of their own, so no client can pass for a member.
+# Members have their own CA, so no client can act as a member.
 peer-transport-security:
   cert-file: {peer}
   key-file: {peer_key}
@@ -227,15 +227,15 @@ mod tests {
     fn mistakes_in_a_member_are_named() {
         for (word, reason) in [
             ("m1", "not NAME=HOST"),
-            ("=a", "no name"),
-            ("../m1=a", "no name"),
-            ("m1=", "no host"),
-            ("m1=a,", "no host"),
-            ("m1=10.0.0.256", "no host"),
+            ("=a", "not a valid member name"),
+            ("../m1=a", "not a valid member name"),
+            ("m1=", "not a host"),
+            ("m1=a,", "not a host"),
+            ("m1=10.0.0.256", "not a host"),
             ("m1=10.0.0.1:2380", "without a scheme or a port"),
             ("m1=https://a", "without a scheme or a port"),
-            ("m1=a\nenable-v2", "no host"),
-            ("m1=0.0.0.0", "no address"),
+            ("m1=a\nenable-v2", "not a host"),
+            ("m1=0.0.0.0", "not an address"),
             ("m1=*.example.com", "wildcard"),
         ] {
             let refusal = Member::parse(word).err().unwrap_or_default();

@@ -1,9 +1,9 @@
 //! `quorate init` and `quorate cert`: the directory from which an operator sets up a cluster, and the certificates in it.
 //!
 //! ```text
-//! ca.crt, ca.key            the authority of the client port
-//! peer-ca.crt, peer-ca.key  the authority of the peer port; without it, the first one signs for both ports
-//! cluster.yaml              the settings of all members
+//! ca.crt, ca.key            the certificate authority (CA) of the client port
+//! peer-ca.crt, peer-ca.key  the CA of the peer port; without it, the first CA signs for both ports
+//! cluster.yaml              the configuration of all members
 //! backup.key, environment   the key and the credentials of the backup; each member's subdirectory has copies
 //! env, machines.sh          the operator's shell scripts; the second one finds the machines in members.txt
 //! MEMBER/                   member.yaml with its own settings, and the generated quorate.yaml;
@@ -13,7 +13,7 @@
 //! ```
 //!
 //! `deploy/certificates/make.sh` writes a part of this layout, so `cert` works on its directories, too. Invariants: no key
-//! of an authority enters a subdirectory, and only `renew` and `authority` replace a certificate or a key.
+//! of a CA is copied into a subdirectory, and only `renew` and `authority` replace a certificate or a key.
 
 mod authority;
 mod backup;

@@ -131,7 +131,7 @@ impl Sources {
 
         if sources.shared.read.is_none() && !sources.members.is_empty() {
             sources.warnings.push(format!(
-                "the settings have moved to {} and to each member's {OWN_FILE}. Edit those files from now on",
+                "the configuration has moved to {} and to each member's {OWN_FILE}. Edit those files from now on",
                 directory.show(SHARED_FILE)
             ));
         } else if !adopted.is_empty() {
@@ -154,7 +154,7 @@ impl Sources {
 
             ensure!(
                 edited.is_none() || source == base || key == MEMBER_LIST,
-                "{} has another {key} than {SHARED_FILE} and {OWN_FILE}, and both were changed. Give them the same value, \
+                "{} differs in {key} from {SHARED_FILE} and {OWN_FILE}, and both were changed. Give them the same value, \
                  or delete the generated file",
                 directory.show(&format!("{}/{CONFIG_FILE}", member.name))
             );
@@ -162,7 +162,7 @@ impl Sources {
             wanted.push(edited.unwrap_or(&config).entry(key).cloned());
         }
 
-        // The lists become equal when they are generated, so they need no place in a member's own file.
+        // The lists become equal when they are generated, so they do not belong in a member's own file.
         if key == MEMBER_LIST {
             let first = wanted.iter().flatten().next().cloned();
             wanted.iter_mut().filter(|entry| entry.is_some()).for_each(|entry| entry.clone_from(&first));

@@ -8,24 +8,24 @@ use quorate_go_compat::flags::{Flag, Hint, Kind};
 pub(crate) const INIT_PROGRAM: &str = "quorate init";
 pub(crate) const CERT_PROGRAM: &str = "quorate cert";
 
-const DAYS: Flag = Flag::new("days", Kind::Int, "For how many days the certificates are valid").or("365");
+const DAYS: Flag = Flag::new("days", Kind::Int, "Number of days for which the certificates are valid").or("365");
 
 pub(crate) static INIT: Command<Action> = Command::leaf(
     "init <directory> [<name>=<host>[,<host>...]...]",
-    "Writes the settings and certificates of a new cluster",
+    "Generates the configuration and the mTLS certificates of a new cluster",
     run(init::init),
 )
 .long(
-    "Writes a directory for each member, with its settings and certificates, and one for the user root. It replaces no key.\n\
+    "Writes a directory for each member, with its configuration and certificates, and one for the user root. It never replaces a key.\n\
      A member's first host is the address or name in its URLs. Its certificates are valid for the other hosts, too.\n\
-     Without members, it generates each member's quorate.yaml again, from cluster.yaml and the member's member.yaml.",
+     Without members, it regenerates each member's quorate.yaml from cluster.yaml and the member's member.yaml.",
 )
 .flags(&[
-    Flag::new("backup-key", Kind::Text, "File with the key of an existing backup, to use instead of a new key. Without --backup-to, the members only get the key").offering(Hint::File),
+    Flag::new("backup-key", Kind::Text, "File with the key of an existing backup, to use instead of a new key. Without --backup-to, the members get only the key").offering(Hint::File),
     Flag::new("backup-to", Kind::Text, "Set up an encrypted continuous backup to this directory or s3://, gs:// or az:// URL"),
-    Flag::new("compare", Kind::Text, "Only check that the directory may replace this member's quorate.yaml, which is on standard input"),
-    Flag::new("config-dir", Kind::Text, "Where a member's files will lie on its machine").or("/etc/quorate"),
-    Flag::new("data-dir", Kind::Text, "Where a member will keep its data").or("/var/lib/quorate"),
+    Flag::new("compare", Kind::Text, "Only check that nothing is lost if the named member's installed quorate.yaml, read from standard input, is replaced"),
+    Flag::new("config-dir", Kind::Text, "Directory of a member's configuration and certificates on its machine").or("/etc/quorate"),
+    Flag::new("data-dir", Kind::Text, "Data directory of each member").or("/var/lib/quorate"),
     DAYS,
 ])
 .lesson("PROGRAM prod m1=10.0.0.1 m2=10.0.0.2 m3=10.0.0.3,kv.example.com\nPROGRAM prod --backup-to=s3://bucket/prod");
@@ -36,23 +36,23 @@ pub(crate) static CERT: Command<Action> = Command::parent(
     &[
         Command::parent(
             "authority",
-            "Replaces the authority of the members or of the clients",
+            "Rotates the certificate authority (CA) of the members or of the clients",
             &[
                 Command::leaf(
                     "add <directory> members|clients",
-                    "Makes a new authority, which is trusted beside the old one and signs from now on",
+                    "Step 1: creates a new CA, which signs from now on, and keeps trusting the old CA",
                     run(authority::add),
                 )
                 .lesson("PROGRAM authority add prod members"),
                 Command::leaf(
                     "renew <directory> members|clients",
-                    "Lets the new authority sign the certificates of the old one, with new keys and the same dates",
+                    "Step 2: reissues the old CA's certificates with the new CA, with new keys and the same expiry dates",
                     run(authority::renew),
                 )
                 .lesson("PROGRAM authority renew prod members"),
                 Command::leaf(
                     "retire <directory> members|clients",
-                    "Removes the old authority, once all certificates are renewed",
+                    "Step 3: removes the old CA, once all certificates are reissued",
                     run(authority::retire),
                 )
                 .lesson("PROGRAM authority retire prod members"),
@@ -79,7 +79,7 @@ pub(crate) static CERT: Command<Action> = Command::parent(
         )
         .flags(&[DAYS])
         .lesson("PROGRAM renew prod\nPROGRAM renew prod web --days=90\nPROGRAM renew prod m1=kv.example.com"),
-        Command::leaf("user <directory> <name>", "Writes the directory of a client", run(issue::user))
+        Command::leaf("user <directory> <name>", "Issues a client certificate for a user, and writes it into the user's directory", run(issue::user))
             .flags(&[
                 DAYS,
                 Flag::new(

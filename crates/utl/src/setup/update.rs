@@ -1,4 +1,4 @@
-//! Brings everything that is derived from a cluster's settings up to date, after any command that may change them.
+//! Updates the files that are derived from a cluster's configuration, after any command that may change it.
 
 use super::backup::{self, Wanted};
 use super::directory::{Directory, Files};
@@ -61,7 +61,7 @@ pub(super) fn write(directory: &Directory, sources: &Sources, files: &Files) -> 
     } else {
         println!("Updated {}.", paths.join(", "));
         println!(
-            "To bring the change to the running members: . {} && rollout",
+            "To deploy the change to the running members: . {} && rollout",
             shell_word(&directory.show(SCRIPT_FILE))
         );
     }
