@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -60,15 +61,87 @@ func TestPruningBesideBusyKeysNoticesOtherChanges(t *testing.T) {
 	} {
 		s.delete("app/")
 		s.put("app/a", "old", "app/z", "1")
-		s.applyBeside(func(attempt int32) {
-			switch attempt {
-			case 1:
-				s.putOnLease("app/lock/1")
-			case 2:
-				second.act()
-			}
+		s.applyAround(func() {
+			s.putOnLease("app/lock/1")
+			second.act()
 		}, "app.yaml", "--prune").endsWith(second.code, second.text)
 	}
+}
+
+// Each request of the command finds all locks in the opposite state.
+func TestApplySucceedsBesideLocksThatComeAndGo(t *testing.T) {
+	for _, limit := range []string{"128", "8"} {
+		t.Run("limit "+limit, func(t *testing.T) {
+			s := newScene(t, "--max-txn-ops="+limit)
+			list := "list:\n" + strings.Repeat("- x\n", 40)
+			s.write("app.yaml", list)
+			s.run(0, "", "config", "apply", "app", "app.yaml", "--in-parts")
+
+			s.write("app.yaml", "a: mine\n"+list)
+			s.applyBeside(func(attempt int32) {
+				for i := range 40 {
+					if lock := fmt.Sprintf("app/list/%d/lock", i); (i+int(attempt))%2 == 0 {
+						s.putOnLease(lock)
+					} else {
+						s.delete(lock)
+					}
+				}
+			}, "app.yaml", "--prune").endsWith(0, "Changed 1 key in revision")
+		})
+	}
+}
+
+func TestApplyNoticesADeletionAmongManyKeys(t *testing.T) {
+	s := newScene(t)
+	list := "list:\n" + strings.Repeat("- x\n", 300)
+	s.write("old.yaml", "a: old\nz: 1\n"+list)
+	s.write("app.yaml", "a: mine\nz: 1\n"+list)
+	s.write("theirs.yaml", "a: old\nzz: 1\n"+list)
+
+	for flag, meanwhile := range map[string]func(){
+		"--prune=false": func() { s.run(0, "Changed 2 keys", "config", "apply", "app", "theirs.yaml", "--prune") },
+		"--prune":       func() { s.delete("app/z") },
+	} {
+		s.run(0, "", "config", "apply", "app", "old.yaml", "--prune", "--in-parts")
+		s.applyAround(meanwhile, "app.yaml", flag).endsWith(1, "Nothing was written")
+		s.prints("app/a\nold\n", "get", "app/a")
+	}
+}
+
+func TestApplyWithoutRoomForItsGuardNoticesAnotherApply(t *testing.T) {
+	s := newScene(t, "--max-txn-ops=4")
+	s.write("app.yaml", "list: [a, b, c, d, e, f]\n")
+	s.run(0, "", "config", "apply", "app", "app.yaml", "--in-parts")
+
+	s.write("app.yaml", "list: [mine, b, c, d, e, f]\n")
+	s.write("theirs.yaml", "list: [a, b, c, d, e]\n")
+	meanwhile := func() { s.run(0, "Changed 1 key", "config", "apply", "app", "theirs.yaml", "--prune") }
+	s.applyAround(meanwhile, "app.yaml", "--prune").endsWith(1, "Nothing was written")
+	s.prints("", "config", "diff", "app", "theirs.yaml")
+}
+
+func TestApplyWritesAsManyKeysAsOneTransactionHolds(t *testing.T) {
+	s := newScene(t)
+	s.write("app.yaml", "list:\n"+strings.Repeat("- x\n", 129))
+	s.run(1, "--in-parts", "config", "apply", "app", "app.yaml", "--prune")
+	s.write("app.yaml", "list:\n"+strings.Repeat("- x\n", 128))
+	s.run(0, "Changed 128 keys in revision", "config", "apply", "app", "app.yaml", "--prune")
+}
+
+func TestABusyLockDoesNotExtendTheQuietPeriod(t *testing.T) {
+	s := newScene(t)
+	s.put("app/v", "1")
+	s.start("config", "run", "app", "--restart", "--wait=1s:1h", "--", "sh", "-c", `echo $V >> starts; exec sleep 1000`)
+	s.awaitFile("starts", "1\n")
+
+	s.put("app/v", "2")
+	Eventually(t, time.Minute, "a restart", func() error {
+		s.putOnLease("app/lock")
+		if starts, _ := os.ReadFile(s.path("starts")); string(starts) != "1\n2\n" {
+			return fmt.Errorf("the command has started with %q", starts)
+		}
+		return nil
+	})
 }
 
 func TestAKeyOnALeaseDoesNotCountAsApplied(t *testing.T) {
@@ -90,6 +163,11 @@ func balancer(t *testing.T, handler http.HandlerFunc) string {
 }
 
 func TestAStreamThatIsCutInsideAMessageIsOpenedAgain(t *testing.T) {
+	t.Run("without trailers", func(t *testing.T) { reopensACutStream(t, false) })
+	t.Run("with trailers", func(t *testing.T) { reopensACutStream(t, true) })
+}
+
+func reopensACutStream(t *testing.T, hasTrailers bool) {
 	s := newScene(t)
 	for _, words := range [][]string{{"watch", "k"}, {"lease", "keep-alive", "1", "--dial-timeout=1m"}} {
 		var streams atomic.Int32
@@ -97,8 +175,12 @@ func TestAStreamThatIsCutInsideAMessageIsOpenedAgain(t *testing.T) {
 		p.Args[3] = balancer(t, func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Type", "application/grpc")
 			w.Write([]byte{0, 0, 0, 0, 100, 1})
+			w.(http.Flusher).Flush()
 			if strings.HasSuffix(r.URL.Path, "/Watch") || strings.HasSuffix(r.URL.Path, "/LeaseKeepAlive") {
 				streams.Add(1)
+				if hasTrailers {
+					w.Header().Set(http.TrailerPrefix+"Grpc-Status", "0")
+				}
 			}
 		})
 		p.launch()

@@ -1,7 +1,7 @@
 //! Reads the keys with a prefix, and then follows their changes without a gap.
 //!
-//! Invariant: the local copy equals the store at the last reported revision. If a compaction removes unread events, the
-//! keys are read again, and the difference is reported, including deletions.
+//! Invariant: the local copy equals the store at the revision of the last received change. If a compaction removes
+//! unread events, the keys are read again, and the difference is reported, including deletions.
 
 use std::collections::BTreeMap;
 
@@ -23,6 +23,8 @@ pub(crate) struct Live {
     range: pb::RangeRequest,
     known: BTreeMap<Bytes, KeyValue>,
     watch: Watch,
+    /// Selects the keys whose changes are reported.
+    matters: fn(&KeyValue) -> bool,
     /// The revision of the store that `known` shows.
     revision: i64,
     /// Whether the keys must be read again, because the watch has missed changes or may have.
@@ -69,10 +71,26 @@ impl Live {
         let read = client.call(range.clone(), deadline).await?;
         let watch = watch_after(&client, &range, &read);
         let (known, revision) = (by_key(&read), read.header.unwrap_or_default().revision);
-        Ok((Self { client, range, known, watch, revision, is_stale: false, is_resumed: false, reading: None }, read))
+        let live = Self {
+            client,
+            range,
+            known,
+            watch,
+            matters: |_| true,
+            revision,
+            is_stale: false,
+            is_resumed: false,
+            reading: None,
+        };
+        Ok((live, read))
     }
 
-    /// Returns the keys as they were at the revision of the last change that was reported.
+    /// Makes [`Self::next`] skip a reply of the watch unless one of its keys matters before or after the change.
+    pub(crate) fn reporting_only(self, matters: fn(&KeyValue) -> bool) -> Self {
+        Self { matters, ..self }
+    }
+
+    /// Returns the keys as they were at the revision of the last change that was received.
     pub(crate) fn keys(&self) -> &BTreeMap<Bytes, KeyValue> {
         &self.known
     }
@@ -120,15 +138,19 @@ impl Live {
                 continue;
             }
 
+            let mut is_reported = false;
             for event in &reply.events {
                 let Some(kv) = &event.kv else { continue };
                 self.revision = kv.mod_revision;
-                match event.r#type() {
-                    EventType::Put => drop(self.known.insert(kv.key.clone(), kv.clone())),
-                    EventType::Delete => drop(self.known.remove(&kv.key)),
-                }
+                let (before, after) = match event.r#type() {
+                    EventType::Put => (self.known.insert(kv.key.clone(), kv.clone()), Some(kv)),
+                    EventType::Delete => (self.known.remove(&kv.key), None),
+                };
+                is_reported |= before.iter().chain(after).any(self.matters);
             }
-            return Ok(reply);
+            if is_reported {
+                return Ok(reply);
+            }
         }
     }
 

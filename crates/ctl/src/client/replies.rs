@@ -7,11 +7,14 @@ use http::header::CONTENT_TYPE;
 use http::{Response, StatusCode};
 use hyper::body::Incoming;
 use quorate_net::grpc::head::is_grpc;
-use quorate_net::grpc::response::{CallResponse, Messages};
+use quorate_net::grpc::response::{CallResponse, Messages, ResponseError};
 use quorate_net::grpc::status::{Code, GRPC_STATUS, Status};
 use quorate_proto::Message;
 
 use super::fault::Fault;
+
+/// gRPC's error for a stream that ends inside a message.
+const TRUNCATED: &str = "unexpected EOF";
 
 /// The replies of a call whose response has begun.
 pub struct Replies(Messages);
@@ -29,7 +32,11 @@ impl Replies {
 
     /// Returns the next reply, or `None` if the call has ended in success. No reply is lost if the future is dropped.
     pub async fn next<Reply: Message + Default>(&mut self) -> Result<Option<Reply>, Fault> {
-        self.0.read().await?.map(decode).transpose().map_err(Fault::Status)
+        match self.0.read().await {
+            // A proxy that loses its member inside a message may still send trailers. The stream broke all the same.
+            Err(ResponseError::Status(status)) if status.message == TRUNCATED => Err(Fault::NoStatus),
+            read => read?.map(decode).transpose().map_err(Fault::Status),
+        }
     }
 
     /// Returns the encoded reply of a unary call, once the call has ended in success.

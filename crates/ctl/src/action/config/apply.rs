@@ -10,10 +10,10 @@ use bytes::Bytes;
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::{counted, quote, shell_word, word};
 use quorate_proto::code::Code;
-use quorate_proto::etcdserverpb::TxnResponse;
+use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::mvccpb::KeyValue;
 
-use super::guard::Guard;
+use super::guard::{Guard, is_abort};
 use super::source::Source;
 use super::{is_configuration, stored, warn};
 use crate::action::change::{Change, transaction};
@@ -28,9 +28,6 @@ use quorate_cli::print::write_out;
 /// The exit codes of `diff`, which are those of diff(1).
 const DIFFERENT: i32 = 1;
 pub(crate) const TROUBLE: i32 = 2;
-
-/// The most attempts at a transaction that fails only because other keys in its range are written.
-const ATTEMPTS_MAX: usize = 100;
 
 /// The flags that lead a printed command to the same cluster.
 const CONNECTION_FLAGS: [&str; 9] = [
@@ -74,8 +71,10 @@ struct Written {
 enum Obstacle {
     /// Another client has changed a setting.
     Conflict,
-    /// Other keys in the guarded range were written before each attempt.
-    Busy,
+    /// The changes were written, but the keys differ from the source.
+    Mixture,
+    /// The keys could not be read again.
+    Read(Failure),
     Call(CallError),
     /// One change does not fit into a request.
     TooLarge(Bytes, CallError),
@@ -125,7 +124,7 @@ pub(crate) async fn apply(mut run: Invocation) -> Result<(), Failure> {
     let mut written = Written::default();
     let outcome = if let Some(key) = &plan.leased {
         Err(Failure::failed(format!(
-            "{} is on a lease of another program. Delete it, or take it out of the source. Nothing was written",
+            "{} is on a lease of another program. Delete the key, or remove it from the source. Nothing was written",
             quote(key)
         )))
     } else if plan.changes.is_empty() {
@@ -155,9 +154,11 @@ impl Goal {
     /// Reads the keys, and compares them with the source.
     async fn plan(&self, client: &mut Client) -> Result<Plan, Failure> {
         let (keys, revision) = stored(client, &self.prefix).await?;
-        let others = keys.iter().filter(|kv| self.prunes && is_configuration(kv)).map(|kv| kv.key.clone());
-        let borders = self.source.settings.keys().map(|name| self.key(name)).chain(others).collect();
-        let guard = Guard { range: self.range(), prunes: self.prunes, revision, borders, ..Guard::default() };
+        let mut guard = Guard { range: self.range(), revision, ..Guard::default() };
+        if self.prunes {
+            let others = keys.iter().filter(|kv| is_configuration(kv)).map(|kv| kv.key.clone());
+            guard.borders = self.source.settings.keys().map(|name| self.key(name)).chain(others).collect();
+        }
         let mut plan = Plan { guard, ..Plan::default() };
 
         for (name, wanted) in &self.source.settings {
@@ -191,9 +192,14 @@ impl Goal {
         }
     }
 
-    /// Returns whether a plan depends on a key below the prefix.
-    fn depends_on(&self, kv: &KeyValue) -> bool {
-        self.source.settings.contains_key(self.name(kv)) || self.prunes && self.is_prunable(kv)
+    /// Reads the keys again, and returns the changes that they need.
+    async fn remaining(&self, client: &mut Client) -> Result<Vec<Change>, Obstacle> {
+        self.plan(client).await.map(|plan| plan.changes).map_err(Obstacle::Read)
+    }
+
+    /// Checks the result of writes that compared only their own keys.
+    async fn verify(&self, client: &mut Client) -> Result<(), Obstacle> {
+        if self.remaining(client).await?.is_empty() { Ok(()) } else { Err(Obstacle::Mixture) }
     }
 
     fn is_prunable(&self, kv: &KeyValue) -> bool {
@@ -217,87 +223,92 @@ impl Plan {
 
 impl Written {
     /// Makes the changes in one revision, or in several if they need that and `allows_parts`.
-    async fn write(
-        &mut self,
-        client: &mut Client,
-        goal: &Goal,
-        mut plan: Plan,
-        allows_parts: bool,
-    ) -> Result<(), Failure> {
-        match self.write_whole(client, goal, &mut plan).await {
-            Err(Obstacle::TooMany(_)) if allows_parts => {}
-            outcome => return outcome.map_err(|obstacle| self.failure(obstacle)),
-        }
-        self.write_parts(client, plan.changes).await.map_err(|obstacle| self.failure(obstacle))?;
-
-        // A part compares only its own keys, since comparing the whole prefix in each part would take quadratic time.
-        if goal.plan(client).await?.changes.is_empty() {
-            return Ok(());
-        }
-        Err(Failure::failed(
-            "all parts were written, but another client has changed keys meanwhile; look at them with `config diff`",
-        ))
+    async fn write(&mut self, client: &mut Client, goal: &Goal, plan: Plan, allows_parts: bool) -> Result<(), Failure> {
+        let outcome = match self.write_whole(client, goal, &plan).await {
+            Err(Obstacle::TooMany(_)) if allows_parts => self.write_parts(client, goal, plan.changes).await,
+            outcome => outcome,
+        };
+        outcome.map_err(|obstacle| self.failure(obstacle))
     }
 
-    async fn write_whole(&mut self, client: &mut Client, goal: &Goal, plan: &mut Plan) -> Result<(), Obstacle> {
+    /// Makes the changes in one revision, with the strongest guard that is possible.
+    async fn write_whole(&mut self, client: &mut Client, goal: &Goal, plan: &Plan) -> Result<(), Obstacle> {
         let Plan { changes, guard, .. } = plan;
-        let mut may_be_exact = true;
-        for _ in 0..ATTEMPTS_MAX {
-            let exact = guard.exact(changes).filter(|_| may_be_exact);
-            let is_exact = exact.is_some();
 
-            match client.ask(exact.unwrap_or_else(|| guard.short(changes))).await {
-                Ok(reply) if reply.succeeded => {
-                    self.count(changes, &reply);
-                    return Ok(());
-                }
-                Ok(reply) if guard.pass_over(&reply, |kv| goal.depends_on(kv)) => {}
-                Ok(_) => return Err(Obstacle::Conflict),
-                // Only the members know their limits, which may be below the defaults.
-                Err(error) if is_exact && is_too_much(&error) => may_be_exact = false,
-                Err(error) => return Err(Obstacle::of(error, changes)),
+        // Only the members know their limits, so the complete guard is tried even if it may be too large.
+        if let Some(request) = guard.complete(changes) {
+            match self.send(client, request, changes).await {
+                Err(Obstacle::TooMany(_) | Obstacle::TooLarge(..)) => {}
+                outcome => return outcome,
             }
         }
-        Err(Obstacle::Busy)
+
+        match self.send(client, guard.over_range(changes), changes).await {
+            Err(Obstacle::Conflict) => {}
+            outcome => return outcome,
+        }
+
+        // If the plan is still right, the range has failed because of other keys, such as locks, and could do so for ever.
+        if goal.remaining(client).await? != *changes {
+            return Err(Obstacle::Conflict);
+        }
+        self.send(client, guard.over_changes(changes), changes).await?;
+        goal.verify(client).await
     }
 
     /// Halves a part until the members accept it.
-    async fn write_parts(&mut self, client: &mut Client, mut changes: Vec<Change>) -> Result<(), Obstacle> {
+    async fn write_parts(
+        &mut self,
+        client: &mut Client,
+        goal: &Goal,
+        mut changes: Vec<Change>,
+    ) -> Result<(), Obstacle> {
         // A value that fits into no request fails before the first part, and no key is deleted before its successor exists.
         changes.sort_by_key(|change| (change.wanted.is_none(), Reverse(change.bytes())));
 
         let mut waiting = vec![&changes[..]];
         while let Some(part) = waiting.pop() {
-            match client.ask(transaction(part)).await.map_err(|error| Obstacle::of(error, part)) {
-                Ok(reply) if reply.succeeded => self.count(part, &reply),
-                Ok(_) => return Err(Obstacle::Conflict),
+            match self.send(client, transaction(part), part).await {
                 Err(Obstacle::TooMany(_)) => {
                     let (first, rest) = part.split_at(part.len() / 2);
                     waiting.extend([rest, first]);
                 }
-                Err(obstacle) => return Err(obstacle),
+                outcome => outcome?,
             }
         }
-        Ok(())
+
+        // A part compares only its own keys, since comparing the whole prefix in each part would take quadratic time.
+        goal.verify(client).await
     }
 
-    fn count(&mut self, changes: &[Change], reply: &TxnResponse) {
+    /// Sends a transaction that makes these changes, and counts them if it succeeds.
+    async fn send(&mut self, client: &mut Client, request: TxnRequest, changes: &[Change]) -> Result<(), Obstacle> {
+        let reply = client.ask(request).await.map_err(|error| Obstacle::of(error, changes))?;
+        if !reply.succeeded {
+            return Err(Obstacle::Conflict);
+        }
+
         self.keys += changes.len() as u64;
         self.revisions.push(reply.header.unwrap_or_default().revision);
+        Ok(())
     }
 
     fn failure(&self, obstacle: Obstacle) -> Failure {
         let reason = match obstacle {
             Obstacle::Conflict => {
-                "another client has changed a key below the prefix meanwhile; look at it with `config diff`".to_owned()
-            }
-            Obstacle::Busy => {
-                "other clients write keys below the prefix without a pause. Try again, or give the settings a prefix of their own"
+                "another client has changed a key below the prefix in the meantime; check the keys with `config diff`"
                     .to_owned()
             }
+            Obstacle::Mixture => {
+                let done = if self.revisions.len() > 1 { "all parts were written" } else { "the change was written" };
+                return Failure::failed(format!(
+                    "{done}, but another client has changed keys in the meantime; check them with `config diff`"
+                ));
+            }
+            Obstacle::Read(failure) => return failure,
             Obstacle::TooLarge(key, error) => format!("{} is too large for --max-request-bytes ({error})", quote(&key)),
             Obstacle::TooMany(count) => format!(
-                "{count} changes do not fit into one transaction. Add --in-parts if programs may see a part of them, or raise --max-txn-ops and --max-request-bytes"
+                "{count} changes do not fit into one transaction. Add --in-parts if programs may see a partial change, or raise --max-txn-ops and --max-request-bytes"
             ),
             Obstacle::Call(error) => match error.code {
                 Code::PermissionDenied | Code::InvalidArgument | Code::Unauthenticated => error.to_string(),
@@ -330,6 +341,7 @@ impl Obstacle {
     /// Classifies the error of a transaction that was to make these changes.
     fn of(error: CallError, changes: &[Change]) -> Self {
         match changes {
+            _ if is_abort(&error) => Self::Conflict,
             _ if !is_too_much(&error) => Self::Call(error),
             [one] => Self::TooLarge(one.key.clone(), error),
             _ => Self::TooMany(changes.len()),

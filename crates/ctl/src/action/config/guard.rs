@@ -1,77 +1,86 @@
-//! The transaction of `config apply`, which writes only if no key that the plan rests on has changed since it was read.
+//! The transactions of `config apply`, which write only if the configuration has not changed since it was read.
 //!
-//! One comparison over a range notices every key that was created or written, but no key that was deleted. So existing
-//! keys are also compared one by one. A prefix can have too many for that. A change that only deletes then writes one
-//! setting again, with the value that it has, so that the range of a concurrent `apply` shows the change.
+//! The complete guard compares every key of the plan. With `--prune`, it also requires that each gap between two keys is
+//! empty or holds only keys with leases, so locks never disturb it. A list of comparisons can express neither this "or"
+//! nor more than `--max-txn-ops` conditions. Each condition is therefore a nested transaction that reads at a future
+//! revision if it fails. The server checks for such a read before it writes, and rejects the whole request.
 //!
-//! Other programs may write keys in the range all the time, such as locks. So the range is split around each gap between
-//! two settings in which they write. With `--prune`, a gap must hold only keys on leases; without, it is not compared.
+//! If the complete guard does not fit into a request, one comparison covers the whole range. That comparison notices every
+//! write but no deletion, so a change that only deletes also rewrites one key, the witness, with its current value.
 
 use std::collections::BTreeSet;
-use std::ops::Bound::{Excluded, Unbounded};
 
 use bytes::Bytes;
+use quorate_proto::code::Code;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use quorate_proto::etcdserverpb::{request_op::Request, response_op::Response};
+use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::mvccpb::KeyValue;
 
-use super::is_configuration;
 use crate::action::change::{Change, transaction};
 use crate::action::make_mirror::put_or_delete;
+use quorate_cli::failure::CallError;
 
-/// The most comparisons in a transaction, which is the default of `--max-txn-ops`.
-const COMPARED_MAX: usize = 128;
-/// The most gaps. Each takes up to two comparisons.
-const GAPS_MAX: usize = 32;
-/// The most keys that a failed transaction returns.
-const RETURNED_MAX: i64 = 1000;
+/// The default of `--max-txn-ops`.
+const OPERATIONS_MAX: usize = 128;
+/// The most entries of a nested transaction. The server adds up the longest lists of a transaction and of those around
+/// it, and applies `--max-txn-ops` to that sum, so a tree of short lists holds far more than one long list.
+const FAN_OUT: usize = 16;
+/// The most keys for which the complete guard is built. This bounds its memory.
+const KEYS_MAX: usize = 32_768;
+/// From this number of keys on, a concurrent `apply` may have no room to compare each of them, and needs a witness.
+const WITNESSED_MIN: usize = 64;
 
-/// A first key and an end.
-type Range = (Bytes, Bytes);
-
-/// The state of the store that a plan rests on.
+/// The state of the store that a plan depends on.
 #[derive(Default)]
 pub(super) struct Guard {
-    /// A range that holds all keys of the plan.
-    pub(super) range: Range,
-    /// Whether a new setting anywhere in the range makes the plan wrong.
-    pub(super) prunes: bool,
-    /// The revision up to which the writes in the range are known.
+    /// The first key and the end of a range that holds all keys of the plan.
+    pub(super) range: (Bytes, Bytes),
+    /// The revision at which the keys were read.
     pub(super) revision: i64,
-    /// The settings that have their wanted value already.
+    /// The settings that already have their wanted value.
     pub(super) unchanged: Vec<KeyValue>,
-    /// The keys that no gap may hold: those of the source, and with `--prune` all that are not on a lease.
+    /// With `--prune`, the keys of the source and all stored keys without a lease. The gaps lie between them.
     pub(super) borders: BTreeSet<Bytes>,
-    /// The ranges between neighbouring borders in which other programs write.
-    pub(super) gaps: BTreeSet<Range>,
 }
 
 impl Guard {
-    /// Returns the transaction that compares every key, if there are few enough.
-    pub(super) fn exact(&self, changes: &[Change]) -> Option<pb::TxnRequest> {
+    /// Returns the transaction that notices every change of the configuration, unless there are too many keys.
+    pub(super) fn complete(&self, changes: &[Change]) -> Option<pb::TxnRequest> {
+        let count = changes.len() + self.unchanged.len();
+        if count.max(self.borders.len()) > KEYS_MAX {
+            return None;
+        }
+
+        let changed = changes.iter().map(|change| (&change.key, change.revision));
         let unchanged = self.unchanged.iter().map(|kv| (&kv.key, kv.mod_revision));
-        if changes.len() + unchanged.len() <= COMPARED_MAX && !self.prunes {
-            let mut request = transaction(changes);
-            request.compare.extend(unchanged.map(unwritten_key));
-            return Some(request);
-        }
+        let keys: Vec<_> = changed.chain(unchanged).map(unwritten_key).collect();
+        let mut conditions: Vec<_> = keys.chunks(FAN_OUT).map(|some| or_else(some.to_vec(), self.abort())).collect();
+        conditions.extend(self.gaps().map(|(first, end)| self.no_configuration(&first, &end)));
 
-        let mut request = self.over_ranges(changes);
-        request.compare.extend(existing(changes).chain(unchanged).take(COMPARED_MAX).map(unwritten_key));
-
-        // The gaps may leave a concurrent `apply` no room to compare so many keys.
-        if changes.len() + self.unchanged.len() + 2 * GAPS_MAX >= COMPARED_MAX {
-            request.success.extend(self.witness(changes));
+        // Nesting leaves room for the conditions. A larger change stays flat, so that the server's limit applies to it.
+        let mut success = transaction(changes).success;
+        success.extend(self.witness(changes).filter(|_| count >= WITNESSED_MIN));
+        if changes.len() <= OPERATIONS_MAX {
+            success = nest(success);
         }
-        (request.compare.len() <= COMPARED_MAX).then_some(request)
+        success.push(group(nest(conditions)));
+        Some(pb::TxnRequest { success, ..Default::default() })
     }
 
-    /// Returns the transaction that leaves the unchanged keys to the range.
-    pub(super) fn short(&self, changes: &[Change]) -> pb::TxnRequest {
-        let mut request = self.over_ranges(changes);
-        let room = COMPARED_MAX - request.compare.len();
-        request.compare.extend(existing(changes).take(room).map(unwritten_key));
+    /// Returns the transaction that fails if any key in the range was written, even one with a lease.
+    pub(super) fn over_range(&self, changes: &[Change]) -> pb::TxnRequest {
+        let (first, end) = &self.range;
+        let unwritten = compare(first, end, CompareResult::Less, self.revision + 1);
+        let existing = changes.iter().filter(|change| change.revision != 0);
+        let keys = existing.map(|change| unwritten_key((&change.key, change.revision)));
+        let compare = std::iter::once(unwritten).chain(keys).take(OPERATIONS_MAX).collect();
+        pb::TxnRequest { compare, ..self.over_changes(changes) }
+    }
+
+    /// Returns the transaction that compares only the keys that it changes.
+    pub(super) fn over_changes(&self, changes: &[Change]) -> pb::TxnRequest {
+        let mut request = transaction(changes);
         request.success.extend(self.witness(changes));
         request
     }
@@ -83,113 +92,67 @@ impl Guard {
         smallest.filter(|_| only_deletes).map(|kv| put_or_delete(kv.key.clone(), Some(kv.value.clone())))
     }
 
-    /// Moves on to the revision of a failed transaction, and returns `true`, if it has failed because of keys that do
-    /// not matter, such as a lock below the prefix.
-    pub(super) fn pass_over(&mut self, reply: &pb::TxnResponse, matters: impl Fn(&KeyValue) -> bool) -> bool {
-        let mut ranges = reply.responses.iter().filter_map(|op| match &op.response {
-            Some(Response::ResponseRange(range)) => Some(range),
-            _ => None,
-        });
-        let Some(written) = ranges.next() else { return false };
-        if written.more || written.kvs.iter().any(matters) {
-            return false;
-        }
-
-        // The comparison of leases fails for a range without keys, so such a gap joins the ordinary range again.
-        let before = self.gaps.clone();
-        for (gap, _) in before.iter().zip(ranges).filter(|(_, held)| held.count == 0) {
-            self.gaps.remove(gap);
-        }
-
-        let mut has_cause = false;
-        for kv in &written.kvs {
-            if self.borders.contains(&kv.key) || self.prunes && is_configuration(kv) {
-                self.gaps.remove(&self.gap_around(&kv.key));
-                self.borders.insert(kv.key.clone());
-                has_cause = true;
-            } else if self.gaps.len() < GAPS_MAX {
-                self.gaps.insert(self.gap_around(&kv.key));
-            } else {
-                has_cause |= !self.gaps.contains(&self.gap_around(&kv.key));
-            }
-        }
-        self.revision = reply.header.unwrap_or_default().revision;
-
-        // If the comparisons of all ranges have held, a setting was deleted.
-        has_cause || self.gaps != before
+    /// Returns the ranges before, between and after the borders. Without borders, there are none.
+    fn gaps(&self) -> impl Iterator<Item = (Bytes, Bytes)> {
+        let after = self.borders.iter().map(|border| Bytes::from([border, &b"\0"[..]].concat()));
+        let firsts = std::iter::once(self.range.0.clone()).chain(after);
+        let ends = self.borders.iter().chain(self.borders.last().map(|_| &self.range.1)).cloned();
+        firsts.zip(ends).filter(|(first, end)| first != end)
     }
 
-    fn gap_around(&self, key: &Bytes) -> Range {
-        let below = self.borders.range::<Bytes, _>(..key).next_back();
-        let above = self.borders.range::<Bytes, _>((Excluded(key), Unbounded)).next();
-        let first = below.map_or_else(|| self.range.0.clone(), |border| [border, &b"\0"[..]].concat().into());
-        (first, above.unwrap_or(&self.range.1).clone())
+    /// Returns the condition that a range is empty, or that all of its keys have leases.
+    fn no_configuration(&self, first: &Bytes, end: &Bytes) -> pb::RequestOp {
+        // The server compares an empty range as one key whose revisions and lease are 0.
+        let empty = compare(first, end, CompareResult::Equal, 0);
+        let leased = pb::Compare {
+            result: CompareResult::NotEqual.into(),
+            target: CompareTarget::Lease.into(),
+            target_union: Some(TargetUnion::Lease(0)),
+            ..empty.clone()
+        };
+        or_else(vec![empty], or_else(vec![leased], self.abort()))
     }
 
-    /// Returns a transaction that compares the gaps and the ranges around them. If it fails, it returns the written keys,
-    /// and the number of keys in each compared gap.
-    fn over_ranges(&self, changes: &[Change]) -> pb::TxnRequest {
-        let (mut first, end) = self.range.clone();
-        let written =
-            pb::RangeRequest { min_mod_revision: self.revision + 1, limit: RETURNED_MAX, ..read(&self.range) };
-        let (mut compare, mut reads) = (Vec::new(), vec![written]);
-
-        for gap in &self.gaps {
-            compare.extend(self.unwritten_range(first, &gap.0));
-            if self.prunes {
-                compare.push(only_leased(gap));
-                reads.push(pb::RangeRequest { count_only: true, ..read(gap) });
-            }
-            first = gap.1.clone();
-        }
-        compare.extend(self.unwritten_range(first, &end));
-
-        pb::TxnRequest {
-            compare,
-            success: changes.iter().map(|change| put_or_delete(change.key.clone(), change.wanted.clone())).collect(),
-            failure: reads
-                .into_iter()
-                .map(|read| pb::RequestOp { request: Some(Request::RequestRange(read)) })
-                .collect(),
-        }
-    }
-
-    fn unwritten_range(&self, first: Bytes, end: &Bytes) -> Option<pb::Compare> {
-        let is_empty = first == *end;
-        (!is_empty)
-            .then(|| pb::Compare { range_end: end.clone(), ..compare(first, CompareResult::Less, self.revision + 1) })
+    /// Returns the read that makes the server reject the request. Its key is one that the user may read.
+    fn abort(&self) -> pb::RequestOp {
+        let read = pb::RangeRequest { key: self.range.0.clone(), revision: i64::MAX, ..Default::default() };
+        pb::RequestOp { request: Some(Request::RequestRange(read)) }
     }
 }
 
-/// Returns the changed keys that exist, with their revisions.
-fn existing(changes: &[Change]) -> impl Iterator<Item = (&Bytes, i64)> {
-    changes.iter().filter(|change| change.revision != 0).map(|change| (&change.key, change.revision))
+/// Returns whether an error says that a condition of the complete guard has failed.
+pub(super) fn is_abort(error: &CallError) -> bool {
+    error.code == Code::OutOfRange
 }
 
-fn read((key, range_end): &Range) -> pb::RangeRequest {
-    pb::RangeRequest { key: key.clone(), range_end: range_end.clone(), ..Default::default() }
-}
-
-fn only_leased((key, range_end): &Range) -> pb::Compare {
-    pb::Compare {
-        result: CompareResult::NotEqual.into(),
-        target: CompareTarget::Lease.into(),
-        key: key.clone(),
-        range_end: range_end.clone(),
-        target_union: Some(TargetUnion::Lease(0)),
+/// Groups operations into a tree of transactions, until at most [`FAN_OUT`] are left at its top.
+fn nest(mut operations: Vec<pb::RequestOp>) -> Vec<pb::RequestOp> {
+    while operations.len() > FAN_OUT {
+        operations = operations.chunks(FAN_OUT).map(|some| group(some.to_vec())).collect();
     }
+    operations
+}
+
+fn group(success: Vec<pb::RequestOp>) -> pb::RequestOp {
+    pb::RequestOp { request: Some(Request::RequestTxn(pb::TxnRequest { success, ..Default::default() })) }
+}
+
+/// Returns a transaction that runs an operation unless all comparisons hold.
+fn or_else(compare: Vec<pb::Compare>, operation: pb::RequestOp) -> pb::RequestOp {
+    let request = pb::TxnRequest { compare, failure: vec![operation], ..Default::default() };
+    pb::RequestOp { request: Some(Request::RequestTxn(request)) }
 }
 
 fn unwritten_key((key, revision): (&Bytes, i64)) -> pb::Compare {
-    compare(key.clone(), CompareResult::Equal, revision)
+    compare(key, &Bytes::new(), CompareResult::Equal, revision)
 }
 
-fn compare(key: Bytes, result: CompareResult, revision: i64) -> pb::Compare {
+fn compare(key: &Bytes, end: &Bytes, result: CompareResult, revision: i64) -> pb::Compare {
     pb::Compare {
         result: result.into(),
         target: CompareTarget::Mod.into(),
-        key,
+        key: key.clone(),
+        range_end: end.clone(),
         target_union: Some(TargetUnion::ModRevision(revision)),
-        ..Default::default()
     }
 }

@@ -1,5 +1,5 @@
-//! `config run`: runs a command with the keys below a prefix as its variables, and on request restarts it after a
-//! change.
+//! `config run`: runs a command with the keys below a prefix as its environment variables. With `--restart`, it
+//! restarts the command after a change.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -53,9 +53,11 @@ pub(crate) async fn run(mut run: Invocation) -> Result<(), Failure> {
     let (live, _) = Live::start_by(client, &prefix, deadline).await?;
     let leased = live.keys().values().filter(|kv| !is_configuration(kv)).count();
     if leased > 0 {
-        notice::warn(format!("left out, because on leases: {}", counted(leased as u64, "key")));
+        notice::warn(format!("skipped because they have leases: {}", counted(leased as u64, "key")));
     }
 
+    // A busy lock must neither begin a quiet period nor extend it.
+    let live = live.reporting_only(is_configuration);
     let mut followed = Followed { live, prefix, rules, quiet, variables: Variables::default(), last_error: None };
     followed.update().map_err(Failure::failed)?;
 
@@ -70,7 +72,7 @@ pub(crate) async fn run(mut run: Invocation) -> Result<(), Failure> {
 }
 
 impl Followed {
-    /// Runs the command until it ends, or its variables change. Returns whether it is to start again.
+    /// Runs the command until it exits, or its variables change. Returns whether it is to start again.
     async fn supervise(
         &mut self,
         command: &[String],
@@ -99,7 +101,7 @@ impl Followed {
                 return std::future::pending().await;
             }
             if changed.is_ok() {
-                notice::warn("the settings have changed, restarting the command".to_owned());
+                notice::warn("the configuration has changed, restarting the command".to_owned());
             }
             change = Some(changed);
             outdated.notify_one();
@@ -112,7 +114,7 @@ impl Followed {
                 std::future::pending::<()>().await;
             };
             let _ = timeout(stop_timeout, follow).await;
-            notice::warn(format!("the command has not ended within {}, and is killed", duration_text(stop_timeout)));
+            notice::warn(format!("the command has not exited within {}, and is killed", duration_text(stop_timeout)));
         };
         let ran = child::supervise(command, &given.pairs(), stops, overdue).await;
 
