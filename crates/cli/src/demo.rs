@@ -1,6 +1,6 @@
 //! `quorate demo`: runs a cluster of three members on this machine, for trying things out.
 //!
-//! The members, the sample clients and the directory are removed when this process ends, unless it is killed.
+//! The members, the sample clients and the directory are removed when this process exits, unless it is killed.
 
 mod samples;
 
@@ -19,7 +19,8 @@ use std::time::Duration;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-const HELP: &str = "Runs three members on this machine until Ctrl-C, with their data in a temporary directory.
+const HELP: &str =
+    "Runs a three-member cluster on this machine until you press Ctrl-C. Its data is kept in a temporary directory.
 The cluster starts with sample configuration, services, a lock and an election.
 
 Usage:
@@ -54,7 +55,7 @@ pub fn main(program: &str, arguments: &[String]) -> i32 {
                 return 0;
             }
             _ => {
-                eprintln!("quorate demo takes no arguments but --empty, not {word:?}");
+                eprintln!("quorate demo accepts only --empty, not {word:?}");
                 return 2;
             }
         }
@@ -76,7 +77,7 @@ struct Directory(PathBuf);
 impl Directory {
     fn new() -> anyhow::Result<Self> {
         let path = std::env::temp_dir().join(format!("quorate-demo-{}", std::process::id()));
-        std::fs::create_dir(&path).with_context(|| format!("cannot make the directory {}", path.display()))?;
+        std::fs::create_dir(&path).with_context(|| format!("cannot create the directory {}", path.display()))?;
         Ok(Self(path))
     }
 }
@@ -167,7 +168,7 @@ async fn ended(members: &mut [Member]) -> (usize, std::io::Result<ExitStatus>) {
 
 fn table(program: &str, members: &[Member]) -> String {
     let mut text =
-        "\nThree members run on this machine, until you press Ctrl-C:\n\n  name  process  clients          dashboard\n"
+        "\nA three-member cluster is running on this machine. Press Ctrl-C to stop it.\n\n  name  process  clients          dashboard\n"
             .to_owned();
     for member in members {
         let (address, id) = (member.seat.address(), process_id(member));
@@ -246,10 +247,10 @@ async fn demonstrate(
                 let member = &mut members[number];
                 (member.process, member.returns) = (None, Instant::now() + AWAY);
                 let how = status.map_or_else(|error| error.to_string(), status_text);
-                say(&format!("{} ended ({how}). It comes back in {} seconds.\n", member.seat.name, AWAY.as_secs()))?;
+                say(&format!("{} exited ({how}). It restarts in {} seconds.\n", member.seat.name, AWAY.as_secs()))?;
                 match members.iter().filter(|member| member.process.is_some()).count() {
-                    2 => say("The other two are a majority: the cluster goes on.\n")?,
-                    _ => say("There is no majority: writes wait until another member is back.\n")?,
+                    2 => say("The other two members form a quorum, so the cluster stays available.\n")?,
+                    _ => say("The cluster has lost its quorum. Writes wait until another member is back.\n")?,
                 }
             }
             () = returns => {

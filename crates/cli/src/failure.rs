@@ -1,4 +1,4 @@
-//! Failures of a command: what is shown and with which code the process ends.
+//! The failure of a command, which consists of an error message and an exit code.
 //!
 //! The exit codes are those of etcd's tools, because scripts use them to decide whether to retry.
 
@@ -88,7 +88,7 @@ impl CallError {
         Self { code: code.unwrap_or(Code::Unknown), message: message.to_owned() }
     }
 
-    /// Whether history was asked for that is compacted.
+    /// Returns whether the request asked for a compacted revision.
     pub fn is_of_compaction(&self) -> bool {
         self.message.contains("required revision has been compacted")
     }

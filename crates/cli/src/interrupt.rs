@@ -1,6 +1,6 @@
-//! Listens for the signals that ask the process to end.
+//! Listens for the signals that ask the process to exit.
 //!
-//! While an [`Interrupt`] exists, its signals do not end the process, so the caller can put things in order first.
+//! While an [`Interrupt`] exists, its signals do not terminate the process, so the caller can clean up first.
 
 use std::future::poll_fn;
 use std::task::Poll;

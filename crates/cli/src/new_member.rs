@@ -1,4 +1,4 @@
-//! The flags that describe a member whose data directory is made, and their values.
+//! The flags that describe the member for which a restore or an import creates a data directory.
 //!
 //! Invariant: `--wal-dir` names the directory that a member is started with.
 
@@ -56,12 +56,15 @@ pub fn next_step(values: &Values, directories: &DataDirectories) -> String {
     format!("Start it with: quorate server --name {} {}{flags}", values.text("name"), directories_text(directories))
 }
 
-/// A line with the seed of an imported directory, if other members must have the same; else nothing.
+/// Returns a line with the data fingerprint of an imported directory, if other members need the same fingerprint.
 pub fn fingerprint_note(cluster: &NewCluster, built: &Built) -> String {
     if cluster.members.len() < 2 {
         return String::new();
     }
-    format!("Its seed is {:016x}. Members with different seeds refuse each other.\n", built.checkpoint.fingerprint)
+    format!(
+        "Its data fingerprint is {:016x}. Members with different fingerprints refuse each other.\n",
+        built.checkpoint.fingerprint
+    )
 }
 
 /// The cluster that the flags of a restore describe.

@@ -1,6 +1,6 @@
 //! Writes to the standard output and the standard error, and handles a closed pipe.
 //!
-//! If the reader closes the pipe (`… | head -1`), the program ends silently, as etcd's tools do.
+//! If the reader closes the pipe (`… | head -1`), the program exits silently, as etcd's tools do.
 //!
 //! Arguments that are not UTF-8 are written as their original bytes.
 //!

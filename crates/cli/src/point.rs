@@ -1,4 +1,4 @@
-//! A point in history as people name it: a revision, or a time.
+//! A point in time as a user specifies it: a revision or a timestamp.
 
 use quorate_backup::target::{Target, neither, read_time};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -1,11 +1,11 @@
-//! Progress of long work, on a terminal only.
+//! Shows the progress of a long operation, if the output is a terminal.
 //!
 //! The line appears only if the work takes a while, and is erased at the end.
 
 use std::io::{IsTerminal, Write};
 use std::time::{Duration, Instant};
 
-/// Work that takes no longer shows none: whoever reads what a terminal gets wants the result.
+/// An operation that finishes within this time shows no progress, because its user only wants the result.
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the line changes.
 const INTERVAL: Duration = Duration::from_millis(200);

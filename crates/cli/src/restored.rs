@@ -29,13 +29,13 @@ use std::sync::Arc;
 pub const BACKUP: Flag = Flag::new(
     "backup",
     Kind::Text,
-    "URL of a continuous backup that has the values, where the cluster has none any more",
+    "URL of a continuous backup from which to read values that the cluster has compacted",
 );
 /// The flag that selects a backup's order. It has another name here, because `get` already has etcdctl's `--order`.
 pub const ORDER_OF_BACKUP: Flag = Flag::new(
     "backup-order",
     Kind::Text,
-    "Beginning of an order's name, as `quorate backup list` shows it, if several clusters share the place",
+    "Name of a backup series or its beginning, as `quorate backup list` shows it, if several clusters share the destination",
 );
 pub const KEY_FILE: Flag =
     Flag::new("key-file", Kind::Text, "The members' --quorate-backup-key-file, if the backup is encrypted")
@@ -50,7 +50,7 @@ impl From<Point> for Target {
     }
 }
 
-/// The moment that `--to` names.
+/// Returns the restore point that `--to` names.
 pub fn target(text: &str) -> Result<Target, String> {
     Target::read(text, since_1970())
 }
@@ -65,7 +65,8 @@ pub fn key(values: &Values) -> anyhow::Result<Option<Key>> {
     Key::of(&contents).map(Some).map_err(|reason| anyhow::anyhow!("{file}: {reason}"))
 }
 
-/// Opens a backup, and finds what a moment is restored from. `series`: the beginning of an order's name; empty: any.
+/// Opens a backup, and finds the objects from which a restore point is restored. `series` is the beginning of the name of
+/// a backup series, or empty for any series.
 pub fn find(url: &str, series: &str, target: Target, key: Option<Key>) -> anyhow::Result<RestorePoint> {
     let selector = Selector { series: series.to_owned(), ..Selector::new(target, now_s()) };
     RestorePoint::find(Box::new(open(url, Purpose::Read)?), selector, key)
@@ -94,7 +95,7 @@ impl Drop for Directory {
 }
 
 impl Restored {
-    /// Restores a moment for one of `ctl`'s commands.
+    /// Restores a point in time for one of `ctl`'s commands.
     pub async fn at(target: Target, values: &Values) -> anyhow::Result<(Self, Outcome)> {
         let (url, series, key) =
             (values.text("backup").to_owned(), values.text("backup-order").to_owned(), key(values)?);

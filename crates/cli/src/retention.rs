@@ -1,15 +1,15 @@
-//! `--keep`, `--keep-hourly` and `--keep-daily`, which `ctl backup start` and `backup prune` share.
+//! The retention flags `--keep`, `--keep-hourly` and `--keep-daily` of `ctl backup start` and `backup prune`.
 
 use quorate_go_compat::duration_text;
 use quorate_go_compat::flags::{Flag, Kind, Values};
 use quorate_proto::quoratepb::BackupRetention;
 use std::time::Duration;
 
-pub const KEEP: Flag = Flag::new("keep", Kind::Duration, "How long every revision is kept (at first 168h)");
+pub const KEEP: Flag = Flag::new("keep", Kind::Duration, "Retention of every revision (initially 168h)");
 pub const KEEP_HOURLY: Flag =
-    Flag::new("keep-hourly", Kind::Duration, "How long the last moment of each hour is kept (at first 720h)");
+    Flag::new("keep-hourly", Kind::Duration, "Retention of the last restore point of each hour (initially 720h)");
 pub const KEEP_DAILY: Flag =
-    Flag::new("keep-daily", Kind::Duration, "How long the last moment of each day is kept (at first 8760h)");
+    Flag::new("keep-daily", Kind::Duration, "Retention of the last restore point of each day (initially 8760h)");
 
 /// The times that the flags name, s.
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +38,7 @@ impl Given {
         !self.0.contains(&None)
     }
 
-    /// `kept` with these times in place of its own.
+    /// Returns `kept`, with the times that the flags give replacing its own.
     pub fn over(self, kept: BackupRetention) -> BackupRetention {
         let [all_s, hourly_s, daily_s] = self.0;
         BackupRetention {

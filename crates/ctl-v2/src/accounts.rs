@@ -1,4 +1,4 @@
-//! `user`, `role` and `auth`.
+//! `user`, `role` and `auth`: authentication and role-based access control (RBAC) in the v2 API.
 
 use super::Exit;
 use super::context::{Context, name_and_password};

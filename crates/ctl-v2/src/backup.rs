@@ -1,4 +1,4 @@
-//! `backup`: a copy of a member's data directory, as the start of a cluster of its own. The member may run.
+//! `backup`: copies a member's data directory, from which a new cluster can bootstrap. The member may be running.
 //!
 //! The copy gets a new cluster ID, so it can run beside the original. `quorate_datadir` reads and builds the directories.
 

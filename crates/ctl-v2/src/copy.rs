@@ -123,14 +123,14 @@ impl Copying<'_> {
         checked(&found, &[KEY_NOT_FOUND, NOT_ALLOWED])
     }
 
-    /// Writes a node in the place of whatever is there.
+    /// Writes a node, and replaces any node at its key.
     async fn put(&mut self, node: &Value) -> Result<(), Exit> {
         if is_root(node) {
             // It is everywhere.
             return Ok(());
         }
         if !self.apply(&write(node, false), &[NOT_FILE]).await? {
-            // A directory is in the place. What was a file at the source may be below it.
+            // A directory exists at this key. What was a file at the source may be below it.
             if !is_dir(node) {
                 self.remove(node).await?;
             }
@@ -218,7 +218,7 @@ fn listed(prefix: &str) -> HttpRequest {
 pub(super) async fn copy(context: Context) -> Result<(), Exit> {
     let from = context.given.text("from");
     if from.is_empty() {
-        return Err(Exit::usage("copy: say with --from where the keys are, for example --from http://10.0.0.1:2379"));
+        return Err(Exit::usage("copy: name the source cluster with --from, for example --from http://10.0.0.1:2379"));
     }
     let credentials = match context.given.text("from-username") {
         "" => None,
@@ -233,7 +233,7 @@ pub(super) async fn copy(context: Context) -> Result<(), Exit> {
         return Err(Exit::usage("copy: --from names the cluster that the keys are to be copied to"));
     }
     let answer = source.ask(&listed(&prefix), None).await?;
-    let listing = show::read(&answer)?.ok_or_else(|| Exit::plain(SERVER, "the source answers nothing"))?;
+    let listing = show::read(&answer)?.ok_or_else(|| Exit::plain(SERVER, "the source sent an empty response"))?;
     let mut events = Events::behind(source, &prefix, listing.index);
     let Tally { keys, directories } = copying.put_all(&listing.document["node"]).await?;
     print(&format!("copied {keys} keys and {directories} directories as of index {}\n", listing.index))?;
@@ -245,7 +245,7 @@ pub(super) async fn copy(context: Context) -> Result<(), Exit> {
         return Ok(());
     }
     let mut interrupt = listen()?;
-    print("following: end with CTRL+C when nothing writes to the source any more\n")?;
+    print("following: press Ctrl-C when all clients have stopped writing to the source\n")?;
     loop {
         // One question stays open until an event answers it: the source's memory is short, and refreshes, which answer nothing,
         // fill it too. Asked again, it would not know the index any more.

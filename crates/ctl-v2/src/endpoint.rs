@@ -1,4 +1,4 @@
-//! Where to connect to: the flags, the variables, and endpoints as Go reads URLs.
+//! Reads the endpoints from the flags and the environment, and parses them as Go parses URLs.
 
 use super::Exit;
 use super::flags::Given;

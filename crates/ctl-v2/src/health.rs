@@ -1,4 +1,4 @@
-//! `cluster-health`.
+//! `cluster-health`: checks the health of each member.
 
 use super::context::Context;
 use super::http::{Client, HttpRequest};

@@ -1,4 +1,4 @@
-//! Help in the form of etcdctl's library.
+//! Prints help in the format of etcdctl 3.4.
 
 use super::flags::{Flag, Kind};
 use super::tree::{Command, Doing, FLAGS};

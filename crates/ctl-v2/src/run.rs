@@ -1,6 +1,6 @@
 //! The entry point of the v2 commands: parses the command line, runs the command and returns the exit code.
 //!
-//! Commands return their failures to this file, and never end the process themselves.
+//! Commands return their failures to this file, and never exit the process themselves.
 
 use super::context::Context;
 use super::flags::{self, Given};

@@ -1,4 +1,4 @@
-//! Answers about keys, as etcdctl shows them.
+//! Prints responses about keys as etcdctl does.
 
 use super::http::HttpResponse;
 use super::{Exit, SERVER};

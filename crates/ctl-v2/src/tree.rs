@@ -1,4 +1,4 @@
-//! Which commands there are, with their flags and texts: those of etcdctl 3.4.
+//! The commands of etcdctl 3.4 for the v2 API, with their flags and help texts.
 //!
 //! The other files of this module implement them.
 

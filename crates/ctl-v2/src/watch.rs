@@ -1,4 +1,4 @@
-//! `watch` and `exec-watch`.
+//! `watch` and `exec-watch`: wait for changes of v2 keys, and print them or run a command.
 
 use super::Exit;
 use super::context::Context;

@@ -4,10 +4,10 @@
 
 use quorate_cli::failure::NO_ANSWER;
 
-/// What is said of a revision whose history is gone.
+/// The error for a compacted revision.
 const COMPACTED: &str = "mvcc: required revision has been compacted";
 /// The same for a command that was given no `--rev`.
-const COMPACTED_MEANWHILE: &str = "that part of the history is forgotten. A command that follows changes begins with the present keys when it is started again";
+const COMPACTED_MEANWHILE: &str = "that part of the history was compacted. If you restart a command that follows changes, it begins with the current keys";
 
 /// Parts of the reasons why no member answers, the more special ones first, and what helps.
 const UNREACHABLE: &[(&[&str], &str)] = &[
@@ -17,15 +17,15 @@ const UNREACHABLE: &[(&[&str], &str)] = &[
     (&["missing port"], "give each endpoint a port, usually 2379"),
     (
         &["lookup", "no such host", "not known", "name resolution"],
-        "the name has no address: check --endpoints and the name server",
+        "the host name does not resolve: check --endpoints and DNS",
     ),
-    (&["unknown authority"], "name the authority that signed the member's certificate with --cacert"),
+    (&["unknown authority"], "pass the certificate authority (CA) that signed the member's certificate with --cacert"),
     (
         &["certificate is valid for", "IP SANs", "not valid for any names"],
         "use a name in --endpoints that the member's certificate has, or give the member a certificate for this name",
     ),
     (&["has expired or is not yet valid"], "renew the member's certificate, or correct this machine's clock"),
-    (&["certificate required"], "the member wants a client certificate: give --cert and --key"),
+    (&["certificate required"], "the member requires a client certificate (mTLS): give --cert and --key"),
     (
         &[
             "bad certificate",
@@ -34,7 +34,7 @@ const UNREACHABLE: &[(&[&str], &str)] = &[
             "revoked certificate",
             "unsupported certificate",
         ],
-        "the member refuses the client certificate, or wants one (--cert, --key). Its log says why",
+        "the member refuses the client certificate, or requires one (--cert, --key). Its log says why",
     ),
     (
         &["does not look like a TLS handshake"],
@@ -54,11 +54,11 @@ const UNREACHABLE: &[(&[&str], &str)] = &[
 ];
 
 /// The advice for every other reason.
-const SILENT: &str = "check the address and the firewall, and read the member's log: a member that starts serves only when it has found its cluster";
+const SILENT: &str = "check the address and the firewall, and read the member's log: a starting member serves requests only after it has joined its cluster";
 
 /// The advice if a member is reached, but the time of the command is over.
 const TOO_LATE: &str = "the cluster has no quorum, or this member hangs or is overloaded. `quorate ctl endpoint status -w table` with all members in \
-     --endpoints shows which are up, and whether one leads. A change may have been made all the same";
+     --endpoints shows which are up, and whether one leads. A write may still have been applied";
 
 /// The advice for a response that is a web page with an error, and not gRPC.
 const NOT_A_MEMBER: &str = "a load balancer or proxy answered in place of a member: check that its members are up and that it \
@@ -72,47 +72,51 @@ const ADVICE: &[(&str, &str)] = &[
     ),
     (
         "unhealthy cluster",
-        "the change could cost the quorum, as too few members have been connected for 5 s: start those that are down (`quorate ctl \
-         endpoint health --cluster` names them), then try again. `quorate ctl member replace` puts a new member in the place of one \
-         that is gone",
+        "the change could cost the quorum, as too few members have been connected for the last 5 s: start those \
+         that are down (`quorate ctl \
+         endpoint health --cluster` names them), then try again. `quorate ctl member replace` replaces a member that is lost",
     ),
     (
         "can only promote a learner member which is in sync with leader",
         "it is still catching up: try again later, or add it with --auto-promote, and it is promoted when it is ready",
     ),
-    ("can only promote a learner member", "it has a vote already: nothing is left to do"),
+    ("can only promote a learner member", "it has a vote already: there is nothing to do"),
     (
         "too many learner members in cluster",
         "promote or remove one (`quorate ctl member list` shows them), or start the members with a higher --max-learners",
     ),
     (
         "Peer URLs already exists",
-        "`quorate ctl member list` shows who has that URL; `quorate ctl member replace` puts a new member in its place",
+        "`quorate ctl member list` shows which member has that URL; `quorate ctl member replace` replaces it",
     ),
     ("member not found", "`quorate ctl member list` shows the names and IDs of the members"),
     (
         "rpc not supported for learner",
-        "ask a member that votes: `quorate ctl endpoint status --cluster -w table` shows which do",
+        "send the request to a voting member: `quorate ctl endpoint status --cluster -w table` shows which members are learners",
     ),
     ("bad leader transferee", "only a voting member can lead: `quorate ctl member list` shows them"),
     (
         "mvcc: database space exceeded",
-        "make room by deleting keys and with `quorate ctl compaction`, both of which still work, or start the members with a higher \
+        "free space by deleting keys and with `quorate ctl compaction`, both of which still work, or start the \
+         members with a higher \
          --quota-backend-bytes",
     ),
     (
         COMPACTED,
-        "what was there at that revision is forgotten: ask for the newest (without --rev and --at), or read it from a continuous \
+        "that revision was compacted: read the current one (without --rev and --at), or read it from a continuous \
          backup (--backup=URL)",
     ),
     ("mvcc: required revision is a future revision", "`quorate ctl endpoint status -w json` shows the newest revision"),
-    ("requested lease not found", "it has expired or was revoked: `quorate ctl lease grant` makes a new one"),
+    ("requested lease not found", "it has expired or was revoked: `quorate ctl lease grant` creates a new one"),
     ("request is too large", "split it, or start the members with a higher --max-request-bytes"),
     ("too many operations in txn request", "split it, or start the members with a higher --max-txn-ops"),
-    ("too many requests", "the member has as much to do as it takes: try again, with fewer at a time"),
-    ("user name is empty", "authentication is on: say who you are with --user NAME"),
-    ("permission denied", "`quorate ctl user get NAME --detail`, asked as root, shows what a user may do"),
-    ("root user does not exist", "make it first: `quorate ctl user add root`"),
+    (
+        "too many requests",
+        "the member is overloaded, or a rate limit applies (see `quorate ctl limit list`): retry with fewer requests at a time",
+    ),
+    ("user name is empty", "authentication is enabled: log in with --user NAME"),
+    ("permission denied", "run `quorate ctl user get NAME --detail` as root to see the user's permissions (RBAC)"),
+    ("root user does not exist", "create it first: `quorate ctl user add root`"),
     ("root user does not have root role", "give it the role first: `quorate ctl user grant-role root root`"),
     (
         "no leader",
@@ -120,12 +124,13 @@ const ADVICE: &[(&str, &str)] = &[
     ),
     (
         "request timed out",
-        "it may have been done all the same: look before you repeat it. `quorate ctl endpoint status -w table` with all members in \
+        "the request may still have been applied: check before you repeat it. `quorate ctl endpoint status -w \
+         table` with all members in \
          --endpoints shows which are up",
     ),
     (
         "corrupt cluster",
-        "`quorate ctl alarm list` names the member whose data is damaged; its log says whether it repairs itself, or what to do",
+        "`quorate ctl alarm list` names the member whose data is corrupt; its log says whether it repairs itself, or what to do",
     ),
 ];
 

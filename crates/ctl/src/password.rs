@@ -1,4 +1,4 @@
-//! Passwords asked for at the terminal, or read from whatever the standard input is.
+//! Prompts for passwords at the terminal, or reads them from standard input.
 //!
 //! Invariant: a typed password is never echoed.
 

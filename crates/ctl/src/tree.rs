@@ -56,7 +56,7 @@ const CONSISTENCY: Flag = Flag::new("consistency", Kind::Text, "Linearizable(l) 
 const QUIET_PERIOD: Flag = Flag::new(
     "wait",
     Kind::Text,
-    "MIN[:MAX]: after a change, wait until the keys have rested for MIN, but at most for MAX",
+    "MIN[:MAX]: after a change, wait until no key has changed for MIN, but no longer than MAX",
 )
 .or("500ms:5s");
 
@@ -66,7 +66,7 @@ pub(crate) fn root(program: &str) -> &'static Command<Action> {
 }
 
 static OWN_ROOT: Command<Action> = Command {
-    long: "Talks to a running cluster, as etcdctl does.",
+    long: "The command-line client for a running cluster. It is compatible with etcdctl.",
     inherited: settings::FLAGS,
     shows_inherited: false,
     lesson: "PROGRAM put greeting hello\nPROGRAM get greeting\nPROGRAM --endpoints=10.0.0.1:2379,10.0.0.2:2379 endpoint status -w table",

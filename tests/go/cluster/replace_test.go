@@ -87,7 +87,7 @@ func startWhenAdded(t *testing.T, client *clientv3.Client, s *Server, before []*
 // voters all along, and whoever is replaced stays until the new one has its vote.
 func replaced(t *testing.T, c *Cluster, id string, rest []*Server, writing *load) {
 	client := Client(t, rest...)
-	if text, code := changed(t, rest[0], "member", "replace", id, "m9", "--peer-urls", nowhere, "--wait", "1s"); code != 1 || !strings.Contains(text, "has no vote yet: it does not run at "+nowhere) {
+	if text, code := changed(t, rest[0], "member", "replace", id, "m9", "--peer-urls", nowhere, "--wait", "1s"); code != 1 || !strings.Contains(text, "has no vote yet: it is not running at "+nowhere) {
 		t.Fatalf("a replacement by nobody ends with %d: %s", code, text)
 	}
 	writing.goesOn(t, "a mistyped replacement", 100)
@@ -286,14 +286,14 @@ func TestNobodyLeavesForAMemberThatIsNoSuccessor(t *testing.T) {
 	text, code := replace(first, "m9", second.PeerURL)
 	refused("which is called m1 and not m9", text, code)
 	text, code = replace(first, "m1", second.PeerURL)
-	refused("has a vote of its own and takes nobody's place", text, code)
+	refused("is already a voting member and replaces no other", text, code)
 
 	// The wrong member first, and then the right one.
 	if text, code := replace(first, "m9", s.PeerURL, "--wait", "1ms"); code != 1 || !strings.Contains(text, "repeat this command with --resume") {
 		t.Fatalf("a replacement by nobody ends with %d: %s", code, text)
 	}
 	text, code = replace(second, "m9", s.PeerURL)
-	refused("take it back first with `member remove "+learner(t, client)+"`", text, code)
+	refused("remove it first with `member remove "+learner(t, client)+"`", text, code)
 	// The same command goes on once it is said that it is the same.
 	started := startWhenAdded(t, client, s, c.Members)
 	text, code = replace(first, "m9", s.PeerURL, "--resume")

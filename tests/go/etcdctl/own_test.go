@@ -193,7 +193,7 @@ func TestOurSnapshotReplacesNoDevice(t *testing.T) {
 	if found, statErr := os.Stat(path); statErr != nil || found.Mode()&os.ModeNamedPipe == 0 {
 		t.Errorf("the pipe was replaced: %v, %v", found, statErr)
 	}
-	if err == nil || !strings.Contains(string(text), "is no regular file") {
+	if err == nil || !strings.Contains(string(text), "is not a regular file") {
 		t.Errorf("%v: %s", err, text)
 	}
 }

@@ -82,7 +82,7 @@ func TestARegistrationThatReturnsLeavesItsSuccessorAlone(t *testing.T) {
 	Must(t, err)
 
 	Eventually(t, ReadyLimit, "the return", func() error {
-		if _, since, _ := strings.Cut(old.Stderr.(*Log).Text(), "registering again"); !strings.Contains(since, "waiting for its end") {
+		if _, since, _ := strings.Cut(old.Stderr.(*Log).Text(), "registering again"); !strings.Contains(since, "waiting until that registration ends") {
 			return Wanted("%q", since)
 		}
 		return nil

@@ -68,7 +68,7 @@ func TestTop(t *testing.T) {
 	if seen.State != "healthy" || len(seen.Members) != 1 || seen.Members[0].Role != "leader" {
 		t.Error(text)
 	}
-	if out, err := top(leader.Endpoint(), "--once", "-w", "table"); err == nil || !strings.Contains(out, "simple and json only") {
+	if out, err := top(leader.Endpoint(), "--once", "-w", "table"); err == nil || !strings.Contains(out, "only the output formats simple and json") {
 		t.Errorf("a form that it has not: %s", out)
 	}
 }

@@ -92,7 +92,7 @@ func TestOnlyFailuresInARowWithdraw(t *testing.T) {
 func TestACheckThatHangsIsEnded(t *testing.T) {
 	s := newScene(t)
 	p := s.register("a:1", "--check-timeout=1s", "--check-command=sleep 600 & echo $! >> pids; wait")
-	s.after(p, "it did not end within 1s", 1, 0)
+	s.after(p, "it did not exit within 1s", 1, 0)
 	p.Process.Signal(syscall.SIGTERM)
 	p.endsWith(0, "")
 	first, _ := strconv.Atoi(strings.Fields(s.read("pids"))[0])

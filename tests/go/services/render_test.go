@@ -95,7 +95,7 @@ func TestAFolderHoldsOnlyItsKeysAndSparesOtherFiles(t *testing.T) {
 		Must(t, err)
 	}
 
-	// A file becomes a folder, and a folder a file.
+	// A file becomes a directory, and a directory becomes a file.
 	s.delete("app/a")
 	s.delete("app/d")
 	s.put("app/a/b", "below", "app/d", "flat")
@@ -366,7 +366,7 @@ func TestPruneTakesOverAFolder(t *testing.T) {
 	s.holds("out/a", "1", "out/old/key", absent, "out/.git/HEAD", "theirs")
 
 	s.run(0, "", "render", "other", "--to-folder=out", "--once")
-	s.run(1, "another render writes there", words...)
+	s.run(1, "another render command writes there", words...)
 }
 
 func TestAFileComesBackWithItsMode(t *testing.T) {

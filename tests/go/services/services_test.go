@@ -14,7 +14,7 @@ import (
 	. "quorate/tests/harness"
 )
 
-// scene is a member, a client of it, and a folder in which commands run.
+// scene is a member, a client of it, and a directory in which commands run.
 type scene struct {
 	t      *testing.T
 	server *Server

@@ -1,7 +1,6 @@
-//! A second process that ends a command if this process is killed, since the command's lock or lease is then given to
-//! another.
+//! A guard process that stops a command if this process is killed, because another client then gets the command's lock.
 //!
-//! The guard reads a pipe, which the kernel closes however this process ends. A signal at the parent's death would
+//! The guard reads a pipe, which the kernel closes however this process exits. A signal at the parent's death would
 //! reach only a shell, and not the program that it runs. The guard starts before the command, which carries its mark in
 //! the environment. So a command is found even if this process is killed before it could name it.
 

@@ -1,4 +1,4 @@
-//! Passes on the output of a check, and keeps its last line, which usually says why it has failed.
+//! Forwards the output of a health check, and keeps its last line, which usually says why it has failed.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Commands that run under a lock or for an event.
+//! Runs and supervises child processes, such as a command that runs under a lock or for a watch event.
 //!
 //! A child writes to this process's outputs, and gets no input. Stopping a child also stops the processes that it
 //! started.
@@ -211,7 +211,7 @@ pub async fn run_line(
     match attend(&words, variables, last_line, Orphans::Left, std::future::pending, over).await {
         Ok(true) => Ok(()),
         Ok(false) if is_stopped => Err("it was interrupted".to_owned()),
-        Ok(false) => Err(format!("it did not end within {}", duration_text(timeout))),
+        Ok(false) => Err(format!("it did not exit within {}", duration_text(timeout))),
         Err(fault) => Err(fault.message),
     }
 }

@@ -96,7 +96,7 @@ pub fn answer_with<Action>(
         return None;
     }
     let (typed, before) = words.split_last().map_or(("", words), |(typed, before)| (typed.as_str(), before));
-    // Some shells cannot hand over an empty word.
+    // Some shells cannot pass an empty word.
     let typed = if typed == "\"\"" { "" } else { typed };
     Some(offer(root, before, typed, look_up).answer(question, typed))
 }

@@ -1,10 +1,10 @@
-//! The command line as etcd's tools take it: commands, words and help texts. Flags and values are read by
+//! Parses commands and arguments as etcd's tools do, and prints their help. Flags and values are read by
 //! `quorate_go_compat`.
 //!
 //! The [tree](tree::Command) is the only description of a tool's commands. Parsing, help and errors all derive from it,
 //! so they cannot disagree.
 //!
-//! This is no general parser: which word is the command, where a flag's value ends, and what an error looks like are
+//! This is not a general parser: which word is the command, where a flag's value ends, and what an error looks like are
 //! fixed by what etcd's tools accept and print, down to the suggestions for a misspelt command.
 
 pub mod complete;

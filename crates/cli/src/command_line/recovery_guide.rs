@@ -1,14 +1,14 @@
-//! The guide that leads an operator to one command for each way of losing data.
+//! The disaster recovery guide, which names one command for each way of losing data.
 //!
 //! `quorate --help` shows it, and so does the help of every command that deals with backups, snapshots or restores.
 
 /// The text of the guide.
-pub const GUIDE: &str = "Which command gets the data back?
+pub const GUIDE: &str = "Disaster recovery: which command gets the data back?
   The cluster has lost its quorum, or all its data   quorate recover
-  The whole cluster must go back in time             quorate recover --to=TIME
+  You need a point-in-time restore of the cluster    quorate recover --to=TIME
   You need a copy for a drill or for staging         quorate recover --drill
   Some keys were overwritten or deleted              quorate ctl rollback
-  The only data directory that is left is damaged    quorate utl recover
+  The only remaining data directory is corrupt       quorate utl recover
 
 `quorate utl snapshot restore`, `quorate backup restore` and `--force-new-cluster` are etcd's way,
 which protects no running client: watchers can miss changes, and a lock can get two holders.

@@ -1,4 +1,4 @@
-//! Finds the command that a line of words means, and reads its flags.
+//! Finds the command that the arguments select, and reads its flags.
 //!
 //! Invariant: the order of flags and words does not affect which command is chosen, as long as each flag is known at
 //! the level where it stands.
@@ -152,7 +152,7 @@ pub(super) fn find<Action>(
     }
 }
 
-/// The place of the first word that is neither a flag nor a flag's value. A flag that is not known at this level is
+/// The index of the first word that is neither a flag nor a flag's value. A flag that is not known at this level is
 /// taken to have a value.
 pub(super) fn first_word(flags: &[&'static Flag], arguments: &[String]) -> Option<usize> {
     let mut position = 0;

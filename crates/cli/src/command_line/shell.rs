@@ -1,4 +1,4 @@
-//! Writes the scripts by which shells complete a tool's commands and flags.
+//! Writes the shell completion scripts of a tool.
 //!
 //! A script contains no commands. It asks the program for each completion (see `complete`), so it cannot become
 //! outdated.
@@ -23,15 +23,14 @@ pub const fn completion<Action: Copy>(action: Action) -> Command<Action> {
     command
 }
 
-const EXPLANATION: &str =
-    "Writes a script to the standard output by which a shell completes commands and flags. For this session only:
+const EXPLANATION: &str = "Writes a shell completion script to standard output. To load it for this session only:
 
   bash        source <(PROGRAM completion bash)
   zsh         source <(PROGRAM completion zsh)
   fish        PROGRAM completion fish | source
   PowerShell  PROGRAM completion powershell | Out-String | Invoke-Expression
 
-For every session, put it where the shell looks for such scripts:
+To load it in every session, put it where the shell looks for such scripts:
 
   bash        a file in /etc/bash_completion.d
   zsh         a file that begins with _ in a directory of $fpath, after `autoload -U compinit; compinit` in ~/.zshrc

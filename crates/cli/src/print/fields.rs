@@ -1,4 +1,4 @@
-//! The `fields` form: lines of `"Name" : value`, for scripts that pick lines.
+//! The `fields` output format, which has lines of `"Name" : value`, for scripts that pick lines.
 //!
 //! Keys and values are quoted as Go quotes them, so each field stays on one line.
 

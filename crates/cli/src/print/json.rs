@@ -1,4 +1,4 @@
-//! The JSON form: one line, with the names that etcd's Go types have.
+//! The `json` output format, which is one line with the names that etcd's Go types have.
 //!
 //! Messages are printed by their descriptors. This file has the replies for which etcd's client has types of its own.
 

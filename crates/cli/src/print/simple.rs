@@ -1,4 +1,4 @@
-//! The simple form: what a person at a terminal wants to see, and many scripts read.
+//! The `simple` output format, which is the default. Both people and scripts read it.
 //!
 //! Keys and values are written as raw bytes, unless the user asks for hexadecimal.
 

@@ -1,4 +1,4 @@
-//! The table form of members and endpoints.
+//! The `table` output format, for members and endpoints.
 //!
 //! etcdctl draws no table for other replies. Every row has as many cells as the heading.
 

@@ -1,5 +1,5 @@
-//! `auth apply`: makes the users of a file, and turns authentication on. It can be repeated, and changes only what
-//! differs.
+//! `auth apply`: creates the users and permissions (RBAC) that a file describes, and enables authentication. The
+//! command is idempotent, and changes only what differs.
 
 use std::sync::Arc;
 
@@ -45,7 +45,7 @@ pub(crate) async fn apply(mut run: Invocation) -> Result<(), Failure> {
         && password != without_line_end(password)
     {
         return Err(Failure::input(format!(
-            "the password given for {name} ends in a line break, and would not log in again: remove the break"
+            "the password given for {name} ends in a line break, which would prevent logging in: remove the line break"
         )));
     }
 

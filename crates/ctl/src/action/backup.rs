@@ -1,4 +1,4 @@
-//! `backup start|status|stop`: the cluster's continuous backup.
+//! `backup start|status|stop`: controls the continuous backup, which allows point-in-time recovery.
 //!
 //! The status comes from the replicated state, so all members give the same one. Restores are in `quorate backup`.
 
@@ -16,7 +16,7 @@ use quorate_cli::failure::Failure;
 use quorate_cli::print::write_out;
 use quorate_cli::retention::{Given, describe};
 
-/// How long `start` and `stop` may take, unless a time was set. Both wait for the storage.
+/// How long `start` and `stop` may take, unless a time was set. Both wait for the backup destination.
 const SERIES_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// `backup start`
@@ -69,7 +69,7 @@ fn told(reply: &BackupResponse, action: Action) -> String {
     let state = reply.state.clone().unwrap_or_default();
     let (series, mark) = (state.series.unwrap_or_default(), state.mark.unwrap_or_default());
     if series.url.is_empty() {
-        return "There is no backup: `quorate ctl backup start URL` begins one.\n".to_owned();
+        return "There is no backup: `quorate ctl backup start URL` starts one.\n".to_owned();
     }
 
     let mut lines = settings(&series, &mark);

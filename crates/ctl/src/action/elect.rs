@@ -1,4 +1,4 @@
-//! `elect`: stands for an election, or watches who leads.
+//! `elect`: campaigns in a leader election, or observes its leader.
 //!
 //! Candidates wait in a `queue`. A leader resigns before its process exits normally.
 
@@ -41,7 +41,7 @@ pub(crate) async fn elect(mut run: Invocation) -> Result<(), Failure> {
         }
     };
     let ttl_seconds = match run.values.is_given("ttl").then(|| run.values.int("ttl")) {
-        Some(..=0) => return Err(Failure::arguments("--ttl is not a number of seconds above zero")),
+        Some(..=0) => return Err(Failure::arguments("--ttl must be a number of seconds above zero")),
         Some(given) => given,
         None if command.is_empty() => SESSION_TTL_SECONDS,
         None => COMMAND_TTL_SECONDS,

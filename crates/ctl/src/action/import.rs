@@ -1,5 +1,5 @@
-//! `import`: copies a running etcd into a new member's data directory, and follows its changes until the user types
-//! `cut over`.
+//! `import`: the live migration from etcd. It copies a running etcd into a new member's data directory, and follows its
+//! changes until the user types `cut over`.
 //!
 //! `quorate_datadir::follow` writes the directory. Invariants: revisions stay those of etcd. The directory either has every
 //! change that etcd acknowledged before the import's last request, or does not exist.
@@ -84,7 +84,7 @@ pub(crate) async fn import(mut run: Invocation) -> Result<(), Failure> {
     let (note, next) = (fingerprint_note(&cluster, &built), next_step(&run.values, &directories));
     write_out(format!("Cut over at revision {revision}: {data} is ready.\n{note}{next}\n").as_bytes())?;
 
-    // A client may have written at the last moment. If etcd is stopped by now, there is nothing to learn.
+    // A client may have written at the last moment. If etcd is stopped by now, there is nothing to check.
     match revision::newest(source.client()).await {
         Ok(newest) if newest > revision => Err(Failure::failed(format!(
             "a client still wrote to the old cluster: {data} lacks {}. Stop the client, remove the directory and import again",
@@ -94,7 +94,7 @@ pub(crate) async fn import(mut run: Invocation) -> Result<(), Failure> {
     }
 }
 
-/// Feeds the builder until the cut-over, and returns the state of etcd at that moment.
+/// Feeds the builder until the cut-over, and returns the state of etcd at that time.
 async fn copy_and_follow(source: &mut Source, builder: &mut Builder, cut_over: CutOver) -> Result<End, Failure> {
     let download = builder.claimed().await?;
     let cluster_id = source.download(&download).await?;
@@ -103,7 +103,7 @@ async fn copy_and_follow(source: &mut Source, builder: &mut Builder, cut_over: C
 
     let advice = match cut_over {
         CutOver::Now => String::new(),
-        CutOver::OnOrder => format!(" When nobody writes there any more, type: {CUT_OVER}"),
+        CutOver::OnOrder => format!(" When all clients have stopped writing to etcd, type: {CUT_OVER}"),
     };
     write_out(format!("Copied revision {}, and following.{advice}\n", backup.revision).as_bytes())?;
 
@@ -153,7 +153,7 @@ async fn ordered() {
                 return;
             }
             if !line.is_empty() && stdin().is_terminal() {
-                eprintln!("Type \"{CUT_OVER}\", or end the import with Ctrl-C.");
+                eprintln!("Type \"{CUT_OVER}\", or cancel the import with Ctrl-C.");
             }
         }
     });
@@ -167,5 +167,5 @@ fn revisions(count: i64) -> String {
 }
 
 fn interrupted() -> Failure {
-    Failure::new(failure::INTERRUPTED, "the import was interrupted; the same command begins it again")
+    Failure::new(failure::INTERRUPTED, "the import was interrupted; run the same command to start it again")
 }

@@ -21,7 +21,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) async fn keep(mut run: Invocation) -> Result<(), Failure> {
     let names = run.words().to_vec();
     if names.is_empty() {
-        return Err(Failure::arguments("the names of the members that stay are needed"));
+        return Err(Failure::arguments("member keep needs the names of the members to keep"));
     }
     let sets = run.values.texts("only-pods-of");
     let (mut client, printer) = run.client().await?;
@@ -36,7 +36,7 @@ pub(crate) async fn keep(mut run: Invocation) -> Result<(), Failure> {
         .find(|name| !kept.iter().any(|member| member.name == **name && (!member.is_learner || member.is_replica)));
     if let (Some(name), false) = (unknown, leaving.is_empty()) {
         return Err(Failure::failed(format!(
-            "no member with a vote is named {name:?}, and no replica (see `member list`). Nothing was removed"
+            "no voting member or replica is named {name:?} (see `member list`). Nothing was removed"
         )));
     }
 

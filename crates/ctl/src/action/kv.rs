@@ -38,7 +38,9 @@ pub(crate) async fn get(run: Invocation) -> Result<(), Failure> {
 pub(crate) async fn get_at(run: Invocation) -> Result<(), Failure> {
     let at = match run.values.text("at") {
         "" => None,
-        _ if run.values.is_given("rev") => return Err(Failure::arguments("`--at` and `--rev` both say when")),
+        _ if run.values.is_given("rev") => {
+            return Err(Failure::arguments("`--at` and `--rev` cannot be set at the same time, choose one"));
+        }
         text => Some(point(text)?),
     };
     if run.values.text("backup").is_empty() { get_as_of(run, at).await } else { get_from_backup(run, at).await }

@@ -1,4 +1,4 @@
-//! Lines of commands typed or piped in: reading them, and splitting one into words.
+//! Reads lines of commands from a terminal or a pipe, and splits them into words.
 //!
 //! A line counts only with its line feed, so that truncated input is never taken for complete.
 

@@ -65,7 +65,7 @@ pub(crate) fn canceled() -> Failure {
     Failure::failed("context canceled")
 }
 
-/// Waits until the turn is lost, and returns why. `expired` is the failure for the end of the session.
+/// Waits until the lock is lost, and returns why. `expired` is the failure for the end of the session.
 async fn loss(session: &mut Session, place: &Place, heeds_key: bool, expired: Failure) -> Failure {
     let deletion = await_deletion(session, place.clone());
     tokio::select! {
@@ -73,7 +73,7 @@ async fn loss(session: &mut Session, place: &Place, heeds_key: bool, expired: Fa
         is_lease_gone = deletion, if heeds_key => match is_lease_gone {
             Ok(true) => expired,
             Err(unseen) => unseen,
-            Ok(false) => Failure::failed(format!("{} was deleted, so another client may have the turn", word::from_bytes(&place.key))),
+            Ok(false) => Failure::failed(format!("{} was deleted, so another client may have taken over", word::from_bytes(&place.key))),
         },
     }
 }
@@ -92,7 +92,7 @@ pub(super) async fn hold(
     }
 }
 
-/// Keeps the turn until the command is done. With `stops`, its signals end the command, and so does the loss of the
+/// Holds the lock until the command exits. With `stops`, its signals stop the command, and so does the loss of the
 /// session or the key. Without it the command runs on, as under etcdctl.
 pub(super) async fn run_command(
     session: &mut Session,
@@ -117,8 +117,8 @@ pub(super) async fn run_command(
     };
 
     if let Err(error) = leave(&mut session.client(), place).await {
-        // What was done is done, whoever hears of it.
-        eprintln!("{key} is free when its lease has ended: {}", error.message);
+        // The command has already run, so a failed release does not change the exit code.
+        eprintln!("{key} will be released when its lease expires: {}", error.message);
     }
     ran.map(drop).map_err(|fault| Failure::new(fault.code, fault.message))
 }

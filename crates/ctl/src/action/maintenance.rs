@@ -1,4 +1,4 @@
-//! `compaction`.
+//! `compaction`: discards the history of keys before a revision.
 //!
 //! The command compacts only at the revision that the user names.
 

@@ -1,4 +1,4 @@
-//! `make-mirror`: copies a cluster's keys to another, and goes on with every change.
+//! `make-mirror`: copies a cluster's keys to another cluster, and then forwards every change.
 //!
 //! Invariants: revisions reach the destination in order. The changes of one revision arrive together, unless they
 //! exceed the limits of a transaction. The mirror never writes into the range that it copies.
@@ -109,7 +109,7 @@ struct Mirror<'run> {
     renaming: Renaming,
     operations_max: usize,
     copied: &'run AtomicI64,
-    /// Source and destination are one cluster, and a key may be copied to a place that is copied, too.
+    /// Source and destination are one cluster, and a key may be copied into the range that is being copied.
     is_one_cluster: bool,
 }
 
@@ -135,8 +135,7 @@ impl Mirror<'_> {
         }
     }
 
-    /// Refuses to write into what is copied: the copy would be copied again without end, or take the place of another
-    /// key.
+    /// Refuses to write into the source range, where the copy would be copied again endlessly, or overwrite another key.
     fn ensure_outside(&self, copy: &[u8]) -> Result<(), Failure> {
         if !self.is_one_cluster || !self.renaming.is_in_source(copy) {
             return Ok(());

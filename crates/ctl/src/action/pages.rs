@@ -1,4 +1,4 @@
-//! The keys with a prefix as of one revision, read by pages.
+//! Reads the keys with a prefix at one revision, page by page.
 //!
 //! Invariant: all pages are of the same revision, whatever is written meanwhile.
 

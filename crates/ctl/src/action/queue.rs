@@ -1,7 +1,7 @@
 //! The waiting queue of `lock`, `elect` and `register`, which works through any member that answers.
 //!
-//! [`quorate_store::kv::lock_queue`] decides whose turn it is. In addition, a turn counts only while the session is
-//! certain to be alive.
+//! [`quorate_store::kv::lock_queue`] decides which client is first. In addition, a client holds the lock only while its
+//! session is certain to be alive.
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{
@@ -84,7 +84,7 @@ pub(crate) async fn await_turn(
     Ok(turn.filter(|_| session.is_certain()))
 }
 
-/// Waits until the key of a place is gone. Returns whether the session's lease is known to have ended, too.
+/// Waits until the key of a place is gone. Returns whether the session's lease is known to have expired, too.
 ///
 /// # Errors
 /// The cluster has refused to show the key for a whole TTL, so it may be gone unnoticed.
@@ -93,12 +93,12 @@ pub(crate) fn await_deletion(session: &Session, place: Place) -> impl Future<Out
     session.following(move |mut client| {
         let place = place.clone();
         async move {
-            // A right that is taken and given again, as a script may do, ends no turn.
+            // A permission that a script revokes and grants again must not make the client lose its lock.
             let mut refused_since = None;
             loop {
                 let asked = Instant::now();
                 let Err(failure) = place.await_end(&mut client).await else { break };
-                let message = format!("{} is not looked after: {}", word::from_bytes(&place.key), failure.message);
+                let message = format!("cannot watch {}: {}", word::from_bytes(&place.key), failure.message);
                 match refused_since.filter(|_| asked.elapsed() < ttl) {
                     Some(since) if asked >= since + ttl => return Err(Failure::failed(message)),
                     Some(_) => {}

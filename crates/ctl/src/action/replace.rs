@@ -115,7 +115,8 @@ impl Replacement {
             (Some(old), None) if old.is_learner || has_one_of(old, &self.peer_urls) => {
                 self.client.reach_also(list.members.iter().flat_map(|member| &member.client_ur_ls));
                 self.remove().await?;
-                // It may be the one that was asked so far, and still answer for a moment: the next change is for the others.
+                // The removed member may be the current endpoint and still answer briefly, but the next change must go
+                // to another.
                 while self.list_until_answered().await?.header.unwrap_or_default().member_id == self.id {
                     self.client.leave_endpoint();
                     sleep(LOOK_INTERVAL).await;
@@ -131,8 +132,8 @@ impl Replacement {
         }
     }
 
-    /// Why a member that has the new one's URL is not to be waited for. No list says in whose place a learner was
-    /// added.
+    /// Returns why the command must not wait for a member that already has the new URL. The member list does not say
+    /// which member a learner replaces.
     fn refusal(&self, holder: &pb::Member, is_old_there: bool) -> Option<String> {
         let Self { id: old, name, .. } = self;
         let (id, urls) = (holder.id, self.peer_urls.join(","));
@@ -146,16 +147,13 @@ impl Replacement {
         if !holder.is_learner {
             return is_old_there.then(|| {
                 format!(
-                    "{urls} belongs to member {id:x}, which has a vote of its own and takes nobody's place: give the URL of a \
-                     new member, or take {old:x} out with `member remove {old:x}`"
+                    "{urls} belongs to member {id:x}, which is already a voting member and replaces no other: give the URL of a new member, or remove {old:x} with `member remove {old:x}`"
                 )
             });
         }
         (!self.resumes).then(|| {
             format!(
-                "{urls} belongs to learner {id:x}, which may take a member's place as soon as it runs, and not that of \
-                 {old:x}. If `member replace {old:x}` added it, repeat this command with --resume; else take it back first \
-                 with `member remove {id:x}`"
+                "{urls} belongs to learner {id:x}, which may have been added to replace a member other than {old:x}. If `member replace {old:x}` added it, repeat this command with --resume; otherwise, remove it first with `member remove {id:x}`"
             )
         })
     }
@@ -185,7 +183,7 @@ impl Replacement {
             }
             if Instant::now() >= until {
                 let message = format!(
-                    "no member answers any more ({error}). The leader goes on with the replacement by itself: see `member list` \
+                    "no member answers any more ({error}). The leader continues the replacement by itself: see `member list` \
                      with the --endpoints of another member, and repeat this command there with --resume if {:x} is still on it",
                     self.id
                 );
@@ -196,7 +194,7 @@ impl Replacement {
         }
     }
 
-    /// Adds the new member, in the place of a voter unless `replaces` is 0.
+    /// Adds the new member. It replaces a voter unless `replaces` is 0.
     async fn add(&mut self, replaces: u64) -> Result<u64, Failure> {
         let peer_ur_ls = self.peer_urls.clone();
         let request = pb::MemberAddRequest { peer_ur_ls, is_learner: true, auto_promote: true, replaces };
@@ -241,7 +239,7 @@ impl Replacement {
             let Self { id, name, .. } = self;
             let message = format!(
                 "{name} has its vote, but not that of {id:x}, which is still a member: it was added for something else. See \
-                 `member list`; if there is one voter too many now, take {id:x} out with `member remove {id:x}`"
+                 `member list`; if there is one voter too many now, remove {id:x} with `member remove {id:x}`"
             );
             return Err(Failure::failed(message));
         }
@@ -259,8 +257,9 @@ impl Replacement {
                 Some(member) if !member.is_learner && !member.name.is_empty() => return Ok(()),
                 Some(_) if Instant::now() >= deadline => {
                     let message = format!(
-                        "member {new:x} has no vote yet: it does not run at {}, or still takes the data. Nothing else \
-                         changes meanwhile. Start it and repeat this command with --resume, or take it back with `member remove \
+                        "member {new:x} has no vote yet: it is not running at {}, or is still catching up. Nothing \
+                         else changes in the meantime. Start it and repeat this command with --resume, or remove it \
+                         with `member remove \
                          {new:x}`",
                         self.peer_urls.join(",")
                     );

@@ -64,7 +64,7 @@ async fn at(client: &mut Client, unix_s: i64) -> Result<i64, Failure> {
     let message = match client.ask(RevisionQuestion { unix_s, ..Default::default() }).await? {
         RevisionAnswer { revision: revision @ 1.., .. } => return Ok(revision),
         RevisionAnswer { earlier_unix_s: earlier @ 1.., later_unix_s: later, .. } => format!(
-            "the cluster has thinned out its notes of that time. Say {} or {}, or use a backup (--backup=URL)",
+            "the cluster no longer has exact timestamps for that period. Specify {} or {}, or use a backup (--backup=URL)",
             time(earlier),
             time(later)
         ),

@@ -1,4 +1,4 @@
-//! `rollback`: gives the keys with a prefix the values that they had at an earlier revision.
+//! `rollback`: does a point-in-time restore of the keys with a prefix, by writing their earlier values.
 //!
 //! A key that another client changes after the comparison is not written. A key that is or was on a lease is left
 //! alone, because it reflects the life of a running program.
@@ -61,7 +61,7 @@ pub(crate) async fn rollback(mut run: Invocation) -> Result<(), Failure> {
         (counted(writing.count as u64, "key"), counted(writing.revisions.len() as u64, "transaction"));
     write_out(format!("Rolled back {keys} in {transactions}.\n").as_bytes())?;
     if let Err(error) = written {
-        let message = format!("{error}; the rest was not written: look at it with --dry-run, and try again");
+        let message = format!("{error}; the rest was not written: check it with --dry-run, and try again");
         return Err(Failure::failed(message));
     }
     let reasons = [
@@ -96,7 +96,8 @@ async fn kept(client: &mut Client, prefix: &[u8], point: Point) -> Result<(i64, 
     Ok((revision, Former::Kept(Pages::new(prefix, revision))))
 }
 
-/// The same from a backup. A rollback deletes what a moment lacks, so the moment must be the wanted one.
+/// Reads the earlier values from a backup. A rollback deletes the keys that a restore point lacks, so the restore point
+/// must be exactly the wanted one.
 async fn restored(
     run: &Invocation,
     client: &mut Client,
@@ -105,7 +106,7 @@ async fn restored(
 ) -> Result<(i64, Former), Failure> {
     let (restored, outcome) = Restored::at(point.into(), &run.values).await?;
     if let (Point::Time { .. }, Some(doubt)) = (point, &outcome.plan.doubt) {
-        return Err(Failure::failed(format!("{doubt} Say an earlier time, or --to={}", outcome.reached.revision)));
+        return Err(Failure::failed(format!("{doubt} Specify an earlier time, or --to={}", outcome.reached.revision)));
     }
 
     let (run_of_moment, is_chosen) = (&outcome.plan.run, !run.values.text("backup-order").is_empty());
@@ -113,7 +114,8 @@ async fn restored(
         let own_id = client.ask(pb::MemberListRequest::default()).await?.header.unwrap_or_default().cluster_id;
         if manifest.cluster_id != own_id {
             return Err(Failure::failed(format!(
-                "that moment is of cluster {:x}, and this is cluster {own_id:x}. {others} To write those values here, add \
+                "that restore point belongs to cluster {:x}, and this is cluster {own_id:x}. {others} To write \
+                 those values here, add \
                  --backup-order={}",
                 manifest.cluster_id, run_of_moment.directory
             )));

@@ -1,4 +1,4 @@
-//! Whether two clients speak to one cluster, however many members, proxies and names lie between.
+//! Tests whether two clients are connected to the same cluster, even through different members, proxies or host names.
 //!
 //! The test writes no key.
 
@@ -9,7 +9,7 @@ use quorate_cli::failure::CallError;
 
 /// How long the lease lives that is asked about, if nobody can end it, in seconds.
 const PROBE_TTL_SECONDS: i64 = 60;
-/// What a store says to whoever asks for a lease a second time.
+/// The error for granting a lease whose ID already exists.
 const LEASE_EXISTS: &str = "etcdserver: lease already exists";
 
 /// Grants a lease through one client, and looks for it through the other. Cluster IDs cannot decide this, since all

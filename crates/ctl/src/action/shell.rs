@@ -1,4 +1,4 @@
-//! `completion` and `man`: texts for the shell and for the manual, made from the tree of commands.
+//! `completion` and `man`: write shell completion scripts and man pages from the tree of commands.
 //!
 //! `command_line::shell` and `command_line::manual` generate the texts. Neither command needs a server.
 

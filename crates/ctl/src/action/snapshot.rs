@@ -1,4 +1,4 @@
-//! `snapshot save`: a member's whole state in a file.
+//! `snapshot save`: saves a member's whole state to a file.
 //!
 //! Invariant: the file appears under its name only when it is complete and synced.
 
@@ -42,7 +42,7 @@ pub(crate) async fn save(mut run: Invocation) -> Result<(), Failure> {
     let mut client = Client::new(&settings).await.map_err(|failure| interrupted(failure.message))?;
     // A file in the place of a device, such as /dev/null, would be there for every program.
     if std::fs::metadata(&place).is_ok_and(|found| !found.is_file() && !found.is_dir()) {
-        return Err(interrupted(format!("{path} is no regular file")));
+        return Err(interrupted(format!("{path} is not a regular file")));
     }
     let is_replaced = Path::new(&place).exists();
     let file = open_alone(Path::new(&part_place));
@@ -65,7 +65,7 @@ pub(crate) async fn save(mut run: Invocation) -> Result<(), Failure> {
         })?;
         let keep = std::fs::rename(&part_place, &place).and_then(|()| sync_directory(Path::new(&place)));
         keep.map_err(|error| {
-            // In Go's words, which look at the place before the system does.
+            // Go checks the target itself before it renames, and reports this text for a directory.
             let reason = if Path::new(&place).is_dir() { "file exists".to_owned() } else { io_text::reason(&error) };
             interrupted(format!("could not rename {part} to {path} (rename {part} {path}: {reason})"))
         })?;

@@ -1,4 +1,4 @@
-//! `txn`: a transaction read line by line.
+//! `txn`: reads a transaction line by line, and sends it.
 //!
 //! `comparison` parses the conditions, and `kv` the operations. Nothing is sent until all three parts are read
 //! completely.

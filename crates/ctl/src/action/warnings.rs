@@ -1,4 +1,4 @@
-//! The warnings of `health`: dangers in a cluster that still serves.
+//! The warnings of `health`: risks in a cluster that is still available.
 //!
 //! Invariant: a warning rests on what a member has reported. A member that cannot report something, because of its
 //! release or the caller's permissions, is left out of that comparison. No warning changes the exit code.
@@ -134,7 +134,7 @@ fn own_certificates(flags: &Values, now_s: i64) -> Vec<String> {
         certificates.map_while(Result::ok).filter_map(|der| CertificateNames::read(&der)).map(|names| names.not_after)
     };
 
-    // A chain is valid until its first certificate expires, and a bundle of authorities until its last one does.
+    // A chain is valid until its first certificate expires, and a CA bundle until its last one does.
     let files = [("cert", "certificate", ends("cert").min()), ("cacert", "CA certificate", ends("cacert").max())];
     let warning = |(flag, what, end): (&str, &str, Option<i64>)| {
         Some(format!("the {what} in {} {}: replace it", flags.text(flag), expiry(end?, now_s)?))

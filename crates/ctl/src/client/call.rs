@@ -1,4 +1,4 @@
-//! Which request goes to which method of which service, and whether it may be sent again.
+//! Maps each request to its gRPC method, and says whether it may be retried.
 //!
 //! Invariant: a request that is not idempotent is [`Repeat::Never`]. A lease grant is the exception, since a surplus
 //! lease expires by itself.

@@ -1,4 +1,4 @@
-//! Why a call over a channel failed, and the words that `ctl` and `bench` have for it.
+//! The reasons why a call over a channel fails, and the error texts of `ctl` and `bench` for them.
 //!
 //! Scripts may compare these codes and texts, so they stay as they were released.
 

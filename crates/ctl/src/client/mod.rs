@@ -146,7 +146,7 @@ impl Client {
         Ok(client)
     }
 
-    /// The deadline of a command that starts at this moment.
+    /// The deadline of a command that starts now.
     pub(crate) fn command_deadline(&self) -> Deadline {
         deadline_after(self.settings.command_timeout)
     }
@@ -414,7 +414,7 @@ impl Client {
         }
     }
 
-    /// Makes the next call connect anew, to another endpoint if there are several.
+    /// Makes the next call reconnect, to another endpoint if there are several.
     pub(crate) fn leave_endpoint(&mut self) {
         self.channel = None;
         self.preferred = (self.preferred + 1) % self.route.targets.len();

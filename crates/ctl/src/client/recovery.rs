@@ -1,4 +1,4 @@
-//! How a call, a renewal or a watch gets going again after an error.
+//! Decides how a call, a lease renewal or a watch recovers from an error.
 //!
 //! All three ask [`Client::recover`], whether the error came as a status or as the reason of a cancelled watch.
 

@@ -1,4 +1,4 @@
-//! Leases that are kept alive: one renewal at a time, or for as long as a session lives.
+//! Keeps leases alive, either for one renewal or for as long as a session lives.
 //!
 //! Invariant: a session counts as lost as soon as its lease may have expired, without waiting for the server to say so.
 //! The holder of a lock must stop by then.
@@ -210,7 +210,7 @@ impl Session {
         let request = pb::LeaseRevokeRequest { id: self.lease };
         let revoke = |mut client: Client| async move {
             match client.call(request, deadline).await {
-                // It was lost a moment ago, or another member was faster.
+                // It has just been lost, or another member was faster.
                 Err(error) if error.message == NO_LEASE => Ok(()),
                 revoked => revoked.map(drop),
             }

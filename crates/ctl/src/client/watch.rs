@@ -33,7 +33,7 @@ type Stream = (mpsc::Sender<pb::WatchRequest>, Replies);
 /// A watch of one range.
 pub struct Watch {
     client: Client,
-    /// As it would have to be created at this moment: it begins behind the last event that was delivered.
+    /// The request that would create the watch now. It starts after the last event that was delivered.
     create: pb::WatchCreateRequest,
     stream: Option<Stream>,
     /// Each message asks how far the watch is.
@@ -164,7 +164,7 @@ impl Watch {
                 (0, reason) => reason.to_owned(),
                 _ => COMPACTED.to_owned(),
             };
-            // A watch that was never made has no place in the history of the cluster.
+            // A watch that was never created has no revision to report.
             let header = reply.header.filter(|_| reply.compact_revision != 0 || !reply.created);
             let compact_revision = reply.compact_revision;
             return Some(WatchReply { header, events: Vec::new(), compact_revision, ended: Some(ended) });

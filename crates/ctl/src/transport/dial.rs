@@ -144,7 +144,7 @@ impl AsyncRead for Greeted {
                 Ok(()) => failed("http2: frame too large"),
             };
             if let Some((verdict, greeting)) = verdict.and_then(|verdict| Some((verdict, self.greeting.take()?))) {
-                // Whoever waited for it may have given up.
+                // The caller that waited for the result may have timed out.
                 let _ = greeting.send(verdict);
             }
         }

@@ -1,4 +1,4 @@
-//! Finds servers and opens connections to them. The clients of the v3 and the v2 API both stand on this.
+//! Finds servers and opens connections to them. The clients of the v3 and the v2 API both use it.
 
 mod dial;
 mod srv;

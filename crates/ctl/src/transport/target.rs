@@ -22,7 +22,7 @@ pub(crate) enum Protection {
     Never,
     /// If the settings have anything to say about TLS.
     IfConfigured,
-    /// Always; without settings by the system's trusted authorities.
+    /// TLS is always used. Without TLS flags, the system's CAs are trusted.
     Always,
 }
 

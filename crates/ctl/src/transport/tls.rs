@@ -47,7 +47,7 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Reads the files. Without a file of authorities the system's are trusted.
+    /// Reads the files. Without a CA file, the system's CAs are trusted.
     ///
     /// # Errors
     /// A file that cannot be read or does not hold what it should, half a key pair; in the words of Go's libraries.
@@ -75,7 +75,8 @@ impl Tls {
     /// Why the handshake failed.
     pub(crate) async fn protect(&self, stream: impl Transport + 'static, host_name: &str) -> Result<Stream, String> {
         let name = if self.server_name.is_empty() { host_name } else { &self.server_name };
-        let name = ServerName::try_from(name.to_owned()).map_err(|_| format!("tls: {name:?} is no server name"))?;
+        let name =
+            ServerName::try_from(name.to_owned()).map_err(|_| format!("tls: {name:?} is not a valid server name"))?;
         let mut config = self.config.current();
         if self.speaks_http1 {
             Arc::make_mut(&mut config).alpn_protocols = vec![b"http/1.1".to_vec()];

@@ -1,4 +1,4 @@
-//! `auth`, `role` and `user`.
+//! The flags and help of `auth`, `role` and `user`, which manage authentication and RBAC.
 
 use super::{AUTHENTICATION, Action, leaf, topic};
 use crate::action::{accounts, auth, role, user};
@@ -20,15 +20,24 @@ pub(super) const AUTH: Command<Action> = topic!("auth", "Enable or disable authe
 
 /// `auth` with the additional subcommands of `quorate ctl`.
 pub(super) const OWN_AUTH: Command<Action> = AUTH.children(&[
-    leaf("apply <file>", "Makes the users of a file, and enables authentication", &accounts::apply)
-        .long(
-            "The file is JSON: {\"root\": {\"password-file\": \"root.txt\"}, \"web\": {\"password-file\": \"web.txt\", \
-             \"readwrite\": [\"web/\"], \"read\": [\"config/\"]}}. Each user gets a role of its name with exactly these \
-             prefixes. Other users and roles stay as they are. The command can be repeated. It sets the \
-             passwords of the file again. In a path, {folder}/ stands for the directory of the file.",
-        )
-        .flags(&[Flag::new("unless-enabled", Kind::Bool, "do nothing if authentication is on already; needs no user")])
-        .lesson("PROGRAM --user=root auth apply users.json"),
+    leaf(
+        "apply <file>",
+        "Sets up users and permissions (RBAC) from a file, and enables authentication",
+        &accounts::apply,
+    )
+    .long(
+        "The file is JSON: {\"root\": {\"password-file\": \"root.txt\"}, \"web\": {\"password-file\": \"web.txt\", \
+             \"readwrite\": [\"web/\"], \"read\": [\"config/\"]}}. Each user gets a role of the same name, with \
+             permissions for exactly these prefixes. Other users and roles are not changed. The command is safe to \
+             repeat, and sets the passwords again each time. In a path, {folder}/ stands for the directory of the \
+             file.",
+    )
+    .flags(&[Flag::new(
+        "unless-enabled",
+        Kind::Bool,
+        "do nothing if authentication is already enabled; this needs no --user",
+    )])
+    .lesson("PROGRAM --user=root auth apply users.json"),
     AUTH_DISABLE,
     AUTH_ENABLE,
     AUTH_STATUS,

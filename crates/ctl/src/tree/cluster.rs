@@ -16,32 +16,32 @@ const BACKUP_START_FLAGS: [Flag; 4] = [
     KEEP,
     KEEP_HOURLY,
     KEEP_DAILY,
-    Flag::new("unencrypted", Kind::Bool, "Go on without encryption, after the members' key file was taken away"),
+    Flag::new("unencrypted", Kind::Bool, "Continue without encryption after the members' key file has been removed"),
 ];
 
-pub(super) const BACKUP: Command<Action> = Command::parent("backup", "Backs the cluster up continuously", &[])
+pub(super) const BACKUP: Command<Action> = Command::parent("backup", "Manages the continuous backup, for point-in-time recovery", &[])
     .group(CLUSTER)
-    .long("Uploads every change as it happens, so that the cluster or some keys can go back to any restore point.")
+    .long("The continuous backup uploads every change to an object store or a directory. It allows point-in-time recovery of the whole cluster or of some keys.")
     .with_recovery_guide()
     .children(&[
         leaf(
             "start [url]",
-            "Begins to upload every change to s3://, gs://, az:// or a directory that all members have",
+            "Starts a backup to a destination: s3://, gs://, az:// or a directory that all members share",
             &backup::start,
         )
         .flags(&BACKUP_START_FLAGS)
         .with_recovery_guide()
         .lesson("PROGRAM backup start s3://backups/prod\nPROGRAM backup start /mnt/backup --keep=24h"),
-        leaf("status", "Says what can be restored, and fails if the newest changes cannot", &backup::status)
+        leaf("status", "Shows the restore points, and fails if the newest changes cannot be restored", &backup::status)
             .with_recovery_guide()
             .lesson("PROGRAM backup status"),
-        leaf("stop", "Uploads the last changes and ends the backup; what is uploaded stays", &backup::stop)
+        leaf("stop", "Uploads the last changes and stops the backup; the uploaded data is kept", &backup::stop)
             .with_recovery_guide()
             .lesson("PROGRAM backup stop"),
     ]);
 
 pub(super) const IMPORT: Command<Action> =
-    leaf("import --data-dir {output dir} [options]", "Moves in while etcd runs", &import::import)
+    leaf("import --data-dir {output dir} [options]", "Migrates a running etcd cluster to Quorate", &import::import)
         .group(CLUSTER)
         .long(
             "Copies a running etcd (3.4 to 3.8) into the data directory of a new member, and follows every change \
@@ -55,7 +55,11 @@ pub(super) const IMPORT: Command<Action> =
             TOKEN,
             PEER_URLS,
             NAME,
-            Flag::new("now", Kind::Bool, "Cut over as soon as everything is there, without being told"),
+            Flag::new(
+                "now",
+                Kind::Bool,
+                "Cut over as soon as the copy has caught up, without waiting for a confirmation",
+            ),
         ])
         .lesson("PROGRAM --endpoints=10.0.0.1:2379 import --data-dir=new");
 
@@ -145,25 +149,25 @@ pub(super) const SNAPSHOT: Command<Action> = Command {
 };
 
 pub(super) const HEALTH: Command<Action> =
-    leaf("health [options]", "Says whether the cluster serves, once or as it changes", &endpoint::cluster_health)
+    leaf("health [options]", "Checks the health of the cluster, once or continuously", &endpoint::cluster_health)
         .group(CLUSTER)
         .flags(&[
             CLUSTER_FLAG,
-            Flag::new("interval", Kind::Duration, "how long to wait between two rounds").or("10s"),
-            Flag::new("watch", Kind::Bool, "ask again and again, and show what changes"),
+            Flag::new("interval", Kind::Duration, "time between two checks").or("10s"),
+            Flag::new("watch", Kind::Bool, "keep checking, and show each change"),
         ])
         .lesson("PROGRAM health --cluster\nPROGRAM health --watch --interval=5s");
 
 pub(super) const TOP: Command<Action> =
-    leaf("top [options]", "Shows members, rates, latencies and alarms, again and again", &top::top)
+    leaf("top [options]", "Shows a live view of members, request rates, latencies and alarms", &top::top)
         .group(CLUSTER)
         .flags(&[
-            Flag::new("interval", Kind::Duration, "Time between two looks").or("2s"),
-            Flag::new("once", Kind::Bool, "Look twice, print once and end"),
+            Flag::new("interval", Kind::Duration, "Time between two refreshes").or("2s"),
+            Flag::new("once", Kind::Bool, "Take two samples, print the result and exit"),
             Flag::new(
                 "by",
                 Kind::Text,
-                "Show the heaviest keys, prefixes, users, addresses or clients instead of the members",
+                "Show the busiest keys, prefixes, users, addresses or clients instead of the members",
             )
             .offering(Hint::OneOf(&["keys", "prefixes", "users", "addresses", "clients"])),
             Flag::new("last", Kind::Text, "With --by: the last minute, hour or day")
@@ -172,6 +176,6 @@ pub(super) const TOP: Command<Action> =
             Flag::new("sort", Kind::Text, "With --by: sort by calls, bytes or work")
                 .or("calls")
                 .offering(Hint::OneOf(&["calls", "bytes", "work"])),
-            Flag::new("rows", Kind::Uint, "With --by: the most rows; 0 for all").or("20"),
+            Flag::new("rows", Kind::Uint, "With --by: maximum number of rows; 0 for all").or("20"),
         ])
         .lesson("PROGRAM top\nPROGRAM top --by=clients\nPROGRAM top --by=prefixes --last=hour --sort=bytes --once");

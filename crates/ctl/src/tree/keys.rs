@@ -1,4 +1,4 @@
-//! `get`, `put`, `del`, `txn`, `compaction` and `watch`.
+//! The flags and help of the commands that read, write and watch keys and their history.
 
 use super::{Action, CONSISTENCY, KEY_VALUE, leaf};
 use crate::action::{history, kv, maintenance, revision, rollback, txn, watch};
@@ -6,9 +6,9 @@ use quorate_cli::command_line::tree::{Command, Lookup};
 use quorate_cli::restored::{BACKUP, KEY_FILE, ORDER_OF_BACKUP};
 use quorate_go_compat::flags::{Flag, Hint, Kind};
 
-/// With what etcdctl does not have: the first four.
+/// The flags of `get`. etcdctl has all of them except the first four.
 const OWN_GET_FLAGS: &[Flag] = &[
-    Flag::new("at", Kind::Text, "Read what was there at a time: \"10m ago\" or \"2026-12-24T10:15:00Z\""),
+    Flag::new("at", Kind::Text, "Read the keys as of a point in time: \"10m ago\" or \"2026-12-24T10:15:00Z\""),
     BACKUP,
     KEY_FILE,
     ORDER_OF_BACKUP,
@@ -125,42 +125,43 @@ pub(super) const COMPACTION: Command<Action> = Command {
         .lesson("PROGRAM compaction 1234")
 };
 
-pub(super) const HISTORY: Command<Action> = leaf("history <key>", "Shows each value that a key had", &history::history)
-    .completing(Lookup::Key)
-    .group(KEY_VALUE)
-    .long("Shows each value that a key had, with its revision and its author, since the last compaction.")
-    .flags(&[
-        BACKUP,
-        KEY_FILE,
-        ORDER_OF_BACKUP,
-        Flag::new("at", Kind::Text, "With --backup: the time or revision up to which it is read"),
-    ])
-    .lesson("PROGRAM history greeting\nPROGRAM history greeting --backup=s3://backups/prod --at=\"20h ago\"");
+pub(super) const HISTORY: Command<Action> =
+    leaf("history <key>", "Shows the earlier values of a key", &history::history)
+        .completing(Lookup::Key)
+        .group(KEY_VALUE)
+        .long("Shows each value that a key has had since the last compaction, with its revision and its author.")
+        .flags(&[
+            BACKUP,
+            KEY_FILE,
+            ORDER_OF_BACKUP,
+            Flag::new("at", Kind::Text, "With --backup: the time or revision up to which the history is read"),
+        ])
+        .lesson("PROGRAM history greeting\nPROGRAM history greeting --backup=s3://backups/prod --at=\"20h ago\"");
 
 pub(super) const REVISION: Command<Action> =
-    leaf("revision [options]", "Shows the revision of now or of a time", &revision::revision)
+    leaf("revision [options]", "Shows the current revision, or the revision at a point in time", &revision::revision)
         .group(KEY_VALUE)
-        .long("Shows the newest revision, or that of an earlier time: nothing that was written later is in it.")
+        .long("Shows the current revision, or the revision at an earlier time. That revision contains no later write.")
         .flags(&[Flag::new("at", Kind::Text, "time, such as \"10m ago\" or \"2026-12-24T10:15:00Z\"")])
         .lesson("PROGRAM revision\nPROGRAM get config/ --prefix --rev=$(PROGRAM revision --at=\"10m ago\")");
 
 pub(super) const ROLLBACK: Command<Action> = leaf(
     "rollback <prefix> --to=<revision or time>",
-    "Gives keys the values that they had earlier",
+    "Restores the keys below a prefix to an earlier point in time",
     &rollback::rollback,
 )
 .completing(Lookup::Key)
 .with_recovery_guide()
 .group(KEY_VALUE)
 .long(
-    "Gives the keys with a prefix the values that they had at an earlier revision or time, and shows what it changes.
+    "Does a point-in-time restore of the keys with a prefix, to an earlier revision or time, and shows what it changes.
 
-Keys that did not exist then are deleted. A key that another client changes at the same time is left and named, and so
-are keys on leases. `history` shows the revisions of a key. After a compaction only a backup has older ones: --backup.
+Keys that did not exist then are deleted. The command skips and reports keys that have leases, and keys that another
+client changes at the same time. `history` shows the revisions of a key. For compacted revisions, use --backup.
 ",
 )
 .flags(&[
-    Flag::new("to", Kind::Text, "revision or time whose values are written again, such as 1234 or \"10m ago\""),
+    Flag::new("to", Kind::Text, "revision or time to restore, such as 1234 or \"10m ago\""),
     Flag::new("dry-run", Kind::Bool, "only show what would be written"),
     BACKUP,
     KEY_FILE,

@@ -1,4 +1,4 @@
-//! `lease`.
+//! The flags and help of `lease`.
 
 use super::{Action, KEY_VALUE, leaf, topic};
 use crate::action::lease;

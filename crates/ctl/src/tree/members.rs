@@ -1,4 +1,4 @@
-//! `member`.
+//! The flags and help of `member`.
 
 use super::{Action, CLUSTER, CONSISTENCY, leaf, topic};
 use crate::action::{keep, member, replace};
@@ -51,26 +51,27 @@ pub(super) const OWN_MEMBER: Command<Action> = MEMBER.children(&[
             Flag::new(
                 "auto-promote",
                 Kind::Bool,
-                "the new member begins as a learner, and the leader promotes it as soon as it has caught up",
+                "add the member as a learner; the leader promotes it as soon as it has caught up",
             ),
         ])
         .lesson("PROGRAM member add node4 --peer-urls=http://10.0.0.4:2380 --auto-promote"),
-    leaf("keep <memberName>...", "Removes all members but the named ones", &keep::keep)
-        .long("Makes a cluster smaller, one member at a time. It can be repeated, and stops before it would cost the quorum.")
+    leaf("keep <memberName>...", "Removes all members except the named ones", &keep::keep)
+        .long("Shrinks a cluster, one member at a time. The command is safe to repeat, and stops before the cluster would lose its quorum.")
         .flags(&[Flag::new("only-pods-of", Kind::Text, "remove only members that are pods of these StatefulSets (comma-separated)")])
         .completing(Lookup::MemberNames)
         .lesson("PROGRAM member keep node1 node2 node3"),
     MEMBER_LIST,
     Command { usage: "promote <member name or ID>", ..MEMBER_PROMOTE.completing(Lookup::Learner) },
     Command { usage: "remove <member name or ID>", ..MEMBER_REMOVE.completing(Lookup::Member) },
-    leaf("replace <old member name or ID> <new member name> [options]", "Replaces a member by a new one", &replace::replace)
+    leaf("replace <old member name or ID> <new member name> [options]", "Replaces a member with a new one", &replace::replace)
         .long(
-            "Adds a member as a learner. As soon as it was started and holds the data it takes the old one's vote, in \
-             one step; an old one with the same URL is removed first. With --resume it can be repeated.",
+            "Adds the new member as a learner. Once it is running and has caught up, it takes over the old member's \
+             vote in one step. If both have the same peer URL, the old member is removed first. Use --resume to \
+             continue an interrupted replacement.",
         )
         .flags(&[
             PEER_URLS,
-            Flag::new("resume", Kind::Bool, "go on with the learner that the same command added before"),
+            Flag::new("resume", Kind::Bool, "continue with the learner that an earlier run of this command added"),
             Flag::new("wait", Kind::Duration, "how long the new member may take to start and to catch up").or("10m"),
         ])
         .completing(Lookup::Member)

@@ -10,7 +10,7 @@ const TTL: Flag = Flag::new("ttl", Kind::Int, "timeout for session").or("10");
 const LISTEN: Flag = Flag::new("listen", Kind::Bool, "observation mode").short('l');
 
 pub(super) const DISCOVER: Command<Action> =
-    leaf("discover <service> [options]", "Shows the registered instances of a service", &service::discover)
+    leaf("discover <service> [options]", "Shows the registered instances of a service (service discovery)", &service::discover)
         .completing(Lookup::Key)
         .group(CONCURRENCY)
         .flags(&[Flag::new("watch", Kind::Bool, "show each change, until interrupted"),
@@ -22,17 +22,17 @@ pub(super) const MEMBERS: Command<Action> =
     leaf("members <group> [options]", "Shows the members of an application's group", &service::members)
         .completing(Lookup::Key)
         .group(CONCURRENCY)
-        .flags(&[Flag::new("watch", Kind::Bool, "show who comes and goes, until interrupted")])
+        .flags(&[Flag::new("watch", Kind::Bool, "show members as they join and leave, until interrupted")])
         .lesson("PROGRAM members workers\nPROGRAM members workers --watch");
 
 pub(super) const OBSERVE: Command<Action> = leaf(
     "observe <prefix> [options] [-- exec-command arg1 arg2 ...]",
-    "Shows keys and each change of them, also over compactions",
+    "Shows keys and then watches them, even across compactions",
     &service::observe,
 )
 .completing(Lookup::Key)
 .group(CONCURRENCY)
-.flags(&[Flag::new("changes-only", Kind::Bool, "do not show the keys as they are first")])
+.flags(&[Flag::new("changes-only", Kind::Bool, "do not show the current keys first")])
 .lesson("PROGRAM observe config/\nPROGRAM observe config/ --changes-only -- systemctl reload app");
 
 pub(super) const REGISTER: Command<Action> = leaf(
@@ -46,13 +46,25 @@ pub(super) const REGISTER: Command<Action> = leaf(
     TTL,
     Flag::new("tag", Kind::Text, "a tag by which clients can select the instance; may be repeated"),
     Flag::new("meta", Kind::Text, "NAME=TEXT for the instance's metadata; may be repeated"),
-    Flag::new("drain", Kind::Duration, "at SIGTERM, withdraw the instance, and tell the command only after this time"),
-    Flag::new("check-tcp", Kind::Bool, "list the instance only while its address accepts connections"),
-    Flag::new("check-http", Kind::Text, "list it only while a GET of this URL has a status from 200 to 399"),
-    Flag::new("check-command", Kind::Text, "list it only while this line for sh ends with code 0"),
+    Flag::new(
+        "drain",
+        Kind::Duration,
+        "on SIGTERM, deregister the instance, and wait for this time before stopping the command",
+    ),
+    Flag::new("check-tcp", Kind::Bool, "health check: list the instance only while its address accepts connections"),
+    Flag::new(
+        "check-http",
+        Kind::Text,
+        "health check: list the instance only while a GET of this URL returns 200 to 399",
+    ),
+    Flag::new(
+        "check-command",
+        Kind::Text,
+        "health check: list the instance only while this shell command exits with code 0",
+    ),
     Flag::new("check-interval", Kind::Duration, "time from one check to the next").or("2s"),
     Flag::new("check-timeout", Kind::Duration, "time after which a check has failed").or("2s"),
-    Flag::new("check-failures", Kind::Uint, "failures in a row that withdraw the instance").or("1"),
+    Flag::new("check-failures", Kind::Uint, "number of consecutive failed checks that deregister the instance").or("1"),
 ])
 .lesson(
     "PROGRAM register services/web host-7 10.0.0.7:80 --check-tcp --tag=canary --meta=zone=b\n\
@@ -62,28 +74,24 @@ pub(super) const REGISTER: Command<Action> = leaf(
 pub(super) const RENDER: Command<Action> =
     leaf("render <prefix> [options]", "Keeps files up to date with the keys below a prefix", &render::render)
         .completing(Lookup::Key)
-        .long("Keeps files up to date with the keys below a prefix. SIGHUP starts a round at once.")
+        .long("Keeps files up to date with the keys below a prefix. SIGHUP triggers an update immediately.")
         .group(CONCURRENCY)
         .flags(&[
             Flag::new("to-folder", Kind::Text, "write each key as a file below this directory").offering(Hint::File),
             Flag::new("template", Kind::Text, "render this Jinja template with the keys").offering(Hint::File),
-            Flag::new(
-                "to",
-                Kind::Text,
-                "the file that the template makes; with --once the default is the standard output",
-            )
-            .offering(Hint::File),
+            Flag::new("to", Kind::Text, "output file of the template; with --once, the default is standard output")
+                .offering(Hint::File),
             Flag::new(
                 "check",
                 Kind::Text,
-                "line for sh that must accept the new file or directory, whose path is $RENDERED",
+                "shell command that validates the new file or directory, whose path is in $RENDERED",
             ),
-            Flag::new("reload", Kind::Text, "line for sh that runs after files have changed"),
+            Flag::new("reload", Kind::Text, "shell command to run after files have changed"),
             Flag::new("timeout", Kind::Duration, "time after which --check or --reload has failed").or("1m0s"),
             QUIET_PERIOD,
             Flag::new("mode", Kind::Text, "permissions of the files, such as 0640; by default a file keeps its own"),
-            Flag::new("prune", Kind::Bool, "with --to-folder: also replace and remove files that others wrote"),
-            Flag::new("once", Kind::Bool, "render once, and end"),
+            Flag::new("prune", Kind::Bool, "with --to-folder: also replace and remove files that other programs wrote"),
+            Flag::new("once", Kind::Bool, "render once and exit"),
         ])
         .lesson(
             "PROGRAM render config/app --to-folder=/etc/app --once\n\

@@ -21,7 +21,7 @@ struct Row<'a> {
 /// `clients`
 pub(crate) async fn clients(mut run: Invocation) -> Result<(), Failure> {
     match run.words() {
-        [] if run.values.is_given("for") => return Err(Failure::arguments("--for belongs to `clients kill`")),
+        [] if run.values.is_given("for") => return Err(Failure::arguments("--for is only valid with `clients kill`")),
         [] => {}
         [kill, target] if kill == "kill" => return kill_clients(target.clone(), run).await,
         _ => {
@@ -142,9 +142,7 @@ async fn kill_clients(target: String, mut run: Invocation) -> Result<(), Failure
         }
         (None, Ok(id @ 1..)) => KillRequest { id, ..KillRequest::default() },
         _ => {
-            return Err(Failure::arguments(format!(
-                "{target:?} is none of a connection's ID, user:NAME and address:IP"
-            )));
+            return Err(Failure::arguments(format!("{target:?} is not a connection ID, user:NAME or address:IP")));
         }
     };
     let seconds = limit::seconds(&run)?;
@@ -197,7 +195,7 @@ fn print_kill(form: Form, closed: u64, blocked: Option<&Limit>, seconds: u64) ->
                 format!(" {} is blocked until {}.", limit::target_text(limit), time_text(limit.until_unix_s))
             }
             None if closed > 0 && seconds == 0 => {
-                " Clients connect again at once; --for=TIME keeps them out.".to_owned()
+                " Clients reconnect immediately; use --for=TIME to block them.".to_owned()
             }
             None => String::new(),
         };

@@ -1,4 +1,4 @@
-//! `top --by`: the heaviest keys, prefixes, users, addresses or clients of all members together.
+//! `top --by`: shows the busiest keys, prefixes, users, addresses or clients of all members together.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,4 @@
-//! `limit set`, `limit list` and `limit remove`.
+//! `limit set`, `limit list` and `limit remove`: manage rate limits for clients and quotas for prefixes.
 
 use quorate_go_compat::{count, escape, size_text, word};
 use quorate_proto::etcdserverpb::{AuthStatusRequest, AuthUserGetRequest};

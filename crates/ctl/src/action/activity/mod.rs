@@ -32,7 +32,12 @@ async fn connect(run: &mut Invocation) -> Result<(Client, Form), Failure> {
     let form = match settings.format {
         Format::Simple | Format::Table => Form::Text,
         Format::Json => Form::Json,
-        _ => return Err(Failure::new(failure::FEATURE, "this command prints the forms simple and json only")),
+        _ => {
+            return Err(Failure::new(
+                failure::FEATURE,
+                "this command supports only the output formats simple and json",
+            ));
+        }
     };
     Ok((Client::new(&settings).await?, form))
 }

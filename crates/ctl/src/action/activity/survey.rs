@@ -106,7 +106,7 @@ async fn ask_member<Request: Call>(
     let mut client = match known {
         Some(client) => client,
         None if home.would_expose_login(&member.client_ur_ls) => {
-            return Err(Failure::failed("it has no TLS there, and your login is not sent in clear text"));
+            return Err(Failure::failed("its URL has no TLS, and your credentials are not sent in clear text"));
         }
         None => Client::of_endpoints(&Arc::new(home.settings().quiet()), member.client_ur_ls.clone()).await?,
     };

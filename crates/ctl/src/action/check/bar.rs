@@ -1,4 +1,4 @@
-//! The line that shows how far a check is.
+//! The progress bar of a check.
 //!
 //! The bar goes to the standard error. If that is not a terminal, only the final state is written.
 

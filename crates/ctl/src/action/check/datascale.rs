@@ -1,4 +1,4 @@
-//! `check datascale`: how much memory a server takes for a number of keys.
+//! `check datascale`: measures how much memory a server needs for a number of keys.
 //!
 //! Memory is measured before and after the writes, both times at the first endpoint.
 

@@ -1,4 +1,4 @@
-//! `check`: does a cluster carry a load, and how much memory do its keys take.
+//! `check`: tests whether a cluster can sustain a load, and how much memory its keys need.
 //!
 //! A check deletes its keys when it ends, also if it is interrupted. `bench` measures custom workloads.
 

@@ -1,4 +1,4 @@
-//! `check perf`: a minute of puts at a fixed rate, and whether the cluster kept up.
+//! `check perf`: sends puts at a fixed rate for a minute, and reports whether the cluster kept up.
 //!
 //! Requests are sent at that rate however long the replies take, until all clients are busy.
 

@@ -36,10 +36,10 @@ pub(crate) async fn export(mut run: Invocation) -> Result<(), Failure> {
     let (keys, leased): (Vec<_>, Vec<_>) =
         stored(&mut client, &prefix).await?.0.into_iter().partition(is_configuration);
     if !leased.is_empty() {
-        eprintln!("Left out, because on leases: {}.", counted(leased.len() as u64, "key"));
+        eprintln!("Skipped because they have leases: {}.", counted(leased.len() as u64, "key"));
     }
     if keys.is_empty() {
-        return Err(Failure::failed(format!("there are no settings below {}", quote(&prefix))));
+        return Err(Failure::failed(format!("there is no configuration below {}", quote(&prefix))));
     }
 
     let settings = keys.into_iter().map(|kv| (kv.key[prefix.len()..].to_vec(), kv.value)).collect();

@@ -1,4 +1,4 @@
-//! `config`: brings settings from files into keys, and from keys into files or a program's variables.
+//! `config`: loads application configuration from files into keys, exports it, and passes it to programs.
 
 mod apply;
 mod export;
@@ -40,7 +40,11 @@ struct Budget {
 impl Budget {
     fn take(&mut self, bytes: usize) -> Result<(), &'static str> {
         self.bytes += SETTING_BYTES + bytes;
-        if self.bytes > BYTES_MAX { Err("the settings have more than 64 MiB; use several prefixes") } else { Ok(()) }
+        if self.bytes > BYTES_MAX {
+            Err("the configuration has more than 64 MiB; use several prefixes")
+        } else {
+            Ok(())
+        }
     }
 }
 

@@ -74,7 +74,7 @@ impl Rules {
         } else if self.allowed.iter().any(|allowed| allowed == name) {
             None
         } else if STEERING.split(' ').any(fits) {
-            Some(format!("{name} steers how programs are loaded or run; --allow={name} lets the key set it"))
+            Some(format!("{name} controls how programs are loaded or run; --allow={name} lets the key set it"))
         } else if !self.overrides && std::env::var_os(name).is_some() {
             Some(format!("{name} is already set; --override lets the key replace it"))
         } else {

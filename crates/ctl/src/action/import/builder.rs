@@ -17,7 +17,7 @@ use quorate_cli::failure::Failure;
 /// Replies of the watch that wait for the disk, at the most.
 const REPLIES_WAITING_MAX: usize = 16;
 /// The thread's reason to remove the directory when it gets no more orders.
-const GIVEN_UP: &str = "the import was given up";
+const GIVEN_UP: &str = "the import was abandoned";
 
 /// What the thread is told.
 enum Order {

@@ -1,4 +1,4 @@
-//! The watch that passes etcd's changes on to the new directory, and how far it is.
+//! The watch that forwards etcd's changes to the new data directory, and tracks its progress.
 //!
 //! Invariant: the directory gets every revision whole, and exactly once.
 
@@ -86,7 +86,7 @@ impl Position {
         Ok(())
     }
 
-    /// Asks a quorum for the newest revision. Refuses an etcd whose history is not the directory's.
+    /// Asks a quorum for the newest revision. Refuses an etcd whose timeline differs from that of the data directory.
     pub(super) async fn look(&self, client: &mut Client) -> Result<pb::ResponseHeader, Setback> {
         let copied = self.copied();
         let header = catch_up(client).await?;

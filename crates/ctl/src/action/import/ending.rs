@@ -56,7 +56,7 @@ pub(super) async fn find(
 
 async fn ensure_still_at(revision: i64, position: &Position, client: &mut Client) -> Result<(), Setback> {
     if position.look(client).await?.revision != revision || position.copied() != revision {
-        return Err(Setback::Passing("clients still write, or keys end with their leases".to_owned()));
+        return Err(Setback::Passing("clients still write, or keys expire with their leases".to_owned()));
     }
     Ok(())
 }

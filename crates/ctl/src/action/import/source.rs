@@ -22,7 +22,7 @@ use quorate_cli::failure::{CallError, Failure};
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Between two lines that say what the import waits for.
 const TELL_INTERVAL: Duration = Duration::from_secs(10);
-/// Parts of errors about the user's rights. etcd 3.4 sends some of them without a code.
+/// Parts of errors about the user's permissions. etcd 3.4 sends some of them without a code.
 const NO_RIGHT: [&str; 2] = ["permission denied", "authentication failed"];
 /// Parts of errors that a new login may end.
 const NO_LOGIN: [&str; 4] =
@@ -60,7 +60,7 @@ pub(super) struct Source {
     client: Client,
     /// When any clone last said that it waits.
     told: Rc<Cell<Option<Instant>>>,
-    /// Whether etcd has let this user take a snapshot. A later refusal means that rights were changed.
+    /// Whether etcd has let this user take a snapshot. A later refusal means that permissions were changed.
     was_admitted: bool,
     /// Whether the next attempt begins with a login: the token may have ended with the connection.
     needs_login: bool,
@@ -156,7 +156,7 @@ pub(super) fn one_key(revision: i64) -> pb::RangeRequest {
     pb::RangeRequest { key: b"\0".as_slice().into(), revision, count_only: true, ..Default::default() }
 }
 
-/// One attempt of [`Source::download`]. A stream that broke cannot be continued, so the file begins anew.
+/// One attempt of [`Source::download`]. A stream that broke cannot be continued, so each attempt starts the file over.
 pub(super) async fn download(client: &mut Client, path: &Path) -> Result<u64, Setback> {
     let cannot_write = |error| Failure::failed(format!("cannot write {}: {error}", path.display()));
     let cluster_id = catch_up(client).await?.cluster_id;

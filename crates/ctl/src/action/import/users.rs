@@ -57,7 +57,7 @@ pub(super) struct Users {
 }
 
 impl Users {
-    /// Chooses the cheapest probe that this etcd has. `file` is the place for further snapshots.
+    /// Chooses the cheapest probe that this etcd has. `file` is the path for further snapshots.
     pub(super) async fn of(backup: &Checkpoint, file: PathBuf, source: &mut Source) -> Result<Self, Failure> {
         let choose = async |client: &mut Client| match client.ask(pb::AuthStatusRequest {}).await {
             Ok(_) => Ok(Probe::Status),

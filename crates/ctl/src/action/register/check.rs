@@ -1,4 +1,4 @@
-//! One check of an instance: a connection, an HTTP request, or a command.
+//! One health check of an instance: a connection, an HTTP request, or a command.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ impl Check {
         };
         let (host, port) = parse_address(&format!("{scheme}://{authority}")).ok_or_else(wrong)?;
 
-        // The service has nothing to do with the cluster's authority, so the system's are trusted.
+        // The service is unrelated to the cluster's CA, so the system's CAs are trusted.
         let tls = (scheme == "https").then(|| Tls::read(&TlsFiles::default())).transpose().map_err(Failure::failed)?;
         Ok(Self::Http { host: host.to_string(), port, tls: tls.map(|tls| tls.for_http1()), url })
     }

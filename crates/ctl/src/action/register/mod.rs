@@ -1,6 +1,6 @@
 //! `register`: lists an instance of a service while this process runs and the instance's checks pass.
 //!
-//! The instance is a key on a lease, with JSON as Go's `naming/endpoints` writes it. A process that ends by itself has
+//! The instance is a key on a lease, with JSON as Go's `naming/endpoints` writes it. A process that exits normally has
 //! removed the key. The checks run here, beside the service, so no member ever connects to an address that a client
 //! names.
 
@@ -65,14 +65,16 @@ pub(crate) async fn register(mut run: Invocation) -> Result<(), Failure> {
         ));
     };
     if service.is_empty() || service.ends_with('/') || instance.is_empty() || instance.contains('/') {
-        return Err(Failure::arguments("a service does not end with a slash, and an instance has none"));
+        return Err(Failure::arguments(
+            "a service name must not end with a slash, and an instance name must not contain one",
+        ));
     }
     let ttl_seconds = run.values.int("ttl");
     if ttl_seconds <= 0 {
-        return Err(Failure::arguments("--ttl is not a number of seconds above zero"));
+        return Err(Failure::arguments("--ttl must be a number of seconds above zero"));
     }
     if run.values.text("drain").starts_with('-') {
-        return Err(Failure::arguments("--drain is below zero"));
+        return Err(Failure::arguments("--drain must not be negative"));
     }
 
     let key = format!("{service}/{instance}");
@@ -273,7 +275,7 @@ impl Registration {
     }
 
     fn warn_of_remaining(&self, error: &CallError) {
-        notice::warn(format!("{} stays until its lease has ended: {}", self.key, error.message));
+        notice::warn(format!("{} stays until its lease expires: {}", self.key, error.message));
     }
 }
 
@@ -328,10 +330,10 @@ fn put_unless_taken(key: &Bytes, value: Bytes, lease: i64) -> pb::TxnRequest {
 /// it and leave.
 async fn restore(mut client: Client, key: &str, value: &str, lease: i64) -> Infallible {
     loop {
-        // The session reports a lease that has ended.
+        // The session reports a lease that has expired.
         let Err(failure) = restore_until_error(&mut client, key, value, lease).await;
         if failure.message != NO_LEASE {
-            notice::warn(format!("{key} is not looked after: {}", failure.message));
+            notice::warn(format!("cannot watch {key}: {}", failure.message));
         }
         sleep(RETRY_PAUSE).await;
     }
@@ -344,7 +346,9 @@ async fn restore_until_error(client: &mut Client, key: &str, value: &str, lease:
     loop {
         match holder {
             Some(holder) if holder == lease => {}
-            Some(_) => notice::warn(format!("{key} was registered by another one; waiting for its end")),
+            Some(_) => {
+                notice::warn(format!("{key} was registered by another process; waiting until that registration ends"))
+            }
             // If another process is faster, the watch reports its key.
             None => {
                 take(client, word::bytes(key).into(), value, lease).await?;

@@ -1,4 +1,4 @@
-//! The value of an instance's key, from the words of `register`.
+//! Builds the value of an instance's key from the arguments of `register`.
 
 use quorate_dns::instance::{Instance, Malformed, TAGS_MAX, is_tag};
 use quorate_go_compat::flags::Values;

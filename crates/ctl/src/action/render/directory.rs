@@ -1,4 +1,4 @@
-//! `render --to-folder`: one file for each key.
+//! `render --to-folder`: writes one file for each key.
 //!
 //! Clients choose the keys, so a key is a path only if it stays inside the directory, and no symbolic link is followed. A
 //! list in the hidden directory names the files and directories that this command made or took over. It replaces and removes
@@ -36,7 +36,7 @@ const SKIPPED_SHOWN_MAX: usize = 10;
 pub(super) struct Directory {
     root: PathBuf,
     staging: Staging,
-    /// Whether files that no key asks for are removed, whoever wrote them.
+    /// Whether files without a key are removed, even if another program wrote them.
     prunes: bool,
 }
 
@@ -147,7 +147,7 @@ impl Directory {
             let (name, kind) = (entry.file_name(), entry.file_type()?);
             if name.as_bytes().starts_with(HIDDEN.as_bytes()) && entry.path() != self.staging.path() {
                 return Err(io::Error::other(format!(
-                    "another render writes there; if it does no longer, remove {:?}",
+                    "another render command writes there; if it has stopped for good, remove {:?}",
                     entry.path()
                 )));
             }
@@ -233,7 +233,9 @@ impl Directory {
             }
             Ok(found) if found.is_file() && owned.files.contains_key(path) => Ok(missing),
             Ok(found) if found.is_dir() && self.holds_only_own(path, owned) => Ok(missing),
-            Ok(_) => Err("this command did not write what is at its path; remove that to let the key have it"),
+            Ok(_) => {
+                Err("this command did not write the file at its path; remove that file so that the key can be written")
+            }
         }
     }
 

@@ -1,4 +1,4 @@
-//! `render --template --to`: one file that a template makes.
+//! `render --template --to`: writes the one file that a template produces.
 
 use std::ffi::OsStr;
 use std::fs;

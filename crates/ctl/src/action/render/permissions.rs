@@ -1,7 +1,7 @@
 //! The owner and the permissions that a new file gets.
 //!
 //! They are those of the file that was last at its path, also if that was removed meanwhile: a secret must not come
-//! back readable for all. `--mode` replaces the mode.
+//! back readable by everyone. `--mode` replaces the mode.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Metadata};

@@ -1,4 +1,4 @@
-//! Keys pressed while the screen is shown.
+//! Reads the keyboard while `top` shows its screen.
 
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use std::io::Read;

@@ -19,7 +19,7 @@ use quorate_cli::failure::{Failure, SERVER};
 /// Bytes of a page of metrics at the most.
 const METRICS_BYTES_MAX: usize = 4 << 20;
 
-/// The cluster at a moment.
+/// One sample of the cluster's state.
 pub(super) struct Look {
     pub(super) at: Instant,
     pub(super) cluster_id: u64,

@@ -1,4 +1,4 @@
-//! What `top` reads of a member's `/metrics`: sums over labels, and the buckets of histograms.
+//! Parses the parts of a member's `/metrics` that `top` needs: sums over labels, and the buckets of histograms.
 
 use std::collections::BTreeMap;
 

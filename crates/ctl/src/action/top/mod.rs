@@ -67,7 +67,7 @@ pub(crate) async fn top(mut run: Invocation) -> Result<(), Failure> {
     let as_json = match settings.format {
         Format::Simple => false,
         Format::Json => true,
-        _ => return Err(Failure::new(failure::FEATURE, "top prints the forms simple and json only")),
+        _ => return Err(Failure::new(failure::FEATURE, "top supports only the output formats simple and json")),
     };
     let question = Question::read(&run, as_json)?;
     let mut interrupt = Interrupt::listen()?;

@@ -23,7 +23,7 @@ struct Rates {
 }
 
 impl Rates {
-    /// `None`: without two pages of metrics, or when the member was started anew between them.
+    /// `None`: without two pages of metrics, or when the member restarted between them.
     fn between(before: Option<&Metrics>, after: Option<&Metrics>, seconds: f64) -> Option<Self> {
         let (before, after) = (before?, after?);
         let requests = after.requests - before.requests;
@@ -339,7 +339,7 @@ c       no answer     -        -    -       -       -      -         -    -     
         assert_eq!((&shown["revisions_per_s"], &shown["members"][0]["requests_per_s"]), (&json!(10.0), &json!(25.0)));
         assert_eq!((&shown["members"][1]["lag"], &shown["members"][2]["error"]), (&json!(10), &json!("no answer")));
         assert_eq!(shown["members"][2]["role"], "unknown");
-        // A member that was started anew counts from 0.
+        // A member that has restarted counts from 0.
         let restarted = look(start + Duration::from_secs(4), 30, 1);
         let shown: Value = serde_json::from_str(&json(&restarted, Some(&after))).expect("JSON");
         assert_eq!(shown["members"][0].get("requests_per_s"), None);

@@ -28,7 +28,7 @@ pub(super) fn read(entries: &[Node], prefix: &[u8]) -> Result<Settings, Flaw> {
 
         match field("flags") {
             Some((flags, _)) if flags != "0" => {
-                warn(&format!("The flags of {} are left out, since keys have none.", quote(key)));
+                warn(&format!("The flags of {} are ignored, because keys have no flags.", quote(key)));
             }
             None if may_be_literal(text, &bytes) => {
                 return Err(Flaw::new(

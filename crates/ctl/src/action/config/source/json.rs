@@ -1,4 +1,4 @@
-//! Reads JSON one level at a time as raw values, since these keep the spelling of numbers and their place in the file.
+//! Reads JSON one level at a time as raw values, since these keep the spelling of numbers and their position in the file.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Reads the settings of a directory, or of a file in YAML, JSON or the form of `consul kv export`.
+//! Reads configuration from a directory, or from a file in YAML, JSON or the format of `consul kv export`.
 //!
 //! `--prune` deletes what a source lacks. So a source is read whole or not at all, and one without settings is an
 //! error.
@@ -103,7 +103,7 @@ fn parse(bytes: &[u8], extension: &str, prefix: &[u8]) -> Result<Settings, Flaw>
         Content::Map(fields) => tree::flatten(fields, !prefix.is_empty())?,
         Content::List(entries) => consul::read(entries, prefix)?,
         Content::Scalar(_) | Content::Null => {
-            return Err(Flaw::new(root.line, "this is one text, not settings like `name: value`"));
+            return Err(Flaw::new(root.line, "the file holds a single string, but needs entries like `name: value`"));
         }
     };
     let has_only_folders = settings.iter().all(|(name, value)| value.is_empty() && matches!(name[..], [] | [.., b'/']));

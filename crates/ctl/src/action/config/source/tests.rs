@@ -1,4 +1,4 @@
-//! Files, and the settings or the message that they give.
+//! Tests which settings or which error message each source file gives.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -76,7 +76,7 @@ fn a_bad_file_is_refused_with_its_line() {
         (r#"[{"key":"app/a","value":"a+bc"}]"#, "1: a list at the top must have values in base64"),
         ("a: 1\n// note: b is old\n", "2: this looks like JSON5"),
         ("- a\n", "1: a list at the top"),
-        ("A=1\nB=2\n", "1: this is one text"),
+        ("A=1\nB=2\n", "1: the file holds a single string"),
         ("a:\n  b: 1\na:\n  c: 1\n", "3: \"a\" is also set in line 1"),
         ("a/b: 1\na:\n  b: 2\n", "3: \"a/b\" is also set in line 1"),
         ("{\"a\": 1,\n\"a\": 2}", "2: \"a\" is also set in line 1"),
@@ -86,7 +86,7 @@ fn a_bad_file_is_refused_with_its_line() {
         ("a:\n\u{a0}b: 1\n", "2: a name is empty, or has an invisible"),
         ("a: 1\n\0b: 2\n", "2: it has a control character"),
         ("a: 1\nb: !vault x\n", "2: the tag"),
-        ("a: {{ x }}\n", "1: a name must be a text"),
+        ("a: {{ x }}\n", "1: a name must be a string"),
         ("a: &a [*a]\n", "1: an alias"),
         ("- key: a\n  value: true\n", "2: a list at the top"),
         ("- {key: app/a, flags: 0, value: ''}\n- {key: b, flags: 0, value: ''}", "2: some keys begin"),

@@ -13,7 +13,7 @@ use crate::action::config::Budget;
 /// The name whose value holds defaults for its map.
 const MERGE: &str = "<<";
 const NOT_YAML: &str = "this looks like JSON5, which YAML would misread. Remove the comments with // or /*, put a space \
-    after each colon, and put texts with these characters or a backslash in double quotes";
+    after each colon, and put strings with these characters or a backslash in double quotes";
 /// The last 256 code points, which are for private use. They stand in for characters that the parser refuses.
 const STAND_INS: u32 = 0x10_ff00;
 
@@ -210,7 +210,7 @@ impl<'a> Reader<'a> {
         let node = self.node(event, depth)?;
         node.scalar()
             .cloned()
-            .ok_or_else(|| Flaw::new(node.line, "a name must be a text; put a value like {{ x }} in quotes"))
+            .ok_or_else(|| Flaw::new(node.line, "a name must be a string; put a value like {{ x }} in quotes"))
     }
 
     /// Adds the names that `fields` lacks. Of several maps, the first one counts.
