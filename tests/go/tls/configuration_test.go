@@ -225,6 +225,13 @@ func TestHealthWarnsAndSucceeds(t *testing.T) {
 		return append([]string{"ctl", "--endpoints", strings.Join(urls, ","), "--cacert", own + "/ca.crt", "--cert", own + "/client.crt",
 			"--key", own + "/client.key"}, words...)
 	}
+	// A leader raises the feature level only to that of its own release, so only m2 can give this cluster the level for a backup.
+	Eventually(t, ReadyLimit, "m2 as the leader", func() error {
+		if said, err := quorate(t, as("root", "move-leader", "m2")...); err != nil {
+			return Wanted("%s", said)
+		}
+		return nil
+	})
 	Eventually(t, 2*ReadyLimit, "a healthy cluster with a backup", func() error {
 		said, err := quorate(t, as("root", "health")...)
 		if status, _ := quorate(t, as("root", "backup", "status")...); err != nil || !strings.Contains(status, "Everything is uploaded") {
