@@ -6,7 +6,6 @@
 
 use crate::grpc::status::{Code, Status};
 use base64::{Engine, engine::general_purpose::STANDARD};
-use bytes::{Buf, BytesMut};
 use prost::encoding::decode_varint;
 use quorate_go_compat::json::{Escapes, put_string};
 use quorate_proto::descriptor::{FieldDescriptor, FieldKind, MessageDescriptor};
@@ -29,7 +28,7 @@ pub struct Printer {
     /// Bytes of the message that were taken.
     position: u64,
     /// The beginning of a field whose end did not come yet. At most one string, number or head of a message.
-    rest: BytesMut,
+    rest: Vec<u8>,
     levels: Vec<Level>,
     /// The length of what is still to come of a field of bytes. Such a field is printed as it arrives.
     bytes_left: usize,
@@ -52,7 +51,7 @@ impl Printer {
             escapes,
             numbers: Numbers::Gateway,
             position: 0,
-            rest: BytesMut::new(),
+            rest: Vec::new(),
             levels: vec![outermost],
             bytes_left: 0,
         };
@@ -71,11 +70,11 @@ impl Printer {
             let taken = self.take_fields(piece, out)?;
             self.rest.extend_from_slice(&piece[taken..]);
         } else {
-            self.rest.extend_from_slice(piece);
-            let rest = std::mem::take(&mut self.rest);
-            let taken = self.take_fields(&rest, out)?;
-            self.rest = rest;
-            self.rest.advance(taken);
+            let mut joined = std::mem::take(&mut self.rest);
+            joined.extend_from_slice(piece);
+            let taken = self.take_fields(&joined, out)?;
+            // No budget counts this buffer, so it must not keep the size of a piece while the client is stalled.
+            self.rest = if taken == 0 { joined } else { joined[taken..].to_vec() };
         }
         if self.is_done() && !self.rest.is_empty() { Err(Malformed) } else { Ok(()) }
     }

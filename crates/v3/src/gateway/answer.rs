@@ -237,7 +237,8 @@ fn texts(chunks: ChunkStream, frames: Frames) -> impl Stream<Item = Bytes> + Sen
                 return Some((out.into(), None));
             }
             if !out.is_empty() {
-                return Some((Bytes::from(out), Some((chunks, frames))));
+                // The budget counts the length of a piece, so it must have no spare capacity.
+                return Some((Bytes::from(out.into_boxed_slice()), Some((chunks, frames))));
             }
         }
     })
