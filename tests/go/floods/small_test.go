@@ -68,7 +68,6 @@ func listing(t *testing.T, s *Side) (stop func()) {
 
 // Stalled connections of each kind want several times the memory of the process. They are closed, and a client that reads is served.
 func TestStalledConnectionsWithLittleMemory(t *testing.T) {
-	const crowd = 200
 	const read, watch = `{"key":"bGFyZ2U="}`, `{"create_request":{"key":"bGFyZ2U=","start_revision":1}}`
 	call := func(calls int, path, request string) func(*testing.T, *Server) net.Conn {
 		return func(t *testing.T, s *Server) net.Conn { return asking(t, s, calls, path, message(request)) }
@@ -104,6 +103,11 @@ func TestStalledConnectionsWithLittleMemory(t *testing.T) {
 
 			stop := sync.OnceFunc(listing(t, s))
 			defer stop()
+			crowd := 200
+			if what == "WebSocket" {
+				// Watchers of one key share its event, so each connection holds only a piece of its message.
+				crowd = 1000
+			}
 			for range crowd {
 				defer stall(t, s.Server).Close()
 			}

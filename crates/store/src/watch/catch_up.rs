@@ -15,9 +15,9 @@
 //! events below that revision have been queued or sent.
 
 use super::event::EventRecord;
-use super::history::{self, Missing, Piece};
+use super::history::{self, Missing};
 use super::interests::Address;
-use super::outbox::{End, Given};
+use super::outbox::{End, Given, Stream};
 use super::range_tree::RangeTree;
 use super::recent::Recent;
 use super::registry::{BATCH, Registry, Stage, Watcher, for_each_revision};
@@ -28,8 +28,6 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Limit on the bytes of history that are read at a time for one watcher of a single key.
-const KEY_BYTES: usize = 128 << 10;
 /// Limit on the bytes of history that one call of `read_keys` reads, summed over all the watchers that it serves.
 const KEYS_BYTES: usize = 1 << 20;
 /// Limit on the events from history that the hub delivers to range watchers before it releases its lock. The hub
@@ -88,7 +86,7 @@ enum Fate {
     /// The history was compacted at this revision. Watchers that need an older revision are cancelled, and the other
     /// watchers retry.
     Compacted(i64),
-    /// The watchers wait until the broken record is repaired.
+    /// The watchers wait until the corrupt record is repaired.
     Stuck,
     /// The watchers are cancelled, because the store is in quarantine or no other member can repair the record.
     Broken,
@@ -114,8 +112,11 @@ impl WatchHub {
         let far = self.work_far(&mut recent, &mut woken);
         woken.drain(..).for_each(|wake| wake());
 
-        if !near && !far {
+        if !self.with(|registry| registry.lists.need_history()) {
             recent.clear();
+        } else if !near && !far {
+            // The clients of parked watchers may never read again, so what is kept for them has a strict limit.
+            recent.trim(0);
         }
         swept || near || far
     }
@@ -129,7 +130,7 @@ impl WatchHub {
         result
     }
 
-    /// Decides what happens to watchers after a failed read, and reports a broken record to the store.
+    /// Decides what happens to watchers after a failed read, and reports a corrupt record to the store.
     fn fate(&self, missing: Missing) -> Fate {
         match missing {
             Missing::Compacted(revision) => Fate::Compacted(revision),
@@ -148,7 +149,9 @@ impl WatchHub {
         let (waiting, published) = self.with_quietly(woken, |registry| (registry.next_near(), registry.published));
         match waiting.first() {
             None => return false,
-            Some(first) if matches!(first.range.end, RangeEnd::Single) => self.read_keys(&waiting, published, woken),
+            Some(first) if matches!(first.range.end, RangeEnd::Single) => {
+                self.read_keys(&waiting, published, recent, woken)
+            }
             Some(first) => self.read_together(&waiting, first.from, published, recent, woken),
         }
         true
@@ -156,37 +159,58 @@ impl WatchHub {
 
     /// Reads a bounded amount of history for each of the `waiting` watchers, and queues the events. Each of these
     /// watchers watches a single key.
-    fn read_keys(&self, waiting: &[Near], published: i64, woken: &mut Vec<Wake>) {
+    fn read_keys(&self, waiting: &[Near], published: i64, recent: &mut Recent, woken: &mut Vec<Wake>) {
+        // Watchers that want the same key from the same revision share one read.
+        let mut groups: BTreeMap<(&Bytes, i64), Vec<&Near>> = BTreeMap::new();
+        waiting.iter().for_each(|near| groups.entry((&near.range.start, near.from)).or_default().push(near));
+
         let mut bytes = 0;
-        let mut read: Option<((&Bytes, i64), Piece)> = None;
-        for near in waiting {
+        for first in waiting {
             if bytes >= KEYS_BYTES {
                 break;
             }
-
-            let wanted = (&near.range.start, near.from);
-            // Consecutive watchers often want the same key from the same revision. In that case, reuse the result of
-            // the previous read.
-            let piece = match read.take() {
-                Some((same, piece)) if same == wanted => Ok(piece),
-                _ => history::of_key(&self.core, &near.range.start, near.from, published, KEY_BYTES),
-            };
-
-            match piece {
-                Ok(piece) => {
-                    bytes += piece.events.iter().map(|event| event.bytes()).sum::<usize>();
-                    self.with_quietly(woken, |registry| {
-                        for event in &piece.events {
-                            let revision = RevisionSize::of(std::slice::from_ref(event));
-                            registry.give(near.address, event, &revision, near.stage());
-                        }
-                        registry.leave_near(near, piece.next, true);
-                    });
-                    read = Some((wanted, piece));
-                }
-                Err(missing) => self.fail_near(&[near], missing, woken),
+            if let Some(group) = groups.remove(&(&first.range.start, first.from)) {
+                bytes += self.read_key(first, group, published, recent, woken);
             }
         }
+    }
+
+    /// Serves a group of watchers that all want the same history of one key as `first`. Returns the bytes that it read.
+    fn read_key(
+        &self,
+        first: &Near,
+        mut group: Vec<&Near>,
+        published: i64,
+        recent: &mut Recent,
+        woken: &mut Vec<Wake>,
+    ) -> usize {
+        // Events that no queue takes would have to be read again.
+        let room = self.with_quietly(woken, |registry| {
+            let streams = group.iter().filter_map(|near| registry.streams.get(&near.address.stream));
+            streams.map(Stream::room_for_history).max().unwrap_or(0)
+        });
+        let piece = match recent.read_key(&self.core, &first.range.start, first.from, published, room) {
+            Ok(piece) => piece,
+            Err(missing) => {
+                self.fail_near(&group, missing, woken);
+                return 0;
+            }
+        };
+
+        // All watchers get one event before any gets the next, so that a queue counts each event once.
+        for events in lock_batches(&piece.events) {
+            self.with_quietly(woken, |registry| {
+                for event in events {
+                    let revision = RevisionSize::of(std::slice::from_ref(event));
+                    group.retain(|near| {
+                        let given = registry.give(near.address, event, &revision, near.stage());
+                        matches!(given, Given::Taken | Given::Unwanted)
+                    });
+                }
+            });
+        }
+        self.with_quietly(woken, |registry| group.iter().for_each(|near| registry.leave_near(near, piece.next, true)));
+        piece.events.iter().map(|event| event.bytes()).sum()
     }
 
     /// Serves several watchers with one bounded read of the log. The read starts at `from`, the revision that the first
@@ -367,7 +391,7 @@ impl Registry {
         match fate {
             Fate::Compacted(revision) if from < revision => self.end(address, End::Compacted(revision)),
             Fate::Broken => self.end(address, End::Broken),
-            // The watcher needs a broken record. If `is_corrupt` is set, the record is not repaired yet, and the
+            // The watcher needs a corrupt record. If `is_corrupt` is set, the record is not repaired yet, and the
             // watcher waits. Otherwise the repair has already finished, and the watcher retries (next arm).
             //
             // A waiting watcher cannot miss its wake-up. The repair first clears the `corrupt` flag, and then takes the

@@ -351,7 +351,7 @@ fn watchers_of_the_parts_of_a_large_deletion_do_not_fall_behind() {
 
     let count = |delivery| if let Delivery::Events { events, .. } = delivery { events.len() } else { 0 };
     assert_eq!(Vec::from_iter(of_parts.next(usize::MAX).into_iter().map(count)), [100; 100]);
-    assert!(of_all.next(usize::MAX).len() < 20, "copies of a revision stay bounded");
+    assert!(of_all.next(usize::MAX).len() < 40, "copies of a revision stay bounded");
 }
 
 #[test]

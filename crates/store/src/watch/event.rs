@@ -10,6 +10,9 @@ use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
 
+/// The bytes that an event counts in a queue beyond those of its key-value.
+pub(super) const OVERHEAD_BYTES: usize = 64;
+
 /// A change and its two encoded forms, with and without the previous value. Each form is encoded on first use and then
 /// cached.
 #[derive(Debug)]
@@ -21,7 +24,7 @@ pub(crate) struct EventRecord {
     key_value: Bytes,
     /// Size of the key's previous record, or 0 if there is none.
     pub(super) previous_bytes: u32,
-    /// The sub revision of a change whose record was broken. `key_value` then holds only the key, so that only the watchers
+    /// The sub revision of a change whose record was corrupt. `key_value` then holds only the key, so that only the watchers
     /// of this key have to wait or end.
     pub(super) unread_sub: Option<u32>,
     was_queued: AtomicBool,
@@ -55,6 +58,11 @@ impl EventRecord {
             return 0;
         }
         self.was_queued.store(true, Relaxed);
+        self.encoded_memory()
+    }
+
+    /// Returns roughly how many bytes the event occupies together with its encoded form.
+    pub(super) fn encoded_memory(&self) -> usize {
         2 * self.bytes() + self.previous_bytes as usize
     }
 
@@ -82,7 +90,7 @@ impl EventRecord {
 
     /// Returns roughly how many bytes the event occupies in a queue.
     pub(crate) fn bytes(&self) -> usize {
-        self.key_value.len() + 64
+        self.key_value.len() + OVERHEAD_BYTES
     }
 
     /// Returns the encoded `mvccpb.Event`, with the previous value if `previous` is set. Fails if that value cannot be
@@ -96,7 +104,7 @@ impl EventRecord {
         Ok(form.get_or_init(|| encoded).clone())
     }
 
-    /// Reads a change whose record was broken, and may have been repaired since.
+    /// Reads a change whose record was corrupt, and may have been repaired since.
     pub(super) fn read_again(&self, sub: u32, core: &Core) -> Result<Self, DiskError> {
         let revision = Revision { main: self.main, sub: sub.into() };
         let read = Source::Shared(core).read(|state| Some(state.index.get(self.key()).find(revision)?.1))?;

@@ -3,7 +3,7 @@
 //! For a watcher of a single key, the key index names the records to read. For watchers of ranges, a part of the
 //! revision log is scanned once for all watchers that need it. A piece always consists of whole revisions.
 
-use super::event::EventRecord;
+use super::event::{EventRecord, OVERHEAD_BYTES};
 use super::steps::step;
 use crate::error::DiskError;
 use crate::kv::encode::{TAG_KEY, key_of, put_bytes};
@@ -38,8 +38,8 @@ pub(super) enum Missing {
     Replaced,
 }
 
-/// Reads the changes of a key from revision `from` to `to`, inclusive. Once the read reaches `bytes_max` bytes or
-/// `RECORDS_MAX` records, it completes the current revision and stops.
+/// Reads the changes of a key from revision `from` to `to`, inclusive. Once the events would fill `bytes_max` bytes of a
+/// queue, or the read reaches `RECORDS_MAX` records, it completes the current revision and stops.
 pub(super) fn of_key(core: &Core, key: &[u8], from: i64, to: i64, bytes_max: usize) -> Result<Piece, Missing> {
     trusted(core, from, || {
         let (view, (versions, next)) = {
@@ -84,7 +84,7 @@ fn versions_for_piece(versions: impl Iterator<Item = Version>, to: i64, bytes_ma
         if is_full && taken.last().is_some_and(|last: &Version| last.main != version.main) {
             return (taken, version.main);
         }
-        bytes += version.location.length as usize;
+        bytes += version.location.key_value_bytes() + OVERHEAD_BYTES;
         taken.push(version);
     }
     (taken, to + 1)

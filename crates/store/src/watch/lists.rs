@@ -56,9 +56,16 @@ pub(super) struct Lists {
     pub(super) stuck: BTreeSet<Address>,
     /// Watchers that get their events from the shared scan of the log.
     pub(super) passing: RangeTree,
+    /// Number of watchers at `Stage::Parked`. Their streams list them.
+    pub(super) parked: usize,
 }
 
 impl Lists {
+    /// Returns whether any watcher waits for history, or will when its stream's queue has room.
+    pub(super) fn need_history(&self) -> bool {
+        self.parked > 0 || !self.near.is_empty() || !self.far.is_empty() || !self.passing.is_empty()
+    }
+
     /// Adds a watcher to the list for `stage`.
     pub(super) fn enter(&mut self, range: &KeyRange, address: Address, stage: Stage) {
         match stage {
@@ -67,11 +74,12 @@ impl Lists {
             Stage::Far(from) => drop(self.far.insert((from, address))),
             Stage::Scanning => self.passing.insert(range, address),
             Stage::Stuck(_) => drop(self.stuck.insert(address)),
-            Stage::Parked { .. } | Stage::Ended => {}
+            Stage::Parked { .. } => self.parked += 1,
+            Stage::Ended => {}
         }
     }
 
-    /// Removes a watcher from the list for `stage`. Does nothing if the watcher is not in that list.
+    /// Removes a watcher from the list for `stage`. The shared scan may have taken it from its list already.
     pub(super) fn leave(&mut self, range: &KeyRange, address: Address, stage: Stage) {
         match stage {
             Stage::Synced | Stage::Fallen(_) => self.synced.remove(range, address),
@@ -79,7 +87,8 @@ impl Lists {
             Stage::Far(from) => drop(self.far.remove(&(from, address))),
             Stage::Scanning => self.passing.remove(range, address),
             Stage::Stuck(_) => drop(self.stuck.remove(&address)),
-            Stage::Parked { .. } | Stage::Ended => {}
+            Stage::Parked { .. } => self.parked -= 1,
+            Stage::Ended => {}
         }
     }
 }

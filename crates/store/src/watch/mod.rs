@@ -233,7 +233,7 @@ impl WatchHub {
         self.with(|registry| registry.publish(revision, events));
     }
 
-    /// Resumes the watchers that wait for the repair of broken records. Call it when the records can be read again.
+    /// Resumes the watchers that wait for the repair of corrupt records. Call it when the records can be read again.
     pub(crate) fn resume_after_repair(&self) {
         self.with(Registry::resume_after_repair);
     }

@@ -56,6 +56,44 @@ pub(super) struct Queued {
     pub(super) item: Item,
 }
 
+impl Queued {
+    /// Returns whether the item counts as history, and its bytes, given the item before or after it in the queue.
+    ///
+    /// The watchers of a stream get an event one after the other, and share its memory. So in a run of items with the same
+    /// event, only one counts the event. It is the first when the run is queued, and the last when it is taken.
+    fn charge(&self, neighbour: Option<&Self>) -> Option<(bool, usize)> {
+        let Item::Event { event, from_history } = &self.item else { return None };
+        let is_shared =
+            matches!(neighbour, Some(Self { item: Item::Event { event: other, .. }, .. }) if Arc::ptr_eq(event, other));
+        Some((*from_history, if is_shared { size_of::<Self>() } else { event.bytes() }))
+    }
+}
+
+/// The bytes of the events in a queue.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Held {
+    /// Bytes of events that were published live.
+    live: usize,
+    /// Bytes of events that were read from history.
+    history: usize,
+}
+
+impl Held {
+    /// Counts an item that is queued after `previous`.
+    fn add(&mut self, queued: &Queued, previous: Option<&Queued>) {
+        if let Some((from_history, bytes)) = queued.charge(previous) {
+            *(if from_history { &mut self.history } else { &mut self.live }) += bytes;
+        }
+    }
+
+    /// Stops counting an item that was taken before `next`.
+    fn remove(&mut self, queued: &Queued, next: Option<&Queued>) {
+        if let Some((from_history, bytes)) = queued.charge(next) {
+            *(if from_history { &mut self.history } else { &mut self.live }) -= bytes;
+        }
+    }
+}
+
 /// The result of offering an event to a watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Given {
@@ -88,10 +126,7 @@ pub(super) struct Stream {
     queue: VecDeque<Queued>,
     /// Number of discarded items that are still in `queue`.
     discarded: usize,
-    /// Bytes of queued events that were published live.
-    live_bytes: usize,
-    /// Bytes of queued events that were read from history.
-    history_bytes: usize,
+    held: Held,
     revision: CurrentRevision,
     /// The value of [`Budget::now`] (the total bytes ever queued for all streams) when this client last kept up. If
     /// that total grows far beyond this value, the client has stopped reading, and the hub drops its queue.
@@ -108,7 +143,7 @@ pub(super) struct Stream {
     next_id: i64,
     /// Number of watchers that are behind.
     pub(super) behind: usize,
-    /// Number of watchers that wait for the repair of a broken record. They are included in `behind`.
+    /// Number of watchers that wait for the repair of a corrupt record. They are included in `behind`.
     pub(super) stuck: usize,
     /// The watchers that wait for room in the queue, as (ticket number, watch id). The tickets keep them in order of
     /// arrival.
@@ -125,8 +160,7 @@ impl Stream {
             watchers: BTreeMap::new(),
             queue: VecDeque::new(),
             discarded: 0,
-            live_bytes: 0,
-            history_bytes: 0,
+            held: Held::default(),
             revision: CurrentRevision::default(),
             moved_at: 0,
             woken: false,
@@ -186,18 +220,16 @@ impl Stream {
         }
 
         let watchers = &self.watchers;
-        let (mut live_bytes, mut history_bytes) = (0, 0);
         self.queue.retain(|queued| {
             step();
-            let stays = watchers.get(&queued.watch_id).is_some_and(|watcher| watcher.generation == queued.generation);
-            match &queued.item {
-                Item::Event { event, from_history: true } if stays => history_bytes += event.bytes(),
-                Item::Event { event, from_history: false } if stays => live_bytes += event.bytes(),
-                _ => {}
-            }
-            stays
+            watchers.get(&queued.watch_id).is_some_and(|watcher| watcher.generation == queued.generation)
         });
-        (self.discarded, self.live_bytes, self.history_bytes) = (0, live_bytes, history_bytes);
+
+        (self.discarded, self.held) = (0, Held::default());
+        let mut previous = None;
+        for queued in &self.queue {
+            self.held.add(queued, previous.replace(queued));
+        }
     }
 
     /// Returns the number of items that wait to be sent.
@@ -220,9 +252,20 @@ impl Stream {
         self.queue.is_empty() && self.behind == 0
     }
 
-    /// Returns whether the queue has room for more events from history.
+    /// Returns whether any watcher waits for its history to be read.
+    pub(super) fn waits_for_history(&self) -> bool {
+        self.behind > self.stuck + self.parked.len()
+    }
+
+    /// Returns how many more bytes of events from history the queue takes.
+    pub(super) fn room_for_history(&self) -> usize {
+        HISTORY_BYTES_MAX.saturating_sub(self.held.history)
+    }
+
+    /// Returns whether the queue has enough room for a read of history. With less than half of it free, most watchers
+    /// would be parked again before they get an event.
     pub(super) fn has_room_for_history(&self) -> bool {
-        self.history_bytes < HISTORY_BYTES_MAX
+        self.room_for_history() >= HISTORY_BYTES_MAX / 2
     }
 
     /// Queues an event for a watcher, provided that the watcher is at `stage`. Limits are checked only at the watcher's
@@ -265,8 +308,8 @@ impl Stream {
             let (_, bytes) = revision.within(&watcher.spec.range);
             let promised = self.revision.promised_bytes + bytes;
             let is_full = match from_history {
-                true => self.history_bytes >= HISTORY_BYTES_MAX,
-                false => self.live_bytes >= self.limits.queue_bytes_max,
+                true => self.held.history >= HISTORY_BYTES_MAX,
+                false => self.held.live >= self.limits.queue_bytes_max,
             };
             let is_refused = match self.revision.promised_bytes {
                 0 => is_full,
@@ -279,8 +322,6 @@ impl Stream {
             watcher.taking = event.main;
         }
 
-        let bytes = if from_history { &mut self.history_bytes } else { &mut self.live_bytes };
-        *bytes += event.bytes();
         watcher.queued += 1;
         budget.note_queued(size_of::<Queued>() + event.note_queued());
 
@@ -292,7 +333,9 @@ impl Stream {
         }
 
         let item = Item::Event { event: event.clone(), from_history };
-        self.queue.push_back(Queued { watch_id, generation: watcher.generation, item });
+        let queued = Queued { watch_id, generation: watcher.generation, item };
+        self.held.add(&queued, self.queue.back());
+        self.queue.push_back(queued);
         Given::Taken
     }
 
@@ -321,10 +364,7 @@ impl Stream {
             }
 
             let queued = self.queue.pop_front().expect("looked at above");
-            if let Item::Event { event, from_history } = &queued.item {
-                let held = if *from_history { &mut self.history_bytes } else { &mut self.live_bytes };
-                *held -= event.bytes();
-            }
+            self.held.remove(&queued, self.queue.front());
             match self.watchers.get_mut(&queued.watch_id).filter(|watcher| watcher.generation == queued.generation) {
                 Some(watcher) => {
                     watcher.queued -= 1;
@@ -340,11 +380,7 @@ impl Stream {
         }
 
         if self.queue.is_empty() {
-            debug_assert_eq!(
-                (self.discarded, self.live_bytes, self.history_bytes),
-                (0, 0, 0),
-                "counters of an empty queue"
-            );
+            debug_assert_eq!((self.discarded, &self.held), (0, &Held::default()), "counters of an empty queue");
             self.queue.shrink_to(KEPT_ITEMS_MAX);
         }
         taken
@@ -372,7 +408,7 @@ impl Stream {
             }
         }
 
-        (self.discarded, self.live_bytes, self.history_bytes) = (0, 0, 0);
+        (self.discarded, self.held) = (0, Held::default());
         lost
     }
 

@@ -1,23 +1,33 @@
 //! A small LRU cache of recently read pieces of the log.
 //!
-//! After a restart, many watchers want the same history, but their clients consume it at different speeds. With the
-//! cache, their events are still read and encoded only once.
+//! A stream's queue takes only a part of a piece at a time, so a watcher comes back for the same piece several times.
+//! And after a restart, many watchers want the same history, but their clients consume it at different speeds. With the
+//! cache, these events are still read and encoded only once.
 //!
-//! The cache is bounded. It is cleared when a snapshot replaces the store, and when no watcher waits for a read.
+//! The cache is bounded. It is cleared by a snapshot, by a compaction, and when no watcher needs history any more.
 
 use super::event::EventRecord;
 use super::history::{self, Missing, Piece};
-use crate::mvcc::state::Core;
+use crate::mvcc::state::{Core, Source};
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Acquire;
+use std::sync::{Arc, Weak};
 
 /// Limit on the bytes of records that one read of the revision log (a [`Piece`]) returns. A read exceeds it only to
 /// complete its last revision.
 const PIECE_BYTES: usize = 1 << 20;
-/// Maximum number of [`Piece`]s of history in the cache.
-const PIECES_MAX: usize = 4;
+/// Limit on the memory of the cache, with the encoded forms of its events. It holds a piece for each of about ten watchers
+/// that are at different places in the history.
+const BYTES_MAX: usize = 32 << 20;
+/// Maximum number of pieces in the cache, which is searched linearly.
+const PIECES_MAX: usize = 64;
+/// While watchers are being served, this many pieces stay whatever their size, so that they share even huge revisions.
+const PIECES_IN_USE: usize = 4;
+/// Watchers of a single key share one copy of an event of at least this size, even if they read it at different times.
+const LARGE_BYTES_MIN: usize = 32 << 10;
+/// Maximum number of such events that are remembered.
+const LARGE_EVENTS_MAX: usize = 64;
 
 /// The result of [`Recent::read`]: a slice of a [`Piece`] of history. A cached piece may hold more revisions than the
 /// caller asked for, so `events` selects the requested ones.
@@ -40,6 +50,8 @@ struct Cached {
     /// First revision that the piece covers.
     first: i64,
     piece: Arc<Piece>,
+    /// The memory of the piece once its events are encoded.
+    bytes: usize,
 }
 
 /// An LRU cache of the results of recent reads from the revision log.
@@ -48,8 +60,13 @@ pub(super) struct Recent {
     /// The number of snapshots that the store had installed ([`Core::installs`]) when the cached history was read. If
     /// that number changes, a snapshot has replaced the store, and `read` clears the cache.
     installs: u64,
+    /// The compact revision when the cached history was read. An encoded event may hold a previous value, which must not
+    /// be served once it is compacted.
+    compact_revision: i64,
     /// The pieces, least recently used first.
     pieces: VecDeque<Cached>,
+    /// The latest large events of single keys, oldest first. An event stays only while a queue or a response holds it.
+    large: VecDeque<Weak<EventRecord>>,
 }
 
 impl Recent {
@@ -58,31 +75,73 @@ impl Recent {
         self.pieces = VecDeque::new();
     }
 
+    /// Drops the least recently used pieces until the cache is within its limits, or has only `pieces_min` pieces.
+    pub(super) fn trim(&mut self, pieces_min: usize) {
+        let mut bytes: usize = self.pieces.iter().map(|cached| cached.bytes).sum();
+        while self.pieces.len() > pieces_min
+            && (bytes > BYTES_MAX || self.pieces.len() > PIECES_MAX)
+            && let Some(oldest) = self.pieces.pop_front()
+        {
+            bytes -= oldest.bytes;
+        }
+    }
+
+    /// Forgets everything that was read before a snapshot or a compaction. Returns the store's revision.
+    fn forget_outdated(&mut self, core: &Core) -> i64 {
+        let installs = core.installs.load(Acquire);
+        let (newest, compact_revision) = Source::Shared(core).with(|state| (state.revision, state.compact_revision));
+        if (self.installs, self.compact_revision) != (installs, compact_revision) {
+            *self = Self { installs, compact_revision, ..Self::default() };
+        }
+        newest
+    }
+
+    /// Reads the changes of one key, like [`history::of_key`]. A large event that other watchers still hold is shared.
+    pub(super) fn read_key(
+        &mut self,
+        core: &Core,
+        key: &[u8],
+        from: i64,
+        to: i64,
+        bytes_max: usize,
+    ) -> Result<Piece, Missing> {
+        self.forget_outdated(core);
+        let mut piece = history::of_key(core, key, from, to, bytes_max)?;
+
+        for event in piece.events.iter_mut().filter(|event| event.bytes() >= LARGE_BYTES_MIN) {
+            if let Some(shared) = self.large.iter().filter_map(Weak::upgrade).find(|other| other.is_same_change(event))
+            {
+                *event = shared;
+                continue;
+            }
+            if self.large.len() == LARGE_EVENTS_MAX {
+                self.large.pop_front();
+            }
+            self.large.push_back(Arc::downgrade(event));
+        }
+        Ok(piece)
+    }
+
     /// Returns the changes from revision `from` to `to`, inclusive. The result may end earlier, because one read of the
     /// log is limited in size. `Part::next` tells where to continue.
     pub(super) fn read(&mut self, core: &Core, from: i64, to: i64) -> Result<Part, Missing> {
-        let installs = core.installs.load(Acquire);
-        if std::mem::replace(&mut self.installs, installs) != installs {
-            self.clear();
-        }
-
+        let newest = self.forget_outdated(core);
         let position = self.pieces.iter().position(|cached| cached.first <= from && from < cached.piece.next);
         let piece = match position.and_then(|position| self.pieces.remove(position)) {
-            Some(Cached { first, piece }) => {
-                self.pieces.push_back(Cached { first, piece: piece.clone() });
+            Some(cached) => {
+                let piece = cached.piece.clone();
+                self.pieces.push_back(cached);
                 history::check(core, from)?;
                 piece
             }
             None => {
                 let piece = Arc::new(history::of_all(core, from, to, PIECE_BYTES)?);
-                // Cache the piece only if a limit on bytes or records stopped the read before `to`. A piece that
-                // reaches `to` usually ends at the newest revision. It would be of little use to later reads, because
-                // they also need the revisions that are written after it.
-                if piece.next <= to {
-                    self.pieces.push_back(Cached { first: from, piece: piece.clone() });
-                }
-                if self.pieces.len() > PIECES_MAX {
-                    self.pieces.pop_front();
+                // Just after a snapshot, `to` may lie beyond the store. Such a piece would hide the changes that come next.
+                if piece.next <= newest + 1 {
+                    let bytes =
+                        piece.events.iter().map(|event| size_of::<EventRecord>() + event.encoded_memory()).sum();
+                    self.pieces.push_back(Cached { first: from, piece: piece.clone(), bytes });
+                    self.trim(PIECES_IN_USE);
                 }
                 piece
             }

@@ -233,8 +233,17 @@ impl Registry {
         stream.behind = stream.behind + usize::from(stage.is_behind()) - usize::from(before.is_behind());
         let is_stuck = |stage: Stage| usize::from(matches!(stage, Stage::Stuck(_)));
         stream.stuck = stream.stuck + is_stuck(stage) - is_stuck(before);
-        if stream.progress_asked && stream.behind == 0 {
+
+        // Only a stream that takes from its queue resumes parked watchers. If those that it resumed last had no events,
+        // nothing else would wake it for the next ones.
+        let has_only_parked = !stream.parked.is_empty() && !stream.waits_for_history() && !stream.has_more();
+        if has_only_parked || (stream.progress_asked && stream.behind == 0) {
             stream.wake_once(&mut self.woken);
+        }
+
+        // The history reader frees its cache when it finds that no watcher needs it.
+        if matches!(before, Stage::Parked { .. }) && !self.lists.need_history() {
+            self.wake_history_reader(address.stream);
         }
     }
 
@@ -416,7 +425,7 @@ impl Registry {
         }
     }
 
-    /// Resumes the watchers that waited for the repair of a broken record.
+    /// Resumes the watchers that waited for the repair of a corrupt record.
     pub(super) fn resume_after_repair(&mut self) {
         for address in std::mem::take(&mut self.lists.stuck) {
             if let Some(Stage::Stuck(from)) = self.stage_of(address) {

@@ -208,7 +208,7 @@ impl WatchStream {
 }
 
 impl WatchHub {
-    /// Stops a watcher whose events from `revision` on cannot be read. If the broken record may still be repaired, the
+    /// Stops a watcher whose events from `revision` on cannot be read. If the corrupt record may still be repaired, the
     /// watcher waits for the repair. Otherwise it ends.
     pub(super) fn stop_at(&self, address: Address, revision: i64, error: &DiskError) {
         let core = &self.core;
@@ -280,8 +280,7 @@ impl Registry {
         // read history itself. A pending progress request is answered only when the queue is empty and no watcher is
         // behind.
         let Some(stream) = self.streams.get_mut(&stream_id) else { return taking };
-        let waits_for_history = stream.behind > stream.stuck + stream.parked.len();
-        taking.must_work = self.history_reader.is_none() && waits_for_history;
+        taking.must_work = self.history_reader.is_none() && stream.waits_for_history();
         if stream.has_more() || taking.must_work {
             stream.wake_once(&mut self.woken);
         } else if stream.progress_asked && stream.behind == 0 {

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use prost::Message;
 use quorate_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
+use quorate_proto::mvccpb::Event;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch};
 use quorate_store::error::Error;
@@ -11,13 +12,21 @@ use quorate_store::kv::range::KeyRange;
 use quorate_store::reader::StoreReader;
 use quorate_store::storage::revlog::RevLogConfig;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
+use quorate_store::watch::{Delivery, HistoryReader, StreamLimits, WatchSpec, WatchStream};
 use quorate_testing::{MemoryDisk, SeededRandom};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+/// The server's limits for a stream, and the bytes that it takes at a time.
+const LIMITS: StreamLimits = StreamLimits { queue_bytes_max: 1 << 20, watchers_max: 200_000 };
+const CHUNK_BYTES: usize = 64 << 10;
 
 struct Member {
     disk: MemoryDisk,
     store: Store,
     reader: StoreReader,
+    history: HistoryReader,
 }
 
 impl Member {
@@ -26,8 +35,9 @@ impl Member {
         let (disk, revlog) = (MemoryDisk::new(), RevLogConfig { segment_bytes, buffer_bytes: 4 << 10 });
         let store = Store::open(disk.handle(), "store", StoreConfig { revlog }, Bootstrap::default()).unwrap();
         let reader = store.reader();
+        let history = reader.watch_hub().keep(Arc::new(|| ()));
 
-        let mut member = Self { disk, store, reader };
+        let mut member = Self { disk, store, reader, history };
         member.apply((0..200).map(|number| put(format!("old/{}", number % 10), 100)));
         member.apply([compact(member.reader.revision())]);
         member.maintain();
@@ -43,6 +53,11 @@ impl Member {
 
     fn maintain(&mut self) {
         while self.store.maintain(1 << 20).unwrap() {}
+    }
+
+    /// Reads history until no watcher can take more. Returns the number of steps.
+    fn read_history(&self) -> usize {
+        std::iter::from_fn(|| self.history.work().then_some(())).count()
     }
 }
 
@@ -143,6 +158,181 @@ fn pages_have_the_keys_and_counts_of_a_plain_model() {
     }
 }
 
+/// A client that, like the server, takes from its stream only after it was woken.
+struct Client {
+    stream: WatchStream,
+    is_woken: Arc<AtomicBool>,
+    /// The revisions that each watcher has got.
+    got: BTreeMap<i64, Vec<i64>>,
+}
+
+impl Client {
+    fn new(member: &Member) -> Self {
+        let is_woken = Arc::new(AtomicBool::new(false));
+        let flag = is_woken.clone();
+        let stream = member.reader.watch_hub().open_stream(LIMITS, Arc::new(move || flag.store(true, Relaxed)));
+        Self { stream, is_woken, got: BTreeMap::new() }
+    }
+
+    fn watch(&self, range: KeyRange, start_revision: i64) -> i64 {
+        let (no_put, no_delete, prev_kv, progress_notify) = (false, false, false, false);
+        let spec = WatchSpec { watch_id: 0, range, start_revision, no_put, no_delete, prev_kv, progress_notify };
+        self.stream.create(spec).unwrap().0
+    }
+
+    /// Takes one chunk. Returns false if the stream was not woken.
+    fn take(&mut self) -> bool {
+        if !self.is_woken.swap(false, Relaxed) {
+            return false;
+        }
+        for delivery in self.stream.next(CHUNK_BYTES) {
+            let Delivery::Events { watch_id, events, .. } = delivery else { panic!("{delivery:?}") };
+            let revision = |event| Event::decode(event).unwrap().kv.unwrap().mod_revision;
+            self.got.entry(watch_id).or_default().extend(events.into_iter().map(revision));
+        }
+        true
+    }
+}
+
+/// Lets the clients take all their events. Returns the steps of the history reader.
+fn serve(member: &Member, clients: &mut [Client]) -> usize {
+    let mut steps = member.read_history();
+    while clients.iter_mut().map(Client::take).filter(|&was_woken| was_woken).count() > 0 {
+        steps += member.read_history();
+    }
+    steps
+}
+
+fn one_key(key: &'static str) -> KeyRange {
+    KeyRange::new(key.into(), Bytes::new())
+}
+
+#[test]
+fn a_watcher_that_catches_up_reads_the_history_once() {
+    for (revisions, value_bytes) in [(8_000, 500), (1_000, 500), (20_000, 10), (200, 20_000)] {
+        for range in [KeyRange::all(), one_key("key")] {
+            let mut member = Member::new(2 << 20);
+            let (first, stored_before) = (member.reader.revision() + 1, member.reader.stats().live_bytes);
+            member.apply((0..revisions).map(|_| put("key", value_bytes)));
+
+            let (mut client, read_before) = (Client::new(&member), member.disk.bytes_read());
+            client.watch(range.clone(), first);
+            while member.reader.watch_hub().slow_watchers() > 0 {
+                member.apply([put("key", value_bytes)]);
+                member.read_history();
+                client.take();
+            }
+            while client.take() {}
+
+            assert_eq!(client.got[&0], Vec::from_iter(first..=member.reader.revision()));
+            let read = member.disk.bytes_read() - read_before;
+            let stored = member.reader.stats().live_bytes - stored_before;
+            assert!(2 * read < 3 * stored, "{read} bytes of {stored}, values of {value_bytes}, {range:?}");
+        }
+    }
+}
+
+#[test]
+fn watchers_at_different_places_read_no_more_than_each_misses() {
+    let mut member = Member::new(4 << 20);
+    let first = member.reader.revision() + 1;
+    member.apply((0..1_600).map(|number| put(pod(number), 10_000)));
+
+    let mut clients = Vec::from_iter((0..8).map(|_| Client::new(&member)));
+    for (client, skipped) in clients.iter().zip((0..).step_by(200)) {
+        client.watch(KeyRange::all(), first + skipped);
+    }
+    let read_before = member.disk.bytes_read();
+    serve(&member, &mut clients);
+
+    let events: usize = clients.iter().map(|client| client.got[&0].len()).sum();
+    assert_eq!(events, 200 * (1..=8).sum::<usize>());
+    let read = member.disk.bytes_read() - read_before;
+    assert!(read < events as u64 * 12_000, "{read} bytes for {events} events");
+}
+
+#[test]
+fn watchers_that_come_one_after_the_other_share_a_large_event() {
+    let mut member = Member::new(1 << 20);
+    let first = member.reader.revision() + 1;
+    member.apply([put("large", 200_000)]);
+
+    let stalled = Vec::from_iter((0..10).map(|_| {
+        let client = Client::new(&member);
+        client.watch(one_key("large"), first);
+        member.read_history();
+        client.stream.next_with_large(CHUNK_BYTES).0
+    }));
+    let held: usize = stalled.iter().flatten().map(|events| events.holding().bytes()).sum();
+    assert!((200_000..250_000).contains(&held), "{held} bytes");
+}
+
+#[test]
+fn history_is_not_kept_when_no_watcher_waits_for_it() {
+    let mut member = Member::new(1 << 20);
+    let first = member.reader.revision() + 1;
+    member.apply((0..500).map(|_| put("key", 1_000)));
+
+    for _ in 0..2 {
+        let (client, read_before) = (Client::new(&member), member.disk.bytes_read());
+        let watch_id = client.watch(KeyRange::all(), first);
+        member.read_history();
+        assert!(member.disk.bytes_read() - read_before > 400_000);
+        assert!(client.stream.cancel(watch_id));
+        member.read_history();
+    }
+}
+
+#[test]
+fn a_burst_counts_each_event_once_for_all_watchers_of_a_stream() {
+    const WATCHERS: usize = 500;
+    for range in [KeyRange::of_prefix(b"k"), one_key("key")] {
+        let mut member = Member::new(1 << 20);
+        let first = member.reader.revision() + 1;
+        let mut clients = [Client::new(&member), Client::new(&member)];
+        for client in &clients {
+            for _ in 0..WATCHERS {
+                client.watch(range.clone(), 0);
+            }
+        }
+
+        member.apply((0..40).map(|_| put("key", 1_000)));
+        assert_eq!(member.reader.watch_hub().slow_watchers(), 0, "{range:?}");
+
+        // A longer burst overflows the queues. Each step through the history then serves many events.
+        member.apply((0..110).map(|_| put("key", 1_000)));
+        assert!(member.reader.watch_hub().slow_watchers() > 0);
+        let steps = serve(&member, &mut clients);
+        assert!(steps < 100, "{steps} steps, {range:?}");
+
+        let wanted = Vec::from_iter(first..first + 150);
+        for client in &clients {
+            assert_eq!(client.got.values().filter(|got| **got == wanted).count(), WATCHERS);
+        }
+    }
+}
+
+#[test]
+fn watchers_that_waited_for_room_resume_although_they_missed_nothing() {
+    let mut member = Member::new(1 << 20);
+    let first = member.reader.revision() + 1;
+    member.apply([put("large", 200_000)]);
+
+    let mut clients = [Client::new(&member)];
+    clients[0].watch(one_key("large"), first);
+    member.read_history();
+    for _ in 0..2_000 {
+        clients[0].watch(one_key("quiet"), first);
+    }
+    let last = clients[0].watch(one_key("late"), first);
+    serve(&member, &mut clients);
+
+    member.apply([put("late", 1)]);
+    serve(&member, &mut clients);
+    assert_eq!(clients[0].got.get(&last), Some(&vec![first + 1]));
+}
+
+/// A snapshot need not write a segment that its receiver has as a whole.
 #[test]
 fn members_that_compact_at_different_moments_soon_have_equal_segments_again() {
     const SEGMENT_BYTES: u32 = 128 << 10;

@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 /// Number of bytes read at a time. A longer record is read as a whole.
 const BLOCK_BYTES: usize = 256 << 10;
+/// The same for a reader that may stop anywhere, and has then read the rest of its block in vain.
+const SHORT_BLOCK_BYTES: usize = 64 << 10;
 
 /// A cursor over the records in a part of one segment, which reads them block by block.
 pub(crate) struct Blocks {
@@ -18,6 +20,7 @@ pub(crate) struct Blocks {
     end: u64,
     block: Vec<u8>,
     block_start: u64,
+    block_bytes: usize,
 }
 
 /// A verified record, borrowed from the current block.
@@ -36,7 +39,19 @@ impl Verified<'_> {
 impl Blocks {
     /// Creates a cursor over the records in `start..end`. Both offsets must be record boundaries.
     pub(crate) fn new(segment: Arc<Segment>, start: u32, end: u64) -> Self {
-        Self { segment, position: start.into(), end, block: Vec::new(), block_start: start.into() }
+        Self {
+            segment,
+            position: start.into(),
+            end,
+            block: Vec::new(),
+            block_start: start.into(),
+            block_bytes: BLOCK_BYTES,
+        }
+    }
+
+    /// Makes the cursor read less ahead, for a caller that may stop long before the end.
+    pub(super) fn read_less_ahead(&mut self) {
+        self.block_bytes = SHORT_BLOCK_BYTES;
     }
 
     pub(super) fn segment(&self) -> &Segment {
@@ -82,10 +97,14 @@ impl Blocks {
             return Err(self.segment.corrupt(self.position, what));
         }
 
-        if self.position + count > self.block_start + self.block.len() as u64 {
-            let wanted = count.max(left.min(BLOCK_BYTES as u64));
-            self.segment.read_into(self.position, wanted as usize, &mut self.block)?;
+        let block_end = self.block_start + self.block.len() as u64;
+        if self.position + count > block_end {
+            // The block may end with the first part of the next record, which need not be read again.
+            let kept = (block_end - self.position) as usize;
+            self.block.copy_within((self.position - self.block_start) as usize.., 0);
             self.block_start = self.position;
+            let wanted = count.max(left.min(self.block_bytes as u64)) as usize;
+            self.segment.read_after(kept, block_end, wanted - kept, &mut self.block)?;
         }
         Ok((self.position - self.block_start) as usize)
     }

@@ -4,7 +4,7 @@
 //! Two iterations over the same list yield the same records, whatever the writer does in the meantime. This holds
 //! because a sealed segment never changes, and neither does the listed part of the active segment.
 //!
-//! A broken record hides no other: from there on, the records of its segment are read one by one, at the places that the
+//! A corrupt record hides no other: from there on, the records of its segment are read one by one, at the places that the
 //! footer gives.
 
 use super::blocks::Blocks;
@@ -57,7 +57,7 @@ struct Listed {
 
 /// A change in the log.
 pub(crate) struct Found {
-    /// If the record is broken, this has no author, and its key-value holds only the key.
+    /// If the record is corrupt, this has no author, and its key-value holds only the key.
     pub(crate) record: Record,
     pub(crate) damage: Option<DiskError>,
 }
@@ -160,7 +160,9 @@ impl Records {
     pub(super) fn from_revision(segments: &[Arc<Segment>], from: i64) -> Self {
         let part = |segment: &Arc<Segment>| {
             let offsets = segment.records_from(from)?;
-            Some(Part::new(segment, offsets.start, offsets.end.into(), Vec::new()))
+            let mut part = Part::new(segment, offsets.start, offsets.end.into(), Vec::new());
+            part.blocks.read_less_ahead();
+            Some(part)
         };
         Self { parts: segments.iter().filter_map(part).collect(), from }
     }
@@ -194,7 +196,7 @@ impl Records {
         Ok(())
     }
 
-    /// Returns the next change, even if its record is broken. Fails if it is unknown which change comes next.
+    /// Returns the next change, even if its record is corrupt. Fails if it is unknown which change comes next.
     pub(crate) fn next_found(&mut self) -> Result<Option<Found>, DiskError> {
         while let Some(part) = self.parts.front_mut() {
             match part.next(self.from)? {
