@@ -13,6 +13,8 @@ use quorate_store::meta::feature_level::FeatureLevel;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
+/// The levels that a leader proposes, highest first. A lower one would lack the timeline's id, which the same command sets.
+const RAISED_LEVELS: [FeatureLevel; 2] = [FeatureLevel::NEWEST, FeatureLevel::V0_4];
 /// How often the members are looked at while the level is low.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the leader waits for a member that has never run. A member that starts later with an older release is refused.
@@ -26,9 +28,9 @@ fn is_settled(handle: &MemberHandle) -> bool {
     handle.reader().cluster().feature_level() >= FeatureLevel::NEWEST && handle.reader().cluster().timeline().id != 0
 }
 
-/// Runs until the cluster has the newest level. The same command gives a new timeline its id.
+/// Runs until the cluster has the newest level. Meanwhile, it raises the level as far as the members allow. The same command
+/// gives a new timeline its id.
 pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
-    let level = FeatureLevel::NEWEST;
     let mut status = handle.subscribe_status();
     let mut leaderless = Instant::now();
     while !is_settled(&handle) {
@@ -42,13 +44,23 @@ pub(crate) async fn run(handle: MemberHandle, peers: Transport) {
             let has_run = !member.client_ur_ls.is_empty() || peers.heard().contains(&member.id);
             !has_run && peers.release(member.id).is_none() && leaderless.elapsed() > FIRST_START_WAIT
         };
-        let has_level = handle.reader().cluster().feature_level() >= level;
-        let is_ready = || has_level || members_below(&handle, &peers, level).iter().all(is_excused);
+        let next_level = || {
+            let (current, has_id) =
+                (handle.reader().cluster().feature_level(), handle.reader().cluster().timeline().id != 0);
+            let is_understood = |&level: &FeatureLevel| {
+                level <= current || members_below(&handle, &peers, level).iter().all(is_excused)
+            };
+            RAISED_LEVELS.into_iter().find(is_understood).filter(|&level| level > current || !has_id)
+        };
+
         // The table of members is complete only behind a read barrier.
-        if is_ready() && handle.read_barrier().await.is_ok() && is_ready() {
+        if next_level().is_some()
+            && handle.read_barrier().await.is_ok()
+            && let Some(level) = next_level()
+        {
             let set =
                 Operation::FeatureLevelSet(FeatureLevelSet { level: level.0, timeline: rand::random::<u64>().max(1) });
-            if handle.propose(None, set).await.is_ok() {
+            if handle.propose(None, set).await.is_ok() && level == FeatureLevel::NEWEST {
                 return;
             }
         }

@@ -119,6 +119,7 @@ fn add(sum: &mut Counts, counts: &Counts) {
     sum.snapshots += counts.snapshots;
     sum.checkpoints += counts.checkpoints;
     sum.compressions += counts.compressions;
+    sum.compressed_snapshots += counts.compressed_snapshots;
     sum.leases_expired += counts.leases_expired;
     sum.handovers += counts.handovers;
     sum.late_writes += counts.late_writes;

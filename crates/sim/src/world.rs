@@ -147,6 +147,8 @@ pub struct Counts {
     pub checkpoints: u64,
     /// Segments that were replaced by a compressed file.
     pub compressions: u64,
+    /// Snapshots that carried a compressed file as it was stored.
+    pub compressed_snapshots: u64,
     /// Leases that ran out.
     pub leases_expired: u64,
     /// How often a lock went from one client to another.

@@ -44,6 +44,7 @@ fn all_green(seeds: Range<u64>) -> Counts {
         sum.snapshots += report.counts.snapshots;
         sum.checkpoints += report.counts.checkpoints;
         sum.compressions += report.counts.compressions;
+        sum.compressed_snapshots += report.counts.compressed_snapshots;
         sum.leases_expired += report.counts.leases_expired;
         sum.leader_changes += report.counts.leader_changes;
         sum.yields += report.counts.yields;
@@ -57,6 +58,7 @@ fn lively(sum: Counts) {
     assert!(sum.answered > 2 * (sum.unknown + sum.refused), "{sum:?}");
     assert!(sum.watch_events > enough(30_000), "{sum:?}");
     assert!(sum.compressions > enough(100) && sum.yields > enough(50), "{sum:?}");
+    assert!(sum.compressed_snapshots > 0, "{sum:?}");
     let rarer = [sum.crashes, sum.snapshots, sum.checkpoints, sum.leases_expired, sum.leader_changes, sum.unknown];
     assert!(rarer.iter().all(|count| *count > enough(100)), "{sum:?}");
 }

@@ -20,7 +20,9 @@ use quorate_proto::etcdserverpb::{
     PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use quorate_proto::quoratepb::command::Operation;
-use quorate_proto::quoratepb::{Command, CommandBatch, ConfState, LeaseExpire, LeaseRenew, MemberChange};
+use quorate_proto::quoratepb::{
+    Command, CommandBatch, ConfState, FeatureLevelSet, LeaseExpire, LeaseRenew, MemberChange,
+};
 use quorate_store::error::{DiskError, Error};
 use quorate_store::storage::persist::{Known, offer};
 use quorate_store::storage::revlog::RevLogConfig;
@@ -422,6 +424,34 @@ fn a_forged_snapshot_stream_ends_no_process() {
     assert!(taken > 200, "most are refused before they are understood: {taken} taken");
 }
 
+#[test]
+fn a_forged_stream_of_compressed_files_ends_no_process() {
+    let mut store = open(&MemoryDisk::new()).unwrap();
+    let puts = (0..12).map(|key| Operation::Put(put(&format!("key/{key}"), &"compressible ".repeat(40), 0)));
+    let raise = Operation::FeatureLevelSet(FeatureLevelSet { level: 5, timeline: 1 });
+    for (operation, index) in [raise].into_iter().chain(puts).zip(1..) {
+        store.apply_commands(index, 1, batch(operation), &|_| false).unwrap();
+    }
+    store.checkpoint().unwrap();
+    while let Some(task) = store.begin_compression(None) {
+        store.end_compression(task.run()).unwrap();
+    }
+    let stream = stream_of(&mut store);
+    assert!(stream.windows(5).any(|bytes| bytes == b"QSEG\x02"));
+
+    let mut taken = 0;
+    for seed in 0..2_000 {
+        let forged = forge_stream(&mut Mutator::new(seed), &stream);
+        let (received, largest) = measured(|| receive(&forged, 1 << 16));
+        assert_modest(largest, &format!("seed {seed}"));
+        if let Ok(store) = received {
+            taken += 1;
+            drop(answers(&store));
+        }
+    }
+    assert!(taken > 20, "{taken} taken");
+}
+
 /// Damages frames of a stream and makes all its checksums and lengths right.
 fn forge_stream(mutator: &mut Mutator, stream: &[u8]) -> Vec<u8> {
     const PREAMBLE_BYTES: usize = 20;
@@ -442,7 +472,7 @@ fn forge_stream(mutator: &mut Mutator, stream: &[u8]) -> Vec<u8> {
             0 => drop(frames.remove(position)),
             1 => frames.insert(position, frames[position].clone()),
             2 => frames.swap(0, position),
-            3 => frames[position].0 = mutator.random.below(6) as u8,
+            3 => frames[position].0 = mutator.random.below(9) as u8,
             _ => {
                 // A segment's own checksums are made right, too.
                 let payload = frames[position].1.clone();

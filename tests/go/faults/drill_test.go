@@ -82,7 +82,7 @@ func (a *applications) upgrade() {
 		member.AddFlags(a.priorityFlag(member))
 	}
 	a.restartVoters()
-	a.awaitLevel("4", a.Members...)
+	a.awaitLevel(newestLevel, a.Members...)
 	a.addReplicas()
 	a.awaitPreferredLeader()
 }

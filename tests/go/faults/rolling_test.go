@@ -41,7 +41,7 @@ func TestRollingUpgrade(t *testing.T) {
 		}
 	}
 
-	f.awaitLevel("4", f.Members...)
+	f.awaitLevel(newestLevel, f.Members...)
 	if text, err := f.control(first, "backup", "start", t.TempDir()); err != nil {
 		t.Errorf("a backup does not start after the upgrade: %v: %s", err, text)
 	}
@@ -60,6 +60,9 @@ func TestRollingUpgrade(t *testing.T) {
 		t.Errorf("the earlier release ends with %d on a folder of the upgraded cluster", code)
 	}
 }
+
+// newestLevel is the feature level of this release.
+const newestLevel = "5"
 
 func TestRollingUpgradeFromTheLastRelease(t *testing.T) {
 	t.Parallel()
@@ -93,7 +96,7 @@ func upgradeWithABackup(t *testing.T, old, level string) {
 		f.restart(s)
 		f.traffic.goesOn("an upgrade", 5*enough)
 	}
-	f.awaitLevel("4", f.Members...)
+	f.awaitLevel(newestLevel, f.Members...)
 	for _, problem := range check(f.traffic.settle(connect(t, f.observer, f.Members...))) {
 		t.Error(problem)
 	}
@@ -112,7 +115,7 @@ func TestAnEarlierReleaseCannotJoin(t *testing.T) {
 	t.Parallel()
 	old := Earlier(t, Release02)
 	first := Single(t, Programs(t).Server)
-	(&field{t: t}).awaitLevel("4", first)
+	(&field{t: t}).awaitLevel(newestLevel, first)
 	guest := NewServer(t, old, "guest")
 	_, err := Client(t, first).MemberAddAsLearner(limited(t), []string{guest.PeerURL})
 	Must(t, err)

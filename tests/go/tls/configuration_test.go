@@ -225,9 +225,9 @@ func TestHealthWarnsAndSucceeds(t *testing.T) {
 		return append([]string{"ctl", "--endpoints", strings.Join(urls, ","), "--cacert", own + "/ca.crt", "--cert", own + "/client.crt",
 			"--key", own + "/client.key"}, words...)
 	}
-	// A leader raises the feature level only to that of its own release, so only m2 can give this cluster the level for a backup.
-	Eventually(t, ReadyLimit, "m2 as the leader", func() error {
-		if said, err := quorate(t, as("root", "move-leader", "m2")...); err != nil {
+	// The leader must raise the feature level for the backup, although m2 runs an earlier release.
+	Eventually(t, ReadyLimit, "m0 as the leader", func() error {
+		if said, err := quorate(t, as("root", "move-leader", "m0")...); err != nil {
 			return Wanted("%s", said)
 		}
 		return nil

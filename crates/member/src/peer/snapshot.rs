@@ -1,6 +1,8 @@
-//! A snapshot's way between two members: the raft message, the store's stream in pieces, an empty frame, and back one
-//! byte when all of it is durable. When both sides know how, the sender first names its whole segments, the receiver tells what it
-//! has, in frames that an empty one ends, and the sender leaves that out.
+//! Transfers a snapshot between two members. The sender writes the Raft message, the store's stream in pieces, and an empty
+//! frame. The receiver answers with one byte when everything is durable.
+//!
+//! If both releases support it, the sender first offers its sealed segments, and the receiver lists the data that it already
+//! has, in frames that end with an empty one. The sender leaves that data out.
 
 use super::config::PeerConfig;
 use super::dial::{DialError, Route, Upgraded};
@@ -29,8 +31,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-/// Longest wait for one piece, either way.
+/// Longest wait for the next piece from the other member.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longest wait for room in the socket. A full socket may hold dozens of compressed segments, and the receiver has to verify
+/// and sync a good part of them before the kernel takes more.
+const ROOM_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest wait for the receiver to make everything durable.
 const DURABLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pieces read ahead of the disk or the network at the most.
@@ -117,7 +122,7 @@ pub(super) async fn send(
     stream.flush().await?;
     let known = if compared == Compared::Nothing { None } else { hear_known(&mut stream, &begun).await? };
     let (pieces, mut read) = mpsc::channel::<Result<(Bytes, u32), DiskError>>(PIECES_AHEAD_MAX);
-    // Reading the disk is not for the network thread. Whom nobody hears any more stops by itself.
+    // The network thread must not wait for the disk. The reading thread exits when the channel is closed.
     let _reading = spawn_low_priority("snapshot-send", move || {
         let mut source = match built.source() {
             Ok(source) => source.without(known),
@@ -141,10 +146,10 @@ pub(super) async fn send(
             stream.write_all(&header(&piece, checksum)).await?;
             stream.write_all(&piece).await
         };
-        timeout(PIECE_TIMEOUT, sending).await??;
+        timeout(ROOM_TIMEOUT, sending).await??;
     }
-    stream.write_all(&frame(&[])).await?;
-    timeout(PIECE_TIMEOUT, stream.flush()).await??;
+    timeout(ROOM_TIMEOUT, stream.write_all(&frame(&[]))).await??;
+    timeout(ROOM_TIMEOUT, stream.flush()).await??;
     loop {
         match timeout(DURABLE_TIMEOUT, stream.read_u8()).await?? {
             DELIVERED => return Ok(bytes),

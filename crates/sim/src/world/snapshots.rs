@@ -163,6 +163,7 @@ impl World {
                     let Some((_, sink)) = receiver.incoming.take_if(|(incoming, _)| *incoming == number) else {
                         return Ok(Progress::Refused);
                     };
+                    self.counts.compressed_snapshots += u64::from(sink.compressed_files() > 0);
                     let received = sink.finish().map_err(|error| (to, error))?;
                     if transfer.damaged {
                         self.found(Violation::new("durability", "a snapshot was taken that was damaged on its way"));

@@ -15,16 +15,18 @@ impl FeatureLevel {
     /// Release 0.3.0: renewals without the log, the clock of the v2 tree, allowances of writes, members that rejoin,
     /// limits, records with authors, checkpoints of version 2, compressed segments, and index files.
     pub const V0_3: Self = Self(3);
-    /// Release 0.4.0: the id of a history, the leases that a recovery has frozen, backup marks that follow the digest,
+    /// Release 0.4.0: the id of a timeline, the leases that a recovery has frozen, backup marks that follow the digest,
     /// a follower's reads without a round of heartbeats, and replicas.
     pub const V0_4: Self = Self(4);
+    /// Release 0.5.0: snapshots in which compressed segments travel as they are stored.
+    pub const V0_5: Self = Self(5);
     /// The highest level that this release understands.
-    pub const NEWEST: Self = Self::V0_4;
+    pub const NEWEST: Self = Self::V0_5;
 
     /// The level from which on a command may be proposed.
     pub fn of(operation: &Operation) -> Self {
         match operation {
-            // Release 0.2.0 knows backup orders, but cannot be told from 0.1.0 by its level.
+            // Release 0.2.0 knows backup series, but cannot be told from 0.1.0 by its level.
             Operation::BackupSeries(_) => Self::V0_3,
             Operation::BackupTrial(_) | Operation::BackupReport(_) | Operation::V2Shift(_) => Self::V0_3,
             Operation::LimitChange(_) => Self::V0_3,

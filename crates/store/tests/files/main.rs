@@ -6,6 +6,7 @@ mod damage;
 mod index_file;
 mod member;
 mod slow_reads;
+mod snapshots;
 
 use member::{Member, RAISE, compact, history, noise, put, text};
 use quorate_proto::quoratepb::command::Operation;

@@ -1,11 +1,11 @@
-//! What a member that is to become a snapshot has already: told to the sender, which leaves it out.
+//! The list of the data that the receiver of a snapshot already has. The sender leaves that data out.
 //!
-//! Owns both ends of that telling. Does not own where runs are cut (`revlog`). Invariants: what is told is only a hint, since a
-//! run is verified by its digest when it is taken from the old store, and everything once more when the segment is whole; the
-//! receiver's segments need not be the sender's.
+//! This module writes and reads the list, and `revlog` decides where runs are cut. The list is only a hint: a run is verified
+//! by its digest when it is copied from the old store, and again when its segment is complete. The receiver's segments need
+//! not end where the sender's do.
 //!
-//! Members that took the same changes mostly have the same sealed segments. So the sender first offers the digests of its own; one
-//! that the receiver has, too, gets a second name in the new generation, and neither end hashes, sends or copies it.
+//! Members that applied the same changes mostly have the same sealed segments. So the sender first offers the digests of its
+//! own. The receiver hard-links each one that it has into the new generation, and neither end hashes, sends or copies it.
 //!
 //! ```text
 //! offer:  format version u32, then digests of what sealed segments hold, 16 bytes each
@@ -26,10 +26,10 @@ use std::sync::Arc;
 const FORMAT_VERSION: u32 = 1;
 const HEAD_BYTES: usize = 8;
 const DIGEST_BYTES: usize = size_of::<RunDigest>();
-/// Runs in a store at about the most: each costs its digest on the way, and its length when anything in it differs.
+/// The number of runs to aim for in a store. Each run costs its digest on the network, and its length if any record in it differs.
 const RUNS_AIM: u64 = 16_384;
 const RUN_BYTES_MIN: u32 = 512;
-/// Runs that are told at the most.
+/// The most runs in the list.
 const RUNS_MAX: usize = 1 << 20;
 /// Bytes read of the store between two pieces: the sender waits for each.
 const BYTES_PER_PIECE: u64 = 16 << 20;
@@ -177,7 +177,7 @@ pub struct Known {
 }
 
 impl Known {
-    /// From the pieces as they were told.
+    /// Adds the next piece of the list that the receiver sends.
     pub fn take(&mut self, piece: &[u8]) -> Result<(), DiskError> {
         let mut rest = piece;
         if self.run_bytes == 0 {
@@ -198,7 +198,7 @@ impl Known {
         Ok(())
     }
 
-    /// Whether the receiver has anything; to be asked when all pieces are here.
+    /// Completes the list after its last piece. Returns `None` if the receiver has nothing.
     pub fn finish(mut self) -> Option<Self> {
         self.digests.sort_unstable();
         (!self.digests.is_empty()).then_some(self)

@@ -1,8 +1,8 @@
-//! The snapshot stream: a checkpoint and the segments it names, from one member to another.
+//! The snapshot stream, which carries a checkpoint and its segments from one member to another.
 //!
-//! Owns the stream's bytes, at both ends. Does not own its transport, nor the thread that settles whole segments while
-//! more arrives. Invariant: a sink that finishes has written exactly what the source read, every record of it verified and
-//! durable; whatever else arrives is an error.
+//! This module encodes and decodes the stream. The caller transports it, and provides the thread that syncs and verifies
+//! complete segments while more arrive. A sink that finishes has written exactly what the source read, and every record is
+//! verified and durable. Any other input is an error.
 //!
 //! ```text
 //! "QSNP" | version u32 | length of the whole stream u64 | crc32c u32 (of these)
@@ -11,11 +11,18 @@
 //!   3 data, a piece of the segment            4 end: crc32c u32 of all bytes of the stream before this frame
 //! ```
 //!
-//! Version 2 leaves out what the receiver told that it has ([`super::Known`]); its length is not known beforehand, and written as 0:
+//! Version 2 leaves out the data that the receiver already has ([`super::Known`]). Its length is not known in advance, and is
+//! written as 0:
 //!
 //! ```text
 //!   5 own: digest of a run of records that stands here, 16 bytes      6 footer: the one that belongs to the records before it
 //!   7 shared: digest of what the checkpoint's next segment holds, 16 bytes, in place of the whole segment
+//! ```
+//!
+//! Version 3 needs feature level 5. It can also carry a compressed segment as it is stored:
+//!
+//! ```text
+//!   8 compressed: length u64 of the file. It follows a segment frame, and the data after it are the file's bytes
 //! ```
 
 mod built;
@@ -32,16 +39,19 @@ use quorate_proto::quoratepb::SegmentRef;
 
 const MAGIC: [u8; 4] = *b"QSNP";
 const FORMAT_VERSION: u32 = 1;
-/// Of a stream that leaves out what the receiver has.
+/// The version of a stream that leaves out the data that the receiver has.
 const DIFFERENCE_VERSION: u32 = 2;
+/// The version of a stream that may also carry compressed files.
+const COMPRESSED_FILES_VERSION: u32 = 3;
 const PREAMBLE_BYTES: usize = 20;
 const FRAME_HEAD_BYTES: usize = 9;
-/// A piece of the stream, at most, bytes.
+/// The most bytes in one piece of the stream.
 pub const PIECE_BYTES_MAX: usize = 256 << 10;
 const PAYLOAD_BYTES_MAX: usize = PIECE_BYTES_MAX - FRAME_HEAD_BYTES;
-/// Frames that are given as one piece at the most: one of them may stand for a whole run that the receiver has to read.
+/// The most frames in one piece. A short frame may stand for a whole run, which the receiver has to read and write.
 const FRAMES_PER_PIECE_MAX: usize = 32;
 const SEGMENT_PAYLOAD_BYTES: usize = 13;
+const COMPRESSED_PAYLOAD_BYTES: usize = 8;
 const END_PAYLOAD_BYTES: usize = 4;
 /// What errors name instead of a file.
 const STREAM: &str = "snapshot stream";
@@ -53,6 +63,7 @@ const KIND_END: u8 = 4;
 const KIND_OWN: u8 = 5;
 const KIND_FOOTER: u8 = 6;
 const KIND_SHARED: u8 = 7;
+const KIND_COMPRESSED: u8 = 8;
 
 fn encode_frame(kind: u8, payload: &[u8]) -> Vec<u8> {
     let mut frame = Vec::with_capacity(FRAME_HEAD_BYTES + payload.len());
@@ -71,10 +82,10 @@ fn seal_frame(kind: u8, mut frame: Vec<u8>) -> Vec<u8> {
     frame
 }
 
-/// The checksum of a frame's bytes, all of them, when its own is right.
+/// Returns the checksum of all bytes of an intact frame, without reading its payload again.
 fn checksum_of(frame: &[u8]) -> u32 {
     let (head, payload) = frame.split_at(FRAME_HEAD_BYTES);
-    // Its own is that of its kind, length and payload.
+    // The checksum in the frame covers its kind, length and payload.
     let own = u32_at(frame, 5) ^ joined(crc32c::crc32c(&head[..5]), 0, payload.len());
     joined(crc32c::crc32c(head), own, payload.len())
 }

@@ -1,7 +1,7 @@
 //! Reads a compressed segment file as if it were the plain one.
 //!
-//! Offsets, lengths and checksums everywhere else are those of the plain segment. So the key index, checkpoints,
-//! snapshots and the quota are the same whether or not a member has compressed a file.
+//! Offsets, lengths and checksums everywhere else are those of the plain segment. So the key index, checkpoints
+//! and the quota are the same whether or not a member has compressed a file.
 //!
 //! Each value is compressed by itself, so a read decompresses nothing else and damage costs one value. A value that
 //! cannot be decompressed reads as zeros. The checksum of its record then fails, and the record is repaired like any
@@ -97,6 +97,11 @@ impl CompressedFile {
     /// Returns the length of the whole file.
     pub(super) fn file_bytes(&self) -> u64 {
         self.file_bytes
+    }
+
+    /// Reads bytes of the file without decompressing them.
+    pub(super) fn read_stored(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        read_exact_at(&*self.file, offset, length)
     }
 
     /// Writes the CRC-32C of each record's payload.

@@ -9,17 +9,18 @@ use crate::kv::encode::u32_at;
 /// The header's length, and the offset of the first record.
 pub(crate) const HEADER_BYTES: u32 = 16;
 pub(super) const MAGIC: [u8; 4] = *b"QSEG";
-/// The version of plain files and of their records. Members exchange only this form.
+/// The version of plain files and of their records.
 pub(crate) const FORMAT_VERSION: u32 = 1;
 /// The version of compressed files.
-pub(super) const COMPRESSED_VERSION: u32 = 2;
+pub(crate) const COMPRESSED_VERSION: u32 = 2;
 
 /// Returns the header of a plain file.
 pub(crate) fn encode_header(id: u32) -> [u8; HEADER_BYTES as usize] {
     encode_header_of(id, FORMAT_VERSION)
 }
 
-pub(super) fn encode_header_of(id: u32, version: u32) -> [u8; HEADER_BYTES as usize] {
+/// Returns the header of a file with the given format version.
+pub(crate) fn encode_header_of(id: u32, version: u32) -> [u8; HEADER_BYTES as usize] {
     let mut header = [0; HEADER_BYTES as usize];
     header[..4].copy_from_slice(&MAGIC);
     header[4..8].copy_from_slice(&version.to_le_bytes());

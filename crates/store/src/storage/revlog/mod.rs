@@ -52,7 +52,7 @@ pub(crate) use blocks::Blocks;
 pub(crate) use contents::{CHECKSUM_BYTES, CONTENTS_BYTES};
 pub(crate) use coverage::{Coverage, Description, Fingerprint};
 pub(crate) use footer::Footer;
-pub(crate) use header::{FORMAT_VERSION, HEADER_BYTES, encode_header};
+pub(crate) use header::{COMPRESSED_VERSION, FORMAT_VERSION, HEADER_BYTES, encode_header_of};
 pub(crate) use load::{Opening, listing};
 pub(crate) use payloads::{Checksums, Payload, Payloads};
 pub(crate) use record::{Reader, decode, key_fields, value_range};
@@ -63,4 +63,4 @@ pub(crate) use scan::{
     RecordCheck, check_segment, complete_segment, copy_records, has_broken_ends, has_only_broken_footer, is_complete,
     repair_derived_parts, verify_segment,
 };
-pub(crate) use segment::{Segment, segment_path};
+pub(crate) use segment::{Segment, StoredFile, segment_path};

@@ -6,6 +6,9 @@
 //! `buffer` through `frozen` into the file, and it does not hold the lock during the write.
 
 mod checks;
+mod stored;
+
+pub(crate) use stored::StoredFile;
 
 use super::compressed::CompressedFile;
 use super::condition::Condition;
@@ -364,13 +367,8 @@ impl Segment {
     /// Reads `length` bytes at `offset`, from the file or from memory.
     pub(crate) fn read(&self, offset: u64, length: usize) -> Result<Vec<u8>, DiskError> {
         let mut bytes = Vec::new();
-        self.read_into(offset, length, &mut bytes)?;
+        self.read_after(0, offset, length, &mut bytes)?;
         Ok(bytes)
-    }
-
-    /// Reads like [`Self::read`], but replaces the contents of `bytes`, so that one buffer serves many reads.
-    pub(crate) fn read_into(&self, offset: u64, length: usize, bytes: &mut Vec<u8>) -> Result<(), DiskError> {
-        self.read_after(0, offset, length, bytes)
     }
 
     /// Reads like [`Self::read`], but appends to `bytes`.
@@ -379,7 +377,13 @@ impl Segment {
     }
 
     /// Keeps the first `kept` elements of `bytes`, and replaces the rest with `length` bytes from `offset`.
-    fn read_after(&self, kept: usize, offset: u64, length: usize, bytes: &mut Vec<u8>) -> Result<(), DiskError> {
+    pub(super) fn read_after(
+        &self,
+        kept: usize,
+        offset: u64,
+        length: usize,
+        bytes: &mut Vec<u8>,
+    ) -> Result<(), DiskError> {
         let end = offset + length as u64;
         let mut in_file = length;
 

@@ -1,4 +1,4 @@
-//! A snapshot that was made, and can be sent.
+//! A snapshot that is built and ready to be sent.
 
 use super::SnapshotSource;
 use crate::error::DiskError;

@@ -1,9 +1,9 @@
-//! The receiving end.
+//! The receiving end of a snapshot stream.
 
 use super::{
-    DIFFERENCE_VERSION, END_PAYLOAD_BYTES, FORMAT_VERSION, FRAME_HEAD_BYTES, KIND_CHECKPOINT, KIND_DATA, KIND_END,
-    KIND_FOOTER, KIND_OWN, KIND_SEGMENT, KIND_SHARED, MAGIC, PAYLOAD_BYTES_MAX, PREAMBLE_BYTES, SEGMENT_PAYLOAD_BYTES,
-    STREAM, checksum_of,
+    COMPRESSED_FILES_VERSION, COMPRESSED_PAYLOAD_BYTES, END_PAYLOAD_BYTES, FRAME_HEAD_BYTES, KIND_CHECKPOINT,
+    KIND_COMPRESSED, KIND_DATA, KIND_END, KIND_FOOTER, KIND_OWN, KIND_SEGMENT, KIND_SHARED, MAGIC, PAYLOAD_BYTES_MAX,
+    PREAMBLE_BYTES, SEGMENT_PAYLOAD_BYTES, STREAM, checksum_of,
 };
 use crate::error::DiskError;
 use crate::kv::encode::{u32_at, u64_at};
@@ -12,7 +12,10 @@ use crate::storage::disk::{Disk, DiskFile};
 use crate::storage::loading::Loading;
 use crate::storage::persist::generations::replace_checkpoint;
 use crate::storage::persist::holdings::{Destination, Holdings};
-use crate::storage::revlog::{SegmentSet, complete_segment, encode_header, segment_path, verify_segment};
+use crate::storage::revlog::{
+    COMPRESSED_VERSION, FORMAT_VERSION, HEADER_BYTES, SegmentSet, complete_segment, encode_header_of, segment_path,
+    verify_segment,
+};
 use parking_lot::Mutex;
 use quorate_proto::quoratepb::{Checkpoint, SegmentRef};
 use quorate_proto::shape;
@@ -42,6 +45,7 @@ pub struct SnapshotSink {
     /// the sender's.
     shared_id_max: u32,
     reused: u64,
+    compressed_files: usize,
     /// Segments that nobody has taken to settle them.
     arrived: Vec<Arrived>,
     settling: Arc<Settling>,
@@ -89,6 +93,10 @@ struct Writing {
     position: usize,
     reference: SegmentRef,
     file: Arc<dyn DiskFile>,
+    /// The format version of the file, which is either plain or compressed.
+    version: u32,
+    /// The length of the complete file.
+    file_bytes: u64,
     written: u64,
 }
 
@@ -113,6 +121,7 @@ impl SnapshotSink {
             holdings: None,
             shared_id_max: 0,
             reused: 0,
+            compressed_files: 0,
             arrived: Vec::new(),
             settling: Arc::default(),
         }
@@ -131,6 +140,11 @@ impl SnapshotSink {
     /// Bytes that were taken from the store in use instead of being sent.
     pub fn reused_bytes(&self) -> u64 {
         self.reused
+    }
+
+    /// Returns how many segments have come as compressed files.
+    pub fn compressed_files(&self) -> usize {
+        self.compressed_files
     }
 
     /// Takes bytes in any cut. After an error the snapshot is lost: begin again with `StoreDirectory::receive`.
@@ -244,6 +258,7 @@ impl SnapshotSink {
             KIND_OWN => self.take_own(payload),
             KIND_FOOTER if payload.is_empty() => self.take_footer(),
             KIND_SHARED => self.take_shared(payload),
+            KIND_COMPRESSED if payload.len() == COMPRESSED_PAYLOAD_BYTES => self.take_compressed(u64_at(payload, 0)),
             kind => self.corrupt(format!("a frame of kind {kind} and {} bytes", payload.len())),
         }
     }
@@ -253,7 +268,7 @@ impl SnapshotSink {
             return self.corrupt("bytes that do not begin a snapshot");
         }
         let found = u32_at(unit, 4);
-        let supported = if self.holdings.is_some() { DIFFERENCE_VERSION } else { FORMAT_VERSION };
+        let supported = COMPRESSED_FILES_VERSION;
         if found == 0 || found > supported {
             return Err(DiskError::Version { path: STREAM.to_string(), found, supported });
         }
@@ -306,7 +321,28 @@ impl SnapshotSink {
         }
         let path = segment_path(&self.directory, reference.id);
         let file = self.disk.create(&path).map_err(|error| DiskError::io(&path, error))?;
-        *writing = Some(Box::new(Writing { position, reference, file, written: 0 }));
+        *writing = Some(Box::new(Writing {
+            position,
+            reference,
+            file,
+            version: FORMAT_VERSION,
+            file_bytes: length,
+            written: 0,
+        }));
+        Ok(())
+    }
+
+    /// Notes that the data of the current segment are a compressed file of `file_bytes` bytes.
+    fn take_compressed(&mut self, file_bytes: u64) -> Result<(), DiskError> {
+        let State::Segments { writing: Some(current), .. } = &mut self.state else {
+            return self.corrupt("a compressed file outside of a segment");
+        };
+        let is_possible = current.reference.sealed && (HEADER_BYTES.into()..current.file_bytes).contains(&file_bytes);
+        if !is_possible || current.written > 0 {
+            return self.corrupt(format!("a compressed file of {file_bytes} bytes that does not fit its segment"));
+        }
+        (current.version, current.file_bytes) = (COMPRESSED_VERSION, file_bytes);
+        self.compressed_files += 1;
         Ok(())
     }
 
@@ -315,7 +351,7 @@ impl SnapshotSink {
             return self.corrupt("data outside of a segment");
         };
         let end = current.written + payload.len() as u64;
-        let length = current.reference.length;
+        let length = current.file_bytes;
         if end > length {
             return self.corrupt(format!("more data than the segment's {length} bytes"));
         }
@@ -367,7 +403,8 @@ impl SnapshotSink {
         let State::Segments { writing, .. } = &mut self.state else {
             return self.corrupt("a footer outside of a segment");
         };
-        let Some(current) = writing.take_if(|current| current.reference.sealed) else {
+        let Some(current) = writing.take_if(|current| current.reference.sealed && current.version == FORMAT_VERSION)
+        else {
             return self.corrupt("a footer outside of a sealed segment");
         };
         self.keep_arrived(*current, false)
@@ -375,8 +412,8 @@ impl SnapshotSink {
 
     fn keep_arrived(&mut self, whole: Writing, has_footer: bool) -> Result<(), DiskError> {
         if self.shared_id_max > 0 {
-            // What arrived begins with the sender's id.
-            let written = whole.file.write_at(&encode_header(whole.reference.id), 0);
+            // The header that arrived has the sender's id for the segment.
+            let written = whole.file.write_at(&encode_header_of(whole.reference.id, whole.version), 0);
             written.map_err(|error| DiskError::io(segment_path(&self.directory, whole.reference.id), error))?;
         }
         self.push_arrived(whole.position, whole.reference, Came::Written { file: whole.file, has_footer });

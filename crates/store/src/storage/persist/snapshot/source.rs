@@ -1,16 +1,17 @@
-//! The sending end.
+//! The sending end of a snapshot stream.
 
 use super::{
-    DIFFERENCE_VERSION, END_PAYLOAD_BYTES, FORMAT_VERSION, FRAME_HEAD_BYTES, FRAMES_PER_PIECE_MAX, KIND_CHECKPOINT,
-    KIND_DATA, KIND_END, KIND_FOOTER, KIND_OWN, KIND_SEGMENT, KIND_SHARED, PAYLOAD_BYTES_MAX, PIECE_BYTES_MAX,
-    PREAMBLE_BYTES, SEGMENT_PAYLOAD_BYTES, STREAM, checksum_of, encode_frame, encode_preamble, encode_segment,
-    framed_bytes, seal_frame,
+    COMPRESSED_FILES_VERSION, DIFFERENCE_VERSION, END_PAYLOAD_BYTES, FORMAT_VERSION, FRAME_HEAD_BYTES,
+    FRAMES_PER_PIECE_MAX, KIND_CHECKPOINT, KIND_COMPRESSED, KIND_DATA, KIND_END, KIND_FOOTER, KIND_OWN, KIND_SEGMENT,
+    KIND_SHARED, PAYLOAD_BYTES_MAX, PIECE_BYTES_MAX, PREAMBLE_BYTES, SEGMENT_PAYLOAD_BYTES, STREAM, checksum_of,
+    encode_frame, encode_preamble, encode_segment, framed_bytes, seal_frame,
 };
 use crate::error::DiskError;
+use crate::meta::feature_level::FeatureLevel;
 use crate::storage::checksum::joined;
 use crate::storage::persist::holdings::Known;
 use crate::storage::revlog::{
-    Blocks, HEADER_BYTES, RunDigest, Runs, Segment, SegmentSet, check_segment, copy_records, run_digest,
+    Blocks, HEADER_BYTES, RunDigest, Runs, Segment, SegmentSet, StoredFile, check_segment, copy_records, run_digest,
 };
 use bytes::Bytes;
 use prost::Message;
@@ -23,10 +24,12 @@ const COMPARED_BYTES_MAX: usize = 1 << 20;
 
 /// A snapshot to send: the checkpoint and the files it names, held open, so that compaction may go on.
 ///
-/// Invariant: every record is verified before it leaves, also those that nobody reads any more. The receiver would refuse the
-/// whole stream for one that is broken, and only the sender can do something about it.
+/// Every record is verified before it is sent, even a dead one. The receiver would refuse the whole stream for one corrupt
+/// record, and only the sender can repair it.
 pub struct SnapshotSource {
-    total: u64,
+    version: u32,
+    /// The length of the stream in version 1.
+    plain_bytes: u64,
     checksum: u32,
     checkpoint: Vec<u8>,
     segments: Vec<(SegmentRef, Arc<Segment>)>,
@@ -35,6 +38,8 @@ pub struct SnapshotSource {
     known: Option<Known>,
     /// The segment that is compared with it.
     comparing: Option<Comparing>,
+    /// The compressed file that is being sent.
+    stored: Option<StoredFile>,
     /// A frame that the latest piece had no room for.
     held: Option<(Vec<u8>, u32)>,
     piece_checksum: u32,
@@ -75,13 +80,24 @@ impl Comparing {
         })
     }
 
-    /// A segment is a stretch of history, so one whose beginning is new to the receiver is taken to be new as a whole: to hash what
-    /// it missed would cost more than anything else here.
+    /// Returns whether the receiver is taken to lack the whole segment. A segment covers consecutive revisions, so a receiver
+    /// that lacks its beginning usually lacks the rest. Hashing that rest would be the largest cost of the transfer.
     fn is_new(&self) -> bool {
         !self.is_known && self.compared_bytes >= COMPARED_BYTES_MAX
     }
 
-    /// The digest of a run that the receiver has.
+    /// Compares the beginning of the segment, and returns whether the receiver has none of it.
+    fn proves_new(mut self, known: &Known) -> Result<bool, DiskError> {
+        while !self.is_known
+            && !self.is_new()
+            && let Some(run) = self.runs.next()?
+        {
+            self.known_digest(&run.bytes, known);
+        }
+        Ok(!self.is_known)
+    }
+
+    /// Returns the digest of a run if the receiver has the run.
     fn known_digest(&mut self, run: &[u8], known: &Known) -> Option<RunDigest> {
         if self.is_new() {
             return None;
@@ -158,9 +174,14 @@ enum Next {
         position: usize,
         offset: u64,
     },
-    /// The same for a receiver that has something.
+    /// The data of a segment of which the receiver may have a part.
     Runs {
         position: usize,
+    },
+    /// The frame that announces a compressed file.
+    Compressed {
+        position: usize,
+        file_bytes: u64,
     },
     Done,
 }
@@ -185,31 +206,59 @@ impl SnapshotSource {
             named.push((reference.clone(), segment.clone()));
         }
         let next = Next::Preamble;
+        let sends_files = FeatureLevel(checkpoint.feature_level) >= FeatureLevel::V0_5;
         Ok(Self {
-            total,
+            version: if sends_files { COMPRESSED_FILES_VERSION } else { FORMAT_VERSION },
+            plain_bytes: total,
             checksum: 0,
             checkpoint: checkpoint_bytes,
             segments: named,
             next,
             known: None,
             comparing: None,
+            stored: None,
             held: None,
             piece_checksum: 0,
         })
     }
 
-    /// The same, without what the receiver has.
+    /// Leaves out the data that the receiver has.
     pub fn without(self, known: Option<Known>) -> Self {
-        let total = if known.is_some() { 0 } else { self.total };
-        Self { known, total, ..self }
+        let version = if known.is_some() { self.version.max(DIFFERENCE_VERSION) } else { self.version };
+        Self { version, known, ..self }
     }
 
-    /// All bytes that `next` will give; 0: not known, since the receiver has some of them.
+    /// Returns the length of the whole stream, or 0 if it is not known in advance.
     pub fn total_bytes(&self) -> u64 {
-        self.total
+        if self.version == FORMAT_VERSION { self.plain_bytes } else { 0 }
     }
 
-    /// Has the disk read a segment while the one before it is sent: what was written long ago is in no cache any more.
+    /// Chooses the form in which a segment is sent, and returns the first step of sending it.
+    ///
+    /// A compressed file that is new to the receiver goes as it is stored, which saves bytes on the network and on the
+    /// receiver's disk. If the receiver has a part of a segment, only the other records are sent, uncompressed.
+    fn begin_segment(&mut self, position: usize) -> Result<Next, DiskError> {
+        let (reference, segment) = &self.segments[position];
+        // A segment that was still growing when the snapshot was built may have more records than the checkpoint names.
+        let may_send_file = self.version >= COMPRESSED_FILES_VERSION && reference.sealed && segment.is_compressed();
+
+        if let Some(known) = &self.known {
+            let end = if reference.sealed { segment.records_end().into() } else { reference.length };
+            if !(may_send_file && Comparing::new(segment, end, known)?.proves_new(known)?) {
+                self.comparing = Some(Comparing::new(segment, end, known)?);
+                return Ok(Next::Runs { position });
+            }
+        }
+
+        check_segment(segment, reference)?;
+        self.stored = if may_send_file { segment.intact_compressed_file() } else { None };
+        Ok(match &self.stored {
+            Some(file) => Next::Compressed { position, file_bytes: file.bytes() },
+            None => Next::Data { position, offset: 0 },
+        })
+    }
+
+    /// Lets the disk read a segment while the previous one is sent, because old files are rarely in the page cache.
     fn expect(&self, position: usize) {
         if let Some((reference, segment)) = self.segments.get(position)
             && !self.known.as_ref().is_some_and(|known| known.has_all_of(reference))
@@ -245,15 +294,14 @@ impl SnapshotSource {
         self.piece_checksum
     }
 
-    /// With the checksum of all its bytes.
+    /// Returns the next frame with the checksum of all its bytes.
     fn next_frame(&mut self) -> Result<Option<(Vec<u8>, u32)>, DiskError> {
         loop {
             let is_preamble = matches!(self.next, Next::Preamble);
             let frame = match self.next {
                 Next::Preamble => {
                     self.next = Next::Checkpoint { offset: 0 };
-                    let version = if self.known.is_some() { DIFFERENCE_VERSION } else { FORMAT_VERSION };
-                    encode_preamble(version, self.total)
+                    encode_preamble(self.version, self.total_bytes())
                 }
                 Next::Checkpoint { offset } if offset == self.checkpoint.len() => {
                     self.next = Next::Segment { position: 0 };
@@ -269,35 +317,37 @@ impl SnapshotSource {
                         self.next = Next::Segment { position: position + 1 };
                         encode_frame(KIND_SHARED, &reference.contents)
                     }
-                    Some((reference, segment)) => {
+                    Some((reference, _)) => {
+                        let frame = encode_frame(KIND_SEGMENT, &encode_segment(reference));
                         if position == 0 {
                             self.expect(position);
                         }
                         self.expect(position + 1);
-                        self.next = Next::Data { position, offset: 0 };
-                        if let Some(known) = &self.known {
-                            let end = if reference.sealed { segment.records_end().into() } else { reference.length };
-                            self.comparing = Some(Comparing::new(segment, end, known)?);
-                            self.next = Next::Runs { position };
-                        } else {
-                            check_segment(segment, reference)?;
-                        }
-                        encode_frame(KIND_SEGMENT, &encode_segment(reference))
+                        self.next = self.begin_segment(position)?;
+                        frame
                     }
                     None => {
                         self.next = Next::Done;
                         encode_frame(KIND_END, &self.checksum.to_le_bytes())
                     }
                 },
+                Next::Compressed { position, file_bytes } => {
+                    self.next = Next::Data { position, offset: 0 };
+                    encode_frame(KIND_COMPRESSED, &file_bytes.to_le_bytes())
+                }
                 Next::Data { position, offset } => {
                     let (reference, segment) = &self.segments[position];
-                    let left = reference.length - offset;
+                    let left = self.stored.as_ref().map_or(reference.length, StoredFile::bytes) - offset;
                     if left == 0 {
+                        self.stored = None;
                         self.next = Next::Segment { position: position + 1 };
                         continue;
                     }
                     let count = left.min(PAYLOAD_BYTES_MAX as u64);
-                    let bytes = segment.read(offset, count as usize)?;
+                    let bytes = match &self.stored {
+                        Some(file) => file.read(offset, count as usize)?,
+                        None => segment.read(offset, count as usize)?,
+                    };
                     self.next = Next::Data { position, offset: offset + count };
                     encode_frame(KIND_DATA, &bytes)
                 }
