@@ -148,6 +148,10 @@ impl<'a> Reader<'a> {
             Err(Flaw::new(self.line_at(offset_in(self.text, word).unwrap_or_default()), reason))
         };
 
+        let ends_name = |letter: char| !letter.is_ascii_alphanumeric() && !matches!(letter, '_' | '-');
+        let aliases: HashSet<&str> =
+            self.text.split('*').skip(1).filter_map(|rest| rest.split(ends_name).next()).collect();
+
         // If another definition follows a repeated anchor, the aliases of the repeated one get that later value.
         let (mut seen, mut repeated) = (HashSet::new(), None);
         for word in words {
@@ -161,7 +165,7 @@ impl<'a> Reader<'a> {
                     format!("the anchor &{name} is defined twice: give each anchor a name of its own"),
                 );
             }
-            if !seen.insert(name) && !name.is_empty() && self.text.contains(&format!("*{name}")) {
+            if !seen.insert(name) && !name.is_empty() && aliases.contains(name) {
                 repeated = Some(name);
             }
         }
