@@ -96,8 +96,8 @@ impl Calls {
         let objects = &self.stored.objects;
         let outcome = match part {
             Part::Write => self.write(slot).await,
-            Part::Read => self.read_pods(slot, objects.range(Kind::Pod).0, 1).await,
-            Part::Page => self.read_pods(slot, objects.key(objects.first_of_page(slot.number)).into(), PAGE_PODS).await,
+            Part::Read => self.read_revision(slot).await,
+            Part::Page => self.read_page(slot, objects.key(objects.first_of_page(slot.number)).into()).await,
             Part::WatchDelay | Part::Compaction => unreachable!("they have tasks of their own"),
         };
         self.record(part, slot, outcome);
@@ -131,9 +131,15 @@ impl Calls {
         Ok(())
     }
 
-    async fn read_pods(&self, slot: Slot, key: Bytes, limit: u64) -> Result<(), Status> {
+    /// Gets one absent key, as the API server does to learn the newest revision.
+    async fn read_revision(&self, slot: Slot) -> Result<(), Status> {
+        let request = RangeRequest { key: self.stored.objects.range(Kind::Pod).0, limit: 1, ..Default::default() };
+        within(self.timeout, self.connection(slot).call(request)).await.map(drop)
+    }
+
+    async fn read_page(&self, slot: Slot, key: Bytes) -> Result<(), Status> {
         let (_, range_end) = self.stored.objects.range(Kind::Pod);
-        let request = RangeRequest { key, range_end, limit: limit as i64, ..Default::default() };
+        let request = RangeRequest { key, range_end, limit: PAGE_PODS as i64, ..Default::default() };
         within(self.timeout, self.connection(slot).call(request)).await.map(drop)
     }
 
