@@ -249,7 +249,7 @@ groups:
             NOSPACE means that the storage quota is exhausted and writes are rejected, so delete keys and compact.
             CORRUPT means that the member is repairing its data from the other members. If `quorate ctl alarm list`
             names member 0, no majority agrees on the data and the cluster rejects all writes: see
-            "Damaged data" in docs/operations.md.
+            "Data corruption" in docs/operations.md.
 
       - alert: QuorateQuarantined
         expr: 'quorate_quarantined{job=~"quorate.*"} == 1'
