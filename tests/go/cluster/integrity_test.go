@@ -185,6 +185,11 @@ func TestARottenRecordIsRepaired(t *testing.T) {
 // repairMetric reads one of the figures about repairs.
 func repairMetric(t *testing.T, s *Server, name string) float64 {
 	t.Helper()
+	return metricOf(t, s, "quorate_repair_"+name)
+}
+
+func metricOf(t *testing.T, s *Server, name string) float64 {
+	t.Helper()
 	reply, err := s.HTTP().Get(s.ClientURL + "/metrics")
 	if err != nil {
 		t.Fatal(err)
@@ -195,7 +200,7 @@ func repairMetric(t *testing.T, s *Server, name string) float64 {
 		t.Fatal(err)
 	}
 	for line := range strings.Lines(string(text)) {
-		if value, found := strings.CutPrefix(line, "quorate_repair_"+name+" "); found {
+		if value, found := strings.CutPrefix(line, name+" "); found {
 			number, err := strconv.ParseFloat(strings.TrimSpace(value), 64)
 			if err != nil {
 				t.Fatal(err)
@@ -203,7 +208,7 @@ func repairMetric(t *testing.T, s *Server, name string) float64 {
 			return number
 		}
 	}
-	t.Fatalf("no quorate_repair_%s", name)
+	t.Fatalf("no %s", name)
 	return 0
 }
 
