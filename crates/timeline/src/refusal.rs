@@ -43,7 +43,7 @@ pub enum Refusal {
     #[error("{0} runs an earlier release, which cannot check that the old cluster is lost. Restart it with this one")]
     EarlierRelease(String),
     #[error(
-        "{serving} has a leader, and the data of {others} is of another history. Stop the members with the data that you do not want, \
+        "{serving} has a leader, and the data of {others} is of another timeline. Stop the members with the data that you do not want, \
          start them with empty data directories, and repeat this command. Nothing was changed"
     )]
     TwoClusters { serving: String, others: String },
