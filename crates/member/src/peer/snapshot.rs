@@ -11,6 +11,7 @@ use super::link::Link;
 use super::{RUNS_DIGEST, RUNS_HEADER, SEGMENTS_HEADER, SNAPSHOT_PATH};
 use crate::tasks::{ApplyTask, StoreWork};
 use bytes::Bytes;
+use quorate_net::client::connect::allow_pauses;
 use quorate_net::thread::spawn_low_priority;
 use quorate_net::tls::{Stream, TlsDialer};
 use quorate_node::api::Input;
@@ -20,6 +21,7 @@ use quorate_store::error::DiskError;
 use quorate_store::storage::persist::{Arrived, Known, PIECE_BYTES_MAX, Received, SnapshotSink, SnapshotSource, offer};
 use quorate_store::store::BuiltSnapshot;
 use quorate_telemetry::metrics::Metrics;
+use std::convert::Infallible;
 use std::io;
 use std::panic::resume_unwind;
 use std::sync::Arc;
@@ -27,16 +29,16 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 use thiserror::Error;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 /// Longest wait for the next piece from the other member.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest wait for room in the socket. A full socket may hold dozens of compressed segments, and the receiver has to verify
-/// and sync a good part of them before the kernel takes more.
-const ROOM_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest wait for the receiver to make everything durable.
+/// Longest time for which the receiver may read nothing. A full socket can hold dozens of compressed segments, and the receiver
+/// has to verify and sync several of them before its kernel takes more.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest wait for room in the socket, or for a sign of life while the receiver makes everything durable.
 const DURABLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pieces read ahead of the disk or the network at the most.
 const PIECES_AHEAD_MAX: usize = 16;
@@ -46,9 +48,9 @@ const SEGMENTS_UNSETTLED_MAX: usize = 1;
 const PANICKED: &str = "a thread panicked";
 /// What the receiver says in the end.
 const DELIVERED: u8 = 1;
-/// What it says meanwhile to a sender that left out what it has: a few words of those may be much to copy.
+/// The receiver's sign of life until then. A few bytes of the stream can stand for much work.
 const AT_WORK: u8 = 2;
-/// How often.
+/// The time between two signs of life.
 const AT_WORK_INTERVAL: Duration = Duration::from_secs(5);
 /// Frames of what the receiver has are no longer than this, bytes.
 const OWN_BYTES_MAX: usize = 4 << 20;
@@ -111,6 +113,7 @@ pub(super) async fn send(
     let line = |header: &str| format!("{header}: {RUNS_DIGEST}\r\n");
     let asks: String = Compared::Segments.headers().iter().map(|header| line(header)).collect();
     let Upgraded { mut stream, head, begun } = link.dial(SNAPSHOT_PATH, &asks, route, dialer).await?;
+    allow_pauses(&stream, PAUSE_TIMEOUT)?;
     let compared = Compared::as_both_can(|header| {
         let expected = line(header);
         head.lines().any(|answered| answered.eq_ignore_ascii_case(expected.trim_end()))
@@ -146,10 +149,10 @@ pub(super) async fn send(
             stream.write_all(&header(&piece, checksum)).await?;
             stream.write_all(&piece).await
         };
-        timeout(ROOM_TIMEOUT, sending).await??;
+        timeout(DURABLE_TIMEOUT, sending).await??;
     }
-    timeout(ROOM_TIMEOUT, stream.write_all(&frame(&[]))).await??;
-    timeout(ROOM_TIMEOUT, stream.flush()).await??;
+    timeout(DURABLE_TIMEOUT, stream.write_all(&frame(&[]))).await??;
+    timeout(DURABLE_TIMEOUT, stream.flush()).await??;
     loop {
         match timeout(DURABLE_TIMEOUT, stream.read_u8()).await?? {
             DELIVERED => return Ok(bytes),
@@ -250,26 +253,26 @@ async fn receive_whole(
     }
     let (pieces, arrived) = mpsc::channel::<Bytes>(PIECES_AHEAD_MAX);
     let metrics = config.metrics.clone();
-    let mut writing = spawn_low_priority("snapshot-write", move || write_whole(arrived, sink, &metrics))?;
-    loop {
-        // Those of other versions may be larger.
-        let piece = timeout(PIECE_TIMEOUT, frames.next_piece(stream, PIECE_BYTES_MAX)).await??;
-        let piece = piece.ok_or_else(ended)?;
-        let is_last = piece.is_empty();
-        if pieces.send(piece).await.is_err() || is_last {
-            break;
-        }
-    }
-    drop(pieces);
-    let written = loop {
-        tokio::select! {
-            written = &mut writing => break written,
-            () = tokio::time::sleep(AT_WORK_INTERVAL), if compared != Compared::Nothing => {
-                stream.write_u8(AT_WORK).await?;
-                stream.flush().await?;
+    let writing = spawn_low_priority("snapshot-write", move || write_whole(arrived, sink, &metrics))?;
+
+    // The sender may have handed its last piece to the kernel long before it is read here, so it needs signs of life throughout.
+    let (mut incoming, mut outgoing) = tokio::io::split(stream);
+    let transfer = async {
+        loop {
+            // Those of other versions may be larger.
+            let piece = timeout(PIECE_TIMEOUT, frames.next_piece(&mut incoming, PIECE_BYTES_MAX)).await??;
+            let piece = piece.ok_or_else(ended)?;
+            let is_last = piece.is_empty();
+            if pieces.send(piece).await.is_err() || is_last {
+                return Ok::<_, SnapshotError>(writing.await);
             }
         }
     };
+    let written = tokio::select! {
+        written = transfer => written?,
+        Err(error) = show_life(&mut outgoing), if compared != Compared::Nothing => return Err(error.into()),
+    };
+
     let received = written.map_err(|_| SnapshotError::Protocol(PANICKED))??.ok_or_else(ended)?;
     if received.checkpoint.applied_index != index {
         return Err(SnapshotError::Protocol("another position than its message says"));
@@ -277,6 +280,15 @@ async fn receive_whole(
     config.snapshots.keep_arrived(received);
     drop(receiving);
     Ok(message)
+}
+
+/// Tells the sender at intervals that the receiver is at work, until the connection fails.
+async fn show_life(sender: &mut (impl AsyncWrite + Unpin)) -> io::Result<Infallible> {
+    loop {
+        tokio::time::sleep(AT_WORK_INTERVAL).await;
+        sender.write_u8(AT_WORK).await?;
+        sender.flush().await?;
+    }
 }
 
 /// Writes what arrives; `None`: the stream broke off. A thread of its own syncs and verifies the segments that are whole, so
@@ -303,14 +315,14 @@ fn write_whole(
     received.map(Some)
 }
 
-/// Whether the stream came to its end. It also stops when nobody takes whole segments any more.
+/// Returns whether the stream came to its end. Stops early if the transfer has failed, or a segment could not be settled.
 fn write_pieces(
     arrived: &mut mpsc::Receiver<Bytes>,
     sink: &mut SnapshotSink,
     whole: SyncSender<Arrived>,
     metrics: &Metrics,
 ) -> Result<bool, DiskError> {
-    while let Some(piece) = arrived.blocking_recv() {
+    while let Some(piece) = arrived.blocking_recv().filter(|_| !arrived.is_closed()) {
         if piece.is_empty() {
             return Ok(true);
         }

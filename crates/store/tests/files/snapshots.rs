@@ -36,7 +36,9 @@ fn transfer(snapshot: &BuiltSnapshot, receiver: &mut Member) -> Vec<u8> {
 
     let (mut source, mut stream) = (snapshot.source().unwrap().without(known.finish()), Vec::new());
     while let Some(piece) = source.next().unwrap() {
+        let files = sink.compressed_files();
         sink.write(&piece).unwrap();
+        assert!(sink.compressed_files() <= files + 1, "the receiver's queue of pieces bounds its work");
         stream.extend_from_slice(&piece);
     }
     receiver.store.install(sink.finish().unwrap()).unwrap();

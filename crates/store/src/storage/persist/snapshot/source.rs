@@ -284,6 +284,12 @@ impl SnapshotSource {
                     break;
                 }
             }
+            // A few bytes of a compressed file can be a whole segment to verify and sync, so a piece holds at most one.
+            if let (Next::Data { offset, .. }, Some(file)) = (self.next, &self.stored)
+                && offset == file.bytes()
+            {
+                break;
+            }
         }
         self.piece_checksum = checksum;
         Ok((!piece.is_empty()).then(|| piece.into()))
