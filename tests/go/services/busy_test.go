@@ -114,10 +114,41 @@ func TestApplyWithoutRoomForItsGuardNoticesAnotherApply(t *testing.T) {
 	s.run(0, "", "config", "apply", "app", "app.yaml", "--in-parts")
 
 	s.write("app.yaml", "list: [mine, b, c, d, e, f]\n")
-	s.write("theirs.yaml", "list: [a, b, c, d, e]\n")
-	meanwhile := func() { s.run(0, "Changed 1 key", "config", "apply", "app", "theirs.yaml", "--prune") }
+	s.write("theirs.yaml", "list: [a, b, c, d, theirs]\n")
+	meanwhile := func() { s.run(0, "Changed", "config", "apply", "app", "theirs.yaml", "--prune") }
 	s.applyAround(meanwhile, "app.yaml", "--prune").endsWith(1, "Nothing was written")
 	s.prints("", "config", "diff", "app", "theirs.yaml")
+
+	// No comparison of a range sees a deletion, so the command finds it only after its write.
+	s.write("app.yaml", "list: [mine, b, c, d, theirs]\n")
+	s.write("theirs.yaml", "list: [a, b, c, d]\n")
+	s.applyAround(meanwhile, "app.yaml", "--prune").endsWith(1, "the change was written, but another client")
+}
+
+func TestPruningWritesNoOtherKey(t *testing.T) {
+	for _, limit := range []string{"128", "4"} {
+		t.Run("limit "+limit, func(t *testing.T) {
+			s := newScene(t, "--max-txn-ops="+limit)
+			list := "list:\n" + strings.Repeat("- x\n", 70)
+			s.write("app.yaml", "old: 1\n"+list)
+			s.run(0, "", "config", "apply", "app", "app.yaml", "--in-parts")
+
+			s.write("app.yaml", list)
+			s.run(0, "Changed 1 key", "config", "apply", "app", "app.yaml", "--prune")
+			if fields := s.output("get", "app/", "--prefix", "-w", "fields"); strings.Count(fields, "\"Version\" : 1\n") != 70 {
+				t.Errorf("a key was written again: %s", fields)
+			}
+		})
+	}
+}
+
+func TestApplyDoesWithoutAGuardThatExceedsTheMemoryBudget(t *testing.T) {
+	s := newScene(t, "--quorate-client-memory-bytes=1", "--max-txn-ops=1000")
+	list := "list:\n" + strings.Repeat("- x\n", 8000)
+	s.write("app.yaml", list)
+	s.run(0, "", "config", "apply", "app", "app.yaml", "--in-parts")
+	s.write("app.yaml", "a: new\n"+list)
+	s.run(0, "Changed 1 key", "config", "apply", "app", "app.yaml", "--prune")
 }
 
 func TestApplyWritesAsManyKeysAsOneTransactionHolds(t *testing.T) {

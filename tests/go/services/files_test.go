@@ -75,7 +75,12 @@ func TestApplyPassesOverKeysThatDoNotMatter(t *testing.T) {
 func TestApplyInPartsReportsAMixture(t *testing.T) {
 	s := newScene(t)
 	s.write("app.yaml", "list:\n"+strings.Repeat("- mine\n", 200))
-	s.applyAround(func() { s.put("app/new", "1") }, "app.yaml", "--prune", "--in-parts").endsWith(1, "all parts were written")
+	afterTheFirstPart := func(int32) {
+		if s.output("get", "app/list/", "--prefix", "--limit=1") != "" {
+			s.put("app/new", "1")
+		}
+	}
+	s.applyBeside(afterTheFirstPart, "app.yaml", "--prune", "--in-parts").endsWith(1, "all parts were written")
 }
 
 func TestApplyFitsALowLimitOfOperations(t *testing.T) {

@@ -197,7 +197,7 @@ impl Goal {
         self.plan(client).await.map(|plan| plan.changes).map_err(Obstacle::Read)
     }
 
-    /// Checks the result of writes that compared only their own keys.
+    /// Checks the result of writes that did not compare every key.
     async fn verify(&self, client: &mut Client) -> Result<(), Obstacle> {
         if self.remaining(client).await?.is_empty() { Ok(()) } else { Err(Obstacle::Mixture) }
     }
@@ -236,23 +236,23 @@ impl Written {
         let Plan { changes, guard, .. } = plan;
 
         // Only the members know their limits, so the complete guard is tried even if it may be too large.
-        if let Some(request) = guard.complete(changes) {
+        for request in guard.complete(changes) {
             match self.send(client, request, changes).await {
-                Err(Obstacle::TooMany(_) | Obstacle::TooLarge(..)) => {}
+                Err(obstacle) if obstacle.may_be_the_guard() => {}
                 outcome => return outcome,
             }
         }
 
         match self.send(client, guard.over_range(changes), changes).await {
-            Err(Obstacle::Conflict) => {}
-            outcome => return outcome,
+            Err(obstacle) if matches!(obstacle, Obstacle::Conflict) || obstacle.may_be_the_guard() => {
+                // If the plan is still right, the range has failed because of other keys, such as locks, and could do so for ever.
+                if goal.remaining(client).await? != *changes {
+                    return Err(Obstacle::Conflict);
+                }
+                self.send(client, transaction(changes), changes).await?;
+            }
+            outcome => outcome?,
         }
-
-        // If the plan is still right, the range has failed because of other keys, such as locks, and could do so for ever.
-        if goal.remaining(client).await? != *changes {
-            return Err(Obstacle::Conflict);
-        }
-        self.send(client, guard.over_changes(changes), changes).await?;
         goal.verify(client).await
     }
 
@@ -345,6 +345,16 @@ impl Obstacle {
             _ if !is_too_much(&error) => Self::Call(error),
             [one] => Self::TooLarge(one.key.clone(), error),
             _ => Self::TooMany(changes.len()),
+        }
+    }
+
+    /// Returns whether nothing was written, and a smaller guard could be accepted. A member answers `too many requests`
+    /// if the decoded guard does not fit into its memory budget.
+    fn may_be_the_guard(&self) -> bool {
+        match self {
+            Self::TooMany(_) | Self::TooLarge(..) => true,
+            Self::Call(error) => error.message.contains("too many requests"),
+            Self::Conflict | Self::Mixture | Self::Read(_) => false,
         }
     }
 }

@@ -6,19 +6,17 @@
 //! revision if it fails. The server checks for such a read before it writes, and rejects the whole request.
 //!
 //! If the complete guard does not fit into a request, one comparison covers the whole range. That comparison notices every
-//! write but no deletion, so a change that only deletes also rewrites one key, the witness, with its current value.
+//! write but no deletion, so the caller must read the keys again afterwards.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use quorate_proto::code::Code;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::mvccpb::KeyValue;
 
 use crate::action::change::{Change, transaction};
-use crate::action::make_mirror::put_or_delete;
 use quorate_cli::failure::CallError;
 
 /// The default of `--max-txn-ops`.
@@ -28,8 +26,6 @@ const OPERATIONS_MAX: usize = 128;
 const FAN_OUT: usize = 16;
 /// The most keys for which the complete guard is built. This bounds its memory.
 const KEYS_MAX: usize = 32_768;
-/// From this number of keys on, a concurrent `apply` may have no room to compare each of them, and needs a witness.
-const WITNESSED_MIN: usize = 64;
 
 /// The state of the store that a plan depends on.
 #[derive(Default)]
@@ -45,11 +41,12 @@ pub(super) struct Guard {
 }
 
 impl Guard {
-    /// Returns the transaction that notices every change of the configuration, unless there are too many keys.
-    pub(super) fn complete(&self, changes: &[Change]) -> Option<pb::TxnRequest> {
+    /// Returns the transactions that notice every change of the configuration, in the order in which to try them. There are
+    /// none if there are too many keys.
+    pub(super) fn complete(&self, changes: &[Change]) -> Vec<pb::TxnRequest> {
         let count = changes.len() + self.unchanged.len();
         if count.max(self.borders.len()) > KEYS_MAX {
-            return None;
+            return Vec::new();
         }
 
         let changed = changes.iter().map(|change| (&change.key, change.revision));
@@ -58,14 +55,17 @@ impl Guard {
         let mut conditions: Vec<_> = keys.chunks(FAN_OUT).map(|some| or_else(some.to_vec(), self.abort())).collect();
         conditions.extend(self.gaps().map(|(first, end)| self.no_configuration(&first, &end)));
 
-        // Nesting leaves room for the conditions. A larger change stays flat, so that the server's limit applies to it.
-        let mut success = transaction(changes).success;
-        success.extend(self.witness(changes).filter(|_| count >= WITNESSED_MIN));
-        if changes.len() <= OPERATIONS_MAX {
-            success = nest(success);
-        }
-        success.push(group(nest(conditions)));
-        Some(pb::TxnRequest { success, ..Default::default() })
+        let conditions = group(nest(conditions));
+        let guarded = |mut success: Vec<pb::RequestOp>| {
+            success.push(conditions.clone());
+            pb::TxnRequest { success, ..Default::default() }
+        };
+
+        // Nested writes leave more room for the conditions, but the cache of etcd's gRPC proxy does not notice them. A very
+        // large change stays flat, so that the server's limit applies to it.
+        let writes = transaction(changes).success;
+        let nested = (FAN_OUT + 1..=OPERATIONS_MAX).contains(&writes.len()).then(|| nest(writes.clone()));
+        std::iter::once(writes).chain(nested).map(guarded).collect()
     }
 
     /// Returns the transaction that fails if any key in the range was written, even one with a lease.
@@ -75,21 +75,7 @@ impl Guard {
         let existing = changes.iter().filter(|change| change.revision != 0);
         let keys = existing.map(|change| unwritten_key((&change.key, change.revision)));
         let compare = std::iter::once(unwritten).chain(keys).take(OPERATIONS_MAX).collect();
-        pb::TxnRequest { compare, ..self.over_changes(changes) }
-    }
-
-    /// Returns the transaction that compares only the keys that it changes.
-    pub(super) fn over_changes(&self, changes: &[Change]) -> pb::TxnRequest {
-        let mut request = transaction(changes);
-        request.success.extend(self.witness(changes));
-        request
-    }
-
-    /// Returns the write that makes a change visible to a comparison of a range, if the change only deletes.
-    fn witness(&self, changes: &[Change]) -> Option<pb::RequestOp> {
-        let smallest = self.unchanged.iter().min_by_key(|kv| kv.value.len());
-        let only_deletes = changes.iter().all(|change| change.wanted.is_none());
-        smallest.filter(|_| only_deletes).map(|kv| put_or_delete(kv.key.clone(), Some(kv.value.clone())))
+        pb::TxnRequest { compare, ..transaction(changes) }
     }
 
     /// Returns the ranges before, between and after the borders. Without borders, there are none.
@@ -120,9 +106,10 @@ impl Guard {
     }
 }
 
-/// Returns whether an error says that a condition of the complete guard has failed.
+/// Returns whether an error says that a condition of the complete guard has failed. etcd's gRPC proxy changes the code of
+/// the error, so only its text counts.
 pub(super) fn is_abort(error: &CallError) -> bool {
-    error.code == Code::OutOfRange
+    error.message.contains("required revision is a future revision")
 }
 
 /// Groups operations into a tree of transactions, until at most [`FAN_OUT`] are left at its top.
