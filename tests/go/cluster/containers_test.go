@@ -34,11 +34,11 @@ func TestProcessOneEndsOnSIGTERM(t *testing.T) {
 		return append([]string{programs.Control, "--endpoints", s.ClientURL}, words...)
 	}
 	for begun, line := range map[string][]string{
-		"ready to proxy":   {programs.Server, "gateway", "start", "--listen-addr", Address(t), "--endpoints", s.Endpoint()},
-		"waiting for":      server("--data-dir", t.TempDir(), "--discovery-token=t", "--discovery-endpoints", s.Endpoint()),
+		"ready to proxy":      {programs.Server, "gateway", "start", "--listen-addr", Address(t), "--endpoints", s.Endpoint()},
+		"waiting for":         server("--data-dir", t.TempDir(), "--discovery-token=t", "--discovery-endpoints", s.Endpoint()),
 		"uses this directory": server("--data-dir", s.DataDir),
-		"PUT":              ctl("watch", "key", "--rev=1"),
-		"keepalived":       ctl("lease", "keep-alive", fmt.Sprintf("%x", lease.ID)),
+		"PUT":                 ctl("watch", "key", "--rev=1"),
+		"keepalived":          ctl("lease", "keep-alive", fmt.Sprintf("%x", lease.ID)),
 	} {
 		said := &Log{}
 		process := exec.Command(line[0], line[1:]...)
