@@ -240,7 +240,7 @@ pub(crate) struct StartArguments {
     /// One more argument for both server programs; may be repeated
     #[arg(long = "server-argument", value_name = "ARGUMENT", allow_hyphen_values = true)]
     pub(super) server_arguments: Vec<String>,
-    /// Where the clusters' temporary folders are made: choose a folder on the disk to measure [default: the system's]
+    /// The directory for the clusters' temporary data. Choose one on the disk that you want to measure [default: the system's]
     #[arg(long, value_name = "FOLDER")]
     pub(super) folder: Option<PathBuf>,
     /// Processors that the servers run on, such as 0 or 0,2-3; start this program with `taskset -c` on others
@@ -252,7 +252,7 @@ pub(crate) struct StartArguments {
 }
 
 impl StartArguments {
-    /// Where the temporary folders go.
+    /// Where the temporary directories go.
     pub(super) fn folder(&self) -> PathBuf {
         self.folder.clone().unwrap_or_else(std::env::temp_dir)
     }

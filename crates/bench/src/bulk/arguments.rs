@@ -36,7 +36,7 @@ pub(crate) enum Chore {
     Snapshot,
     /// Kill a member, write, start it again and wait until it has everything
     CatchUp,
-    /// Delete nine of ten keys, compact, and watch the data folder for a minute
+    /// Delete nine of ten keys, compact, and watch the data directory for a minute
     Compaction,
     /// Kill the only member and start it again
     Restart,

@@ -33,11 +33,11 @@ const REST: Duration = Duration::from_secs(3);
 const BACKUPS: usize = 3;
 /// Keys that one call deletes.
 const DELETED_TOGETHER: u64 = 1_000;
-/// How long the data folder is watched after a compaction.
+/// How long the data directory is watched after a compaction.
 const WATCHED: Duration = Duration::from_secs(60);
 /// Between two looks at something that is waited for.
 const LOOK_PERIOD: Duration = Duration::from_millis(20);
-/// Between two looks at a folder's size.
+/// Between two looks at a directory's size.
 const FOLDER_PERIOD: Duration = Duration::from_millis(250);
 /// The longest wait for a member that catches up.
 const CATCH_UP_MAX: Duration = Duration::from_secs(900);

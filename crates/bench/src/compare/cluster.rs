@@ -1,6 +1,6 @@
 //! A fresh cluster of one server program on loopback.
 //!
-//! Invariant: dropping a [`Cluster`] kills its processes, and removes its folder unless the user keeps it.
+//! Invariant: dropping a [`Cluster`] kills its processes, and removes its directory unless the user keeps it.
 
 use super::process::{cpu_seconds, disk_bytes, forget_peak_memory, peak_memory_bytes, resident_bytes};
 use crate::arguments::StartArguments;
@@ -143,7 +143,7 @@ impl Cluster {
         largest(self.members.iter().map(|member| resident_bytes(member.pid)))
     }
 
-    /// Returns the size of the largest data folder.
+    /// Returns the size of the largest data directory.
     pub(crate) fn disk_bytes(&self) -> anyhow::Result<u64> {
         largest(self.members.iter().map(|member| disk_bytes(&self.folder.join(&member.seat.name))))
     }
@@ -175,7 +175,7 @@ impl Drop for Cluster {
             // A process that ended already cannot be killed, and need not.
             let _ = member.process.start_kill();
         }
-        // A member that is just being killed may still write, so a folder may not be empty at once.
+        // A member that is just being killed may still write, so a directory may not be empty at once.
         for _ in 0..REMOVE_TRIES {
             match std::fs::remove_dir_all(&self.folder) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
@@ -188,7 +188,7 @@ impl Drop for Cluster {
     }
 }
 
-/// How often the removal of a folder is tried, 20 ms apart.
+/// How often the removal of a directory is tried, 20 ms apart.
 const REMOVE_TRIES: usize = 50;
 
 impl Member {

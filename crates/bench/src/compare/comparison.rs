@@ -20,7 +20,7 @@ pub(crate) struct Usage {
     pub(crate) cpu_seconds: f64,
     /// The highest peak memory of any member.
     pub(crate) peak_memory_bytes: u64,
-    /// The size of the largest data folder.
+    /// The size of the largest data directory.
     pub(crate) disk_bytes: u64,
 }
 

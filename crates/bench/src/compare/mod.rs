@@ -6,7 +6,7 @@
 //! - [`comparison`]: the figures and how they are printed
 //!
 //! Invariant: both sides get the same requests under the same conditions, and no server process or temporary
-//! folder of ours outlives the command (unless the user keeps the folders).
+//! directory of ours outlives the command (unless the user keeps the directories).
 
 mod arguments;
 pub(super) mod cluster;

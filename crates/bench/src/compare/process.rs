@@ -1,4 +1,4 @@
-//! Reads the CPU time and memory of a process, and the size of a folder.
+//! Reads the CPU time and memory of a process, and the size of a directory.
 //!
 //! It uses `/proc`, so it works only on Linux.
 
@@ -54,7 +54,7 @@ fn memory_of(status: &str, name: &str) -> Option<u64> {
     Some(kibibytes * 1024)
 }
 
-/// The space that the folder takes on its disk, with all below it.
+/// The space that the directory takes on its disk, with all below it.
 pub(crate) fn disk_bytes(folder: &Path) -> anyhow::Result<u64> {
     let mut sum = 0;
     let mut folders = vec![folder.to_owned()];

@@ -9,7 +9,7 @@ fn recipe(binary: &Path, folder: &Path, server_arguments: &[String]) -> Recipe {
     Recipe { binary: binary.to_owned(), members: 3, start }
 }
 
-/// A folder of this test, removed when dropped.
+/// A directory of this test, removed when dropped.
 struct Folder(PathBuf);
 
 impl Folder {
