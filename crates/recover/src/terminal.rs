@@ -19,7 +19,10 @@ pub(super) fn printable(text: &str) -> String {
 
 /// `is_agreed`: the operator has said `--yes`.
 pub(super) fn ensure_askable(is_agreed: bool) -> anyhow::Result<()> {
-    ensure!(is_agreed || std::io::stdin().is_terminal(), "nobody to ask: say --yes to go on. Nothing was changed");
+    ensure!(
+        is_agreed || std::io::stdin().is_terminal(),
+        "cannot ask for confirmation, because standard input is not a terminal: give --yes to continue. Nothing was changed"
+    );
     Ok(())
 }
 
