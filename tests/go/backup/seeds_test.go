@@ -41,7 +41,7 @@ func TestMembersOfDifferentSeedsRefuseEachOther(t *testing.T) {
 				members, initial := newMembers(t)
 				fill := func(s *Server) {
 					if way == "import" {
-						startImport(t, old.ClientURL, append(memberFlags(s, initial), "--now")...).ends(0, "Its data fingerprint is")
+						startImport(t, old.ClientURL, append(memberFlags(s, initial), "--now")...).ends(0, "Its seed is")
 					} else {
 						restoreMember(t, Programs(t).Utility, save(t, folder(t), "s.db", old), s, initial)
 					}
@@ -256,7 +256,7 @@ func TestAnEmptyClusterRefusesAMemberWithData(t *testing.T) {
 	old := Single(t, Programs(t).Server)
 	put(t, old, "k", "imported")
 	members, initial := newMembers(t)
-	startImport(t, old.ClientURL, append(memberFlags(members[0], initial), "--now")...).ends(0, "Its data fingerprint is")
+	startImport(t, old.ClientURL, append(memberFlags(members[0], initial), "--now")...).ends(0, "Its seed is")
 	for _, s := range members[1:] {
 		s.Start(initial, "new")
 	}
