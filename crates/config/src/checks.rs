@@ -23,7 +23,7 @@ use std::path::PathBuf;
 /// The validated configuration of a member. Its users do not check it again.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Who this member is, and how it bootstraps or joins its cluster.
+    /// This member's identity, and how it bootstraps or joins its cluster.
     pub cluster: ClusterSettings,
     /// `--data-dir`, resolved, and `--wal-dir`.
     pub directories: DataDirectories,

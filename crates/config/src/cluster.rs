@@ -6,7 +6,7 @@ use quorate_go_compat::urls;
 use quorate_proto::etcdserverpb::Member;
 use std::collections::BTreeMap;
 
-/// Who this member is, and how it bootstraps or joins its cluster.
+/// This member's identity, and how it bootstraps or joins its cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterSettings {
     /// `--name`.

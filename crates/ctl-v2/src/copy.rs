@@ -130,7 +130,7 @@ impl Copying<'_> {
             return Ok(());
         }
         if !self.apply(&write(node, false), &[NOT_FILE]).await? {
-            // A directory exists at this key. What was a file at the source may be below it.
+            // A directory exists at this key. The source has a file here, but other keys may lie below the directory.
             if !is_dir(node) {
                 self.remove(node).await?;
             }

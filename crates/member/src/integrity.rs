@@ -18,7 +18,7 @@ use quorate_telemetry::metrics::Metrics;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How soon after a reader found a corrupt record the store's owner hears of it, at the latest.
+/// The longest time between a reader's finding a corrupt record and the apply thread's learning of it.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// Damage that lasts is examined again, because a compaction may have dropped the records, or more may be corrupt. The pause is
 /// `PAUSE_FACTOR` times as long as the examination, within these limits.

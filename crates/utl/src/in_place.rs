@@ -13,7 +13,7 @@ use quorate_go_compat::flags::Values;
 /// The releases that a member can report. Its data is the same for both.
 const STORAGE_VERSIONS: [(u64, u64); 2] = [(3, 7), (3, 8)];
 
-/// What a directory turned out to be.
+/// The kind of data that a directory holds.
 enum DirectoryKind {
     Ours,
     Etcds,

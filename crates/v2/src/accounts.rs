@@ -11,7 +11,7 @@ use quorate_request::v2_accounts::documents::{GUEST, ROOT, Refused, Role, User};
 use quorate_request::v2_accounts::{Document, Failure, Lookup, now_ns, refused};
 use quorate_store::v2::{Code, Fault, SECURITY};
 
-/// How often a change is begun anew because somebody else changed the same document.
+/// The most attempts at a change, if other clients keep changing the same document.
 const CHANGES_MAX: usize = 8;
 
 /// Changes users and roles for a caller.

@@ -23,7 +23,7 @@ use quorate_store::auth::{Act, AuthError, AuthView};
 use quorate_store::error::Error;
 use tokio::time::timeout;
 
-/// How often a login is begun anew because the user's password changed meanwhile.
+/// The most attempts at a login, if the user's password keeps changing during it.
 const LOG_INS_MAX: usize = 8;
 
 /// Reads users and roles for the act that was authorized.

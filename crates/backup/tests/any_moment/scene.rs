@@ -82,7 +82,7 @@ impl Machine {
     }
 }
 
-/// What the members had at one restore point.
+/// The members' state at one restore point.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Known {
     pub(crate) unix_s: i64,

@@ -35,7 +35,7 @@ pub(super) struct ClockWatch {
     told: Option<Instant>,
 }
 
-/// What a peer's clock showed at one instant.
+/// One reading of a peer's clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reading {
     at: Instant,

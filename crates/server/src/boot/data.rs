@@ -41,7 +41,7 @@ fn durability(config: &Config) -> Durability {
     if config.unsafe_no_fsync { Durability::Unsynced } else { Durability::Synced }
 }
 
-/// The store's checkpoint, without a change to the directory. What is wrong with the store is told when it is opened for use.
+/// Reads the store's checkpoint without changing the directory. Damage is reported later, when the store is opened.
 fn read_checkpoint(directories: &DataDirectories) -> Option<Checkpoint> {
     StoreDirectory::open(Arc::new(ReadingDisk::new(directories.member())), STORE).ok()?.1
 }

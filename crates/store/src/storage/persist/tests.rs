@@ -472,7 +472,7 @@ fn a_segment_with_a_broken_byte_is_not_shared_by_a_store_that_has_found_damage()
     }
 }
 
-/// Its records are not read for that. What is corrupt stays so until somebody reads it, and is never taken for a record.
+/// Its records are not read for that. A corrupt record stays until a read finds it, and is never served.
 #[test]
 fn a_store_that_knows_of_no_damage_opens_with_what_it_shared() {
     let (mut broken, mut whole) = (0, 0);

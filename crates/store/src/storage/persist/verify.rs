@@ -25,7 +25,7 @@ pub struct StoreReport {
     pub records: u64,
     /// What is wrong.
     pub errors: Vec<DiskError>,
-    /// Corrupt parts that exist twice or follow from the rest: the member does without, and writes them anew.
+    /// Corrupt parts that exist twice or follow from the rest: the member does not need them, and rewrites them.
     pub redundant: Vec<DiskError>,
 }
 
