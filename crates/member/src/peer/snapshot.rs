@@ -24,21 +24,21 @@ use quorate_telemetry::metrics::Metrics;
 use std::convert::Infallible;
 use std::io;
 use std::panic::resume_unwind;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 use thiserror::Error;
-use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::sync::{mpsc, oneshot};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::timeout;
 
 /// Longest wait for the next piece from the other member.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest time for which the receiver may read nothing. A full socket can hold dozens of compressed segments, and the receiver
-/// has to verify and sync several of them before its kernel takes more.
+/// Longest time for which the receiver may neither read nor send a sign of life.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest wait for room in the socket, or for a sign of life while the receiver makes everything durable.
+/// Longest wait for an answer of the receiver.
 const DURABLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pieces read ahead of the disk or the network at the most.
 const PIECES_AHEAD_MAX: usize = 16;
@@ -46,9 +46,11 @@ const PIECES_AHEAD_MAX: usize = 16;
 const SEGMENTS_UNSETTLED_MAX: usize = 1;
 /// What is left of a thread that ended without an answer.
 const PANICKED: &str = "a thread panicked";
+const UNKNOWN_ANSWER: &str = "an unknown answer";
 /// What the receiver says in the end.
 const DELIVERED: u8 = 1;
-/// The receiver's sign of life until then. A few bytes of the stream can stand for much work.
+/// The receiver's sign of life until then. A few bytes of the stream can stand for minutes of work, during which it reads nothing:
+/// it indexes the keys of each segment that was left out, and verifies each compressed one.
 const AT_WORK: u8 = 2;
 /// The time between two signs of life.
 const AT_WORK_INTERVAL: Duration = Duration::from_secs(5);
@@ -113,7 +115,7 @@ pub(super) async fn send(
     let line = |header: &str| format!("{header}: {RUNS_DIGEST}\r\n");
     let asks: String = Compared::Segments.headers().iter().map(|header| line(header)).collect();
     let Upgraded { mut stream, head, begun } = link.dial(SNAPSHOT_PATH, &asks, route, dialer).await?;
-    allow_pauses(&stream, PAUSE_TIMEOUT)?;
+    allow_pauses(&stream)?;
     let compared = Compared::as_both_can(|header| {
         let expected = line(header);
         head.lines().any(|answered| answered.eq_ignore_ascii_case(expected.trim_end()))
@@ -124,7 +126,7 @@ pub(super) async fn send(
     }
     stream.flush().await?;
     let known = if compared == Compared::Nothing { None } else { hear_known(&mut stream, &begun).await? };
-    let (pieces, mut read) = mpsc::channel::<Result<(Bytes, u32), DiskError>>(PIECES_AHEAD_MAX);
+    let (pieces, read) = mpsc::channel(PIECES_AHEAD_MAX);
     // The network thread must not wait for the disk. The reading thread exits when the channel is closed.
     let _reading = spawn_low_priority("snapshot-send", move || {
         let mut source = match built.source() {
@@ -140,29 +142,59 @@ pub(super) async fn send(
             }
         }
     })?;
+    deliver(stream, read).await
+}
+
+/// Writes the pieces with their checksums, and waits until the receiver has made them durable. Returns the number of bytes.
+async fn deliver(
+    stream: impl AsyncRead + AsyncWrite,
+    mut pieces: mpsc::Receiver<Result<(Bytes, u32), DiskError>>,
+) -> Result<u64, SnapshotError> {
+    let (mut incoming, mut outgoing) = tokio::io::split(stream);
     let mut bytes = 0;
-    while let Some(piece) = read.recv().await {
+    while let Some(piece) = pieces.recv().await {
         let (piece, checksum) = piece?;
         bytes += piece.len() as u64;
-        let sending = async {
-            // Not copied once more behind its header.
-            stream.write_all(&header(&piece, checksum)).await?;
-            stream.write_all(&piece).await
+        let writing = async {
+            // Two writes spare a copy of the piece.
+            outgoing.write_all(&header(&piece, checksum)).await?;
+            outgoing.write_all(&piece).await
         };
-        timeout(DURABLE_TIMEOUT, sending).await??;
+        while_at_work(&mut incoming, writing).await?;
     }
-    timeout(DURABLE_TIMEOUT, stream.write_all(&frame(&[]))).await??;
-    timeout(DURABLE_TIMEOUT, stream.flush()).await??;
+    while_at_work(&mut incoming, outgoing.write_all(&frame(&[]))).await?;
+    while_at_work(&mut incoming, outgoing.flush()).await?;
+
     loop {
-        match timeout(DURABLE_TIMEOUT, stream.read_u8()).await?? {
+        match timeout(DURABLE_TIMEOUT, incoming.read_u8()).await?? {
             DELIVERED => return Ok(bytes),
             AT_WORK => {}
-            _ => return Err(SnapshotError::Protocol("an unknown answer")),
+            _ => return Err(SnapshotError::Protocol(UNKNOWN_ANSWER)),
         }
     }
 }
 
-/// What the receiver has. It says nothing more until the end.
+/// Waits for a write for as long as the receiver sends signs of life.
+async fn while_at_work(
+    receiver: &mut (impl AsyncRead + Unpin),
+    writing: impl Future<Output = io::Result<()>>,
+) -> Result<(), SnapshotError> {
+    let mut writing = pin!(writing);
+    loop {
+        tokio::select! {
+            // The write comes first, because the receiver may confirm the snapshot as soon as the last one is done.
+            biased;
+            written = &mut writing => return Ok(written?),
+            sign = timeout(PAUSE_TIMEOUT, receiver.read_u8()) => {
+                if sign?? != AT_WORK {
+                    return Err(SnapshotError::Protocol(UNKNOWN_ANSWER));
+                }
+            }
+        }
+    }
+}
+
+/// Reads the list of what the receiver has.
 async fn hear_known(stream: &mut Stream, begun: &[u8]) -> Result<Option<Known>, SnapshotError> {
     let mut frames = FrameReader::new(begun, OWN_BYTES_MAX);
     let mut known = Known::default();
@@ -252,10 +284,10 @@ async fn receive_whole(
         sink = list_own(stream, sink, offered).await?;
     }
     let (pieces, arrived) = mpsc::channel::<Bytes>(PIECES_AHEAD_MAX);
-    let metrics = config.metrics.clone();
-    let writing = spawn_low_priority("snapshot-write", move || write_whole(arrived, sink, &metrics))?;
+    let (metrics, progress) = (config.metrics.clone(), Arc::new(Notify::new()));
+    let reported = progress.clone();
+    let writing = spawn_low_priority("snapshot-write", move || write_whole(arrived, sink, &metrics, &reported))?;
 
-    // The sender may have handed its last piece to the kernel long before it is read here, so it needs signs of life throughout.
     let (mut incoming, mut outgoing) = tokio::io::split(stream);
     let transfer = async {
         loop {
@@ -270,7 +302,7 @@ async fn receive_whole(
     };
     let written = tokio::select! {
         written = transfer => written?,
-        Err(error) = show_life(&mut outgoing), if compared != Compared::Nothing => return Err(error.into()),
+        Err(error) = show_life(&mut outgoing, &progress), if compared != Compared::Nothing => return Err(error.into()),
     };
 
     let received = written.map_err(|_| SnapshotError::Protocol(PANICKED))??.ok_or_else(ended)?;
@@ -282,10 +314,12 @@ async fn receive_whole(
     Ok(message)
 }
 
-/// Tells the sender at intervals that the receiver is at work, until the connection fails.
-async fn show_life(sender: &mut (impl AsyncWrite + Unpin)) -> io::Result<Infallible> {
+/// Tells the sender at intervals that the receiver is at work, until the connection fails. A receiver whose disk hangs falls silent,
+/// so that the sender does not keep the snapshot's files for ever.
+async fn show_life(sender: &mut (impl AsyncWrite + Unpin), progress: &Notify) -> io::Result<Infallible> {
     loop {
         tokio::time::sleep(AT_WORK_INTERVAL).await;
+        progress.notified().await;
         sender.write_u8(AT_WORK).await?;
         sender.flush().await?;
     }
@@ -297,11 +331,13 @@ fn write_whole(
     mut arrived: mpsc::Receiver<Bytes>,
     mut sink: SnapshotSink,
     metrics: &Metrics,
+    progress: &Notify,
 ) -> Result<Option<Received>, DiskError> {
     let (whole, unsettled) = sync_channel(SEGMENTS_UNSETTLED_MAX);
     let (written, settled, ended) = thread::scope(|scope| {
-        let settling = scope.spawn(move || unsettled.into_iter().try_for_each(Arrived::settle));
-        let written = write_pieces(&mut arrived, &mut sink, whole, metrics);
+        let settling =
+            scope.spawn(move || unsettled.into_iter().inspect(|_| progress.notify_one()).try_for_each(Arrived::settle));
+        let written = write_pieces(&mut arrived, &mut sink, whole, metrics, progress);
         let ended = Instant::now();
         (written, settling.join().unwrap_or_else(|panic| resume_unwind(panic)), ended)
     });
@@ -321,6 +357,7 @@ fn write_pieces(
     sink: &mut SnapshotSink,
     whole: SyncSender<Arrived>,
     metrics: &Metrics,
+    progress: &Notify,
 ) -> Result<bool, DiskError> {
     while let Some(piece) = arrived.blocking_recv().filter(|_| !arrived.is_closed()) {
         if piece.is_empty() {
@@ -328,6 +365,7 @@ fn write_pieces(
         }
         metrics.repair.snapshot_bytes.add(piece.len() as u64);
         sink.write(&piece)?;
+        progress.notify_one();
         if sink.take_arrived().into_iter().any(|segment| whole.send(segment).is_err()) {
             break;
         }
@@ -350,4 +388,53 @@ async fn list_own(stream: &mut Stream, mut sink: SnapshotSink, offered: Bytes) -
     stream.write_all(&frame(&[])).await?;
     stream.flush().await?;
     Ok(sink)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::io::duplex;
+    use tokio::time::{Instant, sleep};
+
+    const PIECE: &[u8] = &[7; 4096];
+    const WORK: Duration = Duration::from_secs(600);
+
+    /// Sends one piece to a receiver that reads nothing for `WORK`, and makes progress during the first part of that time.
+    async fn deliver_to_a_busy_receiver(progresses_for: Duration) -> (Result<u64, SnapshotError>, Duration) {
+        let (near, far) = duplex(PIECE.len() / 4);
+        let (pieces, read) = mpsc::channel(1);
+        pieces.send(Ok((PIECE.into(), crc32c::crc32c(PIECE)))).await.unwrap();
+        drop(pieces);
+
+        let began = Instant::now();
+        tokio::spawn(async move {
+            let ((mut incoming, mut outgoing), progress) = (tokio::io::split(far), Notify::new());
+            let working = async {
+                while began.elapsed() < progresses_for {
+                    sleep(Duration::from_secs(20)).await;
+                    progress.notify_one();
+                }
+                sleep(WORK - progresses_for).await;
+                incoming.read_exact(&mut vec![0; frame(PIECE).len() + frame(&[]).len()]).await.unwrap();
+            };
+            tokio::select! {
+                () = working => outgoing.write_u8(DELIVERED).await.unwrap(),
+                _ = show_life(&mut outgoing, &progress) => {}
+            }
+        });
+        (deliver(near, read).await, began.elapsed())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_sender_waits_for_as_long_as_the_receiver_makes_progress() {
+        let (delivered, took) = deliver_to_a_busy_receiver(WORK).await;
+        assert_eq!((delivered.unwrap(), took), (PIECE.len() as u64, WORK));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_sender_gives_up_when_the_receivers_disk_hangs() {
+        let (delivered, took) = deliver_to_a_busy_receiver(WORK / 2).await;
+        assert!(matches!(delivered, Err(SnapshotError::TooSlow(_))), "{delivered:?}");
+        assert_eq!(took, WORK / 2 + PAUSE_TIMEOUT);
+    }
 }

@@ -45,11 +45,10 @@ pub fn settle(socket: &Socket) -> io::Result<()> {
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))
 }
 
-/// Lets the peer of a connection stop reading for longer than [`settle`] allows. Linux treats a window that stays closed
-/// like a peer that is dead.
-pub fn allow_pauses(stream: &Stream, limit: Duration) -> io::Result<()> {
+/// Lets the peer of a connection stop reading, which Linux would treat like its death. The caller needs a timeout of its own.
+pub fn allow_pauses(stream: &Stream) -> io::Result<()> {
     let Socket::Tcp(stream) = stream.socket() else { return Ok(()) };
-    SockRef::from(stream).set_tcp_user_timeout(Some(limit))
+    SockRef::from(stream).set_tcp_user_timeout(None)
 }
 
 /// Tries the addresses in order. Returns the first connection that opens, and its address.
