@@ -1,8 +1,8 @@
 //! The background work of compaction, done in bounded steps.
 //!
 //! Applying a compaction command only makes the store refuse reads below its revision. A *sweep* does the rest:
-//! 1. It hashes the history up to that revision, for HashKV.
-//! 2. It *prunes* the key index: it removes the versions that can no longer be read, and marks their records as dead.
+//! 1. It *prunes* the key index: it removes the versions that can no longer be read, and marks their records as dead.
+//! 2. It hashes the history up to that revision, for HashKV. The files still hold the dead records.
 //! 3. It rewrites segments to free the space of dead records.
 //!
 //! All compactions that come during a sweep merge into the next one, which prunes only after the disk space and the memory
@@ -32,15 +32,15 @@ struct Job {
     /// The compact revision before this compaction; -1 if there was none.
     previous: i64,
     revision: i64,
-    /// Whether to compute a hash before pruning.
+    /// Whether to compute a hash after pruning.
     hash: bool,
     /// Whether a defragmentation waits for this sweep to find its dead records.
     is_thorough: bool,
 }
 
 enum Stage {
-    Hashing(Box<HashRun>),
     Pruning(Pruning),
+    Hashing(Box<HashRun>),
 }
 
 /// Progress of pruning, which removes from the key index the old versions that a compaction has made unreadable.
@@ -62,7 +62,7 @@ struct Pruning {
 /// The queue of compactions and the progress of the current one.
 #[derive(Default)]
 pub(crate) struct Compaction {
-    /// The current sweep until it has pruned, and at most one that waits.
+    /// The current sweep until it has pruned and hashed, and at most one that waits.
     jobs: VecDeque<Job>,
     stage: Option<Stage>,
     /// Whether the next steps should look for segment files to rewrite, for example because pruning left dead records.
@@ -171,26 +171,11 @@ impl Compaction {
             return true;
         }
 
-        self.stage = match self.stage.take().unwrap_or_else(|| begin(core, job)) {
-            Stage::Hashing(mut run) => match run.step(core, bytes_max) {
-                Ok(None) => Some(Stage::Hashing(run)),
-                Ok(Some(hash)) => {
-                    let Job { previous: compact_revision, revision, .. } = *job;
-                    core.compaction_hashes.lock().keep(HashKv {
-                        hash,
-                        compact_revision,
-                        hash_revision: revision,
-                        revision,
-                    });
-                    Some(Stage::Pruning(Pruning::default()))
-                }
-                // Hashing failed on a corrupt record, which `HashRun::step` has already reported to `Core`. The compaction
-                // continues without a hash.
-                Err(_) => Some(Stage::Pruning(Pruning::default())),
-            },
-            Stage::Pruning(pruning) => {
-                prune(core, log, &mut self.spent, job.revision, pruning, bytes_max).map(Stage::Pruning)
-            }
+        self.stage = match self.stage.take().unwrap_or_else(|| Stage::Pruning(Pruning::default())) {
+            Stage::Pruning(pruning) => prune(core, log, &mut self.spent, job.revision, pruning, bytes_max)
+                .map(Stage::Pruning)
+                .or_else(|| begin_hashing(core, job).map(Stage::Hashing)),
+            Stage::Hashing(run) => hash(core, log, job, run, bytes_max).map(Stage::Hashing),
         };
 
         if self.stage.is_none() {
@@ -205,12 +190,18 @@ impl Compaction {
     }
 }
 
-fn begin(core: &Core, job: &Job) -> Stage {
-    if !job.hash {
-        return Stage::Pruning(Pruning::default());
-    }
-    let state = core.state.read();
-    Stage::Hashing(Box::new(HashRun::new(&state, job.revision, job.previous, Purpose::Compaction)))
+fn begin_hashing(core: &Core, job: &Job) -> Option<Box<HashRun>> {
+    job.hash.then(|| Box::new(HashRun::new(&core.state.read(), job.revision, job.previous, Purpose::Compaction)))
+}
+
+/// Does one step of hashing. Returns `None` when the hash is kept, or cannot be computed.
+fn hash(core: &Core, log: &RevLog, job: &Job, mut run: Box<HashRun>, bytes_max: usize) -> Option<Box<HashRun>> {
+    // A step that fails has reported a corrupt record to `core`. The compaction continues without a hash.
+    let Some(hash) = run.step(core, Some(log), bytes_max).ok()? else { return Some(run) };
+
+    let Job { previous: compact_revision, revision, .. } = *job;
+    core.compaction_hashes.lock().keep(HashKv { hash, compact_revision, hash_revision: revision, revision });
+    None
 }
 
 /// Does one step of pruning: removes the unreachable versions of some keys from the index, and marks some of their

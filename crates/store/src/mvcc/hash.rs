@@ -6,13 +6,13 @@
 //! Records at or below the compact revision are filtered as in etcd:
 //! - A deletion is not hashed.
 //! - A put is normally hashed only if it is still its key's current version at the requested revision.
-//! - If a compaction at the requested revision would leave the store without any record, a different rule applies: a
-//!   put is hashed if it survived the last compaction.
+//! - If the store has no key at the requested revision, a different rule applies: a put is hashed if it survived the
+//!   last compaction.
 //!
 //! A restore with `--bump-revision` writes an empty record to raise the revision. The hash treats that record like a
 //! key that exists.
 //!
-//! As in etcd, a compaction hashes the history up to its revision before it removes anything. The newest ten of
+//! As in etcd, a compaction hashes the history up to its revision before it removes any record. The newest ten of
 //! these hashes are kept, and HashKV returns one if it is asked for that revision. So members can be compared at that
 //! revision even if some of them have already removed its history.
 
@@ -22,7 +22,7 @@ use crate::kv::revision::Revision;
 use crate::mvcc::compaction_hashes::HashKv;
 use crate::mvcc::state::{Core, State, visible};
 use crate::storage::checksum::joined;
-use crate::storage::revlog::{Checksums, Payload, Payloads};
+use crate::storage::revlog::{Checksums, Payload, Payloads, RevLog};
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
@@ -70,9 +70,6 @@ pub(crate) struct HashRun {
 /// Finds out whether the store was empty at a revision, by searching the key index for any key that existed then. The
 /// search runs in steps, because it may have to skip many deleted keys.
 struct Search {
-    /// Whether a key counts as existing at the revision that deleted it. etcd counts it so in the hash of a compaction,
-    /// but not in a hash that was requested.
-    deletions: bool,
     /// The key at which the next step starts.
     next: Bytes,
 }
@@ -84,9 +81,7 @@ impl Search {
         let (mut left, mut any) = (keys_max.max(1), false);
         let range = KeyRange { start: std::mem::take(&mut self.next), end: RangeEnd::Open };
         state.index.walk(&range, &mut |key, versions| {
-            any = versions
-                .at(revision)
-                .is_some_and(|version| !version.is_deletion() || (self.deletions && version.main == revision));
+            any = visible(versions, revision).is_some();
             left -= 1;
             if any || left > 0 {
                 return if any { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
@@ -101,7 +96,6 @@ impl Search {
 impl HashRun {
     /// Starts a hash up to `revision`, as if the last compaction had been at `compact_revision`.
     pub(crate) fn new(state: &State, revision: i64, compact_revision: i64, purpose: Purpose) -> Self {
-        let deletions = purpose == Purpose::Compaction;
         let checksums = if purpose == Purpose::Compaction { Checksums::Listed } else { Checksums::Computed };
 
         // Which compacted records are hashed depends on whether the store was empty at `revision`. Finding that out
@@ -109,23 +103,32 @@ impl HashRun {
         // - The store was never compacted, so the answer does not matter.
         // - `revision` is the newest one, and the store has keys.
         // - A restore with `--bump-revision` wrote a marker record, which counts as a key.
+        // - The hash is a compaction's. etcd then counts the change at `revision` as a key, even if it is a deletion.
         let bump_marker = Some(state.bump_marker).filter(|marker| (1..=revision).contains(marker));
         let keeps_any = bump_marker.is_some() || (revision == state.revision && state.index.live() > 0);
-        let is_known = compact_revision <= 0 || keeps_any;
+        let is_known = compact_revision <= 0 || keeps_any || purpose == Purpose::Compaction;
         Self {
             scan: state.view.payloads(checksums),
             sum: crc32c::crc32c(b"key"),
             revision,
             compact_revision,
             reference: revision,
-            search: (!is_known).then(|| Search { deletions, next: Bytes::new() }),
+            search: (!is_known).then(|| Search { next: Bytes::new() }),
             old: Vec::new(),
             bump_marker,
         }
     }
 
     /// Hashes about `bytes_max` more bytes. Returns the hash once it is complete.
-    pub(crate) fn step(&mut self, core: &Core, bytes_max: usize) -> Result<Option<u32>, Error> {
+    ///
+    /// `pruned` is the log, if it has been pruned at the hash's revision. Its marks then tell which old records are current. That
+    /// spares a search of the key index for each of them, which would be most of the cost of a compaction.
+    pub(crate) fn step(
+        &mut self,
+        core: &Core,
+        pruned: Option<&RevLog>,
+        bytes_max: usize,
+    ) -> Result<Option<u32>, Error> {
         if let Some(search) = &mut self.search {
             if let Some(keeps_any) = search.step(&core.state.read(), self.revision, bytes_max / KEY_COST_BYTES) {
                 self.reference = if keeps_any { self.revision } else { self.compact_revision };
@@ -145,14 +148,20 @@ impl HashRun {
             }
 
             budget = budget.saturating_sub(record.read_bytes + RECORD_COST_BYTES);
-            if record.revision.main <= self.compact_revision {
+            if record.revision.main > self.compact_revision {
+                self.add_kept(core);
+                self.add(&record);
+            } else if record.deletion {
+                // etcd's compaction removes the deletions below its revision, and its hash skips those at that revision.
+            } else if let Some(log) = pruned {
+                if !log.is_dead(record.segment, record.offset) {
+                    self.add(&record);
+                }
+            } else {
                 self.old.push(record);
                 if self.old.len() == RECORDS_PER_TURN {
                     self.add_kept(core);
                 }
-            } else {
-                self.add_kept(core);
-                self.add(&record);
             }
         }
         Ok(None)
@@ -177,7 +186,7 @@ impl HashRun {
         self.sum = joined(crc32c::crc32c_append(self.sum, &key[..length]), record.checksum, record.length);
     }
 
-    /// Empties `old`, the buffer of records at or below the compact revision. Adds each record to the hash if it is its
+    /// Empties `old`, the buffer of puts at or below the compact revision. Adds each record to the hash if it is its
     /// key's current version at the revision `self.reference`, and drops the others.
     fn add_kept(&mut self, core: &Core) {
         if self.old.is_empty() {
@@ -186,12 +195,8 @@ impl HashRun {
         let old = std::mem::take(&mut self.old);
         let state = core.state.read();
         for record in &old {
-            // These records are at or below the compact revision, where etcd hashes no deletions. Its compaction
-            // removes the deletions below that revision, and its hash skips those at exactly that revision.
-            let kept = !record.deletion
-                && visible(state.index.get(&record.key), self.reference)
-                    .is_some_and(|version| version.revision() == record.revision);
-            if kept {
+            let current = visible(state.index.get(&record.key), self.reference);
+            if current.is_some_and(|version| version.revision() == record.revision) {
                 self.add(record);
             }
         }
@@ -233,7 +238,7 @@ fn hash_once(core: &Core, asked: i64) -> Result<Option<HashKv>, Error> {
     };
 
     loop {
-        let sum = run.step(core, BYTES_PER_TURN)?;
+        let sum = run.step(core, None, BYTES_PER_TURN)?;
         if compact_revision < core.state.read().compact_revision {
             return Ok(None);
         }

@@ -1,6 +1,6 @@
 //! Clean-up keeps up with any rate of compactions, and a defragmentation leaves no compacted value.
 
-use crate::member::{Member, RAISE, compact, put, text};
+use crate::member::{Member, RAISE, compact, history, put, text};
 use quorate_testing::SeededRandom;
 
 /// Writes to a few of the keys, compacts, and gives the background work far less time than one sweep takes.
@@ -32,7 +32,7 @@ fn compactions_that_come_faster_than_a_sweep_free_disk_and_memory() {
 
 #[test]
 fn merged_compactions_give_the_hash_of_the_last_one() {
-    let log = crate::member::history(1, 400, 100);
+    let log = history(1, 400, 100);
     let (mut merged, mut single) = (Member::with(&log, 4 << 10), Member::with(&log, 4 << 10));
     for revision in [50, 100, 200, 300] {
         merged.apply(compact(revision)).unwrap();
@@ -74,5 +74,29 @@ fn a_defragmentation_ends_when_no_file_has_a_compacted_value() {
             churn(&mut member, turn);
         }
         assert!(!has_secret(&member), "{later_keys} later keys");
+    }
+}
+
+/// A request searches the key index for the current records, whereas a compaction goes by the marks of the dead ones.
+#[test]
+fn a_compaction_keeps_the_hash_that_a_request_would_have_got() {
+    for seed in 0..6 {
+        let mut log = history(seed, 400, 3_000);
+        let mut member = Member::with(&log, 20_000);
+        let newest = member.store.reader().revision();
+        for (round, revision) in (40..newest).step_by(45).enumerate() {
+            let asked = member.store.reader().hash_kv(revision).unwrap();
+            log.push(compact(revision));
+            member.follow(&log).unwrap();
+            member.maintain().unwrap();
+            assert_eq!(member.store.reader().hash_kv(revision).unwrap(), asked, "seed {seed}, at {revision}");
+
+            // The marks must outlast whatever may happen until the next compaction.
+            match round % 3 {
+                0 => member.compress().unwrap(),
+                1 => member = member.copy().unwrap(),
+                _ => member.replace_by(&member.copy().unwrap()),
+            }
+        }
     }
 }

@@ -36,6 +36,10 @@ impl DeadRecords {
         length.into()
     }
 
+    pub(super) fn contains(&self, offset: u32) -> bool {
+        self.offsets.contains(&offset)
+    }
+
     /// Returns the total bytes of the dead records.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes

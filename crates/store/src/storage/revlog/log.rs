@@ -316,6 +316,11 @@ impl RevLog {
         }
     }
 
+    /// Returns whether the record at `offset` of a segment is marked dead.
+    pub(crate) fn is_dead(&self, segment: u32, offset: u32) -> bool {
+        self.dead.get(&segment).is_some_and(|dead| dead.contains(offset))
+    }
+
     /// Returns whether the log refuses all writes.
     pub(crate) fn has_failed(&self) -> bool {
         self.has_failed

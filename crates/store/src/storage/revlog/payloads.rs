@@ -32,6 +32,9 @@ pub(crate) struct Payload {
     pub(crate) key: Bytes,
     pub(crate) checksum: u32,
     pub(crate) length: usize,
+    /// The id of the record's segment, and its offset there.
+    pub(crate) segment: u32,
+    pub(crate) offset: u32,
     /// The bytes that were read to learn this.
     pub(crate) read_bytes: usize,
 }
@@ -40,7 +43,8 @@ pub(crate) struct Payload {
 pub(crate) struct Payloads {
     /// The segments that are not begun, each with the offset at which its records ended.
     segments: VecDeque<(Arc<Segment>, u32)>,
-    current: Option<Source>,
+    /// The segment that is being read, with its id.
+    current: Option<(u32, Source)>,
     checksums: Checksums,
 }
 
@@ -61,13 +65,15 @@ impl Iterator for Payloads {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            if let Some(payload) = self.current.as_mut().and_then(Source::next) {
+            if let Some(payload) = self.current.as_mut().and_then(|(id, source)| source.next(*id)) {
                 return Some(payload);
             }
             let (segment, end) = self.segments.pop_front()?;
             let list = if self.checksums == Checksums::Listed { Source::list_of(&segment) } else { None };
-            self.current =
-                Some(list.unwrap_or_else(|| Source::Records(Blocks::new(segment, HEADER_BYTES, end.into()))));
+            self.current = Some((
+                segment.id(),
+                list.unwrap_or_else(|| Source::Records(Blocks::new(segment, HEADER_BYTES, end.into()))),
+            ));
         }
     }
 }
@@ -80,7 +86,7 @@ impl Source {
         Some(Self::List { footer, cursor: FooterCursor::new(HEADER_BYTES), checksums: checksums.into_iter() })
     }
 
-    fn next(&mut self) -> Option<Result<Payload, DiskError>> {
+    fn next(&mut self, segment: u32) -> Option<Result<Payload, DiskError>> {
         match self {
             Self::Records(blocks) => Some(blocks.next()?.map(|record| Payload {
                 revision: record.parts.revision,
@@ -88,6 +94,8 @@ impl Source {
                 key: Bytes::copy_from_slice(key_of(record.payload())),
                 checksum: crc32c::crc32c(record.payload()),
                 length: record.payload().len(),
+                segment,
+                offset: record.offset,
                 read_bytes: record.bytes.len(),
             })),
             Self::List { footer, cursor, checksums } => {
@@ -97,7 +105,9 @@ impl Source {
                     deletion: entry.deletion,
                     key: Bytes::copy_from_slice(entry.fields.key),
                     checksum,
-                    length: entry.location(0).key_value_bytes(),
+                    length: entry.location(segment).key_value_bytes(),
+                    segment,
+                    offset: entry.offset,
                     read_bytes: entry.fields.key.len(),
                 }))
             }
