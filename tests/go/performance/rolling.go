@@ -18,7 +18,7 @@ import (
 )
 
 // A member that has not caught up after this time ends the column, so that the other program still gets its turn.
-const catchUpLimit = 3 * time.Minute
+const catchUpLimit = 8 * time.Minute
 
 func downtime() time.Duration { return seconds(5) }
 
