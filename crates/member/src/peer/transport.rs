@@ -32,6 +32,8 @@ use tokio::task::AbortHandle;
 
 /// Maximum number of connected peers that are not in the local member table yet.
 const REMOTES_MAX: usize = 16;
+/// The wait before a failed snapshot is reported. Raft sends the next one at once, and the cause has rarely passed by then.
+const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 struct Peer {
     link: Arc<Link>,
@@ -322,6 +324,9 @@ impl Transport {
 
             if let Err(snapshot::SnapshotError::Disk(_)) = result {
                 mailbox.post(Input::SnapshotUnreadable { index });
+            }
+            if result.is_err() {
+                tokio::time::sleep(SNAPSHOT_RETRY_PAUSE).await;
             }
             mailbox.post(Input::SnapshotSent { to, delivered: result.is_ok() });
         });
