@@ -286,7 +286,9 @@ async fn receive_whole(
     let (pieces, arrived) = mpsc::channel::<Bytes>(PIECES_AHEAD_MAX);
     let (metrics, progress) = (config.metrics.clone(), Arc::new(Notify::new()));
     let reported = progress.clone();
-    let writing = spawn_low_priority("snapshot-write", move || write_whole(arrived, sink, &metrics, &reported))?;
+    // The thread may outlast a transfer that fails. It keeps the right to receive, so that its files are not deleted under it.
+    let write = move || (write_whole(arrived, sink, &metrics, &reported), receiving);
+    let writing = spawn_low_priority("snapshot-write", write)?;
 
     let (mut incoming, mut outgoing) = tokio::io::split(stream);
     let transfer = async {
@@ -305,7 +307,8 @@ async fn receive_whole(
         Err(error) = show_life(&mut outgoing, &progress), if compared != Compared::Nothing => return Err(error.into()),
     };
 
-    let received = written.map_err(|_| SnapshotError::Protocol(PANICKED))??.ok_or_else(ended)?;
+    let (received, receiving) = written.map_err(|_| SnapshotError::Protocol(PANICKED))?;
+    let received = received?.ok_or_else(ended)?;
     if received.checkpoint.applied_index != index {
         return Err(SnapshotError::Protocol("another position than its message says"));
     }

@@ -17,6 +17,15 @@ struct State {
     built: Option<Arc<BuiltSnapshot>>,
     arrived: Option<Received>,
     is_receiving: bool,
+    /// Whether a transfer has begun since the last clean-up, so that its files may be left.
+    needs_clean_up: bool,
+}
+
+impl State {
+    /// Returns whether a snapshot is arriving or waits to be installed.
+    fn is_in_use(&self) -> bool {
+        self.is_receiving || self.arrived.is_some()
+    }
 }
 
 /// The exclusive right to receive a snapshot. Dropping this guard releases the right.
@@ -49,10 +58,21 @@ impl SnapshotRoom {
     /// installed, because a new transfer deletes the files of the previous transfer.
     pub fn begin_receiving(self: &Arc<Self>) -> Option<Receiving> {
         let mut state = self.state.lock();
-        if state.arrived.is_some() || state.is_receiving {
+        if state.is_in_use() {
             return None;
         }
-        state.is_receiving = true;
+        (state.is_receiving, state.needs_clean_up) = (true, true);
+        Some(Receiving(self.clone()))
+    }
+
+    /// Claims the same right in order to delete the files of a snapshot that was not installed. Returns `None` if there can be no
+    /// such files, or if they are still in use.
+    pub(crate) fn begin_clean_up(self: &Arc<Self>) -> Option<Receiving> {
+        let mut state = self.state.lock();
+        if !state.needs_clean_up || state.is_in_use() {
+            return None;
+        }
+        (state.is_receiving, state.needs_clean_up) = (true, false);
         Some(Receiving(self.clone()))
     }
 
@@ -69,5 +89,41 @@ impl SnapshotRoom {
     /// Takes the received snapshot, if its applied index is exactly `index`.
     pub fn take_arrived(&self, index: u64) -> Option<Received> {
         self.state.lock().arrived.take_if(|received| received.checkpoint.applied_index == index)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_store::storage::revlog::RevLogConfig;
+    use quorate_store::store::{Bootstrap, Store, StoreConfig};
+    use quorate_testing::MemoryDisk;
+
+    #[test]
+    fn the_files_of_a_snapshot_are_deleted_only_after_it_is_discarded() {
+        let (disk, room) = (MemoryDisk::new(), Arc::new(SnapshotRoom::default()));
+        let config = StoreConfig { revlog: RevLogConfig { segment_bytes: 1 << 20, buffer_bytes: 4096 } };
+        let store = Store::open(disk.handle(), "store", config, Bootstrap::default()).unwrap();
+        let own_files = disk.paths();
+        assert!(room.begin_clean_up().is_none(), "nothing has arrived");
+
+        let receiving = room.begin_receiving().unwrap();
+        let (mut source, mut sink) = (store.snapshot().source().unwrap(), store.receive().unwrap());
+        while let Some(piece) = source.next().unwrap() {
+            sink.write(&piece).unwrap();
+        }
+        assert!(room.begin_clean_up().is_none(), "the transfer goes on");
+        room.keep_arrived(sink.finish().unwrap());
+        drop(receiving);
+        assert!(room.begin_clean_up().is_none(), "the snapshot may be installed");
+        assert_ne!(disk.paths(), own_files);
+
+        room.discard_arrived();
+        let cleaning = room.begin_clean_up().unwrap();
+        assert!(room.begin_receiving().is_none(), "the clean-up would delete its files");
+        store.delete_received().unwrap();
+        drop(cleaning);
+        assert_eq!(disk.paths(), own_files);
+        assert!(room.begin_clean_up().is_none(), "nothing is left");
     }
 }

@@ -239,6 +239,7 @@ impl ApplyThread {
         if !self.may_change_files() {
             return Upkeep::Nothing;
         }
+        self.delete_unused_snapshot();
 
         let started = Instant::now();
         let upkeep = match self.apply_loop.store.maintain(self.pace.step_bytes()) {
@@ -276,6 +277,15 @@ impl ApplyThread {
         }
         self.begin_compression();
         upkeep
+    }
+
+    /// Deletes what a failed transfer or a discarded snapshot has left. It takes space, and may hold values that are being erased.
+    fn delete_unused_snapshot(&self) {
+        if let Some(_exclusive) = self.snapshots.begin_clean_up()
+            && let Err(error) = self.apply_loop.store.delete_received()
+        {
+            tracing::warn!(%error, "cannot delete a snapshot that was not installed; it stays until the next start");
+        }
     }
 
     /// Tells why files are left although no work is: the disk is too full, or they are damaged. Callers that wait for a

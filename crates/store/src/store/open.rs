@@ -166,6 +166,11 @@ impl Store {
         self.home.receive(self.log.view(), self.core.health.is_sound())
     }
 
+    /// Deletes the files of a snapshot that will not be installed. No snapshot may be arriving.
+    pub fn delete_received(&self) -> Result<(), DiskError> {
+        self.home.remove_other_generations()
+    }
+
     /// Durably replaces the store with a received snapshot. Existing readers and v3 watchers continue on the new state;
     /// v2 watches end.
     ///

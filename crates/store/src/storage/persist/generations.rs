@@ -254,7 +254,7 @@ impl StoreDirectory {
         self.remove_generations(|generation| generation < self.generation)
     }
 
-    fn remove_other_generations(&self) -> Result<(), DiskError> {
+    pub(crate) fn remove_other_generations(&self) -> Result<(), DiskError> {
         self.remove_generations(|generation| generation != self.generation)
     }
 
