@@ -11,6 +11,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
@@ -42,14 +43,19 @@ func overWebSocket(path, text string) string {
 		"Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n" + string([]byte{0x81, 0x80 | byte(len(text)), 0, 0, 0, 0}) + text
 }
 
+// lister returns a function that reads all long keys on a connection of its own.
+func lister(t *testing.T, s *Side) func() error {
+	kv := pb.NewKVClient(apart(t, s))
+	request := &pb.RangeRequest{Key: bytesOf("long/"), RangeEnd: bytesOf("long0"), KeysOnly: true}
+	return func() error { return only(kv.Range(timeout(t, ReadyLimit), request, grpc.MaxCallRecvMsgSize(1<<30))) }
+}
+
 // listing reads all long keys again and again, until the returned function is called. The server holds such an answer whole, so this
 // connection holds more than each stalled one.
 func listing(t *testing.T, s *Side) (stop func()) {
-	kv := pb.NewKVClient(apart(t, s))
-	request := &pb.RangeRequest{Key: bytesOf("long/"), RangeEnd: bytesOf("long0"), KeysOnly: true}
 	var wait sync.WaitGroup
 	var ending atomic.Bool
-	list := func() error { return only(kv.Range(timeout(t, ReadyLimit), request, grpc.MaxCallRecvMsgSize(1<<30))) }
+	list := lister(t, s)
 	Must(t, list())
 	wait.Go(func() {
 		for isLast := false; !isLast; {
@@ -86,45 +92,75 @@ func TestStalledConnectionsWithLittleMemory(t *testing.T) {
 		"pages of v2":      say("GET /v2/keys/large HTTP/1.1\r\nHost: localhost\r\n\r\n"),
 		"half of requests": say(post("/v3/kv/put", 2_000_000, `{"value":"`+strings.Repeat("A", 1_000_000))),
 	} {
-		t.Run(what, func(t *testing.T) {
-			s := OursAlone(t, smallBudget)
-			large := strings.Repeat("v", 1_400_000)
-			Must(t, only(s.KV.Put(timeout(t, ReadyLimit), put("large", large))))
-			form := url.Values{"value": {large}}.Encode()
-			if code, text := ask(t, s, "PUT", "/v2/keys/large", "application/x-www-form-urlencoded", form); code != http.StatusCreated {
-				t.Fatalf("a value is refused: %d %.200s", code, text)
-			}
-			for number := range 100 {
-				Must(t, only(s.KV.Put(timeout(t, ReadyLimit), put(fmt.Sprint("long/", number, large[:80_000]), ""))))
-			}
-			if strings.HasSuffix(what, "proxy") {
-				s = NewSide(s.Server.StartProxy(smallBudget))
-			}
+		crowd := 200
+		if what == "WebSocket" {
+			// Watchers of one key share its event, so each connection holds only a piece of its message.
+			crowd = 1000
+		}
 
-			stop := sync.OnceFunc(listing(t, s))
-			defer stop()
-			crowd := 200
-			if what == "WebSocket" {
-				// Watchers of one key share its event, so each connection holds only a piece of its message.
-				crowd = 1000
-			}
+		t.Run(what+" at once", func(t *testing.T) {
+			s := withLargeAnswers(t, strings.HasSuffix(what, "proxy"))
 			for range crowd {
 				defer stall(t, s.Server).Close()
 			}
-			Eventually(t, ReadyLimit, "the end of a connection", func() error {
-				if !strings.Contains(s.Server.LogText(), "closed a connection") {
-					return Wanted("one")
-				}
-				return nil
-			})
-			stop()
-
-			peak := s.Server.MemoryPeak()
-			t.Logf("%d closed; memory at most %d MiB", strings.Count(s.Server.LogText(), "closed a connection"), peak>>20)
-			if peak > smallMemory {
-				t.Errorf("memory grew to %d MiB", peak>>20)
-			}
+			awaitClosing(t, s.Server)
+			Eventually(t, ReadyLimit, "a list after the flood", lister(t, s))
+			checkSmall(t, s.Server)
 		})
+
+		// For its first tenth of a second, a stalled connection looks like one that reads. A fast machine can fill the budget within
+		// that time, and would then rightly close the connection that holds the most.
+		t.Run(what+" beside a reader", func(t *testing.T) {
+			s := withLargeAnswers(t, strings.HasSuffix(what, "proxy"))
+			stop := sync.OnceFunc(listing(t, s))
+			defer stop()
+
+			pace := time.NewTicker(2 * time.Second / time.Duration(crowd))
+			defer pace.Stop()
+			for range crowd {
+				<-pace.C
+				defer stall(t, s.Server).Close()
+			}
+			awaitClosing(t, s.Server)
+			stop()
+			checkSmall(t, s.Server)
+		})
+	}
+}
+
+// withLargeAnswers starts a member with a small budget, a large value in both APIs, and long keys. It returns the member, or its proxy.
+func withLargeAnswers(t *testing.T, hasProxy bool) *Side {
+	s := OursAlone(t, smallBudget)
+	large := strings.Repeat("v", 1_400_000)
+	Must(t, only(s.KV.Put(timeout(t, ReadyLimit), put("large", large))))
+	form := url.Values{"value": {large}}.Encode()
+	if code, text := ask(t, s, "PUT", "/v2/keys/large", "application/x-www-form-urlencoded", form); code != http.StatusCreated {
+		t.Fatalf("a value is refused: %d %.200s", code, text)
+	}
+	for number := range 100 {
+		Must(t, only(s.KV.Put(timeout(t, ReadyLimit), put(fmt.Sprint("long/", number, large[:80_000]), ""))))
+	}
+
+	if hasProxy {
+		return NewSide(s.Server.StartProxy(smallBudget))
+	}
+	return s
+}
+
+func awaitClosing(t *testing.T, s *Server) {
+	Eventually(t, ReadyLimit, "the end of a connection", func() error {
+		if !strings.Contains(s.LogText(), "closed a connection") {
+			return Wanted("one")
+		}
+		return nil
+	})
+}
+
+func checkSmall(t *testing.T, s *Server) {
+	peak := s.MemoryPeak()
+	t.Logf("%d closed; memory at most %d MiB", strings.Count(s.LogText(), "closed a connection"), peak>>20)
+	if peak > smallMemory {
+		t.Errorf("memory grew to %d MiB", peak>>20)
 	}
 }
 
