@@ -435,25 +435,31 @@ func TestTenThousandClientsOfOneUser(t *testing.T) {
 			t.Fatalf("%s: %d of %d clients: %v", what, len(failed), clients, <-failed)
 		}
 	}
-	tokens := make([]string, clients)
-	began := time.Now()
-	each("log-in", func(ctx context.Context, number int, connection *grpc.ClientConn) error {
+	tokens, used := make([]string, clients), make([]time.Time, clients)
+	logIn := func(ctx context.Context, number int, connection *grpc.ClientConn) error {
+		used[number] = time.Now()
 		reply, err := pb.NewAuthClient(connection).Authenticate(ctx, &pb.AuthenticateRequest{Name: "a", Password: password})
-		if err == nil {
-			tokens[number] = reply.Token
-		}
+		tokens[number] = reply.GetToken()
 		return err
-	})
+	}
+	each("log-in", logIn)
+
 	// Every token is used again and again, until each has lived for longer than it would have unused.
-	pace := time.NewTicker(ttl / 5)
+	began, pace := time.Now(), time.NewTicker(ttl/5)
 	defer pace.Stop()
 	for isLast := false; !isLast; {
 		if isLast = time.Since(began) > ttl+3*time.Second; !isLast {
 			<-pace.C
 		}
 		each("use", func(ctx context.Context, number int, connection *grpc.ClientConn) error {
-			ctx = metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, tokens[number])
-			_, err := pb.NewKVClient(connection).Range(ctx, &pb.RangeRequest{Key: []byte("a/1")})
+			previous := used[number]
+			used[number] = time.Now()
+			withToken := metadata.AppendToOutgoingContext(ctx, rpctypes.TokenFieldNameGRPC, tokens[number])
+			_, err := pb.NewKVClient(connection).Range(withToken, &pb.RangeRequest{Key: []byte("a/1")})
+			// On a slow machine, a token can go unused for so long that it rightly expires.
+			if errors.Is(rpctypes.Error(err), rpctypes.ErrInvalidAuthToken) && time.Since(previous) > ttl-time.Second {
+				return logIn(ctx, number, connection)
+			}
 			return err
 		})
 	}
