@@ -153,11 +153,14 @@ impl World {
 
         let disks =
             self.machines.iter().flat_map(|machine| [&machine.disk, &machine.kept, &machine.snapshot]).flatten();
-        for timeline in disks.map(|disk| disk.timeline().id) {
+        for disk in disks {
+            let timeline = disk.timeline().id;
+            // A backup that runs, but has never reached the destination, looks like that of a lost cluster.
+            let is_cut_off = disk.series().run != 0 && !self.destination.knows(timeline);
             let verdict = match self.destination.is_running(timeline) {
                 _ if !is_staging || request.fences(timeline) => Verdict::Fence,
                 true if witness.can_ask && !witness.reachable.contains(&timeline) => Verdict::Fence,
-                false if self.destination.open(Zone::Staging).is_some() => Verdict::Serve,
+                false if !is_cut_off && self.destination.open(Zone::Staging).is_some() => Verdict::Serve,
                 _ => Verdict::Wait,
             };
             let allowed = self.checker.allowed.entry(timeline).or_default();

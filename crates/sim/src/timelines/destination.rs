@@ -48,6 +48,11 @@ impl Destination {
         notice::read(&self.storage, timeline) == Ok(Some(Certainty::Certain))
     }
 
+    /// Returns whether a timeline has uploaded anything.
+    pub(super) fn knows(&self, timeline: u64) -> bool {
+        self.series.values().any(|series| series.data.timeline().id == timeline)
+    }
+
     /// Returns whether the newest series of a timeline is still open.
     pub(super) fn is_running(&self, timeline: u64) -> bool {
         self.series
