@@ -25,7 +25,7 @@ var (
 	fillTime    = flag.Duration("fill", 10*time.Minute, "how long the part rolling fills the store of each program")
 	quorateLoad = flag.Float64("quorate-load", 0, "Quorate's largest load in writes/s, for the part rolling without the part largest")
 	etcdLoad    = flag.Float64("etcd-load", 0, "etcd's largest load in writes/s, for the part rolling without the part largest")
-	budget      = flag.Duration("budget", time.Hour, "time for the whole run; a part that exceeds its share prints the rows that it has")
+	budget      = flag.Duration("budget", 90*time.Minute, "time for the whole run; a part that exceeds its share prints the rows that it has")
 	echoAt      = flag.String("echo", "", "only return UDP datagrams at this address; the part others starts this itself")
 )
 
@@ -45,9 +45,9 @@ func allParts() []part {
 		{"others", others, 2.5},
 		{"replicas", readReplicas, 2},
 		// These come last, because the machine is unsteady for minutes after it has freed their files and memory.
-		{"rolling", rolling, 4.5 + fillTime.Minutes() + min(3, fillTime.Minutes())},
+		{"rolling", rolling, 13 + fillTime.Minutes() + min(7, fillTime.Minutes())},
 		{"keys", keys, 5},
-		{"pods", largeStore, 0.5 + *gigabytes/4},
+		{"pods", largeStore, 0.5 + *gigabytes/2},
 	}
 }
 
