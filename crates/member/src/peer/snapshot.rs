@@ -286,7 +286,7 @@ async fn receive_whole(
     let (pieces, arrived) = mpsc::channel::<Bytes>(PIECES_AHEAD_MAX);
     let (metrics, progress) = (config.metrics.clone(), Arc::new(Notify::new()));
     let reported = progress.clone();
-    // The thread may outlast a transfer that fails. It keeps the right to receive, so that its files are not deleted under it.
+    // The thread may still run after a transfer has failed. It holds the guard, so that its files are not deleted under it.
     let write = move || (write_whole(arrived, sink, &metrics, &reported), receiving);
     let writing = spawn_low_priority("snapshot-write", write)?;
 
