@@ -13,27 +13,27 @@ use crate::{cache, crates, releases, run};
 /// The oldest Go that etcd's modules build with.
 const GO_MINOR_MIN: u32 = 26;
 
-/// The suites, in the order they start: the longest first, so that the lanes end together.
+/// The suites, in the order they start: roughly the longest first, so that the lanes end together.
 pub(crate) const SUITES: [&str; 20] = [
     "faults",
+    "cluster",
+    "dashboard",
+    "floods",
+    "stories",
     "backup",
     "budgets",
-    "cluster",
     "apiserver",
-    "floods",
     "conformance",
-    "stories",
-    "moments",
-    "runbooks",
-    "etcdctl",
-    "v2",
-    "dashboard",
-    KUBERNETES,
     "tls",
+    "runbooks",
+    "v2",
+    "etcdctl",
     "services",
     "scripts",
-    "random",
+    KUBERNETES,
+    "moments",
     "operator",
+    "random",
     "packages",
 ];
 
