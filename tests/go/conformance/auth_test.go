@@ -60,7 +60,7 @@ func TestAuth(t *testing.T) {
 		Do(s, s.KV.Range, span("dir/", "dir1"))
 		Do(s, s.KV.DeleteRange, &pb.DeleteRangeRequest{Key: bytesOf("dir/"), RangeEnd: bytesOf("dir0")})
 		Do(s, s.KV.Range, get(""))
-		Do(s, s.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: 70, TTL: 100})
+		Do(s, s.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: 70, TTL: 7000})
 		Do(s, s.KV.Put, &pb.PutRequest{Key: bytesOf("dir/leased"), Lease: 70})
 		Do(s, s.KV.Put, &pb.PutRequest{Key: bytesOf("dir/leased"), Lease: 60})
 		timeToLive(s, 70, true)

@@ -46,12 +46,12 @@ func TestLease(t *testing.T) {
 	pair := NewPair(t)
 	pair.Each(t, []Script{
 		{"grant", func(_ *testing.T, s *Side) {
-			for id, ttl := range []int64{1, 2, 3, 5, 100, 0, -1, -1 << 62, 8_999_999_999, 9_000_000_000, 9_000_000_001, 1 << 62} {
+			for id, ttl := range []int64{1, 2, 3, 5, 4000, 0, -1, -1 << 62, 8_999_999_999, 9_000_000_000, 9_000_000_001, 1 << 62} {
 				Do(s, s.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: int64(1000 + id), TTL: ttl})
 			}
-			Do(s, s.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: 1004, TTL: 100})
+			Do(s, s.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: 1004, TTL: 5000})
 			Do(s, s.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: 1004, TTL: 1 << 62})
-			Do(s, s.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: -7, TTL: 100})
+			Do(s, s.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: -7, TTL: 7000})
 			Do(s, s.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: 1<<63 - 1, TTL: 100})
 			DoScrubbed(s, Identity.With(Scrub{"LeaseGrantResponse.ID": Presence}), s.Lease.LeaseGrant, &pb.LeaseGrantRequest{TTL: 100})
 			Do(s, s.KV.Range, get("a"))
@@ -88,7 +88,7 @@ func TestLease(t *testing.T) {
 			Do(s, s.KV.Range, all())
 			timeToLive(s, 1004, true)
 			timeToLive(s, -7, true)
-			Do(s, s.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: 1004, TTL: 100})
+			Do(s, s.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: 1004, TTL: 5000})
 			timeToLive(s, 1004, true)
 		}},
 		{"keep alive", func(t *testing.T, s *Side) {

@@ -273,17 +273,21 @@ func TestAGuardThatFailsIsARead(t *testing.T) {
 			}
 			return status.RaftIndex
 		}
-		before := index()
-		for range 20 {
-			response := guarded(s.Name)
-			kvs := response.Responses[0].GetResponseRange().Kvs
-			if response.Succeeded || response.Header.Revision != put.Header.Revision || string(kvs[0].Value) != "mine" {
-				t.Fatalf("%s answers %v", s.Name, response)
+		// Within a second after the put, the leader records its time in the log. From then on, the log stands still.
+		Eventually(t, ReadyLimit, "20 guards that fail at "+s.Name, func() error {
+			before := index()
+			for range 20 {
+				response := guarded(s.Name)
+				kvs := response.Responses[0].GetResponseRange().Kvs
+				if response.Succeeded || response.Header.Revision != put.Header.Revision || string(kvs[0].Value) != "mine" {
+					t.Fatalf("%s answers %v", s.Name, response)
+				}
 			}
-		}
-		if after := index(); after != before {
-			t.Errorf("20 guards that failed at %s took %d entries of the log", s.Name, after-before)
-		}
+			if after := index(); after != before {
+				return Wanted("no entry in the log, have %d", after-before)
+			}
+			return nil
+		})
 		if response := guarded("new " + s.Name); !response.Succeeded || response.Header.Revision != put.Header.Revision+1 {
 			t.Errorf("a guard that holds writes: %v", response)
 		}

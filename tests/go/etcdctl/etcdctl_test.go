@@ -97,7 +97,7 @@ var (
 		{regexp.MustCompile(`\b\d+(\.\d+)? (B|kB|MB)\b`), "SIZE"},
 		{regexp.MustCompile(`\b\d+%`), "N%"},
 		{regexp.MustCompile(`(true|false)( [│|]|,) +(true|false)( [│|]|,) +\d+( [│|]|,) +\d+( [│|]|,) +\d+`), "$1 $3 TERM INDEX APPLIED"},
-		{regexp.MustCompile(`ttl":(9|19)\d\b`), "ttl\":N"},
+		{regexp.MustCompile(`"ttl":\d\d\b`), `"ttl":N`},
 		{regexp.MustCompile(`remaining\(\w+\)`), "remaining(N)"},
 		{regexp.MustCompile(`[─\-]{3,}`), "-"},
 		{regexp.MustCompile(` {2,}`), " "},

@@ -162,13 +162,18 @@ func TestHealthTellsAMemberThatIsDownWithEachChange(t *testing.T) {
 	holds(t, shown, "cluster is unhealthy\n", 1)
 	server.Start("", "new")
 	holds(t, shown, "cluster is degraded\n", 2)
-	for endpoint, expected := range map[string]int{server.Endpoint(): 1, down: 3} {
-		if told := strings.Count(shown.Text(), endpoint+": connection refused\n"); told != expected {
-			t.Errorf("%s was told %d times:\n%s", endpoint, told, shown.Text())
-		}
+
+	// The kill may interrupt one call, whose error is logged, and may be the reason instead of the refused connection.
+	reason := ": connection refused\n"
+	if logged := said.Text(); strings.Count(logged, "\n") == 1 && strings.Contains(logged, "retrying of unary invoker failed") {
+		reason = " is unhealthy: "
+	} else if logged != "" {
+		t.Errorf("beside that: %s", logged)
 	}
-	if said.Text() != "" {
-		t.Errorf("beside that: %s", said.Text())
+	for text, expected := range map[string]int{server.Endpoint() + reason: 1, down + ": connection refused\n": 3} {
+		if told := strings.Count(shown.Text(), text); told != expected {
+			t.Errorf("%q was told %d times:\n%s", text, told, shown.Text())
+		}
 	}
 }
 

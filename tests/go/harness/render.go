@@ -37,17 +37,13 @@ func Presence(v protoreflect.Value) string {
 	return "positive"
 }
 
-// Remaining shows a rest of life to the nearest ten seconds, a long one to the nearest thousand: two servers are asked
-// at slightly different times, and a long suite goes on for more than ten seconds.
+// Remaining shows a lease's remaining TTL to the nearest 1,000 seconds, because two servers are asked at different times. The
+// lease must be granted for a multiple of that. A value that would round to zero, such as the -1 of a missing lease, stays exact.
 func Remaining(v protoreflect.Value) string {
-	switch rest := v.Int(); {
-	case rest < 10:
-		return v.String()
-	case rest < 1000:
-		return fmt.Sprintf("about %d0", (rest+5)/10)
-	default:
-		return fmt.Sprintf("about %d000", (rest+500)/1000)
+	if thousands := (v.Int() + 500) / 1000; thousands > 0 {
+		return fmt.Sprintf("about %d000", thousands)
 	}
+	return v.String()
 }
 
 // Sorted shows a list of bytes or numbers in order.
