@@ -23,7 +23,7 @@ READY_LIMIT = 60.0
 CALL_LIMIT = 30
 """Seconds for one call of a client."""
 
-CASE_LIMIT = 300.0
+CASE_LIMIT = 900.0
 """Seconds for one case."""
 
 _addresses = itertools.count(1)

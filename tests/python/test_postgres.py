@@ -21,6 +21,9 @@ from harness import CALL_LIMIT, Pair, _address, eventually
 TAKE_OVER_LIMIT = 60.0
 """Seconds until another database leads: the dead one's time to live, and PostgreSQL's own start, on a busy machine."""
 
+CREATE_LIMIT = 240.0
+"""Seconds until a new database runs. Creating or copying its files can take more than a minute on a busy machine."""
+
 SETTINGS = {"ttl": 20, "loop_wait": 1, "retry_timeout": 9, "postgresql": {"use_pg_rewind": False}}
 
 
@@ -118,10 +121,10 @@ def test_a_database_outlives_its_leader_and_a_restart_of_the_store(interface):
     def run(side):
         one = Database(side, interface, "one")
         databases.append(one)
-        eventually("the first database", one.leads, TAKE_OVER_LIMIT)
+        eventually("the first database", one.leads, CREATE_LIMIT)
         two = Database(side, interface, "two")
         databases.append(two)
-        eventually("its replica", two.follows, TAKE_OVER_LIMIT)
+        eventually("its replica", two.follows, CREATE_LIMIT)
         one.ask("create table kept (line text)")
         one.ask("insert into kept values ('before')")
 

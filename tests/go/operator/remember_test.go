@@ -57,6 +57,7 @@ func TestAuthorsSurviveRestartsAndAreInTheBackup(t *testing.T) {
 	}
 	d.run("history app/k --backup="+backup, lines...)
 	c.StartAll()
+	c.AwaitReady()
 	for _, member := range c.Members {
 		if after := (&desk{t, member, d.flags}).run("history app/k"); after != whole {
 			t.Errorf("%s has\n%s\ninstead of\n%s", member.Name, after, whole)
