@@ -98,6 +98,23 @@ func TestLease(t *testing.T) {
 	})
 }
 
+// The other tests round a remaining TTL. This one holds it to the time that has passed, on a machine of any speed.
+func TestRemainingTTLFollowsTheClock(t *testing.T) {
+	t.Parallel()
+	NewPair(t).Both(t, func(t *testing.T, s *Side) {
+		const granted = 1000
+		began := time.Now()
+		Do(s, s.Lease.LeaseGrant, &pb.LeaseGrantRequest{ID: 1, TTL: granted})
+		reply, err := s.Lease.LeaseTimeToLive(timeout(t, CallLimit), &pb.LeaseTimeToLiveRequest{ID: 1})
+		Must(t, err)
+
+		least := granted - int64(time.Since(began).Seconds()) - 1
+		if reply.TTL < least || reply.TTL > granted {
+			t.Errorf("the remaining TTL is %d, and must be from %d to %d", reply.TTL, least, granted)
+		}
+	})
+}
+
 func TestLeaseList(t *testing.T) {
 	t.Parallel()
 	pair := NewPair(t)
