@@ -30,7 +30,7 @@ const (
 // TestCostGrowsNoFasterThanTheWork does things ten times as often, and compares the processor's time that the member took. What costs the
 // square of its number takes a hundred times as much.
 func TestCostGrowsNoFasterThanTheWork(t *testing.T) {
-	if ByTier(true, false) {
+	if !BoundsTime() {
 		t.Skip("only an idle machine compares CPU times: other programs change the size of batches and empty the caches")
 	}
 	t.Parallel()

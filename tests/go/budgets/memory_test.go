@@ -242,9 +242,7 @@ func TestAClientWithManyWatchersHangsUpAtTheProxy(t *testing.T) {
 	n.within("their client hangs up", func() {
 		conn.Close()
 		Eventually(t, 2*ReadyLimit, "the end of the proxy's watch at the member", func() error {
-			if work := n.waits.Take(); work > n.waits.Max {
-				t.Fatalf("a put waits for more than %s of work", n.waits.Max)
-			}
+			must(t, n.waits.Judge(n.waits.Take()))
 			if _, metrics := Page(t, s.ClientURL+"/metrics"); !strings.Contains(metrics, "\netcd_debugging_mvcc_watcher_total 0\n") {
 				return Wanted("no watchers")
 			}

@@ -199,8 +199,8 @@ func (n *neighbour) within(what string, run func()) {
 	if failure := n.failure.Swap(nil); failure != nil {
 		n.t.Errorf("%s: a put beside it: %v", what, *failure)
 	}
-	if work > n.waits.Max {
-		n.t.Errorf("%s: a put beside it waited for %s of work, and the bound is %s", what, work, n.waits.Max)
+	if err := n.waits.Judge(work); err != nil {
+		n.t.Errorf("%s: %v", what, err)
 	}
 }
 

@@ -260,7 +260,7 @@ func TestProxyPassesOverAPausedMember(t *testing.T) {
 		began := time.Now()
 		_, err := client.Put(within(t), fmt.Sprint("paused/", i), "v")
 		Must(t, err)
-		if took := time.Since(began); took >= ByTier(CallLimit, dialTimeout) {
+		if took := time.Since(began); BoundsTime() && took >= dialTimeout {
 			t.Errorf("put %d took %s", i, took)
 		}
 	}

@@ -17,15 +17,13 @@ import (
 const (
 	// decisionLimit bounds the search for an order of one key's calls. Hard cases take exponential time.
 	decisionLimit = 3 * time.Minute
+	// expiryGrace is how much later than its time a lease may end in the release check. It is room for an election.
+	expiryGrace = 5 * time.Second
 	// registers, guarded and lockPrefix are the keys of the traffic.
 	registers  = "register/"
 	guarded    = "guarded"
 	lockPrefix = "lock/"
 )
-
-// expiryGrace is how much later than its time a lease may end. It is room for an election; in CI it only ends the wait for a lease that
-// never ends.
-var expiryGrace = ByTier(ReadyLimit, 5*time.Second)
 
 // problems are broken promises in words; each check adds its own.
 type problems []string
@@ -187,13 +185,16 @@ func checkWatchers(h *history, log map[int64][]change, found *problems) {
 	}
 }
 
-// checkLeases wants that no lease ended before its time, or much later.
+// checkLeases wants that every lease ended, and none before its time. Only the release check bounds how late. In CI the simulator does
+// that, in virtual time.
 func checkLeases(h *history, found *problems) {
 	for _, l := range h.leases {
 		ended, gone := h.gone[l.key]
 		due := max(l.ceased, h.calm) + l.life + expiryGrace
 		switch {
-		case !gone || ended > due:
+		case !gone:
+			found.add("%s was renewed at %s for %s and never ended", l.key, l.renewed, l.life)
+		case BoundsTime() && ended > due:
 			found.add("%s was renewed at %s for %s and still there at %s", l.key, l.renewed, l.life, due)
 		case !l.revoked && ended < l.renewed+l.life:
 			found.add("%s was renewed at %s for %s and gone at %s", l.key, l.renewed, l.life, ended)

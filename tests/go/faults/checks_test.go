@@ -46,6 +46,8 @@ func good() *history {
 // Each check finds what it is there for, and nothing in a good history.
 func TestEveryBrokenPromiseIsFound(t *testing.T) {
 	t.Setenv("TMPDIR", t.TempDir()) // for the pictures of what fits no order
+	// These histories have no real clock, so the bounds on time are tested in CI, too.
+	t.Setenv("RELEASE_CHECK", "1")
 	if found := check(good()); len(found) > 0 {
 		t.Fatalf("problems in a good history: %q", found)
 	}
@@ -72,7 +74,7 @@ func TestEveryBrokenPromiseIsFound(t *testing.T) {
 		{"a watch that fell silent", "second: from revision 6 on it ends with event 5 of 6", func(h *history) { second(h).events = second(h).events[:5] }},
 		{"a lease that ended early", "and gone at 2.9s", func(h *history) { h.gone["lease/1"] = 2900 * time.Millisecond }},
 		{"a lease that ended late", "still there", func(h *history) { h.gone["lease/1"] = 4*time.Second + expiryGrace }},
-		{"a lease that did not end", "still there", func(h *history) { delete(h.gone, "lease/1") }},
+		{"a lease that did not end", "never ended", func(h *history) { delete(h.gone, "lease/1") }},
 		{"a write of a holder that was fenced off", "wrote without the lock", func(h *history) {
 			log(h, 7, func(e *change) { e.value = lockPrefix + "x 2" })
 		}},

@@ -73,7 +73,7 @@ func TestSilence(t *testing.T) {
 		t.Skip("real etcd is on both sides")
 	}
 	rounds := int(Setting(t, "FAULTS_ROUNDS", 0))
-	if ByTier(rounds == 0, false) {
+	if rounds == 0 && !BoundsTime() {
 		t.Skip("only an idle machine compares times; TestAKilledLeaderIsReplacedAtOnce of the cluster suite tests the mechanism")
 	}
 	losses := []struct {

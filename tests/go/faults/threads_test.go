@@ -33,7 +33,7 @@ func TestLeasesEndWhenTheLeadersApplyThreadHalts(t *testing.T) {
 	PutExpiring(t, client, lifeSeconds, "", "leased/before")
 	release := f.halt(leader, "apply")
 	PutExpiring(t, client, lifeSeconds, "", "leased/after")
-	Eventually(t, lifeSeconds*time.Second+expiryGrace, "the end of two leases", func() error {
+	Eventually(t, expiryLimit(expiryGrace), "the end of two leases", func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), callLimit)
 		defer cancel()
 		reply, err := client.Get(ctx, "leased/", clientv3.WithPrefix())

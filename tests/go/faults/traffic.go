@@ -28,6 +28,11 @@ const (
 	lifeSeconds   = 2
 )
 
+// expiryLimit is the deadline of a wait for leases to end. The release check gives them the grace. In CI it only ends a hang.
+func expiryLimit(grace time.Duration) time.Duration {
+	return lifeSeconds*time.Second + ByTier(ReadyLimit, grace)
+}
+
 // traffic is the clients of a run, and what they saw.
 type traffic struct {
 	t     testing.TB
@@ -44,6 +49,8 @@ type traffic struct {
 	number   int
 	writes   int
 	watchers []*watcher
+	// guardedWrites counts the acknowledged writes under the lock.
+	guardedWrites int
 }
 
 // connect opens etcd's own client on a host, to the given members only.
@@ -305,13 +312,20 @@ func (tr *traffic) locks(client *clientv3.Client, random *rand.Rand) {
 		}
 		mutex := concurrency.NewMutex(session, strings.TrimSuffix(lockPrefix, "/"))
 		if err := mutex.Lock(tr.ctx); err != nil {
+			// Its key may have stayed in the queue, where a session that is renewed would block the lock for the rest of the run.
+			session.Orphan()
 			continue
 		}
 		write := func() {
 			ctx, cancel := context.WithTimeout(tr.ctx, callLimit)
 			defer cancel()
 			value := fmt.Sprintf("%s %d", mutex.Key(), tr.unique())
-			client.Txn(ctx).If(mutex.IsOwner()).Then(clientv3.OpPut(guarded, value)).Commit()
+			reply, err := client.Txn(ctx).If(mutex.IsOwner()).Then(clientv3.OpPut(guarded, value)).Commit()
+			if err == nil && reply.Succeeded {
+				tr.lock.Lock()
+				defer tr.lock.Unlock()
+				tr.guardedWrites++
+			}
 		}
 		for range 1 + random.IntN(3) {
 			write()
@@ -366,9 +380,19 @@ func (tr *traffic) goesOn(what string, more int) {
 func (tr *traffic) settle(client *clientv3.Client) *history {
 	tr.t.Helper()
 	tr.seen.calm = tr.now()
+
+	// The clients ignore errors, and a history without leases or locks would pass the checks of both.
+	Eventually(tr.t, ReadyLimit, "traffic of every kind", func() error {
+		tr.lock.Lock()
+		defer tr.lock.Unlock()
+		if len(tr.seen.leases) == 0 || tr.guardedWrites == 0 {
+			return Wanted("%d leases and %d writes under the lock", len(tr.seen.leases), tr.guardedWrites)
+		}
+		return nil
+	})
 	tr.stop()
 	tr.done.Wait()
-	Eventually(tr.t, lifeSeconds*time.Second+2*expiryGrace, "the end of all leases", func() error {
+	Eventually(tr.t, expiryLimit(2*expiryGrace), "the end of all leases", func() error {
 		ctx, cancel := context.WithTimeout(context.Background(), callLimit)
 		defer cancel()
 		for _, prefix := range []string{"lease/", lockPrefix} {

@@ -29,15 +29,16 @@ import (
 // One client that uses up what all clients share: the others are served as before.
 
 // apart is a connection of its own to a server.
-func apart(t *testing.T, s *Side) *grpc.ClientConn {
-	conn, err := grpc.NewClient(s.Server.Endpoint(), grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDisableRetry())
+func apart(t *testing.T, s *Side, options ...grpc.DialOption) *grpc.ClientConn {
+	options = append(options, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithDisableRetry())
+	conn, err := grpc.NewClient(s.Server.Endpoint(), options...)
 	Must(t, err)
 	t.Cleanup(func() { conn.Close() })
 	return conn
 }
 
-// neighbour is a second client that puts one value after the other. None may be refused, and none may wait for more work of
-// the member than docs/limits.md allows.
+// neighbour is a second client that puts one value after the other. None may be refused. In the release check, none may wait
+// for more work of the member than docs/limits.md allows.
 func neighbour(t *testing.T, s *Side, what string, size int) (stop func()) {
 	kv := pb.NewKVClient(apart(t, s))
 	ctx, cancel := context.WithTimeout(t.Context(), 8*ReadyLimit)
@@ -69,8 +70,8 @@ func neighbour(t *testing.T, s *Side, what string, size int) (stop func()) {
 		cancel()
 		work := waits.Take()
 		t.Logf("%s: %d puts of %d bytes beside it, the slowest took %s, after %s; most work %s", what, puts, size, slowest, when, work)
-		if work > waits.Max && OursIsQuorate(t) {
-			t.Errorf("%s: a put waited for %s of work, and the bound is %s", what, work, waits.Max)
+		if err := waits.Judge(work); err != nil && OursIsQuorate(t) {
+			t.Errorf("%s: %v", what, err)
 		}
 	}
 }

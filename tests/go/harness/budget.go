@@ -13,8 +13,10 @@ const (
 	// waitMax is how long docs/limits.md lets a small put wait for other clients, ms. It depends on the processor and the build, so only
 	// the release check enforces it. BUDGET_MS overrides it.
 	waitMax = 500
-	// stallMax takes its place in CI, where it only ends a test whose server has stalled.
-	stallMax = 20 * waitMax
+	// stallTime ends a test whose server has stalled, in a run without that bound. It is the time after which a member with default
+	// settings fails a request. The put's own error does not show every stall, because some tests raise that timeout, and because it
+	// starts only when the member has read the request.
+	stallTime = 7 * time.Second
 	// sampleEvery is the time between two looks at a process.
 	sampleEvery = 20 * time.Millisecond
 	// callPause keeps a caller that is measured in a loop from taking a processor for itself.
@@ -26,8 +28,8 @@ const (
 // Wall time depends on the disk and on other programs. The CPU time of the busiest thread does not, and on an idle machine the call
 // would have waited at least that long. The figure comes from samples, so it may be up to two samples too low.
 type Waits struct {
-	// Max is the bound for the figure.
-	Max time.Duration
+	// budget is the bound for the figure, or zero if this run has none.
+	budget time.Duration
 
 	mutex sync.Mutex
 	// moves counts the starts and ends of calls, so it is odd while a call waits.
@@ -38,7 +40,11 @@ type Waits struct {
 // MeasureWaits samples the threads of the processes until the test ends.
 func MeasureWaits(t testing.TB, processes ...*Server) *Waits {
 	t.Helper()
-	w := &Waits{Max: time.Duration(Setting(t, "BUDGET_MS", ByTier[int64](stallMax, waitMax))) * time.Millisecond}
+	w := &Waits{}
+	if BoundsTime() || os.Getenv("BUDGET_MS") != "" {
+		w.budget = time.Duration(Setting(t, "BUDGET_MS", waitMax)) * time.Millisecond
+	}
+
 	var pids []int
 	for _, process := range processes {
 		pids = append(pids, process.PID())
@@ -89,6 +95,17 @@ func (w *Waits) Take() time.Duration {
 	worst := w.worst
 	w.worst = 0
 	return worst
+}
+
+// Judge returns an error if a figure exceeds the budget. In a run without a budget, it reports only a stall.
+func (w *Waits) Judge(work time.Duration) error {
+	switch {
+	case w.budget > 0 && work > w.budget:
+		return fmt.Errorf("a put waited for %s of work, and the bound is %s", work, w.budget)
+	case w.budget == 0 && work > stallTime:
+		return fmt.Errorf("the server has stalled: a put waited for %s of work", work)
+	}
+	return nil
 }
 
 func (w *Waits) move() {
