@@ -312,9 +312,12 @@ func upgradeFromTheRelease(t *testing.T, i *installation) {
 		}
 	}
 	Must(t, i.k.ask("GET", i.path("persistentvolumeclaims"), nil, &claims))
+	if len(claims.Items) != 3 {
+		t.Errorf("there are %d claims", len(claims.Items))
+	}
 	for _, claim := range claims.Items {
-		if size := claim.Spec.Resources.Requests.Storage; size != "20Gi" || len(claims.Items) != 3 {
-			t.Errorf("one of %d claims has %s", len(claims.Items), size)
+		if size := claim.Spec.Resources.Requests.Storage; size != "20Gi" {
+			t.Errorf("a claim has %s", size)
 		}
 	}
 	if !slices.Equal(i.uids()[:2], before[:2]) {

@@ -49,7 +49,9 @@ func TestDefragErasesCompactedValues(t *testing.T) {
 		t.Fatalf("%v: %s", err, said)
 	}
 	paths, err := filepath.Glob(filepath.Join(s.DataDir, "member", "store", "*", "*.seg"))
-	Must(t, err)
+	if err != nil || len(paths) == 0 {
+		t.Fatalf("no segment is found (%v)", err)
+	}
 	for _, path := range paths {
 		content, err := os.ReadFile(path)
 		if err != nil || bytes.Contains(content, []byte("value 99999 ")) || bytes.Contains(content, []byte("value 00007 ")) {

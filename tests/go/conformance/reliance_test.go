@@ -135,7 +135,7 @@ func TestSmallQuotas(t *testing.T) {
 	})
 }
 
-// A member whose others are gone: it says that it is not ready, within two seconds, and serves its own copy. And who is
+// A member whose others are gone: it says that it is not ready, and serves its own copy. And who is
 // asked to hand over, and is no leader, says so.
 func TestPagesWithoutQuorum(t *testing.T) {
 	t.Parallel()
@@ -170,12 +170,10 @@ func TestPagesWithoutQuorum(t *testing.T) {
 			return nil
 		})
 		for _, path := range []string{"/health", "/health?serializable=true", "/health?serializable=false", "/livez", "/livez?verbose", "/readyz/serializable_read", "/readyz/data_corruption", "/readyz/non_learner", "/version"} {
-			began := time.Now()
 			text := read(alone, path)
 			if path == "/health" || path == "/health?serializable=false" {
-				// etcd answers 503, or its client goes away after two seconds.
-				if !strings.HasPrefix(text, "503 ") && time.Since(began) < 2*time.Second {
-					t.Errorf("%s %s: %s after %s", binary, path, text, time.Since(began))
+				if !strings.HasPrefix(text, "503 ") {
+					t.Errorf("%s %s: %s", binary, path, text)
 				}
 				continue
 			}

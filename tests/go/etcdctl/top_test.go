@@ -50,7 +50,7 @@ func TestTop(t *testing.T) {
 	down := c.Followers()[0]
 	down.Kill()
 	seen, text = look(leader.Endpoint())
-	if seen.State != "1 of 3 members do not answer" {
+	if seen.State != "1 of 3 members do not answer" || len(seen.Members) != 3 {
 		t.Error(text)
 	}
 	for _, member := range seen.Members {

@@ -257,7 +257,11 @@ func (s *Server) Signal(signal os.Signal) {
 // go on for a while, and answer what they are asked.
 func (s *Server) Pause() {
 	s.Signal(syscall.SIGSTOP)
-	for deadline := time.Now().Add(ReadyLimit); !s.isPaused() && time.Now().Before(deadline); {
+	for deadline := time.Now().Add(ReadyLimit); !s.isPaused(); {
+		if time.Now().After(deadline) {
+			s.t.Errorf("%s still runs %s after SIGSTOP", s.Name, ReadyLimit)
+			return
+		}
 		time.Sleep(time.Millisecond)
 	}
 }
