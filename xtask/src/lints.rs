@@ -4,6 +4,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
+use crate::generate;
 use crate::go::QUICK_COMPILATION;
 use crate::run::{Total, cargo, check, root};
 use crate::rust_clients::{build_protoc, recipes_of_rust, rust_client};
@@ -47,7 +48,8 @@ fn formats() -> Result<Total> {
 }
 
 fn workspace() -> Result<Total> {
-    Ok(check("clippy", cargo().args(["clippy", "--locked", "--workspace"]).args(CLIPPY))?
+    Ok(check("clippy", cargo().args(["clippy", "--locked", "--workspace", "--all-features"]).args(CLIPPY))?
+        .and(generate::check_is_current()?)
         .and(check("doc", cargo().args(["doc", "--workspace"]).args(DOC).envs(STRICT_DOC))?))
 }
 

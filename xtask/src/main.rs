@@ -8,6 +8,7 @@ mod clients;
 mod crates;
 mod drill;
 mod failures;
+mod generate;
 mod go;
 mod lints;
 mod performance;
@@ -39,6 +40,7 @@ const USAGE: &str = "usage: cargo xtask COMMAND
                  measures the release build beside etcd and prints the tables of docs/performance.md
   performance costs
                  counts the system calls, wake-ups, messages, syncs, allocations and instructions of calls, beside the last release
+  generate       rewrites the code that is generated from the .proto files
   ci             the same as test --lints
   ci-lints       formatters, linters, documentation, licenses of dependencies, and tidy
   tidy           the rules of the repository that no compiler knows
@@ -61,6 +63,10 @@ fn main() -> ExitCode {
         ["drill"] => drill::drill("10m"),
         ["drill", duration] => drill::drill(duration),
         ["performance", rest @ ..] => match performance::measure(rest) {
+            Ok(()) => return ExitCode::SUCCESS,
+            Err(error) => Err(error),
+        },
+        ["generate"] => match generate::generate() {
             Ok(()) => return ExitCode::SUCCESS,
             Err(error) => Err(error),
         },

@@ -14,6 +14,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+use crate::generate::GENERATED;
+
 /// The crates and the crates of ours that each may name. An edge is added here, in a commit that says why.
 const EDGES: [(&str, &[&str]); 35] = [
     // The forms of text that users know from etcd's tools.
@@ -290,7 +292,7 @@ pub(crate) type Problem = String;
 pub(crate) fn problems(root: &Path) -> Result<Vec<Problem>> {
     let mut found = Vec::new();
     let mut files = Vec::new();
-    for path in listed(root)? {
+    for path in listed(root)?.into_iter().filter(|path| !path.starts_with(GENERATED)) {
         if let Ok(text) = std::fs::read_to_string(root.join(&path)) {
             files.push((path, text));
         }

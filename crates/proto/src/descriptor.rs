@@ -64,4 +64,4 @@ pub trait Described: prost::Message {
     const DESCRIPTOR: &MessageDescriptor;
 }
 
-include!(concat!(env!("OUT_DIR"), "/descriptors.rs"));
+include!("generated/descriptors.rs");

@@ -1,5 +1,5 @@
 //! The wire: etcd's v3 messages and Quorate's own, generated from `proto/`, the table of methods, and the check of a
-//! message's shape.
+//! message's shape. After a change in `proto/`, `cargo xtask generate` rewrites `generated/`.
 //!
 //! `bytes` fields are [`bytes::Bytes`]: a decoded message shares the buffer that it came in, so a put travels from the
 //! socket into the log without a copy of its value.
@@ -8,32 +8,32 @@
 
 /// Key-value records and change events.
 pub mod mvccpb {
-    include!(concat!(env!("OUT_DIR"), "/mvccpb.rs"));
+    include!("generated/mvccpb.rs");
 }
 
 /// Users, roles and permissions.
 pub mod authpb {
-    include!(concat!(env!("OUT_DIR"), "/authpb.rs"));
+    include!("generated/authpb.rs");
 }
 
 /// The v3 client API.
 pub mod etcdserverpb {
-    include!(concat!(env!("OUT_DIR"), "/etcdserverpb.rs"));
+    include!("generated/etcdserverpb.rs");
 }
 
 /// The lock service.
 pub mod v3lockpb {
-    include!(concat!(env!("OUT_DIR"), "/v3lockpb.rs"));
+    include!("generated/v3lockpb.rs");
 }
 
 /// The election service.
 pub mod v3electionpb {
-    include!(concat!(env!("OUT_DIR"), "/v3electionpb.rs"));
+    include!("generated/v3electionpb.rs");
 }
 
 /// What members say to each other and write into their log.
 pub mod quoratepb {
-    include!(concat!(env!("OUT_DIR"), "/quoratepb.rs"));
+    include!("generated/quoratepb.rs");
 }
 
 pub mod code;

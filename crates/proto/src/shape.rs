@@ -24,7 +24,7 @@ mod table {
     /// The shape of a message whose fields are no messages.
     pub static FLAT: MessageShape = MessageShape { full_name: "", holds: &[] };
 
-    include!(concat!(env!("OUT_DIR"), "/shapes.rs"));
+    include!("generated/shapes.rs");
 }
 
 /// The memory that the decoder takes for a nested message, and for any other field with a length, in bytes. Both include the
