@@ -217,6 +217,11 @@ impl World {
 
     /// Every renewal must succeed, through any member, although writes wait for all disks.
     fn renew_without_disks(&mut self, since_us: u64, first_call: usize) {
+        // A leader transfer that was ordered before the disks hung leaves a candidate that cannot sync its term, and so cannot serve.
+        if self.now_us <= since_us + self.scenario.step_us() && self.terms_differ() {
+            return self.end_shock();
+        }
+
         let is_renewal = |call: &usize| self.calls[*call].client == OPERATOR;
         let last = (first_call..self.calls.len()).rfind(is_renewal);
         if last.is_some_and(|call| self.open_calls.contains(&call)) {
@@ -235,6 +240,11 @@ impl World {
         }
         let member = self.fault_random.below(self.machines.len() as u64) as usize;
         self.invoke(OPERATOR, member, Request::Command(Operation::LeaseRenew(LeaseRenew { id: LEASE })));
+    }
+
+    fn terms_differ(&self) -> bool {
+        let terms = self.machines.iter().filter_map(|machine| Some(machine.process.as_ref()?.status.term));
+        terms.clone().min() != terms.max()
     }
 
     fn end_shock(&mut self) {
