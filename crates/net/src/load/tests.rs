@@ -65,8 +65,8 @@ fn one_connection_leaves_room_for_others() {
 }
 
 /// However many connections take as much as they get and never end, another one gets its calls.
-#[test]
-fn many_greedy_connections_leave_room_for_others() {
+#[tokio::test(start_paused = true)]
+async fn many_greedy_connections_leave_room_for_others() {
     let loads = Loads::with_budget(16_000);
     let mut greedy: Vec<(OpenLoad, Vec<MemoryPermit>)> = Vec::new();
     let mut closed = 0;
@@ -85,8 +85,8 @@ fn many_greedy_connections_leave_room_for_others() {
 
 /// Half requests of a megabyte, each by a connection of its own, begin one after the other and take all that becomes free. A put
 /// of ordinary size that arrives among them in pieces finds room whenever it comes.
-#[test]
-fn half_requests_leave_room_for_others() {
+#[tokio::test(start_paused = true)]
+async fn half_requests_leave_room_for_others() {
     const PIECE: usize = 16 << 10;
     const PIECES: usize = 64;
     for begin in (0..4 * PIECES).step_by(3) {
@@ -112,8 +112,8 @@ fn half_requests_leave_room_for_others() {
 }
 
 /// A refusal among equals closes nobody, and looks at all connections only once.
-#[test]
-fn equals_are_refused() {
+#[tokio::test(start_paused = true)]
+async fn equals_are_refused() {
     let loads = Loads::with_budget(160);
     let crowd: Vec<(OpenLoad, MemoryPermit)> = (0..149)
         .map(|_| {

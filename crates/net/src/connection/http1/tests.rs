@@ -100,7 +100,7 @@ async fn an_idle_connection_ends_with_the_server() {
 }
 
 /// Python's clients send the body apart from the head, and the network may cut anywhere.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_may_come_in_pieces() {
     let request = REQUESTS[2];
     let head_bytes = request.find("\r\n\r\n").expect("a head") + 4;
