@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::run::{Suite, at_low_priority, cargo, is_release_check, required, root, target_dir, timed};
+use crate::run::{Suite, cargo, is_release_check, required, root, target_dir, timed};
 
 /// The crates whose code runs in the simulator.
 const SIMULATED: [&str; 3] = ["store", "node", "backup"];
@@ -18,49 +18,71 @@ pub(crate) fn exists(name: &str) -> bool {
     name != "client" && root().join("crates").join(name).join("Cargo.toml").exists()
 }
 
-/// Returns the program that the tests with real processes drive.
-pub(crate) fn program() -> PathBuf {
-    target_dir().join(if is_release_check() { "release/quorate" } else { "debug/quorate" })
+/// The profile of the program that the suites drive, and of the simulator's long runs. It is optimized, and has every assertion.
+pub(crate) const CHECKED: &str = "checked";
+
+/// The profile that packages ship.
+pub(crate) const DIST: &str = "dist";
+
+fn profile() -> &'static str {
+    if is_release_check() { DIST } else { CHECKED }
 }
 
-/// Builds that program and the runner of the golden cases, but no test of a crate.
+/// Returns the program that the suites drive.
+pub(crate) fn program() -> PathBuf {
+    target_dir().join(profile()).join("quorate")
+}
+
+/// Builds that program.
 pub(crate) fn build_program() -> Result<()> {
-    timed("build the program", || {
-        // With an example among the targets, the dependencies get the same features as for the tests, and are compiled once.
-        required(cargo().args(["build", "--locked", "--workspace", "--bin=quorate", "--example=golden"]))?;
-        if is_release_check() { build_release().map(drop) } else { Ok(()) }
-    })
+    timed("build the program", || build_with(profile()).map(drop))
 }
 
 /// Builds the program as `packaging/build` does, and returns it.
-pub(crate) fn build_release() -> Result<PathBuf> {
-    required(cargo().args(["build", "--release", "--locked"]))?;
-    Ok(target_dir().join("release/quorate"))
+pub(crate) fn build_dist() -> Result<PathBuf> {
+    build_with(DIST)
 }
 
-/// Builds every program of the workspace, and returns the tests.
-pub(crate) fn all() -> Result<Vec<Suite>> {
-    build(&mut build_all())
+fn build_with(profile: &str) -> Result<PathBuf> {
+    required(cargo().args(["build", "--locked", "--profile", profile]))?;
+    Ok(target_dir().join(profile).join("quorate"))
 }
 
-/// Does the same with the processor time that others leave.
-pub(crate) fn all_at_low_priority() -> Result<Vec<Suite>> {
-    build(&mut at_low_priority(&build_all()))
-}
-
-fn build_all() -> Command {
-    // Other choices of packages or targets would switch on other features of the dependencies, and compile them again.
+/// Returns `cargo SUBCOMMAND` for the optimized simulator.
+fn optimized(subcommand: &str) -> Command {
+    // Another choice of packages would switch on other features of the dependencies, and compile them again.
     let mut command = cargo();
-    command.args(["build", "--workspace", "--bins", "--tests", "--examples"]);
+    command.args([subcommand, "--quiet", "--locked", "--workspace", "--profile", CHECKED]);
     command
+}
+
+/// Returns the suite with the simulator's seeds that [`all`] leaves out.
+pub(crate) fn many_seeds() -> Suite {
+    let mut command = optimized("test");
+    command.args(["--features=quorate-sim/many-seeds", "--test=seeds"]);
+    ("sim/seeds".to_owned(), command)
+}
+
+/// Builds the simulator's own program, and returns it.
+pub(crate) fn build_simulator() -> Result<PathBuf> {
+    required(optimized("build").arg("--example=sim"))?;
+    Ok(target_dir().join(CHECKED).join("examples/sim"))
+}
+
+/// Builds and returns the tests that `cargo test --workspace` runs.
+pub(crate) fn all() -> Result<Vec<Suite>> {
+    build(cargo().args(["test", "--no-run", "--workspace"]))
 }
 
 /// Builds and returns the tests of one crate. If the simulator runs the crate's code, its quick seeds are among them.
 pub(crate) fn one(name: &str) -> Result<Vec<Suite>> {
     let mut command = cargo();
-    command.args(["test", "--no-run", "--lib", "--package", &format!("quorate-{name}")]);
+    // With the program among the packages, the dependencies keep their features, and are not compiled again.
+    command.args(["test", "--no-run", "--lib", "--package=quorate", "--package", &format!("quorate-{name}")]);
     if SIMULATED.contains(&name) {
         command.args(["--package", "quorate-sim"]);
+    } else if name == "sim" {
+        command.arg("--features=quorate-sim/many-seeds").args(["--profile", CHECKED]);
     }
 
     // `--tests` would also build the simulator's long tests, so the crate's own are named one by one.
@@ -89,7 +111,7 @@ fn suite_of(message: &str) -> Option<Suite> {
     let program = artifact["executable"].as_str().filter(|_| artifact["profile"]["test"] == true)?;
     let directory = Path::new(artifact["manifest_path"].as_str()?).parent()?;
 
-    let mut name = directory.file_name()?.to_string_lossy().into_owned();
+    let mut name = if directory == root() { "quorate".into() } else { directory.file_name()?.display().to_string() };
     if artifact["target"]["kind"][0] == "test" {
         name = format!("{name}/{}", artifact["target"]["name"].as_str()?);
     }

@@ -1,12 +1,13 @@
 //! `cargo xtask ci-lints`: formatters, linters, type checks, the documentation, licenses and `tidy`.
 
+use std::collections::BTreeSet;
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
 use crate::generate;
 use crate::go::QUICK_COMPILATION;
-use crate::run::{Total, cargo, check, root};
+use crate::run::{Suite, Total, cargo, check, root};
 use crate::rust_clients::{build_protoc, recipes_of_rust, rust_client};
 use crate::tidy::problems;
 use crate::tools::LeftOut;
@@ -23,6 +24,13 @@ const GO_MODULES: &str = "tests/go tests/kubernetes examples/go";
 const CLIPPY: [&str; 5] = ["--quiet", "--all-targets", "--", "-D", "warnings"];
 const DOC: [&str; 5] = ["--quiet", "--locked", "--no-deps", "--document-private-items", "--keep-going"];
 const STRICT_DOC: [(&str, &str); 1] = [("RUSTDOCFLAGS", "-D warnings")];
+
+/// Returns `cargo xtask ci-lints`, to run beside the tests.
+pub(crate) fn as_suite() -> Vec<Suite> {
+    let mut lints = cargo();
+    lints.args(["xtask", "ci-lints"]);
+    vec![("lints".to_owned(), lints)]
+}
 
 /// Runs every check, also after one has failed.
 pub(crate) fn lints() -> Result<Total> {
@@ -50,7 +58,23 @@ fn formats() -> Result<Total> {
 fn workspace() -> Result<Total> {
     Ok(check("clippy", cargo().args(["clippy", "--locked", "--workspace", "--all-features"]).args(CLIPPY))?
         .and(generate::check_is_current()?)
+        .and(features_are_shared()?)
         .and(check("doc", cargo().args(["doc", "--workspace"]).args(DOC).envs(STRICT_DOC))?))
+}
+
+/// Checks that the tests switch on no feature in a crate of the program, which they would then compile again.
+fn features_are_shared() -> Result<Total> {
+    let crates_with_features = |selection: &str| -> Result<BTreeSet<String>> {
+        let output = cargo().args(["tree", "--locked", "--prefix=none", "--format={p} [{f}]", selection]).output()?;
+        ensure!(output.status.success(), "cargo tree failed: {}", String::from_utf8_lossy(&output.stderr));
+        Ok(String::from_utf8_lossy(&output.stdout).lines().map(|line| line.replace(" (*)", "")).collect())
+    };
+    let (program, tests) = (crates_with_features("--edges=no-dev")?, crates_with_features("--workspace")?);
+
+    let describe = |name| format!("the tests add a feature to {name}; enable it for the program too");
+    let failures: Vec<String> = program.difference(&tests).map(describe).collect();
+    let total = Total::of_check(failures.is_empty());
+    Ok(Total { failures, ..total })
 }
 
 fn clients() -> Result<Total> {

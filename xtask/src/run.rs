@@ -2,7 +2,8 @@
 //!
 //! It owns the counting in the reports of cargo, go, pytest, Maven and Node; what is run, and in which order, is `steps`.
 
-use std::io::{BufRead, BufReader};
+use std::fs::File;
+use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
@@ -60,6 +61,11 @@ pub(crate) fn is_release_check() -> bool {
     std::env::var_os("RELEASE_CHECK").is_some_and(|value| value == "1")
 }
 
+/// Whether this is CI, where nothing may be left out.
+pub(crate) fn is_ci() -> bool {
+    std::env::var_os("CI").is_some()
+}
+
 /// Where cargo builds.
 pub(crate) fn target_dir() -> PathBuf {
     match std::env::var_os("CARGO_TARGET_DIR") {
@@ -79,6 +85,14 @@ pub(crate) fn cargo() -> Command {
 pub(crate) fn plain_cargo() -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root());
+
+    // `cargo run` has described this package in variables. The build script of `ring` watches some of them, so a cargo that inherited
+    // them would compile `ring` and every crate above it again.
+    for (name, _) in std::env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
     command
 }
 
@@ -110,7 +124,12 @@ pub(crate) fn build_times() -> Vec<Timed> {
 pub(crate) fn at_low_priority(command: &Command) -> Command {
     let mut nice = Command::new("nice");
     nice.args(["-n", "19"]).arg(command.get_program()).args(command.get_args());
-    nice.envs(command.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    for (name, value) in command.get_envs() {
+        match value {
+            Some(value) => nice.env(name, value),
+            None => nice.env_remove(name),
+        };
+    }
     nice.current_dir(command.get_current_dir().map_or_else(root, Path::to_owned));
     nice
 }
@@ -131,8 +150,11 @@ pub(crate) fn counted(line: &str) -> Total {
     Total::of(u64::from(line.starts_with("--- PASS: ")), u64::from(line.starts_with("--- FAIL: ")))
 }
 
-/// The last line of pytest, and the summaries of Maven's classes and of Node's runs.
+/// Our own last line and that of pytest, and the summaries of Maven's classes and of Node's runs.
 fn counted_of_others(line: &str) -> Option<Total> {
+    if let [passed, "passed,", failed, "failed"] = line.split(' ').collect::<Vec<_>>()[..] {
+        return Some(Total::of(passed.parse().ok()?, failed.parse().ok()?));
+    }
     if let Some(report) = line.strip_prefix("===").and_then(|line| line.strip_suffix("===")) {
         let words: Vec<&str> = report.split([' ', ',', '=']).filter(|word| !word.is_empty()).collect();
         let number = |wanted: &[&str]| -> u64 {
@@ -181,20 +203,25 @@ pub(crate) fn check(name: &str, command: &mut Command) -> Result<Total> {
 pub(crate) enum Show {
     /// Every line as it comes.
     All,
-    /// Nothing if all passed, else all of it.
+    /// Nothing but the failures, at the end of the run. CI keeps no files, so there a failed program shows all its output.
     Failures,
 }
 
 /// Runs a test program and adds up its report.
 pub(crate) fn tests(name: &str, command: &mut Command, show: Show) -> Result<Total> {
     let started = Instant::now();
+    let log_path = target_dir().join("test-logs").join(name.replace(['/', ' '], "-")).with_extension("log");
+    let mut log = create_log(&log_path).with_context(|| format!("creating {}", log_path.display()))?;
+    if show == Show::Failures {
+        command.stderr(log.try_clone()?);
+    }
+
     let mut child = command
         .stdout(Stdio::piped())
         .spawn()
         .with_context(|| format!("cannot run {}", command.get_program().display()))?;
     let output = child.stdout.take().expect("stdout is piped");
     let mut total = Total::default();
-    let mut kept = String::new();
     for line in BufReader::new(output).split(b'\n') {
         let line = line.context("reading the test program's output")?;
         let line = String::from_utf8_lossy(&line);
@@ -203,21 +230,29 @@ pub(crate) fn tests(name: &str, command: &mut Command, show: Show) -> Result<Tot
         if show == Show::All {
             println!("{line}");
         }
-        kept.push_str(&line);
-        kept.push('\n');
+        log.write_all(format!("{line}\n").as_bytes()).with_context(|| format!("writing {}", log_path.display()))?;
     }
+
     let cpu = cpu_time(child.id());
     let success = child.wait().context("waiting for the test program")?.success();
     if !success && total.failed == 0 {
         total.failed = 1;
     }
     if !success {
-        if show == Show::Failures {
-            print!("{kept}");
+        let printed = std::fs::read(&log_path).with_context(|| format!("reading {}", log_path.display()))?;
+        let printed = String::from_utf8_lossy(&printed);
+        if show == Show::Failures && is_ci() {
+            print!("{printed}");
         }
-        total.failures.extend(failures::of(&kept).into_iter().map(|text| format!("{name}: {text}")));
+        let describe = |text| format!("{name}: {text}\n(the whole output is in {})", log_path.display());
+        total.failures.extend(failures::of(&printed).into_iter().map(describe));
     }
     Ok(conclude(name, total, started, cpu))
+}
+
+fn create_log(path: &Path) -> std::io::Result<File> {
+    std::fs::create_dir_all(path.parent().expect("a log lies in a directory"))?;
+    File::create(path)
 }
 
 /// Returns the CPU time of a process that has not been waited for yet, with that of the children for which it has waited.
@@ -275,6 +310,7 @@ mod tests {
         assert_eq!(counted("    --- FAIL: TestRange/sort (0.41s)"), total(0, 1));
         assert_eq!(counted("=== RUN   TestRange"), total(0, 0));
         assert_eq!(counted("ok"), total(0, 0));
+        assert_eq!(counted("17 passed, 1 failed"), total(17, 1));
     }
 
     #[test]
@@ -300,7 +336,9 @@ mod tests {
 
     #[test]
     fn a_program_that_fails_without_a_report_is_a_failure() {
-        let total = tests("false", &mut Command::new("false"), Show::Failures).unwrap();
+        let mut command = Command::new("sh");
+        let total = tests("xtask/example", command.args(["-c", "echo reason >&2; exit 1"]), Show::Failures).unwrap();
         assert_eq!((total.passed, total.failed), (0, 1));
+        assert!(total.failures[0].starts_with("xtask/example: reason\n"), "{:?}", total.failures);
     }
 }

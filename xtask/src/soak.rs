@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::Result;
 
-use crate::run::{Show, Total, check, root, target_dir, tests};
+use crate::run::{Show, Total, check, root, tests};
 use crate::tools::LeftOut;
 use crate::{crates, go, steps};
 
@@ -22,14 +22,14 @@ pub(crate) fn soak(minutes: u64) -> Result<Total> {
     let seed = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     println!("soak with the seed {seed}");
     crates::build_program()?;
-    crates::all()?;
+    let simulator = crates::build_simulator()?;
 
     // The simulator counts its seeds upwards, so the next run begins far enough above.
     let first = seed * 1_000;
     let seconds = (minutes * 30).div_ceil(WORLDS.len() as u64);
     let mut total = Total::default();
     for flags in WORLDS {
-        let mut sim = Command::new(target_dir().join("debug/examples/sim"));
+        let mut sim = Command::new(&simulator);
         sim.args([format!("--first={first}"), format!("--seconds={seconds}")]).arg("--keep-going");
         total = total.and(check(&format!("sim {flags}"), sim.args(flags.split_whitespace()).current_dir(root()))?);
     }

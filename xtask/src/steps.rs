@@ -5,7 +5,7 @@ use std::process::Command;
 use anyhow::{Result, bail, ensure};
 
 use crate::run::{
-    Show, Suite, Total, at_low_priority, cargo, check, kept_builds, required, root, side_by_side, target_dir, tests,
+    Show, Suite, Total, at_low_priority, cargo, is_release_check, kept_builds, required, root, side_by_side, tests,
     timed,
 };
 use crate::rust_clients::{build_protoc, recipes_of_rust, rust_client};
@@ -38,29 +38,37 @@ const RECIPES_AT_A_TIME: &str = "4";
 /// The suites of clients that take longest. They start first, so that the lanes end together.
 const LONG_CLIENTS: [&str; 5] = ["python postgres", "recipes", "python patroni", "java jetcd", "node"];
 
-/// `cargo xtask test --quick`
-pub(crate) fn test_quick() -> Result<Total> {
+/// `cargo xtask test`
+pub(crate) fn test() -> Result<Total> {
+    forget_other_checkouts()?;
     side_by_side(crates::all()?, CRATE_LANES)
 }
 
-/// `cargo xtask test`. The suites `beside` run at a low priority while the tests with real processes wait.
-pub(crate) fn test(beside: Vec<Suite>) -> Result<Total> {
-    let mut left_out = LeftOut::default();
-    let total = match left_out.allows_processes() {
-        true => test_all(&mut left_out, beside)?,
-        false => test_quick()?.and(side_by_side(beside, 1)?),
-    };
-    left_out.tell();
-    Ok(Total { left_out: left_out.count(), ..total })
+/// `cargo xtask test --all`
+pub(crate) fn test_all(beside: Vec<Suite>) -> Result<Total> {
+    Ok(test()?.and(test_rest(beside)?))
 }
 
-/// `cargo xtask test --lints`
-pub(crate) fn test_with_lints() -> Result<Total> {
-    forget_other_checkouts()?;
+/// `cargo xtask test --rest`. The suites `beside` run at a low priority while the tests with real processes wait.
+pub(crate) fn test_rest(mut beside: Vec<Suite>) -> Result<Total> {
+    beside.push(crates::many_seeds());
+    let mut left_out = LeftOut::default();
+    let total = if left_out.allows_processes() {
+        build_programs(&go::SUITES, left_out.allows(UPGRADE))?;
 
-    let mut lints = cargo();
-    lints.args(["xtask", "ci-lints"]);
-    test(vec![("lints".to_owned(), lints)])
+        // Real processes wait much of the time. The simulator and the lints use the time that they leave.
+        let beside = beside.into_iter().map(|(name, command)| (name, at_low_priority(&command))).collect();
+        std::thread::scope(|scope| {
+            let background = scope.spawn(|| side_by_side(beside, CRATE_LANES));
+            let total = test_processes(&mut left_out)?;
+            anyhow::Ok(total.and(background.join().expect("running a suite does not panic")?))
+        })?
+    } else {
+        side_by_side(beside, 1)?
+    };
+
+    left_out.tell();
+    Ok(Total { left_out: left_out.count(), ..total })
 }
 
 /// Removes our own crates from the kept builds. Cargo judges them by the times of their files, so it could take another
@@ -70,9 +78,9 @@ fn forget_other_checkouts() -> Result<()> {
         return Ok(());
     }
 
-    let cleaning = ["clean", "clean --release"].map(|words| {
+    let cleaning = ["dev", crates::CHECKED, crates::DIST].map(|profile| {
         let mut command = cargo();
-        command.args(words.split(' '));
+        command.args(["clean", "--profile", profile]);
         command
     });
     let mut commands = cleaning.into_iter().chain([rust_client("clean"), recipes_of_rust("clean")]);
@@ -110,32 +118,6 @@ fn build_programs(suites: &[&str], needs_releases: bool) -> Result<()> {
     })
 }
 
-/// Runs the tests of the crates, and those with real processes and clients as far as their programs are there.
-fn test_all(left_out: &mut LeftOut, beside: Vec<Suite>) -> Result<Total> {
-    build_programs(&go::SUITES, left_out.allows(UPGRADE))?;
-
-    // Real processes wait much of the time. Compilers, unit tests and lints use the time that they leave.
-    std::thread::scope(|scope| {
-        let background = scope.spawn(|| test_crates(beside));
-        let total = test_processes(left_out)?;
-        Ok(total.and(background.join().expect("running a suite does not panic")?))
-    })
-}
-
-/// Builds and runs the tests of the crates, and then the suites `beside`.
-fn test_crates(beside: Vec<Suite>) -> Result<Total> {
-    let (simulations, units): (Vec<Suite>, _) =
-        crates::all_at_low_priority()?.into_iter().partition(|(name, _)| name.starts_with("sim/"));
-
-    // Unit tests keep their priority, because some of them wait for a socket or a thread, with a deadline.
-    let patient = beside.into_iter().chain(simulations).map(|(name, command)| (name, at_low_priority(&command)));
-    std::thread::scope(|scope| {
-        let units = scope.spawn(|| side_by_side(units, 1));
-        let total = side_by_side(patient.collect(), CRATE_LANES)?;
-        Ok(total.and(units.join().expect("running a suite does not panic")?))
-    })
-}
-
 fn test_processes(left_out: &mut LeftOut) -> Result<Total> {
     let suites: Vec<&str> = go::SUITES.into_iter().filter(|name| left_out.allows(name)).collect();
     let languages = clients::LANGUAGES.into_iter().filter(|name| left_out.allows(name)).collect();
@@ -147,8 +129,10 @@ fn test_processes(left_out: &mut LeftOut) -> Result<Total> {
         let suites = suites.iter().map(|name| (format!("go/{name}"), go::suite(name))).collect();
         (side_by_side(suites, LANES), clients.join().expect("preparing clients does not panic"))
     });
-    let clients = packages.into_iter().chain(clients?).collect();
-    Ok(suites?.and(side_by_side(clients, CLIENT_LANES)?).and(check("golden cases", &mut golden("etcd"))?))
+    // `test` has run the golden cases on the unoptimized program. The release check owes them to the one that is shipped.
+    let golden = is_release_check().then(|| ("golden cases".to_owned(), golden("etcd")));
+    let clients = packages.into_iter().chain(clients?).chain(golden).collect();
+    Ok(suites?.and(side_by_side(clients, CLIENT_LANES)?))
 }
 
 /// Packs the program that was tested, installs it in a clean Debian, and uses it there.
@@ -190,7 +174,7 @@ pub(crate) fn test_on_etcd() -> Result<Total> {
     recipes
         .args(["--quiet", "--locked", "--test", "faults", "--", RECIPES_ON_ETCD])
         .env("RUST_TEST_THREADS", RECIPES_AT_A_TIME);
-    Ok(check("golden cases on etcd", &mut golden("etcd-peer"))?.and(tests(
+    Ok(tests("golden cases on etcd", &mut golden("etcd-peer"), Show::Failures)?.and(tests(
         "recipes on etcd",
         &mut recipes,
         Show::Failures,
@@ -205,9 +189,8 @@ pub(crate) fn test_programs() -> Result<Total> {
 
 /// Runs what the command line prints against what etcdctl printed.
 fn golden(server: &str) -> Command {
-    // What runs in the background of a script ignores interrupts, and so would the watches that cases interrupt.
-    let mut command = Command::new("env");
-    command.arg("--default-signal=INT").arg(target_dir().join("debug/examples/golden"));
-    command.current_dir(root()).env("QUORATE_TEST_SERVER", test_bin().join(server));
+    let mut command = cargo();
+    command.args(["test", "--quiet", "--locked", "--test=processes", "golden::etcdctl"]);
+    command.env("GOLDEN_SERVER", test_bin().join(server));
     command
 }

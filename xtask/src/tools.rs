@@ -197,11 +197,6 @@ pub(crate) fn missing_packages() -> Vec<&'static str> {
     packages
 }
 
-/// Whether this is CI, where nothing may be left out.
-pub(crate) fn is_ci() -> bool {
-    std::env::var_os("CI").is_some()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

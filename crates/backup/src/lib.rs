@@ -19,7 +19,6 @@ pub mod health;
 pub mod horizon;
 pub mod key;
 pub mod manifest;
-#[cfg(any(test, feature = "testing"))]
 pub mod memory_storage;
 pub mod names;
 pub mod object;

@@ -1,6 +1,11 @@
 //! A few seeds of each kind of world. They take seconds, so `cargo xtask test store` runs them after every edit.
+//!
+//! `tests/seeds.rs` runs many more, and other ones.
 
 use crate::world::{Options, run};
+use std::ops::Range;
+
+const SEEDS: Range<u64> = 100_000..100_010;
 
 #[test]
 fn quick_seeds_are_green() {
@@ -14,13 +19,19 @@ fn quick_seeds_are_green() {
         (Options { backup: true, ..plain }, " --backup"),
         (Options { integrity: true, rot: true, ..plain }, " --integrity --rot"),
         (Options { slow: true, ..plain }, " --slow"),
+        (Options { threads: true, ..plain }, " --threads"),
+        (Options { busy: true, ..plain }, " --busy"),
     ];
 
     for (options, flags) in kinds {
-        for seed in 0..10 {
-            if let Some(violation) = run(seed, options).violation {
+        let mut answered = 0;
+        for seed in SEEDS {
+            let report = run(seed, options);
+            if let Some(violation) = report.violation {
                 panic!("{violation}\n  again: cargo run -p quorate-sim --example sim -- --seed {seed}{flags} --trace");
             }
+            answered += report.counts.answered;
         }
+        assert!(answered > 0, "no call was answered with{flags}");
     }
 }

@@ -1,13 +1,18 @@
 //! Runs seeds of every kind of world. Each must pass, and give the same run when repeated.
 //!
-//! The ranges and counts below are those of the release check. Other runs take a part of each. `cargo xtask soak` runs many more.
+//! The ranges and counts below are those of the release check. CI takes a part of each. `cargo xtask soak` runs many more.
 
+use quorate_sim::timelines;
 use quorate_sim::world::{Counts, Options, Report, run};
 use std::ops::Range;
 
+fn is_release_check() -> bool {
+    std::env::var("RELEASE_CHECK").is_ok_and(|value| value == "1")
+}
+
 /// Returns the fraction of the seeds that this run takes, as its denominator.
 fn divisor() -> u64 {
-    if std::env::var("RELEASE_CHECK").is_ok_and(|value| value == "1") { 1 } else { 4 }
+    if is_release_check() { 1 } else { 4 }
 }
 
 fn seeds(all: Range<u64>) -> Range<u64> {
@@ -279,4 +284,27 @@ fn stores_that_rot_are_repaired() {
         records += report.counts.records_repaired;
     }
     assert!(repairs > enough(10) && records > enough(100), "{repairs} stores, {records} records");
+}
+
+#[test]
+fn recoveries_keep_their_guarantees() {
+    let mut seen = [0; 8];
+    for seed in 0..if is_release_check() { 10_000 } else { 500 } {
+        let report = timelines::run(seed, None);
+        assert!(report.violation.is_none(), "seed {seed}:\n{}", report.trace.join("\n"));
+
+        let timelines::Counts {
+            bootstraps,
+            recoveries,
+            drills,
+            undone,
+            killed,
+            refused_for_life,
+            refused_for_divergence,
+            fenced,
+        } = report.counts;
+        let counts = [bootstraps, recoveries, drills, undone, killed, refused_for_life, refused_for_divergence, fenced];
+        seen.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
+    }
+    assert!(seen.iter().all(|&sum| sum >= 10), "some case is too rare to be tested: {seen:?}");
 }

@@ -1,24 +1,17 @@
-//! Runs seeds of the world of recoveries, and shows that each of its checkers finds a planted bug.
+//! Shows that each checker of the world of recoveries finds a planted bug.
 
-use quorate_sim::timelines::{Counts, Plant, run};
+use quorate_sim::timelines::{Plant, run};
 
-fn seeds() -> std::ops::Range<u64> {
-    0..if std::env::var("RELEASE_CHECK").is_ok_and(|value| value == "1") { 10_000 } else { 500 }
-}
-
+/// `seeds.rs` runs many more, and other ones.
 #[test]
-fn recoveries_keep_their_guarantees() {
-    let mut seen = [0; 8];
-    for seed in seeds() {
+fn a_few_recoveries_keep_their_guarantees() {
+    let mut recoveries = 0;
+    for seed in 100_000..100_050 {
         let report = run(seed, None);
         assert!(report.violation.is_none(), "seed {seed}:\n{}", report.trace.join("\n"));
-
-        let Counts { bootstraps, recoveries, drills, undone, killed, refused_for_life, refused_for_divergence, fenced } =
-            report.counts;
-        let counts = [bootstraps, recoveries, drills, undone, killed, refused_for_life, refused_for_divergence, fenced];
-        seen.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
+        recoveries += report.counts.recoveries;
     }
-    assert!(seen.iter().all(|&sum| sum >= 10), "some case is too rare to be tested: {seen:?}");
+    assert!(recoveries > 0);
 }
 
 #[test]

@@ -6,7 +6,6 @@
 //! Levels beyond `tracing`'s are told by the event's target: `fatal` for what ends the process, `panic` for a broken
 //! invariant.
 
-#[cfg(any(test, feature = "testing"))]
 pub mod capture;
 mod journal;
 mod reading;

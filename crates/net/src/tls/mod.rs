@@ -22,7 +22,6 @@ mod stream;
 mod suites;
 mod verify;
 
-#[cfg(any(test, feature = "testing"))]
 pub mod test_certificates;
 #[cfg(test)]
 mod tests;

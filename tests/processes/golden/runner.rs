@@ -20,90 +20,22 @@
 
 use std::ffi::OsString;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener};
 use std::os::unix::ffi::OsStringExt;
-use std::os::unix::process::ExitStatusExt;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::sync::mpsc;
-use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::process::{HANG, command, eventually, output};
 
 /// A word of hexadecimal digits, among them decimal ones, with at least this many is an ID: leading zeros are left out.
 const ID_HEX_DIGITS_MIN: usize = 12;
-/// How long a server may take to answer, and a command to print what it is waited for.
-const TIMEOUT: Duration = Duration::from_secs(15);
-/// Between two questions to a server that is not ready.
-const PAUSE: Duration = Duration::from_millis(50);
 /// What a line for the standard input begins with.
 const INPUT: &str = "stdin>";
 /// A number with at least this many digits is an ID.
 const ID_DIGITS_MIN: usize = 17;
-
-/// A program with its first words, such as `quorate ctl`.
-#[derive(Clone, Debug)]
-pub(crate) struct Program {
-    pub words: Vec<String>,
-}
-
-impl Program {
-    /// Reads a program from words separated by blanks.
-    pub(crate) fn read(text: &str) -> Self {
-        Self { words: text.split_whitespace().map(str::to_owned).collect() }
-    }
-
-    fn command(&self) -> Command {
-        let mut command = Command::new(&self.words[0]);
-        command.args(&self.words[1..]);
-        command
-    }
-}
-
-/// A server with one new member, which ends with this value.
-pub(crate) struct Server {
-    process: Child,
-    directory: PathBuf,
-    pub endpoint: String,
-}
-
-impl Server {
-    /// Starts a server that takes etcd's flags, on free ports, with its data in a new directory.
-    pub(crate) fn start(program: &Program) -> Result<Self, String> {
-        let addresses = free_address(1).and_then(|client| Ok((client, free_address(2)?)));
-        let (client, peer) = addresses.map_err(|error| error.to_string())?;
-        let (endpoint, peer) = (format!("http://{client}"), format!("http://{peer}"));
-        let directory = std::env::temp_dir().join(format!("quorate-golden-{}-{}", std::process::id(), client.port()));
-        std::fs::create_dir_all(&directory).map_err(|error| error.to_string())?;
-        let log = std::fs::File::create(directory.join("log")).map_err(|error| error.to_string())?;
-        let process = program
-            .command()
-            .args(["--name", "m0", "--data-dir"])
-            .arg(directory.join("data"))
-            .args(["--listen-client-urls", &endpoint, "--advertise-client-urls", &endpoint])
-            .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
-            .args(["--initial-cluster", &format!("m0={peer}")])
-            .stdout(log.try_clone().map_err(|error| error.to_string())?)
-            .stderr(log)
-            .spawn()
-            .map_err(|error| format!("{}: {error}", program.words[0]))?;
-        Ok(Self { process, directory, endpoint })
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-        let _ = std::fs::remove_dir_all(&self.directory);
-    }
-}
-
-/// An address that nobody else uses: a loopback host of this process alone, so that no outgoing connection takes the
-/// port before the server does, and a port that the kernel chose.
-fn free_address(number: u8) -> std::io::Result<SocketAddr> {
-    let process = std::process::id();
-    let host = format!("127.{}.{}.{number}", 1 + (process >> 8) % 200, process % 256);
-    TcpListener::bind((host.as_str(), 0))?.local_addr()
-}
 
 /// What to do with the text that a script has for what its commands print.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,7 +52,7 @@ pub(crate) enum Recorded {
 ///
 /// # Errors
 /// Every case that printed something else than recorded, or why the script could not run.
-pub(crate) fn run(path: &Path, tool: &Program, endpoint: &str, recorded: Recorded) -> Result<usize, String> {
+pub(crate) fn run(path: &Path, tool: &Path, endpoint: &str, recorded: Recorded) -> Result<usize, String> {
     let script = std::fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
     let mut names = Names::learn(tool, endpoint)?;
     let (mut replaced, mut wrong, mut count) = (String::new(), Vec::new(), 0);
@@ -204,8 +136,9 @@ impl<'script> Case<'script> {
     }
 
     /// Runs it; answers what it printed, with names in place of what differs from run to run.
-    fn run(&self, tool: &Program, endpoint: &str, names: &mut Names) -> Result<String, String> {
-        let mut command = tool.command();
+    fn run(&self, tool: &Path, endpoint: &str, names: &mut Names) -> Result<String, String> {
+        let mut command = command(tool);
+        make_interruptible(&mut command);
         command.args(self.words.iter().map(|word| OsString::from_vec(names.fill_in(word))));
         command.envs(self.variables.iter().copied());
         if !self.words.iter().any(|word| word == b"--endpoints") {
@@ -216,7 +149,7 @@ impl<'script> Case<'script> {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .map_err(|error| format!("{}: {error}", tool.words[0]))?;
+            .map_err(|error| format!("{}: {error}", tool.display()))?;
         if let Some(mut input) = process.stdin.take() {
             // A command that does not read its input to the end is no failure here.
             let _ = input.write_all(self.input.as_bytes());
@@ -228,10 +161,10 @@ impl<'script> Case<'script> {
             stderr.read_to_end(&mut text).map(|_| text)
         });
         let (done, ended) = mpsc::channel::<()>();
-        let process_id = process.id();
+        let process_id = Pid::from_child(&process);
         let guard = std::thread::spawn(move || {
-            if ended.recv_timeout(TIMEOUT) == Err(mpsc::RecvTimeoutError::Timeout) {
-                signal(process_id, "KILL");
+            if ended.recv_timeout(HANG) == Err(mpsc::RecvTimeoutError::Timeout) {
+                signal(process_id, Signal::KILL);
             }
         });
         let output = self.read_output(stdout, process_id)?;
@@ -258,7 +191,7 @@ impl<'script> Case<'script> {
     }
 
     /// Reads the standard output to its end, interrupting the process when it has printed enough.
-    fn read_output(&self, mut stdout: impl BufRead, process: u32) -> Result<Vec<u8>, String> {
+    fn read_output(&self, mut stdout: impl BufRead, process: Pid) -> Result<Vec<u8>, String> {
         let mut output = Vec::new();
         if let Some(lines) = self.lines_until_interrupt {
             for _ in 0..lines {
@@ -267,7 +200,7 @@ impl<'script> Case<'script> {
                     break;
                 }
             }
-            signal(process, "INT");
+            signal(process, Signal::INT);
         }
         stdout.read_to_end(&mut output).map_err(|error| error.to_string())?;
         Ok(output)
@@ -275,8 +208,20 @@ impl<'script> Case<'script> {
 }
 
 /// Sends a signal to a process; one that has ended already needs none.
-fn signal(process: u32, name: &str) {
-    let _ = Command::new("kill").args(["-s", name, &process.to_string()]).stderr(Stdio::null()).status();
+fn signal(process: Pid, signal: Signal) {
+    let _ = kill_process(process, signal);
+}
+
+/// Restores the default action of SIGINT. A test that runs in the background of a script ignores it, and so would its children.
+#[expect(unsafe_code, reason = "the standard library has no safe way to reset a signal in a child")]
+fn make_interruptible(command: &mut Command) {
+    // SAFETY: `signal` is async-signal-safe, so it may run between fork and exec.
+    unsafe {
+        command.pre_exec(|| {
+            libc::signal(libc::SIGINT, libc::SIG_DFL);
+            Ok(())
+        });
+    }
 }
 
 /// Splits a command line into words.
@@ -320,23 +265,12 @@ fn unescape(word: &str) -> Vec<u8> {
     bytes
 }
 
-/// What the tool prints once the server answers it, and answers that.
-fn answer(tool: &Program, endpoint: &str, words: &[&str], is_wanted: fn(&str) -> bool) -> Result<String, String> {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let mut command = tool.command();
-        command.args(words).env("ETCDCTL_ENDPOINTS", endpoint).stdin(Stdio::null());
-        let output = command.output().map_err(|error| format!("{}: {error}", tool.words[0]))?;
-        let printed = String::from_utf8_lossy(&output.stdout).into_owned();
-        if output.status.success() && is_wanted(&printed) {
-            return Ok(printed);
-        }
-        if Instant::now() >= deadline {
-            let errors = String::from_utf8_lossy(&output.stderr);
-            return Err(format!("{endpoint} gives no answer to {words:?}: {printed}{errors}"));
-        }
-        std::thread::sleep(PAUSE);
-    }
+/// Returns what the tool prints, as soon as that is wanted.
+fn answer(tool: &Path, endpoint: &str, words: &[&str], is_wanted: fn(&str) -> bool) -> String {
+    eventually(&format!("an answer to {words:?}"), || {
+        let printed = output(command(tool).args(words).env("ETCDCTL_ENDPOINTS", endpoint))?;
+        if is_wanted(&printed) { Ok(printed) } else { Err(printed) }
+    })
 }
 
 /// What stands for the things that differ from run to run.
@@ -350,10 +284,10 @@ struct Names {
 
 impl Names {
     /// Asks the member who and where it is.
-    fn learn(tool: &Program, endpoint: &str) -> Result<Self, String> {
-        let members = answer(tool, endpoint, &["member", "list", "-w", "fields"], |_| true)?;
+    fn learn(tool: &Path, endpoint: &str) -> Result<Self, String> {
+        let members = answer(tool, endpoint, &["member", "list", "-w", "fields"], |_| true);
         // Real etcd settles it up to five seconds after it began to serve, and the script has it.
-        answer(tool, endpoint, &["endpoint", "status", "-w", "json"], |status| status.contains("\"storageVersion\":"))?;
+        answer(tool, endpoint, &["endpoint", "status", "-w", "json"], |status| status.contains("\"storageVersion\":"));
         let field = |name: &str| {
             let start = format!("\"{name}\" : ");
             let value = members.lines().find_map(|line| line.strip_prefix(&start));
