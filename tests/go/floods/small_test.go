@@ -1,6 +1,7 @@
 package floods
 
 import (
+	"context"
 	"encoding/base64"
 	"fmt"
 	"io"
@@ -44,18 +45,18 @@ func overWebSocket(path, text string) string {
 }
 
 // lister returns a function that reads all long keys on a connection of its own.
-func lister(t *testing.T, s *Side) func() error {
-	kv := pb.NewKVClient(apart(t, s))
+func lister(t *testing.T, s *Side, options ...grpc.DialOption) func() error {
+	kv := pb.NewKVClient(apart(t, s, options...))
 	request := &pb.RangeRequest{Key: bytesOf("long/"), RangeEnd: bytesOf("long0"), KeysOnly: true}
 	return func() error { return only(kv.Range(timeout(t, ReadyLimit), request, grpc.MaxCallRecvMsgSize(1<<30))) }
 }
 
 // listing reads all long keys again and again, until the returned function is called. The server holds such an answer whole, so this
 // connection holds more than each stalled one.
-func listing(t *testing.T, s *Side) (stop func()) {
+func listing(t *testing.T, s *Side, options ...grpc.DialOption) (stop func()) {
 	var wait sync.WaitGroup
 	var ending atomic.Bool
-	list := lister(t, s)
+	list := lister(t, s, options...)
 	Must(t, list())
 	wait.Go(func() {
 		for isLast := false; !isLast; {
@@ -71,6 +72,27 @@ func listing(t *testing.T, s *Side) (stop func()) {
 		wait.Wait()
 	}
 }
+
+// hiccuping is the connection of a client that is descheduled, or collects its garbage, in the middle of each long answer.
+type hiccuping struct {
+	net.Conn
+	read int
+}
+
+func (h *hiccuping) Read(buffer []byte) (int, error) {
+	if h.read > 3<<20 {
+		h.read = 0
+		<-time.After(250 * time.Millisecond)
+	}
+	count, err := h.Conn.Read(buffer)
+	h.read += count
+	return count, err
+}
+
+var withHiccups = grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
+	connection, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+	return &hiccuping{Conn: connection}, err
+})
 
 // Stalled connections of each kind want several times the memory of the process. They are closed, and a client that reads is served.
 func TestStalledConnectionsWithLittleMemory(t *testing.T) {
@@ -108,14 +130,12 @@ func TestStalledConnectionsWithLittleMemory(t *testing.T) {
 			checkSmall(t, s.Server)
 		})
 
-		// For its first tenth of a second, a stalled connection looks like one that reads. A fast machine can fill the budget within
-		// that time, and would then rightly close the connection that holds the most.
-		t.Run(what+" beside a reader", func(t *testing.T) {
+		besideAReader := func(t *testing.T, gap time.Duration, options ...grpc.DialOption) {
 			s := withLargeAnswers(t, strings.HasSuffix(what, "proxy"))
-			stop := sync.OnceFunc(listing(t, s))
+			stop := sync.OnceFunc(listing(t, s, options...))
 			defer stop()
 
-			pace := time.NewTicker(2 * time.Second / time.Duration(crowd))
+			pace := time.NewTicker(gap)
 			defer pace.Stop()
 			for range crowd {
 				<-pace.C
@@ -124,7 +144,15 @@ func TestStalledConnectionsWithLittleMemory(t *testing.T) {
 			awaitClosing(t, s.Server)
 			stop()
 			checkSmall(t, s.Server)
-		})
+		}
+		gradually := 2 * time.Second / time.Duration(crowd)
+		t.Run(what+" beside a reader", func(t *testing.T) { besideAReader(t, gradually) })
+
+		// A new watcher needs a quarter of the budget to be free, so watches make the member close connections soonest.
+		if what == "watches" {
+			t.Run(what+" at once beside a reader", func(t *testing.T) { besideAReader(t, time.Nanosecond) })
+			t.Run(what+" beside a reader that pauses", func(t *testing.T) { besideAReader(t, gradually, withHiccups) })
+		}
 	}
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A connection may be closed for another if it holds far more. Stalled connections may also be closed if they hold more
 //! together. Among those, the ones whose clients keep them waiting go first, and then the heaviest. The answers of a
-//! client that reads weigh little, because they leave by themselves.
+//! client that reads are no reason to close it while something else fills the budget, because they leave by themselves.
 
 use super::{Connections, Direction, Load, Priority, Resource, may_hold};
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,6 +15,8 @@ const STALLED_MS: u64 = 1_000;
 /// A shorter wait says nothing about a client. Longer ones count before [`STALLED_MS`] too, because a small budget fills
 /// sooner than that.
 const PROMPT_MS: u64 = 100;
+/// A client that has taken this much has shown that it reads. With a small budget, the sockets' buffers hold less.
+const READER_BYTES: usize = 1 << 20;
 /// The pause between two scans for stalled connections, so that a stream of refusals does not scan for each.
 const SCAN_PAUSE_MS: u64 = 10;
 
@@ -25,24 +27,23 @@ struct Holder<'a> {
     wait_ms: u64,
     /// The part of `bytes` for which the connection may be closed.
     blamed: usize,
-    /// Orders the connections that have waited equally long.
-    weight: usize,
 }
 
 impl<'a> Holder<'a> {
-    fn new(load: &'a Arc<Load>, now_ms: u64) -> Self {
-        let (bytes, unread, wait_ms) = (load.own.total(), load.own.unread(), load.wait_ms(now_ms));
-        let all = &load.loads.taken;
-        let (blamed, discount) = if wait_ms < STALLED_MS && all.unread() < all.total() / 2 {
+    /// `unread_by_readers` is the sum of the answers of all [readers](Load::is_reader).
+    fn new(load: &'a Arc<Load>, unread_by_readers: usize, now_ms: u64) -> Self {
+        let (bytes, wait_ms, all) = (load.own.total(), load.wait_ms(now_ms), &load.loads.taken);
+        let without_answers = bytes.saturating_sub(load.own.unread());
+        let (wait_ms, blamed) = if load.is_reader(now_ms) && unread_by_readers < load.loads.budget / 2 {
+            // A flood can fill a small budget faster than a reader's pauses last, so these must not make it the first to go.
+            (0, without_answers)
+        } else if wait_ms < STALLED_MS && all.unread() < all.total() / 2 {
             // Answers are not what fills the budget, so a short pause in reading them is no reason to close.
-            (bytes.saturating_sub(unread), 0)
-        } else if wait_ms > 0 {
-            (bytes, 0)
+            (wait_ms, without_answers)
         } else {
-            // A client that has only just stalled looks prompt, but has usually read less than it holds.
-            (bytes, unread.min(load.moved(Direction::Answers)) / 16 * 15)
+            (wait_ms, bytes)
         };
-        Self { load, bytes, wait_ms, blamed, weight: blamed.saturating_sub(discount) }
+        Self { load, bytes, wait_ms, blamed }
     }
 }
 
@@ -75,14 +76,16 @@ impl Load {
         }
 
         let remaining = open.values().filter(|load| load.cut_for.get().is_none());
-        let mut holders: Vec<_> = remaining.map(|load| Holder::new(load, now_ms)).collect();
+        let readers = remaining.clone().filter(|load| load.is_reader(now_ms));
+        let unread_by_readers = readers.map(|load| load.own.unread()).sum();
+        let mut holders: Vec<_> = remaining.map(|load| Holder::new(load, unread_by_readers, now_ms)).collect();
         loads.heaviest.store(holders.iter().map(|holder| holder.blamed).max().unwrap_or(0), Relaxed);
         let is_stalled = |holder: &Holder<'_>| holder.wait_ms == STALLED_MS && holder.bytes > 0;
         let stalled_bytes: usize = holders.iter().filter(|holder| is_stalled(holder)).map(|holder| holder.bytes).sum();
         let closes_stalled = !has_stalled && stalled_bytes > own;
         holders.retain(|holder| holder.blamed > spared_max || closes_stalled && is_stalled(holder));
 
-        holders.sort_unstable_by_key(|holder| (holder.wait_ms, holder.weight));
+        holders.sort_unstable_by_key(|holder| (holder.wait_ms, holder.blamed));
         for Holder { load, bytes, .. } in holders.into_iter().rev() {
             load.close(load.reason_to_close(now_ms));
             leaving.push(Arc::downgrade(load));
@@ -93,6 +96,11 @@ impl Load {
         }
         loads.next_scan_ms.store(now_ms + SCAN_PAUSE_MS, Relaxed);
         false
+    }
+
+    /// Returns whether the client has shown that it reads its answers, and has not stalled since.
+    fn is_reader(&self, now_ms: u64) -> bool {
+        self.moved(Direction::Answers) >= READER_BYTES && self.wait_ms(now_ms) < STALLED_MS
     }
 
     /// Returns for how long the client has kept this connection waiting. All stalled clients count the same.

@@ -280,6 +280,46 @@ async fn a_reader_that_pauses_briefly_is_not_closed_for_half_requests() {
     assert!(!is_cut(&reader));
 }
 
+/// A connection that holds `bytes` of answers, and whose client has read as much before.
+fn reading(loads: &Arc<Loads>, bytes: usize) -> (OpenLoad, impl Sized + use<>) {
+    let reader = waiting(loads, Direction::Answers, bytes);
+    reader.0.connection().note_moved(Direction::Answers, bytes);
+    reader
+}
+
+/// The flood begins during the reader's pause, so the reader has waited longest, and holds the most.
+#[tokio::test(start_paused = true)]
+async fn a_reader_outlasts_a_flood_unless_it_pauses_for_a_second() {
+    for (pause_ms, is_closed) in [(0, false), (150, false), (999, false), (1_000, true)] {
+        let loads = Loads::with_budget(16 << 20);
+        let (reader, _held) = reading(&loads, 5 << 20);
+        tokio::time::advance(Duration::from_millis(pause_ms)).await;
+
+        let flood: Vec<_> = (0..12).map(|_| waiting(&loads, Direction::Answers, 1 << 20)).collect();
+        assert_eq!((is_cut(&reader), count_cut(&flood) == 0), (is_closed, is_closed), "after {pause_ms} ms");
+    }
+}
+
+/// Only the reader holds far more than the connection that asks for room.
+#[tokio::test(start_paused = true)]
+async fn a_reader_is_not_closed_for_a_watcher_of_a_client_that_does_not_read() {
+    let loads = Loads::with_budget(16 << 20);
+    let (reader, _held) = reading(&loads, 5 << 20);
+    let flood: Vec<_> = (0..7).map(|_| waiting(&loads, Direction::Answers, 1 << 20)).collect();
+
+    let watcher = flood[0].0.connection().take(Resource::Watchers, 640, || Priority::Ordinary);
+    assert!(watcher.is_none() && !is_cut(&reader));
+}
+
+#[tokio::test(start_paused = true)]
+async fn readers_that_fill_the_budget_are_closed_before_a_small_client() {
+    let loads = Loads::with_budget(16 << 20);
+    let (small, _held) = waiting(&loads, Direction::Answers, 100 << 10);
+    let mut readers: Vec<_> = (0..7).map(|_| reading(&loads, 2 << 20)).collect();
+    readers.push(reading(&loads, 3 << 20));
+    assert_eq!((is_cut(&small), count_cut(&readers)), (false, 1));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_body_waits_for_the_client_only_while_it_is_not_polled() {
     let loads = Loads::new();
