@@ -2,7 +2,7 @@
 //!
 //! A connection may be closed for another if it holds far more. Stalled connections may also be closed if they hold more
 //! together. Among those, the ones whose clients keep them waiting go first, and then the heaviest. The answers of a
-//! client that reads are no reason to close it while something else fills the budget, because they leave by themselves.
+//! client that reads weigh little, because they leave by themselves.
 
 use super::{Connections, Direction, Load, Priority, Resource, may_hold};
 use std::sync::atomic::Ordering::Relaxed;
@@ -27,24 +27,41 @@ struct Holder<'a> {
     wait_ms: u64,
     /// The part of `bytes` for which the connection may be closed.
     blamed: usize,
+    /// Orders the connections that have waited equally long.
+    weight: usize,
 }
 
 impl<'a> Holder<'a> {
-    /// `unread_by_readers` is the sum of the answers of all [readers](Load::is_reader).
-    fn new(load: &'a Arc<Load>, unread_by_readers: usize, now_ms: u64) -> Self {
-        let (bytes, wait_ms, all) = (load.own.total(), load.wait_ms(now_ms), &load.loads.taken);
-        let without_answers = bytes.saturating_sub(load.own.unread());
-        let (wait_ms, blamed) = if load.is_reader(now_ms) && unread_by_readers < load.loads.budget / 2 {
-            // A flood can fill a small budget faster than a reader's pauses last, so these must not make it the first to go.
-            (0, without_answers)
-        } else if wait_ms < STALLED_MS && all.unread() < all.total() / 2 {
+    fn new(load: &'a Arc<Load>, spares_readers: bool, now_ms: u64) -> Self {
+        let (bytes, unread, wait_ms) = (load.own.total(), load.own.unread(), load.wait_ms(now_ms));
+        if spares_readers && load.is_reader(now_ms) {
+            // A flood can fill a small budget within one pause of a reader, which would then have waited longest.
+            let blamed = bytes.saturating_sub(unread);
+            return Self { load, bytes, wait_ms: 0, blamed, weight: blamed };
+        }
+
+        let all = &load.loads.taken;
+        let (blamed, discount) = if wait_ms < STALLED_MS && all.unread() < all.total() / 2 {
             // Answers are not what fills the budget, so a short pause in reading them is no reason to close.
-            (wait_ms, without_answers)
+            (bytes.saturating_sub(unread), 0)
+        } else if wait_ms > 0 {
+            (bytes, 0)
         } else {
-            (wait_ms, bytes)
+            // A client that has only just stalled looks prompt, but has usually read less than it holds.
+            (bytes, unread.min(load.moved(Direction::Answers)) / 16 * 15)
         };
-        Self { load, bytes, wait_ms, blamed }
+        Self { load, bytes, wait_ms, blamed, weight: blamed.saturating_sub(discount) }
     }
+}
+
+/// Returns whether most unread answers belong to clients that are not [readers](Load::is_reader). Otherwise, sparing the readers
+/// would close clients that leave nothing unread in their place.
+fn others_leave_more_unread<'a>(loads: impl Iterator<Item = &'a Arc<Load>>, now_ms: u64) -> bool {
+    let (mut readers, mut others) = (0, 0);
+    for load in loads {
+        *(if load.is_reader(now_ms) { &mut readers } else { &mut others }) += load.own.unread();
+    }
+    others > readers
 }
 
 impl Load {
@@ -76,16 +93,15 @@ impl Load {
         }
 
         let remaining = open.values().filter(|load| load.cut_for.get().is_none());
-        let readers = remaining.clone().filter(|load| load.is_reader(now_ms));
-        let unread_by_readers = readers.map(|load| load.own.unread()).sum();
-        let mut holders: Vec<_> = remaining.map(|load| Holder::new(load, unread_by_readers, now_ms)).collect();
+        let spares_readers = others_leave_more_unread(remaining.clone(), now_ms);
+        let mut holders: Vec<_> = remaining.map(|load| Holder::new(load, spares_readers, now_ms)).collect();
         loads.heaviest.store(holders.iter().map(|holder| holder.blamed).max().unwrap_or(0), Relaxed);
         let is_stalled = |holder: &Holder<'_>| holder.wait_ms == STALLED_MS && holder.bytes > 0;
         let stalled_bytes: usize = holders.iter().filter(|holder| is_stalled(holder)).map(|holder| holder.bytes).sum();
         let closes_stalled = !has_stalled && stalled_bytes > own;
         holders.retain(|holder| holder.blamed > spared_max || closes_stalled && is_stalled(holder));
 
-        holders.sort_unstable_by_key(|holder| (holder.wait_ms, holder.blamed));
+        holders.sort_unstable_by_key(|holder| (holder.wait_ms, holder.weight));
         for Holder { load, bytes, .. } in holders.into_iter().rev() {
             load.close(load.reason_to_close(now_ms));
             leaving.push(Arc::downgrade(load));

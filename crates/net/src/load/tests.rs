@@ -321,6 +321,22 @@ async fn readers_that_fill_the_budget_are_closed_before_a_small_client() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn readers_that_have_paused_are_closed_before_clients_that_only_watch() {
+    let loads = Loads::with_budget(16 << 20);
+    let watch = |bytes| {
+        let open = loads.open(None);
+        let held = open.connection().take(Resource::Watchers, bytes, || Priority::Ordinary);
+        (open, held)
+    };
+    let watching: Vec<_> = (0..50).map(|_| watch(100 << 10)).collect();
+    let readers: Vec<_> = (0..3).map(|_| reading(&loads, 5 << 19)).collect();
+    tokio::time::advance(Duration::from_millis(200)).await;
+
+    let (_open, further) = watch(640);
+    assert_eq!((further.is_some(), count_cut(&watching), count_cut(&readers)), (true, 0, 1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_body_waits_for_the_client_only_while_it_is_not_polled() {
     let loads = Loads::new();
     let connection = loads.unattributed();
