@@ -190,7 +190,7 @@ pub(crate) fn test_programs() -> Result<Total> {
 /// Runs what the command line prints against what etcdctl printed.
 fn golden(server: &str) -> Command {
     let mut command = cargo();
-    command.args(["test", "--quiet", "--locked", "--test=processes", "golden::etcdctl"]);
+    command.args(["test", "--quiet", "--locked", "--test=processes", "golden::"]);
     command.env("GOLDEN_SERVER", test_bin().join(server));
     command
 }

@@ -43,7 +43,7 @@ type Binaries struct {
 
 // Programs finds the binaries: from the environment (QUORATE_BIN, PEER_BIN, QUORATE_CTL, PEER_CTL, OLD_CTL,
 // QUORATE_UTL, PEER_UTL, NEXT_ETCD, PEER_BBOLT),
-// else where `cargo xtask test` puts them.
+// else where `cargo xtask test --rest` puts them.
 func Programs(t testing.TB) Binaries {
 	t.Helper()
 	return Binaries{
@@ -73,7 +73,7 @@ func program(t testing.TB, variable, name string) string {
 			return filepath.Join(dir, "target", "test-bin", name)
 		}
 	}
-	t.Fatalf("%s is not set and no target/test-bin was found: run `cargo xtask test`", variable)
+	t.Fatalf("%s is not set and no target/test-bin was found: run `cargo xtask test --rest`", variable)
 	return ""
 }
 

@@ -64,7 +64,7 @@ var loadedPods *podMaker
 
 func (r *run) pods() *podMaker {
 	if loadedPods == nil {
-		// With the flag of `cargo xtask test`, Go finds Kubernetes' packages in its cache.
+		// With the flag of `cargo xtask test --rest`, Go finds Kubernetes' packages in its cache.
 		text := r.output("go", "run", "-C", repository()+"/tests/kubernetes", "-gcflags=k8s.io/...=-N -l", "./exemplar")
 		var e exemplar
 		r.must(json.Unmarshal(text, &e))

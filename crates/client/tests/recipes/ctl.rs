@@ -22,7 +22,7 @@ struct Ctl {
 
 impl Ctl {
     fn start(endpoints: &[String], arguments: &[&str]) -> Self {
-        let program = std::env::var("QUORATE").expect("QUORATE names the program: run `cargo xtask test`");
+        let program = std::env::var("QUORATE").expect("QUORATE names the program: run `cargo xtask test --rest`");
         let mut process = Command::new(program)
             .args(["ctl", "--endpoints", &endpoints.join(",")])
             .args(arguments)

@@ -95,7 +95,7 @@ async fn candidates_take_over_and_come_back(kind: Kind) {
 async fn goes_elections_and_ours_are_one(kind: Kind) {
     let cluster = Cluster::start(kind, 1).await;
     let (namespace, client) = (cluster.namespace().await, cluster.client().await);
-    let program = std::env::var("PEER_CTL").expect("PEER_CTL names etcdctl: run `cargo xtask test`");
+    let program = std::env::var("PEER_CTL").expect("PEER_CTL names etcdctl: run `cargo xtask test --rest`");
     let start = |arguments: &[&str]| {
         let mut process = tokio::process::Command::new(&program)
             .args(["--endpoints", &cluster.members[0].address, "elect"])

@@ -239,7 +239,7 @@ async fn goes_locks_and_ours_wait_for_each_other(kind: Kind) {
     let (namespace, client) = (cluster.namespace().await, cluster.client().await);
     let session = session(&namespace).await;
     let mutex = namespace.mutex("lock").unwrap();
-    let program = std::env::var("PEER_CTL").expect("PEER_CTL names etcdctl: run `cargo xtask test`");
+    let program = std::env::var("PEER_CTL").expect("PEER_CTL names etcdctl: run `cargo xtask test --rest`");
     let start = || {
         let mut process = tokio::process::Command::new(&program)
             .args(["--endpoints", &cluster.members[0].address, "lock", "app/lock"])

@@ -32,7 +32,7 @@ impl Kind {
             Self::Quorate => "QUORATE_BIN",
             Self::Etcd => "PEER_BIN",
         };
-        std::env::var(variable).unwrap_or_else(|_| panic!("{variable} names the server: run `cargo xtask test`"))
+        std::env::var(variable).unwrap_or_else(|_| panic!("{variable} names the server: run `cargo xtask test --rest`"))
     }
 }
 
