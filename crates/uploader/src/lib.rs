@@ -156,11 +156,14 @@ impl Backup {
 
     /// Starts the thread if a backup runs. It ends by itself when there is none any more.
     fn keep_uploading(self: &Arc<Self>) {
+        // Until the store has applied an entry of the leader's term, the series may still lie in the log that is being replayed.
+        let status = self.handle.status();
+        let is_replaying = status.leader == 0 || self.handle.reader().applied_term() < status.term;
         if self.handle.reader().backup().running().is_none() {
-            // Until there is a leader, the series may still lie in the log that is being replayed.
-            self.is_starting.fetch_and(self.handle.status().leader == 0, Relaxed);
+            self.is_starting.fetch_and(is_replaying, Relaxed);
             return;
         }
+
         let Ok(uploading) = self.uploading.clone().try_lock_owned() else { return };
         let (backup, runtime) = (self.clone(), Handle::current());
         let work = move || {
