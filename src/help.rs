@@ -1,7 +1,7 @@
 //! The help of `quorate` itself, and its answer to a word that names no tool.
 
-use quorate_cli::command_line::recovery_guide::{self, GUIDE};
-use quorate_cli::command_line::select::{did_you_mean, is_close};
+use quorate_cli_common::command_line::recovery_guide::{self, GUIDE};
+use quorate_cli_common::command_line::select::{did_you_mean, is_close};
 use quorate_server::entry;
 
 const USAGE: &str =
@@ -73,7 +73,8 @@ pub(crate) fn unknown_command(word: &str) -> String {
 /// Lists the tools that take a word, or else those whose names are close to it.
 fn meant_by(word: &str) -> Vec<String> {
     let is_server_flag = entry::offered(&[], "").0.iter().any(|(flag, _)| flag == word);
-    let takers = [("ctl", quorate_ctl::knows(word)), ("utl", quorate_utl::knows(word)), ("server", is_server_flag)];
+    let takers =
+        [("ctl", quorate_cli_ctl::knows(word)), ("utl", quorate_cli_utl::knows(word)), ("server", is_server_flag)];
     let commands: Vec<String> =
         takers.iter().filter(|(_, takes)| *takes).map(|(tool, _)| format!("quorate {tool} {word}")).collect();
     if !commands.is_empty() {

@@ -7,7 +7,7 @@ mod process_one;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 mod static_names;
 
-use quorate_cli::{Called, Page};
+use quorate_cli_common::{Called, Page};
 use quorate_profile::heap::Sampled;
 use quorate_server::entry;
 use std::path::Path;
@@ -20,25 +20,25 @@ fn main() -> ExitCode {
     process_one::end_on_signals();
     let report = std::panic::take_hook();
     quorate_net::thread::abort_on_panic(move |panic| {
-        quorate_cli::output::exit_if_print_failed(panic);
+        quorate_cli_common::output::exit_if_print_failed(panic);
         report(panic);
     });
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     static_names::use_built_in_sources();
 
     // Keys and values may hold any bytes; the command line's crate knows how they travel.
-    let mut arguments = std::env::args_os().map(|argument| quorate_cli::argument(&argument));
+    let mut arguments = std::env::args_os().map(|argument| quorate_cli_common::argument(&argument));
     let program = arguments.next().unwrap_or_default();
     let mut arguments: Vec<String> = arguments.collect();
     let name = program.rsplit('/').next().unwrap_or_default();
     let code = match name {
         "etcd" => serve(&arguments, entry::Called::AsEtcd),
         "etcdctl" if std::env::var_os("ETCDCTL_API").is_some_and(|api| api == "2") => {
-            quorate_ctl_v2::main(&arguments, Called::AsEtcd)
+            quorate_cli_ctl_v2::main(&arguments, Called::AsEtcd)
         }
-        "etcdctl" => quorate_ctl::main(arguments, Called::AsEtcd),
-        quorate_cli::guard::NAME => quorate_cli::guard::main(),
-        "etcdutl" => quorate_utl::main(arguments, Called::AsEtcd),
+        "etcdctl" => quorate_cli_ctl::main(arguments, Called::AsEtcd),
+        quorate_cli_common::guard::NAME => quorate_cli_common::guard::main(),
+        "etcdutl" => quorate_cli_utl::main(arguments, Called::AsEtcd),
         _ => {
             let command = if arguments.is_empty() { String::new() } else { arguments.remove(0) };
             run(&command, arguments)
@@ -77,7 +77,7 @@ fn speaks_v2(arguments: &mut Vec<String>) -> bool {
 
 /// How this program was called.
 fn called_as() -> String {
-    std::env::args_os().next().map(|word| quorate_cli::argument(&word)).unwrap_or_default()
+    std::env::args_os().next().map(|word| quorate_cli_common::argument(&word)).unwrap_or_default()
 }
 
 fn write_manual(arguments: &[String]) -> i32 {
@@ -94,10 +94,10 @@ fn write_manual(arguments: &[String]) -> i32 {
         }
     };
     let mut pages = [
-        quorate_ctl::manual_pages(),
-        quorate_utl::manual_pages(),
-        quorate_utl::backup_manual_pages(),
-        quorate_utl::setup_manual_pages(),
+        quorate_cli_ctl::manual_pages(),
+        quorate_cli_utl::manual_pages(),
+        quorate_cli_utl::backup_manual_pages(),
+        quorate_cli_utl::setup_manual_pages(),
     ]
     .concat();
     pages.push(Page::of_text("quorate", "a replicated key-value and coordination store", &help::text()));
@@ -105,9 +105,9 @@ fn write_manual(arguments: &[String]) -> i32 {
     pages.push(Page::of_text(
         "quorate recover",
         "Does disaster recovery and point-in-time recovery of a cluster",
-        quorate_recover::HELP,
+        quorate_recovery_command::HELP,
     ));
-    match quorate_cli::write_manual(Path::new(directory), &pages) {
+    match quorate_cli_common::write_manual(Path::new(directory), &pages) {
         Ok(()) => {
             println!("{} manual pages written to {directory}", pages.len());
             0
@@ -122,21 +122,21 @@ fn write_manual(arguments: &[String]) -> i32 {
 fn run(command: &str, mut arguments: Vec<String>) -> i32 {
     match command {
         "server" => serve(&arguments, entry::Called::AsQuorate),
-        "ctl" if speaks_v2(&mut arguments) => quorate_ctl_v2::main(&arguments, Called::AsQuorate),
-        "ctl" => quorate_ctl::main(arguments, Called::AsQuorate),
-        "utl" => quorate_utl::main(arguments, Called::AsQuorate),
-        "backup" => quorate_utl::backup_main(arguments),
-        "init" => quorate_utl::init_main(&arguments),
-        "cert" => quorate_utl::cert_main(&arguments),
-        "recover" => quorate_recover::main(&arguments),
-        "bench" => quorate_bench::main(arguments),
-        "demo" => quorate_cli::demo::main(&called_as(), &arguments),
+        "ctl" if speaks_v2(&mut arguments) => quorate_cli_ctl_v2::main(&arguments, Called::AsQuorate),
+        "ctl" => quorate_cli_ctl::main(arguments, Called::AsQuorate),
+        "utl" => quorate_cli_utl::main(arguments, Called::AsQuorate),
+        "backup" => quorate_cli_utl::backup_main(arguments),
+        "init" => quorate_cli_utl::init_main(&arguments),
+        "cert" => quorate_cli_utl::cert_main(&arguments),
+        "recover" => quorate_recovery_command::main(&arguments),
+        "bench" => quorate_cli_bench::main(arguments),
+        "demo" => quorate_cli_common::demo::main(&called_as(), &arguments),
         "gateway" | "grpc-proxy" => {
             arguments.insert(0, command.to_owned());
             serve(&arguments, entry::Called::AsQuorate)
         }
         "man" => write_manual(&arguments),
-        quorate_cli::QUESTION | quorate_cli::BRIEF_QUESTION => complete(command, arguments),
+        quorate_cli_common::QUESTION | quorate_cli_common::BRIEF_QUESTION => complete(command, arguments),
         "--version" | "-V" | "version" => {
             println!("{}", entry::version_text());
             0

@@ -1,7 +1,7 @@
 //! Shell completions for the names of the tools, and for the tools that have no tree of commands.
 
 use crate::help::TOOLS;
-use quorate_cli::Offer;
+use quorate_cli_common::Offer;
 use quorate_server::entry;
 
 /// Returns the completions for `typed` behind the words `before`, or `None` if the tool completes its own words.
@@ -13,8 +13,8 @@ pub(crate) fn of(before: &[String], typed: &str) -> Option<Offer> {
     Some(match tool.as_str() {
         "ctl" | "utl" | "backup" | "init" | "cert" => return None,
         "server" => of_server(before, typed),
-        "recover" => of_recover(quorate_recover::FLAGS, before, typed),
-        "demo" => of_words(quorate_cli::demo::FLAGS),
+        "recover" => of_recover(quorate_recovery_command::FLAGS, before, typed),
+        "demo" => of_words(quorate_cli_common::demo::FLAGS),
         "gateway" | "grpc-proxy" if before.is_empty() => of_words(&["start"]),
         "man" => Offer { words: Vec::new(), files: true },
         _ => Offer::default(),

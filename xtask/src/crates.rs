@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::run::{Suite, cargo, is_release_check, required, root, target_dir, timed};
 
 /// The crates whose code runs in the simulator.
-const SIMULATED: [&str; 3] = ["store", "node", "backup"];
+const SIMULATED: [&str; 3] = ["store", "consensus", "backup"];
 
 /// Returns whether a name is that of a crate in the workspace.
 pub(crate) fn exists(name: &str) -> bool {

@@ -28,7 +28,7 @@ const EDGES: [(&str, &[&str]); 35] = [
     ("quorate-disk", &[]),
     ("quorate-store", &["quorate-proto", "quorate-disk"]),
     (TESTING, &["quorate-proto", "quorate-disk", "quorate-store"]),
-    ("quorate-node", &["quorate-proto", "quorate-store"]),
+    ("quorate-consensus", &["quorate-proto", "quorate-store"]),
     // etcd's backend file is made of the store, and read into one.
     ("quorate-etcd-files", &["quorate-go-compat", "quorate-proto", "quorate-store"]),
     // A data directory is a store, a log and their places; both the server and the offline tools need it.
@@ -38,16 +38,16 @@ const EDGES: [(&str, &[&str]); 35] = [
             "quorate-go-compat",
             "quorate-proto",
             "quorate-store",
-            "quorate-node",
+            "quorate-consensus",
             "quorate-etcd-files",
             "quorate-backup",
         ],
     ),
     // A backup is the store and its log in pieces; where these lie is another crate's.
-    ("quorate-backup", &["quorate-go-compat", "quorate-proto", "quorate-store", "quorate-node"]),
+    ("quorate-backup", &["quorate-go-compat", "quorate-proto", "quorate-store", "quorate-consensus"]),
     // Who may serve, bootstrap and recover. It is free of I/O, so that the simulator runs it.
-    ("quorate-timeline", &["quorate-go-compat", "quorate-proto", "quorate-store", "quorate-backup"]),
-    ("quorate-object-storage", &["quorate-backup", "quorate-go-compat", "quorate-net"]),
+    ("quorate-recovery-rules", &["quorate-go-compat", "quorate-proto", "quorate-store", "quorate-backup"]),
+    ("quorate-backup-storage", &["quorate-backup", "quorate-go-compat", "quorate-net"]),
     // Connections: of the store it knows how deep messages may nest, and what failures there are.
     ("quorate-net", &["quorate-dns", "quorate-go-compat", "quorate-proto"]),
     // Metrics describe calls, the store and the disk, and spans are sent over gRPC.
@@ -74,34 +74,34 @@ const EDGES: [(&str, &[&str]); 35] = [
     (
         "quorate-member",
         &[
-            "quorate-timeline",
+            "quorate-recovery-rules",
             "quorate-go-compat",
             "quorate-net",
             "quorate-proto",
             "quorate-store",
-            "quorate-node",
+            "quorate-consensus",
             "quorate-telemetry",
         ],
     ),
     // A member's part in the continuous backup.
     (
-        "quorate-uploader",
+        "quorate-backup-uploader",
         &[
-            "quorate-timeline",
+            "quorate-recovery-rules",
             "quorate-go-compat",
             "quorate-net",
             "quorate-member",
             "quorate-proto",
             "quorate-store",
-            "quorate-node",
+            "quorate-consensus",
             "quorate-backup",
-            "quorate-object-storage",
+            "quorate-backup-storage",
             "quorate-datadir",
         ],
     ),
     // Every request passes through it. It knows no protocol.
     (
-        "quorate-request",
+        "quorate-api-core",
         &[
             "quorate-go-compat",
             "quorate-net",
@@ -109,12 +109,12 @@ const EDGES: [(&str, &[&str]); 35] = [
             "quorate-telemetry",
             "quorate-proto",
             "quorate-store",
-            "quorate-node",
-            "quorate-uploader",
+            "quorate-consensus",
+            "quorate-backup-uploader",
         ],
     ),
     (
-        "quorate-v3",
+        "quorate-api-v3",
         &[
             "quorate-go-compat",
             "quorate-net",
@@ -122,17 +122,17 @@ const EDGES: [(&str, &[&str]); 35] = [
             "quorate-telemetry",
             "quorate-proto",
             "quorate-store",
-            "quorate-node",
+            "quorate-consensus",
             "quorate-etcd-files",
             "quorate-backup",
             "quorate-datadir",
-            "quorate-uploader",
-            "quorate-request",
+            "quorate-backup-uploader",
+            "quorate-api-core",
         ],
     ),
     // The v2 API changes members through the v3 API's handlers.
     (
-        "quorate-v2",
+        "quorate-api-v2",
         &[
             "quorate-go-compat",
             "quorate-net",
@@ -140,13 +140,13 @@ const EDGES: [(&str, &[&str]); 35] = [
             "quorate-telemetry",
             "quorate-proto",
             "quorate-store",
-            "quorate-request",
-            "quorate-v3",
+            "quorate-api-core",
+            "quorate-api-v3",
         ],
     ),
     // Flags become the settings of the crates below.
     (
-        "quorate-config",
+        "quorate-server-config",
         &[
             "quorate-go-compat",
             "quorate-net",
@@ -155,15 +155,15 @@ const EDGES: [(&str, &[&str]); 35] = [
             "quorate-proto",
             "quorate-datadir",
             "quorate-dns",
-            "quorate-uploader",
-            "quorate-request",
+            "quorate-backup-uploader",
+            "quorate-api-core",
         ],
     ),
     (
-        "quorate-recover",
+        "quorate-recovery-command",
         &[
-            "quorate-timeline",
-            "quorate-node",
+            "quorate-recovery-rules",
+            "quorate-consensus",
             "quorate-go-compat",
             "quorate-net",
             "quorate-member",
@@ -171,15 +171,15 @@ const EDGES: [(&str, &[&str]); 35] = [
             "quorate-proto",
             "quorate-store",
             "quorate-backup",
-            "quorate-object-storage",
+            "quorate-backup-storage",
             "quorate-datadir",
-            "quorate-config",
+            "quorate-server-config",
         ],
     ),
     (
         "quorate-server",
         &[
-            "quorate-timeline",
+            "quorate-recovery-rules",
             "quorate-go-compat",
             "quorate-net",
             "quorate-daemon",
@@ -187,34 +187,34 @@ const EDGES: [(&str, &[&str]); 35] = [
             "quorate-telemetry",
             "quorate-proto",
             "quorate-store",
-            "quorate-node",
+            "quorate-consensus",
             "quorate-backup",
             "quorate-datadir",
             "quorate-dns",
-            "quorate-uploader",
-            "quorate-request",
-            "quorate-v3",
-            "quorate-v2",
-            "quorate-config",
-            "quorate-recover",
+            "quorate-backup-uploader",
+            "quorate-api-core",
+            "quorate-api-v3",
+            "quorate-api-v2",
+            "quorate-server-config",
+            "quorate-recovery-command",
         ],
     ),
     // The shared code of the tools. No tool knows the code of the server.
     (
-        "quorate-cli",
+        "quorate-cli-common",
         &[
             "quorate-go-compat",
             "quorate-proto",
             "quorate-store",
             "quorate-etcd-files",
             "quorate-backup",
-            "quorate-object-storage",
+            "quorate-backup-storage",
             "quorate-datadir",
             "quorate-net",
         ],
     ),
     (
-        "quorate-ctl",
+        "quorate-cli-ctl",
         &[
             "quorate-go-compat",
             "quorate-proto",
@@ -223,51 +223,71 @@ const EDGES: [(&str, &[&str]); 35] = [
             "quorate-datadir",
             "quorate-dns",
             "quorate-net",
-            "quorate-cli",
+            "quorate-cli-common",
         ],
     ),
     // It connects as `ctl` does, and so does `bench`.
     (
-        "quorate-ctl-v2",
-        &["quorate-go-compat", "quorate-store", "quorate-datadir", "quorate-net", "quorate-cli", "quorate-ctl"],
+        "quorate-cli-ctl-v2",
+        &[
+            "quorate-go-compat",
+            "quorate-store",
+            "quorate-datadir",
+            "quorate-net",
+            "quorate-cli-common",
+            "quorate-cli-ctl",
+        ],
     ),
     (
-        "quorate-bench",
-        &["quorate-go-compat", "quorate-proto", "quorate-store", "quorate-net", "quorate-cli", "quorate-ctl"],
+        "quorate-cli-bench",
+        &[
+            "quorate-go-compat",
+            "quorate-proto",
+            "quorate-store",
+            "quorate-net",
+            "quorate-cli-common",
+            "quorate-cli-ctl",
+        ],
     ),
     (
-        "quorate-utl",
+        "quorate-cli-utl",
         &[
             "quorate-go-compat",
             "quorate-proto",
             "quorate-store",
             "quorate-etcd-files",
             "quorate-backup",
-            "quorate-object-storage",
+            "quorate-backup-storage",
             "quorate-datadir",
             "quorate-dns",
             "quorate-net",
-            "quorate-cli",
+            "quorate-cli-common",
         ],
     ),
-    ("quorate-sim", &["quorate-timeline", "quorate-proto", "quorate-store", "quorate-node", "quorate-backup", TESTING]),
+    (
+        "quorate-sim",
+        &["quorate-recovery-rules", "quorate-proto", "quorate-store", "quorate-consensus", "quorate-backup", TESTING],
+    ),
     (
         "quorate",
         &[
             "quorate-server",
-            "quorate-recover",
+            "quorate-recovery-command",
             "quorate-proxy",
-            "quorate-cli",
-            "quorate-ctl",
-            "quorate-ctl-v2",
-            "quorate-utl",
-            "quorate-bench",
+            "quorate-cli-common",
+            "quorate-cli-ctl",
+            "quorate-cli-ctl-v2",
+            "quorate-cli-utl",
+            "quorate-cli-bench",
             "quorate-net",
             "quorate-profile",
         ],
     ),
     // The coverage-guided targets reach every decoder; those of the server are included as files.
-    ("quorate-fuzz", &["quorate-go-compat", "quorate-net", "quorate-proto", "quorate-store", "quorate-node", TESTING]),
+    (
+        "quorate-fuzz",
+        &["quorate-go-compat", "quorate-net", "quorate-proto", "quorate-store", "quorate-consensus", TESTING],
+    ),
     // For applications, against any store with etcd's API: it knows the published client only.
     ("quorate-client", &[]),
     ("xtask", &[]),
@@ -277,7 +297,8 @@ const EDGES: [(&str, &[&str]); 35] = [
 const TESTING: &str = "quorate-testing";
 
 /// The crates whose code is a function of its inputs: time, randomness, disks and sockets come in as arguments.
-const PURE: [&str; 4] = ["crates/store/src/", "crates/node/src/", "crates/backup/src/", "crates/timeline/src/"];
+const PURE: [&str; 4] =
+    ["crates/store/src/", "crates/consensus/src/", "crates/backup/src/", "crates/recovery-rules/src/"];
 
 /// A file longer than this needs a line in `tidy/long_files.txt`.
 const LINES_MAX: usize = 1200;

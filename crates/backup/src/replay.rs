@@ -9,7 +9,7 @@ use crate::names::LogName;
 use crate::piece::{PieceError, take_message};
 use bytes::Bytes;
 use prost::Message;
-use quorate_node::replay;
+use quorate_consensus::replay;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, RangeRequest};
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupPiece, Command, CommandBatch, LeaseExpire, LogEntry};

@@ -6,7 +6,7 @@
 use crate::layout::{DataDirectories, STORE};
 use crate::lock::ensure_unused;
 use crate::reading_disk::ReadingDisk;
-use quorate_node::wal::Wal;
+use quorate_consensus::wal::Wal;
 use quorate_store::error::{DiskError, advice};
 use quorate_store::storage::disk::Disk;
 use quorate_store::storage::persist::verify;

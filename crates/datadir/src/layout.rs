@@ -3,9 +3,9 @@
 use crate::disk::create_mark;
 use crate::lock::LOCK;
 use anyhow::{Context, bail};
+use quorate_consensus::wal::WalConfig;
 use quorate_go_compat::Timestamp;
 use quorate_go_compat::io_text::reason;
-use quorate_node::wal::WalConfig;
 use quorate_store::storage::revlog::RevLogConfig;
 use std::ffi::OsStr;
 use std::io::ErrorKind;

@@ -1,6 +1,6 @@
 //! Makes a new single-node cluster out of another member's directory, which it never changes.
 //!
-//! [`quorate_store::store::salvage`] and [`quorate_node::salvage`] decide what is kept of damaged files.
+//! [`quorate_store::store::salvage`] and [`quorate_consensus::salvage`] decide what is kept of damaged files.
 
 use crate::build::{Built, Plan, build};
 use crate::initial_cluster::NewCluster;
@@ -8,9 +8,9 @@ use crate::layout::{DataDirectories, STORE};
 use crate::lock::ensure_unused;
 use crate::reading_disk::ReadingDisk;
 use anyhow::{Context, ensure};
-pub use quorate_node::salvage::LogEnd;
-use quorate_node::salvage::SalvagedLog;
-use quorate_node::wal::Wal;
+pub use quorate_consensus::salvage::LogEnd;
+use quorate_consensus::salvage::SalvagedLog;
+use quorate_consensus::wal::Wal;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{Checkpoint, Holding};
 use quorate_store::meta::timeline::{Beginning, named_by};

@@ -2,9 +2,9 @@
 //! defines the errors with which a call can fail.
 
 use parking_lot::Mutex;
+use quorate_consensus::api::{NodeStatus, Refusal};
 use quorate_net::grpc::failure::{LEARNER_NOT_READY, NO_LEADER, STOPPED, TOO_MANY_REQUESTS};
 use quorate_net::grpc::status::{Code, Status};
-use quorate_node::api::{NodeStatus, Refusal};
 use quorate_store::error::Error as StoreError;
 use quorate_store::meta::feature_level::FeatureLevel;
 use std::sync::Arc;
@@ -125,7 +125,7 @@ impl StatusBoard {
         self.figures.last_index.store(status.last_index, Ordering::Relaxed);
     }
 
-    /// Publishes the result of [`quorate_node::Node::lagging_members`].
+    /// Publishes the result of [`quorate_consensus::Node::lagging_members`].
     pub(crate) fn publish_lagging(&self, members: Vec<u64>) {
         *self.lagging.lock() = members;
     }

@@ -3,8 +3,8 @@
 use crate::compactor::AutoCompaction;
 use crate::handle::{Limits, leaderless_ms};
 use crate::waiting::{COMMANDS_MAX, READS_MAX};
-use quorate_node::api::NodeConfig;
-use quorate_node::wal::{self, Wal};
+use quorate_consensus::api::NodeConfig;
+use quorate_consensus::wal::{self, Wal};
 use quorate_proto::quoratepb::LeaseRecord;
 use quorate_store::storage::disk::Disk;
 use quorate_store::store::Store;

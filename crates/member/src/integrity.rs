@@ -6,9 +6,9 @@
 use crate::mailbox::Mailbox;
 use crate::tasks::ApplyTask;
 use crate::tasks::queue::Sender;
+use quorate_consensus::api::Input;
+use quorate_consensus::wal::Recovered;
 use quorate_net::beat;
-use quorate_node::api::Input;
-use quorate_node::wal::Recovered;
 use quorate_store::error::Error;
 use quorate_store::mvcc::scrub::Scrubbed;
 use quorate_store::reader::StoreReader;

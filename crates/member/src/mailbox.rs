@@ -10,7 +10,7 @@
 //! - Other inputs are infrequent, or report on work that the node has requested, such as a write to the log file.
 
 use parking_lot::Mutex;
-use quorate_node::api::Input;
+use quorate_consensus::api::Input;
 use quorate_proto::quoratepb::{Command, PeerMessage};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};

@@ -3,7 +3,7 @@
 //! The member table belongs to the store, and the connections to `peer`.
 
 use quorate_proto::etcdserverpb::Member;
-use quorate_timeline::standing::Verdict;
+use quorate_recovery_rules::standing::Verdict;
 use std::collections::BTreeSet;
 use tokio::sync::watch;
 

@@ -3,8 +3,8 @@
 use crate::cluster_clock::wall_ns;
 use crate::handle::MemberHandle;
 use crate::peer::Transport;
+use quorate_consensus::api::Input;
 use quorate_net::beat;
-use quorate_node::api::Input;
 use std::time::{Duration, Instant};
 
 /// How often the clocks and the v2 tree are looked at (etcd's interval for the latter).

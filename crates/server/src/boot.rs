@@ -22,9 +22,13 @@ use crate::state::ServerState;
 use anyhow::Context;
 use data::{Data, ensure_can_begin, find_start_first, hold_directories, lock_directories, open_data, with_advice};
 use ports::{Claims, Clients, Tls};
+use quorate_api_core::activity::Activity;
+use quorate_api_core::audit::AuditLog;
+use quorate_api_core::auth::Authenticator;
+use quorate_api_core::{Gate, Observers};
 use quorate_backup::key::Key;
 use quorate_backup::ship;
-use quorate_config::Config;
+use quorate_backup_uploader::Backup;
 use quorate_daemon::{StopSignals, reason};
 use quorate_datadir::held::HeldDirectories;
 use quorate_datadir::switch;
@@ -35,16 +39,12 @@ use quorate_net::client_threads::{self, ClientThreads};
 use quorate_net::listen::ensure_files;
 use quorate_net::load::Loads;
 use quorate_net::thread;
-use quorate_recover::Desk;
-use quorate_request::activity::Activity;
-use quorate_request::audit::AuditLog;
-use quorate_request::auth::Authenticator;
-use quorate_request::{Gate, Observers};
+use quorate_recovery_command::Desk;
+use quorate_recovery_rules::standing::Verdict;
+use quorate_server_config::Config;
 use quorate_telemetry::logging::FATAL;
 use quorate_telemetry::metrics::{Metrics, history};
 use quorate_telemetry::spans::{self, Tracer};
-use quorate_timeline::standing::Verdict;
-use quorate_uploader::Backup;
 use ready::become_ready;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -295,7 +295,7 @@ impl Server {
 
         self.backup.await_new_notice().await;
         tracing::warn!("the notice of the recovery has changed; starting again");
-        die("cannot start again", &quorate_recover::restart().to_string());
+        die("cannot start again", &quorate_recovery_command::restart().to_string());
     }
 
     /// Leaves the backup and the leadership to other members once this one is displaced. Never returns: after an exit, a
@@ -346,7 +346,7 @@ impl Server {
 
 fn backup_of(config: &Config, running: &RunningMember, key: Option<Key>) -> Arc<Backup> {
     let identity = running.handle().identity();
-    let home = quorate_uploader::home(
+    let home = quorate_backup_uploader::home(
         &config.directories.data,
         &[&config.clients.advertise_urls, &config.cluster.initial_advertise_peer_urls],
     );

@@ -1,9 +1,9 @@
 //! The server as a program: from the arguments to the exit code.
 
 use crate::boot::{self, Greeting};
-use quorate_config::{Config, ConfigError, Parsed};
 use quorate_daemon::{raise_open_files, reason};
 use quorate_net::version;
+use quorate_server_config::{Config, ConfigError, Parsed};
 use quorate_telemetry::logging::{self, FATAL, LogFormat};
 use std::io::IsTerminal;
 
@@ -26,7 +26,7 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
     let is_check_flag = |word: &String| word.strip_prefix("--") == Some(CHECK_FLAG);
     let (checks, arguments): (Vec<String>, Vec<String>) = arguments.iter().cloned().partition(is_check_flag);
 
-    let mut config = match quorate_config::parse(&arguments, &quorate_config::environment()) {
+    let mut config = match quorate_server_config::parse(&arguments, &quorate_server_config::environment()) {
         Ok(Parsed::Run(config)) if !checks.is_empty() => return check(Ok(*config)),
         Err(ConfigError::Settings(message)) if !checks.is_empty() => return check(Err(message)),
         Ok(Parsed::Run(config)) => *config,
@@ -34,11 +34,13 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
             match called {
                 Called::AsEtcd => {
                     // As etcd does it: what is always the same goes where errors go.
-                    eprint!("{}", quorate_config::usage_text());
-                    print!("{}", quorate_config::flags_text());
+                    eprint!("{}", quorate_server_config::usage_text());
+                    print!("{}", quorate_server_config::flags_text());
                 }
                 // Also what a pager is to show.
-                Called::AsQuorate => print!("{}{}", quorate_config::OWN_USAGE, quorate_config::own_flags_text()),
+                Called::AsQuorate => {
+                    print!("{}{}", quorate_server_config::OWN_USAGE, quorate_server_config::own_flags_text())
+                }
             }
             return 0;
         }
@@ -51,9 +53,11 @@ pub fn main(arguments: &[String], called: Called) -> i32 {
         }
         Err(ConfigError::Usage { message, flag }) => {
             match (called, flag) {
-                (Called::AsQuorate, Some(flag)) => eprintln!("{message}\n{}", quorate_config::expectation_text(flag)),
+                (Called::AsQuorate, Some(flag)) => {
+                    eprintln!("{message}\n{}", quorate_server_config::expectation_text(flag))
+                }
                 (Called::AsQuorate, None) => eprintln!("{message}\nRun 'quorate server --help' for usage."),
-                (Called::AsEtcd, _) => eprint!("{message}\n{}", quorate_config::usage_text()),
+                (Called::AsEtcd, _) => eprint!("{message}\n{}", quorate_server_config::usage_text()),
             }
             return 2;
         }
@@ -112,16 +116,19 @@ pub fn offered(before: &[String], typed: &str) -> (Vec<(String, &'static str)>, 
         return (Vec::new(), true);
     }
 
-    let flag_of = |word: &str| quorate_config::FLAGS.iter().find(|flag| word.strip_prefix("--") == Some(flag.name));
+    let flag_of =
+        |word: &str| quorate_server_config::FLAGS.iter().find(|flag| word.strip_prefix("--") == Some(flag.name));
     let awaited = match typed.split_once('=') {
         Some((flag, _)) => flag_of(flag),
-        None => before.last().and_then(|word| flag_of(word)).filter(|flag| flag.kind != quorate_config::Kind::Bool),
+        None => {
+            before.last().and_then(|word| flag_of(word)).filter(|flag| flag.kind != quorate_server_config::Kind::Bool)
+        }
     };
     match awaited.map(|flag| flag.kind) {
-        Some(quorate_config::Kind::Choice(choices)) => {
+        Some(quorate_server_config::Kind::Choice(choices)) => {
             (choices.iter().map(|choice| ((*choice).to_owned(), "")).collect(), false)
         }
-        Some(kind) => (Vec::new(), kind == quorate_config::Kind::Text),
+        Some(kind) => (Vec::new(), kind == quorate_server_config::Kind::Text),
         None => {
             let flags = flags().map(|(name, _, help)| (format!("--{name}"), help));
             (flags.chain([(CONFIG_FILE.to_owned(), "Reads the flags from a YAML file.")]).collect(), false)
@@ -131,8 +138,9 @@ pub fn offered(before: &[String], typed: &str) -> (Vec<(String, &'static str)>, 
 
 /// Every flag of the server: name, default, use.
 pub fn flags() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
-    let settings =
-        quorate_config::FLAGS.iter().map(|flag| (flag.name, flag.default, quorate_config::own_flag_help(flag)));
+    let settings = quorate_server_config::FLAGS
+        .iter()
+        .map(|flag| (flag.name, flag.default, quorate_server_config::own_flag_help(flag)));
     settings.chain([(CHECK_FLAG, "false", CHECK_HELP)])
 }
 

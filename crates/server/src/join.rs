@@ -4,7 +4,6 @@
 //! the data later. A member that passes has the id that the cluster gave it, and knows all other members.
 
 use anyhow::{anyhow, bail, ensure};
-use quorate_config::ClusterSettings;
 use quorate_go_compat::urls::{Address, parse as parse_url};
 use quorate_member::peer::{
     CLUSTER_LEVEL_HEADER, ETCD_CLUSTER_HEADER, FINGERPRINT_HEADER, HEARD_HEADER, VERSION_HEADER,
@@ -12,11 +11,12 @@ use quorate_member::peer::{
 use quorate_net::client::http1::{Fetched, fetch};
 use quorate_net::tls::TlsDialer;
 use quorate_proto::etcdserverpb::Member;
+use quorate_recovery_rules::census::Beginning;
+use quorate_server_config::ClusterSettings;
 use quorate_store::meta::downgrade::MinorVersion;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::members::is_plain_learner;
 use quorate_store::store::EMPTY_FINGERPRINT;
-use quorate_timeline::census::Beginning;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;

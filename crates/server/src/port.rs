@@ -1,11 +1,14 @@
 //! The client port. It accepts connections and separates gRPC calls from other HTTP requests.
 //!
-//! This module serves nothing itself: it passes gRPC calls to [`quorate_v3`] and plain HTTP to [`crate::http`].
+//! This module serves nothing itself: it passes gRPC calls to [`quorate_api_v3`] and plain HTTP to [`crate::http`].
 
 use crate::http as plain_http;
 use crate::state::ServerState;
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
+use quorate_api_core::activity::Client;
+use quorate_api_core::{ClientProtocol, Origin};
+use quorate_api_v3::{Opened, UnaryCall, open};
 use quorate_net::connection::{self, ConnectionInfo, Sent, Traffic};
 use quorate_net::grpc::body::{Answering, ReplyBody, refused};
 use quorate_net::grpc::head::{content_type, full_path, is_grpc};
@@ -15,9 +18,6 @@ use quorate_net::listen::{Listener, accept_all};
 use quorate_net::reply::refusal;
 use quorate_net::tls::Accepted;
 use quorate_proto::method::{Method, service_exists};
-use quorate_request::activity::Client;
-use quorate_request::{ClientProtocol, Origin};
-use quorate_v3::{Opened, UnaryCall, open};
 use std::future::ready;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};

@@ -3,7 +3,7 @@
 //! Pages about this member (health, metrics) read their figures from this state, and show no keys. The services get
 //! only the [`Gate`].
 
-use quorate_config::Features;
+use quorate_api_core::Gate;
 use quorate_member::peer::Trust;
 use quorate_member::{Lag, MemberHandle};
 use quorate_net::access::{DebugPages, HttpSettings};
@@ -11,7 +11,7 @@ use quorate_net::client_threads::ClientThreads;
 use quorate_net::connection::ConnectionSettings;
 use quorate_net::load::Loads;
 use quorate_net::tls::TlsAcceptor;
-use quorate_request::Gate;
+use quorate_server_config::Features;
 use quorate_telemetry::metrics::Metrics;
 use std::collections::BTreeMap;
 use std::sync::Arc;

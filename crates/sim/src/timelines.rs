@@ -1,6 +1,6 @@
 //! A second, coarser world: two sites, a staging network and a backup destination, through disasters and recoveries.
 //!
-//! It runs the real census, recovery plan, inquiry, notices and verdicts of `quorate-timeline`, and the store's real beginning of a
+//! It runs the real census, recovery plan, inquiry, notices and verdicts of `quorate-recovery-rules`, and the store's real beginning of a
 //! timeline. Consensus is reduced to its promise, since [`crate::world`] tests it: once a second, the members that reach each other
 //! and are a quorum agree on the best of their logs.
 

@@ -7,7 +7,7 @@ mod frame;
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
-use quorate_node::wire::peer_message;
+use quorate_consensus::wire::peer_message;
 
 fuzz_target!(|input: &[u8]| {
     let Some((&begun, bytes)) = input.split_first() else { return };

@@ -7,7 +7,7 @@
 mod repair;
 
 use libfuzzer_sys::fuzz_target;
-use quorate_node::wal::{Identity, Wal, WalConfig};
+use quorate_consensus::wal::{Identity, Wal, WalConfig};
 use quorate_testing::MemoryDisk;
 use std::sync::Arc;
 

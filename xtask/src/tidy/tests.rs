@@ -8,17 +8,20 @@ fn an_edge_that_is_not_listed_is_a_problem() {
         format!("[package]\nname = \"quorate-store\"\n[dependencies]\n{dependency}\nbytes = \"1\"\n")
     };
     assert!(edges("Cargo.toml", &manifest("quorate-proto.workspace = true")).is_empty());
-    assert_eq!(edges("Cargo.toml", &manifest("quorate-node.workspace = true")).len(), 1);
-    assert_eq!(edges("Cargo.toml", &manifest("quorate-node = { path = \"../node\" }")).len(), 1);
+    assert_eq!(edges("Cargo.toml", &manifest("quorate-consensus.workspace = true")).len(), 1);
+    assert_eq!(edges("Cargo.toml", &manifest("quorate-consensus = { path = \"../node\" }")).len(), 1);
     assert_eq!(edges("Cargo.toml", "[package]\nname = \"quorate-store\"\n[dev-dependencies.quorate-sim]\n").len(), 1);
     assert_eq!(edges("Cargo.toml", "[package]\nname = \"other\"\n[dev-dependencies]\nquorate = \"1\"\n").len(), 1);
-    assert!(edges("Cargo.toml", "[workspace.dependencies]\nquorate-node = { path = \"crates/node\" }\n").is_empty());
+    assert!(
+        edges("Cargo.toml", "[workspace.dependencies]\nquorate-consensus = { path = \"crates/consensus\" }\n")
+            .is_empty()
+    );
 }
 
 #[test]
 fn the_crate_for_tests_is_no_part_of_the_product() {
     let manifest =
-        |section: &str| format!("[package]\nname = \"quorate-node\"\n[{section}]\nquorate-testing = \"1\"\n");
+        |section: &str| format!("[package]\nname = \"quorate-consensus\"\n[{section}]\nquorate-testing = \"1\"\n");
     assert!(edges("Cargo.toml", &manifest("dev-dependencies")).is_empty());
     assert_eq!(edges("Cargo.toml", &manifest("dependencies")).len(), 1);
     assert_eq!(edges("Cargo.toml", &manifest("build-dependencies")).len(), 1);

@@ -20,7 +20,7 @@ use crate::retention::{Pruned, Pruning};
 use crate::storage::{ObjectStorage, StorageError};
 pub use hold::{is_contested, knock};
 use pace::Pace;
-use quorate_node::wal::LogReader;
+use quorate_consensus::wal::LogReader;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupMark, BackupSeries};
 use quorate_store::error::DiskError;

@@ -9,9 +9,9 @@ use quorate_backup::memory_storage::{Fault, MemoryStorage};
 use quorate_backup::piece::Press;
 use quorate_backup::restore::{Reached, Source};
 use quorate_backup::ship::{self, Now, Shipper};
-use quorate_node::api::{HardState, Persist};
-use quorate_node::replay;
-use quorate_node::wal::{Identity, LogReader, Wal, WalConfig};
+use quorate_consensus::api::{HardState, Persist};
+use quorate_consensus::replay;
+use quorate_consensus::wal::{Identity, LogReader, Wal, WalConfig};
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::{
     AuthUserAddRequest, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, Member, PutRequest,

@@ -5,7 +5,7 @@ use super::frame::{FrameError, FrameReader, HEADER_BYTES, frame, frame_message};
 use crate::fuzz_mutate::Mutator;
 use bytes::Bytes;
 use prost::Message;
-use quorate_node::wire;
+use quorate_consensus::wire;
 use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op::Request};
 use quorate_proto::quoratepb::{
     Command, CommandBatch, ConfState, Forward, ForwardRefused, ForwardRejected, LinkTest, LogDiffers, LogEntry,

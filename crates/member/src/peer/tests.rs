@@ -8,13 +8,13 @@ use super::link::Link;
 use super::{PeerConfig, Promotion, STREAM_PATH, Transport, Trust};
 use crate::mailbox::{Mailbox, Turn};
 use crate::tasks::snapshots::SnapshotRoom;
+use quorate_consensus::api::Input;
 use quorate_go_compat::urls::parse as parse_url;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::listen::Listener;
 use quorate_net::socket::{Bound, ListeningSocket};
 use quorate_net::tls::test_certificates::{CertificateAuthority, Directory, Wanted};
 use quorate_net::tls::{Endpoint, Protocol, Security, TlsAcceptor, TlsDialer, TlsSettings};
-use quorate_node::api::Input;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{
     Command, ConfState, Forward, ForwardRejected, PeerMessage, PeerProbe, RaftMessage, peer_message,

@@ -10,13 +10,13 @@ use super::reminder::Reminder;
 use super::snapshot;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use quorate_consensus::api::Input;
+use quorate_consensus::wire;
 use quorate_go_compat::{
     duration_text,
     urls::{Address, parse as parse_url},
 };
 use quorate_net::client::http1::Fetched;
-use quorate_node::api::Input;
-use quorate_node::wire;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{PeerMessage, RaftMessage, RecordsRequest};

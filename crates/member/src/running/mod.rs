@@ -15,7 +15,7 @@ use crate::tasks::queue::Sender;
 use crate::threads::disk::DiskTask;
 use crate::time_marks;
 use crate::waiting::Waiting;
-use quorate_node::api::Input;
+use quorate_consensus::api::Input;
 use quorate_proto::etcdserverpb::Member;
 use std::sync::Arc;
 use std::thread::JoinHandle;

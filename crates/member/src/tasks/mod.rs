@@ -4,7 +4,7 @@
 pub(crate) mod queue;
 pub(crate) mod snapshots;
 
-use quorate_node::apply::Task;
+use quorate_consensus::apply::Task;
 use quorate_store::error::DiskError;
 use quorate_store::storage::export::PointInTime;
 use quorate_store::storage::persist::SnapshotSink;

@@ -1,4 +1,4 @@
-//! The apply thread drives the apply loop (`quorate_node::apply`) and sends callers their outcomes. Between entries it
+//! The apply thread drives the apply loop (`quorate_consensus::apply`) and sends callers their outcomes. Between entries it
 //! checkpoints and compacts the store.
 //!
 //! Callers get their replies only after the whole entry is applied, so a client that then reads from this member sees
@@ -25,10 +25,10 @@ use crate::threads::checkpoints::Checkpoints;
 use crate::threads::forecast::Forecast;
 use crate::threads::pace::Pace;
 use crate::waiting::Waiting;
+use quorate_consensus::api::{Input, Payload, SnapshotPoint};
+use quorate_consensus::apply::{ApplyLoop, Step, Task};
 use quorate_go_compat::duration_text;
 use quorate_net::version::major_minor;
-use quorate_node::api::{Input, Payload, SnapshotPoint};
-use quorate_node::apply::{ApplyLoop, Step, Task};
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::apply::outcome::{LeaseChange, Outcome, Reply};
 use quorate_store::error::{DiskError, advice};

@@ -9,9 +9,9 @@
 
 use crate::shutdown::unless_displaced;
 use crate::tasks::queue::Receiver;
+use quorate_consensus::api::{Input, Persist};
+use quorate_consensus::wal::Wal;
 use quorate_go_compat::duration_text;
-use quorate_node::api::{Input, Persist};
-use quorate_node::wal::Wal;
 use quorate_store::storage::disk::Disk;
 use quorate_telemetry::metrics::Metrics;
 use std::time::{Duration, Instant};

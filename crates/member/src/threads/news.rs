@@ -4,8 +4,8 @@
 use super::apply::ApplyThread;
 use crate::shutdown::die;
 use bytes::Bytes;
-use quorate_node::api::Input;
-use quorate_node::apply::News;
+use quorate_consensus::api::Input;
+use quorate_consensus::apply::News;
 use std::time::Instant;
 
 /// The most keys of corrupt records in a line of the log, and the most bytes of each.

@@ -1,6 +1,5 @@
 //! Answers a member without data that asks to join. Every member describes its cluster, and the leader adds the new member.
 
-use quorate_config::{ClusterSettings, InitialClusterState};
 use quorate_member::MemberHandle;
 use quorate_member::peer::{Admission, Transport};
 use quorate_member::{CallError, FOUNDING_TERM};
@@ -8,6 +7,7 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::join_reply::State;
 use quorate_proto::quoratepb::{JoinReply, JoinRequest, RunningCluster};
+use quorate_server_config::{ClusterSettings, InitialClusterState};
 use quorate_store::error::Error;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::members::{Membership, share_url};

@@ -6,12 +6,12 @@
 use super::data::ensure_can_begin;
 use super::ports::Tls;
 use anyhow::{Context, bail, ensure};
-use quorate_config::Config;
+use quorate_api_core::auth::Authenticator;
 use quorate_go_compat::since_1970_ns;
 use quorate_go_compat::urls::{Address, parse};
 use quorate_net::socket::{Remote, Socket};
 use quorate_net::tls::{Endpoint, Protocol, TlsAcceptor, TlsDialer, TlsSettings, handshake_text};
-use quorate_request::auth::Authenticator;
+use quorate_server_config::Config;
 use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
 use std::path::{Path, PathBuf};

@@ -5,7 +5,7 @@ use crate::auto::{self, Ports};
 use crate::discovery;
 use crate::join;
 use anyhow::{Context, Error, bail, ensure};
-use quorate_config::{Config, Finding, InitialClusterState};
+use quorate_consensus::wal::{self, Wal, WalConfig};
 use quorate_datadir::adopt;
 use quorate_datadir::disk::Durability;
 use quorate_datadir::held::{HeldDirectories, Locks};
@@ -14,10 +14,11 @@ use quorate_datadir::lock::lock_directory_while;
 use quorate_datadir::reading_disk::ReadingDisk;
 use quorate_member::Storage;
 use quorate_net::tls::TlsDialer;
-use quorate_node::wal::{self, Wal, WalConfig};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{Checkpoint, ConfState, LeaseRecord};
-use quorate_recover::next_series;
+use quorate_recovery_command::next_series;
+use quorate_recovery_rules::census::{Beginning, FirstStart};
+use quorate_server_config::{Config, Finding, InitialClusterState};
 use quorate_store::auth::Act;
 use quorate_store::error::{DiskError, advice};
 use quorate_store::meta::timeline;
@@ -27,7 +28,6 @@ use quorate_store::storage::persist::StoreDirectory;
 use quorate_store::store::builder::amend;
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use quorate_telemetry::metrics::Metrics;
-use quorate_timeline::census::{Beginning, FirstStart};
 use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
@@ -298,7 +298,8 @@ impl Data {
         // The first checkpoint must not release entries that the backup still lacks.
         let reader = storage.store.reader();
         let free_bytes = room::free_bytes(&config.directories.wal_directory());
-        let (from, bytes_max) = quorate_uploader::wanted_log(&reader.backup(), config.backup.hold_bytes, free_bytes);
+        let (from, bytes_max) =
+            quorate_backup_uploader::wanted_log(&reader.backup(), config.backup.hold_bytes, free_bytes);
         storage.wal.hold(from, bytes_max)?;
 
         log_unlike_flag(config, reader.cluster().membership().get(storage.identity.member_id));
@@ -404,7 +405,7 @@ fn force_new_cluster(
     recovered: &mut wal::Recovered,
     identity: wal::Identity,
 ) -> anyhow::Result<()> {
-    let forced = quorate_node::force_new_cluster(identity.member_id, recovered, &store.position());
+    let forced = quorate_consensus::force_new_cluster(identity.member_id, recovered, &store.position());
     match forced.map_err(Error::msg)? {
         None => tracing::info!("--force-new-cluster: this member is alone already"),
         Some(persist) => {
@@ -431,7 +432,7 @@ fn begin_timeline(
 ) -> anyhow::Result<Store> {
     let applied_index = store.reader().applied_index();
     for entry in log.entries.iter().filter(|entry| entry.index > applied_index) {
-        quorate_node::replay::apply(&mut store, entry.clone())?;
+        quorate_consensus::replay::apply(&mut store, entry.clone())?;
     }
     store.close()?;
 

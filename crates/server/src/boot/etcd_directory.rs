@@ -1,11 +1,11 @@
 //! Migrates a data directory of etcd at the start, and logs the result. [`quorate_datadir::adopt`] does the work.
 
 use anyhow::Context;
-use quorate_config::Config;
 use quorate_datadir::adopt::{self, Adoption};
 use quorate_datadir::layout::DataDirectories;
 use quorate_go_compat::Timestamp;
 use quorate_proto::etcdserverpb::Member;
+use quorate_server_config::Config;
 use std::time::{Duration, Instant, SystemTime};
 
 /// The pause between two lines about a long import.

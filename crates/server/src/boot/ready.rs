@@ -1,6 +1,5 @@
 //! Makes a member ready to serve: it publishes its name and addresses to the cluster.
 
-use quorate_config::Config;
 use quorate_daemon::notify_ready;
 use quorate_member::MemberHandle;
 use quorate_member::peer::Transport;
@@ -9,6 +8,7 @@ use quorate_net::listen::Listener;
 use quorate_net::tls::Security;
 use quorate_proto::quoratepb::MemberPublish;
 use quorate_proto::quoratepb::command::Operation;
+use quorate_server_config::Config;
 use quorate_store::reader::StoreReader;
 use std::io::IsTerminal;
 use std::time::Duration;

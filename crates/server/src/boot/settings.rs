@@ -1,11 +1,11 @@
 //! Turns the server's [`Config`] into the settings of its parts, and logs it at the start.
 
-use quorate_config::{Config, InitialClusterState};
 use quorate_go_compat::duration_text;
 use quorate_go_compat::urls::Address;
 use quorate_member::peer::Token;
 use quorate_member::{Limits, MemberConfig};
 use quorate_net::load::Budget;
+use quorate_server_config::{Config, InitialClusterState};
 use quorate_store::meta::quota::Quota;
 use std::time::Duration;
 
@@ -43,9 +43,9 @@ pub(super) fn of_member(config: &Config) -> MemberConfig {
 pub(super) fn of_requests(
     config: &Config,
     client_threads: usize,
-    stopping: quorate_request::Stopping,
-) -> quorate_request::Settings {
-    quorate_request::Settings {
+    stopping: quorate_api_core::Stopping,
+) -> quorate_api_core::Settings {
+    quorate_api_core::Settings {
         election_timeout: Duration::from_millis(config.consensus.election_timeout_ms),
         strict_reconfig: config.cluster.strict_reconfig_check,
         learners_max: u32::try_from(config.cluster.max_learners).unwrap_or(u32::MAX),

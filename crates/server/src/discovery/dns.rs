@@ -4,9 +4,9 @@
 
 use super::is_auto;
 use anyhow::{anyhow, ensure};
-use quorate_config::{ClusterSettings, parse_cluster};
 use quorate_dns::Srv;
 use quorate_go_compat::urls::parse as parse_url;
+use quorate_server_config::{ClusterSettings, parse_cluster};
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
 
@@ -129,7 +129,7 @@ fn find_service(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_config::{Parsed, parse};
+    use quorate_server_config::{Parsed, parse};
 
     struct Zone(&'static [(&'static str, &'static str, u16)]);
 

@@ -8,9 +8,9 @@ mod registry;
 mod service;
 
 use anyhow::{anyhow, ensure};
-use quorate_config::{ClusterSettings, Config, Finding, InitialClusterState, member_text, parse_cluster};
 use quorate_datadir::member_ids::member_id;
 use quorate_net::tls::{Protocol, TlsDialer, TlsSettings};
+use quorate_server_config::{ClusterSettings, Config, Finding, InitialClusterState, member_text, parse_cluster};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -8,7 +8,6 @@ use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
-use quorate_config::{ClusterSettings, RegistrySettings};
 use quorate_net::client::remote::{Remote, RemoteSettings};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
@@ -21,6 +20,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::method::Method;
 use quorate_proto::mvccpb::KeyValue;
+use quorate_server_config::{ClusterSettings, RegistrySettings};
 use std::collections::BTreeMap;
 use tokio::time::timeout;
 

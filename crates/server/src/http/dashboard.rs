@@ -19,12 +19,12 @@ use http::header::{
     X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
 };
 use http::{Method, Response, StatusCode};
+use quorate_api_core::{Freshness, Origin, Request};
 use quorate_go_compat::json::Escapes;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::json::status_text;
 use quorate_net::reply::{HTML, JSON, content, json};
 use quorate_proto::method::Method as ApiMethod;
-use quorate_request::{Freshness, Origin, Request};
 use quorate_store::auth::Act;
 use ring::digest::{SHA256, digest};
 use std::sync::{Arc, LazyLock};

@@ -3,14 +3,14 @@
 use crate::state::ServerState;
 use http::header::{HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use http::{Response, StatusCode};
+use quorate_api_v3::maintenance::alarm_text;
+use quorate_consensus::api::Refusal;
 use quorate_member::CallError;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::grpc::status::Status;
 use quorate_net::query::parameters;
 use quorate_net::reply::{TEXT, content, refusal};
-use quorate_node::api::Refusal;
 use quorate_proto::etcdserverpb::{AlarmType, RangeRequest};
-use quorate_v3::maintenance::alarm_text;
 use serde_json::json;
 use std::fmt::Write;
 

@@ -15,16 +15,16 @@ use flate2::bufread::GzEncoder;
 use http::header::{ACCEPT_ENCODING, CONTENT_ENCODING, HeaderMap, HeaderValue, ORIGIN};
 use http::{Method, Request, Response, StatusCode};
 use http_body::Body;
+use quorate_api_core::activity::Client;
+use quorate_api_core::{ClientProtocol, Origin};
+use quorate_api_v3::gateway::{self, socket};
 use quorate_net::connection::{ConnectionInfo, Sent};
 use quorate_net::grpc::body::{Answering, ReplyBody};
 use quorate_net::reply::{JSON, content, method_not_allowed, not_found, refusal, version_text};
 use quorate_net::routes::{self, asked_path};
 use quorate_net::turns;
 use quorate_proto::quoratepb::Counts;
-use quorate_request::activity::Client;
-use quorate_request::{ClientProtocol, Origin};
 use quorate_telemetry::profiles;
-use quorate_v3::gateway::{self, socket};
 use std::future::ready;
 use std::io::Read;
 use std::sync::Arc;
@@ -51,9 +51,9 @@ pub(crate) fn answer(server: &Arc<ServerState>, info: &ConnectionInfo, request: 
         return Box::pin(ready(opened(Response::new(ReplyBody::Empty))));
     }
     let server = server.clone();
-    if server.http.v2 && quorate_v2::is_v2(request.uri().path()) {
+    if server.http.v2 && quorate_api_v2::is_v2(request.uri().path()) {
         let origin = Origin::new(ClientProtocol::V2, info);
-        return Box::pin(async move { opened(quorate_v2::answer(&server.gate, origin, request).await) });
+        return Box::pin(async move { opened(quorate_api_v2::answer(&server.gate, origin, request).await) });
     }
     let origin = Origin::new(ClientProtocol::Page, info);
     Box::pin(async move { opened(route(&server, origin, request).await) })

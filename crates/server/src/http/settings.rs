@@ -3,12 +3,12 @@
 use super::method_not_allowed;
 use crate::state::ServerState;
 use http::{HeaderMap, Method, Response, StatusCode};
+use quorate_api_core::{Freshness, Origin, Request};
 use quorate_go_compat::json::Escapes;
 use quorate_net::grpc::body::ReplyBody;
 use quorate_net::json::status_text;
 use quorate_net::reply::{JSON, content, json};
 use quorate_proto::method::Method as ApiMethod;
-use quorate_request::{Freshness, Origin, Request};
 use quorate_store::auth::Act;
 
 pub(super) const PATH: &str = "/quorate/settings";

@@ -1,11 +1,11 @@
 //! Metrics of the store.
 
 use crate::state::ServerState;
+use quorate_api_v3::maintenance::shown_size;
 use quorate_proto::etcdserverpb::AlarmType;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::reader::StoreReader;
 use quorate_telemetry::metrics::exposition::{Exposition, label};
-use quorate_v3::maintenance::shown_size;
 use ring::digest::{SHA256, digest};
 
 pub(super) fn store(out: &mut Exposition, server: &ServerState) {
@@ -86,7 +86,7 @@ pub(super) fn store(out: &mut Exposition, server: &ServerState) {
     let reader = server.handle.reader();
     let backup = reader.backup();
     let mark = backup.running().map(|(_, mark)| mark);
-    let health = quorate_uploader::health(&server.handle, &backup);
+    let health = quorate_backup_uploader::health(&server.handle, &backup);
     out.gauge("quorate_backup_running", "1 while the cluster is backed up continuously.")
         .show(u64::from(mark.is_some()));
     out.gauge("quorate_backup_waiting_seconds", "Age of the oldest change that may not be backed up yet.")

@@ -103,7 +103,7 @@ mod tests {
     use super::*;
     use crate::check::log::tests::{entry, put};
     use crate::history::Outcome;
-    use quorate_node::api::Payload;
+    use quorate_consensus::api::Payload;
     use quorate_proto::quoratepb::LogEntry;
 
     #[test]

@@ -7,7 +7,7 @@ use crate::check::members::MembersModel;
 use crate::history::Violation;
 use crate::model::{Accounts, Body, LeaseStep, Model};
 use bytes::Bytes;
-use quorate_node::api::{CommittedEntry, Payload};
+use quorate_consensus::api::{CommittedEntry, Payload};
 use quorate_proto::Message;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{CommandBatch, ConfState, LogEntry};

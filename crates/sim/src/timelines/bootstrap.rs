@@ -4,7 +4,7 @@ use super::World;
 use super::machine::{CLUSTER_ID, Disk, configured};
 use quorate_proto::quoratepb::join_reply::State;
 use quorate_proto::quoratepb::{Checkpoint, JoinReply, RunningCluster};
-use quorate_timeline::census::{Census, FirstStart, Verdict};
+use quorate_recovery_rules::census::{Census, FirstStart, Verdict};
 
 impl World {
     pub(super) fn take_census(&mut self) {

@@ -3,10 +3,10 @@
 use super::World;
 use super::destination::Access;
 use super::machine::{Disk, Zone};
-use quorate_timeline::plan::Plan;
-use quorate_timeline::request::Request;
-use quorate_timeline::standing::Verdict;
-use quorate_timeline::survey::Seen;
+use quorate_recovery_rules::plan::Plan;
+use quorate_recovery_rules::request::Request;
+use quorate_recovery_rules::standing::Verdict;
+use quorate_recovery_rules::survey::Seen;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The wait before an unconfirmed notice becomes certain, and one look, s.

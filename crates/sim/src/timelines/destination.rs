@@ -4,8 +4,8 @@ use super::machine::{Disk, Zone};
 use quorate_backup::memory_storage::{Fault, MemoryStorage};
 use quorate_backup::{manifest, names};
 use quorate_proto::quoratepb::BackupManifest;
-use quorate_timeline::notice;
-use quorate_timeline::standing::Certainty;
+use quorate_recovery_rules::notice;
+use quorate_recovery_rules::standing::Certainty;
 use std::collections::BTreeMap;
 
 pub(super) const URL: &str = "/backup";

@@ -5,7 +5,7 @@ use super::destination::Access;
 use super::machine::{Machine, Zone};
 use super::serving::set_series;
 use quorate_proto::quoratepb::BackupSeries;
-use quorate_timeline::notice;
+use quorate_recovery_rules::notice;
 
 const ZONES: [Zone; 3] = [Zone::First, Zone::Second, Zone::Staging];
 

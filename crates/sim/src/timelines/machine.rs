@@ -3,10 +3,10 @@
 use super::destination::URL;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{BackupSeries, Checkpoint, Holding, LogEntry, Succession, Timeline};
-use quorate_timeline::census::Census;
-use quorate_timeline::compare::sample;
-use quorate_timeline::notice::Lookout;
-use quorate_timeline::standing::{Evidence, Situation, Verdict, decide};
+use quorate_recovery_rules::census::Census;
+use quorate_recovery_rules::compare::sample;
+use quorate_recovery_rules::notice::Lookout;
+use quorate_recovery_rules::standing::{Evidence, Situation, Verdict, decide};
 use std::collections::BTreeSet;
 
 /// The id that the first members' configuration gives.

@@ -7,16 +7,16 @@ use super::{Plant, World};
 use quorate_backup::catalog::survey;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{Destination, Holding, Inquiry, RecoveryPlan, RecoveryReply, RecoverySource};
+use quorate_recovery_rules::compare::sample_indexes;
+use quorate_recovery_rules::course::{Course, choose, ensure_lost};
+use quorate_recovery_rules::inquiry::{Inquest, visit};
+use quorate_recovery_rules::plan::{self, Candidate, Plan};
+use quorate_recovery_rules::refusal::Refusal;
+use quorate_recovery_rules::request::Request;
+use quorate_recovery_rules::standing::Verdict;
+use quorate_recovery_rules::survey::{Seen, placeless, strangers};
+use quorate_recovery_rules::votes;
 use quorate_store::meta::timeline::{NextSeries, begin};
-use quorate_timeline::compare::sample_indexes;
-use quorate_timeline::course::{Course, choose, ensure_lost};
-use quorate_timeline::inquiry::{Inquest, visit};
-use quorate_timeline::plan::{self, Candidate, Plan};
-use quorate_timeline::refusal::Refusal;
-use quorate_timeline::request::Request;
-use quorate_timeline::standing::Verdict;
-use quorate_timeline::survey::{Seen, placeless, strangers};
-use quorate_timeline::votes;
 
 /// Why a run of the command ends early.
 enum End {

@@ -4,10 +4,10 @@ use super::machine::Disk;
 use super::{Plant, START_S, World};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{BackupSeries, BackupState, LogEntry};
+use quorate_recovery_rules::notice::{self, Lookout};
+use quorate_recovery_rules::standing::{Certainty, Evidence, Situation, Verdict, decide, report_to_peer};
 use quorate_store::meta::backup::successor;
 use quorate_store::meta::members::share_url;
-use quorate_timeline::notice::{self, Lookout};
-use quorate_timeline::standing::{Certainty, Evidence, Situation, Verdict, decide, report_to_peer};
 
 impl World {
     /// Each member connects to the addresses in its table.

@@ -2,7 +2,7 @@
 //!
 //! In some seeds a member moves: the cluster learns its new address, and later its process restarts there. A member
 //! that was down meanwhile knows only the old address, so the others must connect to it. This module stands in for the
-//! peer connections, and uses the real [`quorate_node::addresses`].
+//! peer connections, and uses the real [`quorate_consensus::addresses`].
 
 use super::member::End;
 use super::{Event, Phase, World};

@@ -4,7 +4,7 @@ use super::member::End;
 use super::{Event, Pause, Phase, THREADS, World};
 use crate::net::NetFaults;
 use crate::scenario::{FAULTS, Fault};
-use quorate_node::api::Input;
+use quorate_consensus::api::Input;
 use quorate_testing::Loss;
 
 impl World {

@@ -4,8 +4,8 @@
 
 use super::{Phase, World};
 use bytes::Bytes;
-use quorate_node::api::{CommittedEntry, Payload};
-use quorate_node::apply::Task;
+use quorate_consensus::api::{CommittedEntry, Payload};
+use quorate_consensus::apply::Task;
 use quorate_proto::Message;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{Command, CommandBatch, V2Change};

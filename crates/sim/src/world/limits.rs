@@ -7,7 +7,7 @@ use super::{Event, World};
 use crate::history::{Outcome, Request};
 use crate::plant::Plant;
 use crate::random::Random;
-use quorate_node::api::Input;
+use quorate_consensus::api::Input;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use quorate_proto::quoratepb::command::Operation;

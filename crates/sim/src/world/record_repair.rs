@@ -5,8 +5,8 @@
 
 use super::{Phase, World};
 use crate::plant::Plant;
-use quorate_node::api::Input;
-use quorate_node::apply::Task;
+use quorate_consensus::api::Input;
+use quorate_consensus::apply::Task;
 use quorate_proto::quoratepb::peer_message::Kind;
 use quorate_proto::quoratepb::{PeerMessage, RecordsRequest};
 use quorate_store::store::record_repair::Examined;

@@ -11,7 +11,7 @@ use super::{Event, Pause, Thread, World};
 use crate::history::{Observed, Outcome, Request, Violation};
 use crate::random::Random;
 use crate::scenario::Scenario;
-use quorate_node::api::Input;
+use quorate_consensus::api::Input;
 use quorate_proto::etcdserverpb::LeaseGrantRequest;
 use quorate_proto::quoratepb::LeaseRenew;
 use quorate_proto::quoratepb::command::Operation;

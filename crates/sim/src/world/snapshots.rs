@@ -3,7 +3,7 @@
 use super::member::End;
 use super::{Event, World};
 use crate::history::Violation;
-use quorate_node::api::Input;
+use quorate_consensus::api::Input;
 use quorate_proto::quoratepb::RaftMessage;
 use quorate_store::error::DiskError;
 use quorate_store::storage::persist::{Known, SnapshotSource, offer};

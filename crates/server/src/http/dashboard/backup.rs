@@ -9,6 +9,7 @@ use http::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use http::{Response, StatusCode};
 use http_body_util::Full;
 use prost::Message;
+use quorate_api_core::{ClientProtocol, Origin, Reply};
 use quorate_backup::retention;
 use quorate_go_compat::json::Escapes;
 use quorate_net::grpc::body::ReplyBody;
@@ -18,7 +19,6 @@ use quorate_net::json::status_text;
 use quorate_net::reply::{JSON, content, json};
 use quorate_proto::method::Method;
 use quorate_proto::quoratepb::{BackupRequest, BackupResponse};
-use quorate_request::{ClientProtocol, Origin, Reply};
 use quorate_store::meta::times::after;
 use serde_json::Value;
 
@@ -43,7 +43,7 @@ async fn status(server: &ServerState, origin: Origin, token: Option<HeaderValue>
     let metadata: HeaderMap = token.map(|token| (AUTHORIZATION, token)).into_iter().collect();
     let body = Full::new(framed(&BackupRequest::default()));
 
-    let reply = match quorate_v3::call(&server.gate, origin, Method::Backup, &metadata, body).await? {
+    let reply = match quorate_api_v3::call(&server.gate, origin, Method::Backup, &metadata, body).await? {
         Reply::Message(message) => BackupResponse::decode(&message[FRAME_HEAD_BYTES..]).ok(),
         Reply::Stream(_) => None,
     };

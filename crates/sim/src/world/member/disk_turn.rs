@@ -4,7 +4,7 @@ use super::super::{Event, World};
 use super::{DiskJob, End};
 use crate::plant::Plant;
 use crate::scenario::DISK_DELAY_US_MAX;
-use quorate_node::api::Input;
+use quorate_consensus::api::Input;
 
 /// Writes to the log that one sync makes durable, at the most.
 const GROUP_MAX: usize = 32;

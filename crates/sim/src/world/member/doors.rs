@@ -5,7 +5,7 @@ use super::End;
 use crate::history::{Observed, Outcome, Request};
 use crate::model::Body;
 use crate::plant::Plant;
-use quorate_node::api::Input;
+use quorate_consensus::api::Input;
 use quorate_proto::etcdserverpb::compare::TargetUnion::CreateRevision;
 use quorate_proto::etcdserverpb::{Compare, DeleteRangeResponse, PutResponse, RangeRequest};
 use quorate_proto::quoratepb::{Command, LeaseReply, LeaseRequest, RaftMessage, command::Operation};

@@ -1,0 +1,316 @@
+//! The request layer. Every request passes through it on its way to the member, whatever its [`ClientProtocol`].
+//!
+//! ```text
+//! protocol -> Origin -> Request -> authorize -> Authorized -> admit (limits, cost, quota) -> handler -> Record
+//! ```
+//!
+//! The types enforce authorization. The [`Gate`] keeps the member in a private field. The code of each protocol creates
+//! a [`Request`], which cannot reach the store. Only a successful authorization turns it into an [`Authorized`],
+//! through which handlers read and propose.
+
+mod account;
+pub mod activity;
+mod admit;
+pub mod audit;
+mod audited;
+pub mod auth;
+mod authorize;
+mod authorized;
+mod ending;
+mod keys;
+mod obstacle;
+mod origin;
+mod record;
+mod repair_wait;
+mod slow;
+mod space;
+mod throttle;
+mod v2;
+pub mod v2_accounts;
+mod v2_record;
+mod write;
+
+pub use admit::{Admission, Demand};
+pub use authorize::Freshness;
+pub use authorized::Authorized;
+pub use ending::{Ending, every};
+pub use obstacle::Obstacle;
+pub use origin::{ClientProtocol, Origin};
+pub use quorate_net::grpc::reply::Reply;
+pub use record::Record;
+pub use repair_wait::RepairWait;
+pub use slow::log_if_slow_range;
+pub use v2::V2Request;
+pub use v2_record::V2Record;
+
+use crate::activity::Activity;
+use crate::audit::AuditLog;
+use crate::auth::{Authenticator, Credentials, Identity};
+use http::HeaderMap;
+use http::header::HeaderValue;
+use parking_lot::Mutex;
+use quorate_backup_uploader::Backup;
+use quorate_member::peer::Transport;
+use quorate_member::{Limits, MemberHandle};
+use quorate_net::fair::Window;
+use quorate_net::grpc::failure::{NO_LEADER, NOT_FOR_LEARNERS};
+use quorate_net::grpc::status::Status;
+use quorate_net::load::{MemoryPermit, Opened};
+use quorate_proto::etcdserverpb::ResponseHeader;
+use quorate_proto::method::{Method, Property};
+use quorate_store::error::Error;
+use quorate_store::mvcc::scan::SHORT_WORK_MAX;
+use quorate_telemetry::metrics::Metrics;
+use quorate_telemetry::spans::Tracer;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+use tokio::sync::Semaphore;
+use tokio::sync::watch::Receiver;
+
+/// Bytes by which a gRPC message may exceed the request size limit. etcd allows the same overhead.
+const MESSAGE_OVERHEAD_BYTES: usize = 512 << 10;
+/// Maximum memory of all snapshots that are being sent, in KiB.
+pub const SNAPSHOTS_KIB_MAX: usize = 64 << 10;
+/// Maximum number of lease renewals in flight on all keep-alive streams together. Each stream may have one renewal in
+/// flight that does not count toward this limit.
+const RENEWALS_MAX: usize = 8_192;
+
+/// A signal that becomes true when the server stops.
+pub type Stopping = Receiver<bool>;
+
+/// The settings that request handlers need.
+pub struct Settings {
+    /// The value of `--election-timeout`. If a client requires a leader, its stream checks at this interval that the
+    /// member has a leader.
+    pub election_timeout: Duration,
+    /// The value of `--strict-reconfig-check`.
+    pub strict_reconfig: bool,
+    /// The value of `--max-learners`.
+    pub learners_max: u32,
+    /// Number of threads that serve clients.
+    pub client_threads: usize,
+    /// The signal that ends watches and other calls that wait without a timeout.
+    pub stopping: Stopping,
+}
+
+/// The components that record finished calls: metrics, tracing, client statistics and the audit log.
+pub struct Observers {
+    pub metrics: Arc<Metrics>,
+    pub tracer: Option<Arc<Tracer>>,
+    pub activity: Arc<Activity>,
+    pub audit: Option<Arc<AuditLog>>,
+}
+
+/// The state that all requests share, such as queues and limits. It keeps the member's handle private, so that handlers
+/// reach the store only through an [`Authorized`] request.
+pub struct Gate {
+    handle: MemberHandle,
+    peers: Transport,
+    backup: Arc<Backup>,
+    authenticator: Authenticator,
+    tracer: Option<Arc<Tracer>>,
+    audit: Option<Arc<AuditLog>>,
+    throttles: throttle::Throttles,
+    space: space::Space,
+    writes: write::Windows,
+    /// Admits as many long reads to the blocking threads as there are client threads. Each counts `SHORT_WORK_MAX`.
+    long_reads: Window,
+    pub settings: Settings,
+    pub metrics: Arc<Metrics>,
+    pub activity: Arc<Activity>,
+    /// Limits the memory of the snapshots that are being sent. One permit stands for 1 KiB.
+    pub snapshots: Arc<Semaphore>,
+    /// Limits the lease renewals in flight on all keep-alive streams together. A renewal needs a permit only if its
+    /// stream already has another renewal in flight.
+    pub renewals: Arc<Semaphore>,
+    /// The cluster's id as the v2 API shows it.
+    pub cluster_id_text: HeaderValue,
+}
+
+impl Gate {
+    pub fn new(
+        handle: MemberHandle,
+        peers: Transport,
+        backup: Arc<Backup>,
+        authenticator: Authenticator,
+        observers: Observers,
+        settings: Settings,
+    ) -> Self {
+        let Observers { metrics, tracer, activity, audit } = observers;
+        let cluster_id = format!("{:x}", handle.identity().cluster_id);
+        Self {
+            handle,
+            peers,
+            backup,
+            authenticator,
+            tracer,
+            audit,
+            activity,
+            throttles: throttle::Throttles::default(),
+            space: space::Space::default(),
+            writes: write::Windows::new(),
+            long_reads: Window::new(settings.client_threads as u64 * SHORT_WORK_MAX),
+            settings,
+            metrics,
+            snapshots: Arc::new(Semaphore::new(SNAPSHOTS_KIB_MAX)),
+            renewals: Arc::new(Semaphore::new(RENEWALS_MAX)),
+            cluster_id_text: HeaderValue::from_str(&cluster_id).expect("hex digits"),
+        }
+    }
+
+    pub fn limits(&self) -> &Limits {
+        self.handle.limits()
+    }
+
+    /// Returns the size of the largest message that a client may send, in bytes.
+    pub fn message_bytes_max(&self) -> usize {
+        self.limits().request_bytes_max + MESSAGE_OVERHEAD_BYTES
+    }
+
+    /// Returns the maximum nesting depth of a transaction: `--max-txn-ops`, plus one for the outermost level. Each
+    /// nested transaction counts as an operation, so a deeper transaction would have too many operations anyway.
+    pub fn txn_levels_max(&self) -> usize {
+        self.limits().txn_operations_max.saturating_add(1)
+    }
+
+    /// Returns a response header with the given revision. Its term is that of the last applied entry, as in etcd: Patroni takes it
+    /// for the age of the data, and a member that catches up knows the newest term long before it has the newest data.
+    pub fn header(&self, revision: i64) -> ResponseHeader {
+        let identity = self.handle.identity();
+        ResponseHeader {
+            cluster_id: identity.cluster_id,
+            member_id: identity.member_id,
+            revision,
+            raft_term: self.handle.reader().applied_term(),
+        }
+    }
+
+    /// Returns a response header with the current revision. It is safe to send this header to an unauthorized client.
+    /// etcd does the same when it refuses to create a watcher.
+    pub fn newest_header(&self) -> ResponseHeader {
+        self.header(self.handle.reader().revision())
+    }
+
+    /// Returns whether this member is a learner, and no replica.
+    pub fn is_plain_learner(&self) -> bool {
+        self.handle.is_plain_learner()
+    }
+
+    /// Returns whether this member's store is in quarantine, which means that its data cannot be trusted.
+    pub fn is_quarantined(&self) -> bool {
+        self.handle.reader().health().is_quarantined()
+    }
+}
+
+/// A request that is not authorized yet. It gives no access to the store.
+pub struct Request {
+    gate: Arc<Gate>,
+    origin: Origin,
+    credentials: Option<Box<Credentials>>,
+    /// The user that the token of a watch stream has proven. It outlives the token's TTL.
+    proven: OnceLock<Box<Identity>>,
+    /// Whether the request must fail if this member knows no leader.
+    require_leader: bool,
+    /// The time after which no queue lets the call begin, if its client has named a deadline.
+    latest_start: OnceLock<Instant>,
+    /// Id of the last command that the request proposed, or 0 if it proposed none.
+    command: AtomicU64,
+    /// Whether the request is a transaction without puts and deletions.
+    reads_only: AtomicBool,
+    /// Counts the decoded request message, and the handler's copies of it, against the connection's memory limit.
+    decoded: Mutex<Option<MemoryPermit>>,
+    notes: account::Notes,
+}
+
+impl Request {
+    pub fn new(gate: &Arc<Gate>, origin: Origin, metadata: &HeaderMap, require_leader: bool) -> Arc<Self> {
+        let credentials = match origin.protocol {
+            ClientProtocol::Grpc | ClientProtocol::Page => Credentials::read(metadata, origin.common_name.as_ref()),
+            // For these protocols, the client's certificate does not identify a user. For JSON and WebSocket this
+            // matches etcd: its gateway forwards requests to gRPC with the gateway's certificate, not the client's.
+            ClientProtocol::Json | ClientProtocol::WebSocket | ClientProtocol::Peer => {
+                Credentials::read(metadata, None)
+            }
+            ClientProtocol::V2 => None,
+        };
+
+        Arc::new(Self {
+            gate: gate.clone(),
+            origin,
+            credentials,
+            proven: OnceLock::new(),
+            require_leader,
+            latest_start: OnceLock::new(),
+            command: AtomicU64::new(0),
+            reads_only: AtomicBool::new(false),
+            decoded: Mutex::new(None),
+            notes: account::Notes::default(),
+        })
+    }
+
+    pub fn gate(&self) -> &Gate {
+        &self.gate
+    }
+
+    pub fn origin(&self) -> &Origin {
+        &self.origin
+    }
+
+    pub fn connection(&self) -> &Opened {
+        &self.origin.connection
+    }
+
+    pub fn stopping(&self) -> Stopping {
+        self.gate.settings.stopping.clone()
+    }
+
+    /// Keeps the memory permit of the decoded message until the request and every [`Authorized`] made from it are
+    /// dropped.
+    pub fn keep(&self, decoded: MemoryPermit) {
+        *self.decoded.lock() = Some(decoded);
+    }
+
+    /// Notes that the client gives up at `deadline`, which is `timeout` after the call began.
+    pub fn note_deadline(&self, deadline: Instant, timeout: Duration) {
+        let _ = self.latest_start.set(deadline - time_to_finish(timeout));
+    }
+
+    /// Waits for a turn in a queue. Returns `None` once the call could no longer finish in time. Under overload, every
+    /// turn would otherwise go to a call that is about to expire.
+    async fn in_time<T>(&self, turn: impl Future<Output = T>) -> Option<T> {
+        match self.latest_start.get() {
+            Some(&latest) => tokio::time::timeout_at(latest.into(), turn).await.ok(),
+            None => Some(turn.await),
+        }
+    }
+
+    /// Marks the request as a read-only transaction. The metrics have separate histograms for these.
+    pub fn note_reads_only(&self) {
+        self.reads_only.store(true, Relaxed);
+    }
+
+    /// Checks that this member can serve the method in its current state. Fails if the client requires a leader and
+    /// none is known or this member is left behind, or if the member is a learner or in quarantine and the method is not allowed there.
+    pub fn check_member(&self, method: Method) -> Result<(), Status> {
+        if self.require_leader && self.gate.handle.status().leader == 0 {
+            return Err(NO_LEADER);
+        }
+        // Renewals need neither the disk nor the store.
+        if self.require_leader && method != Method::LeaseKeepAlive && self.gate.is_left_behind() {
+            return Err(obstacle::LEFT_BEHIND);
+        }
+        if self.gate.is_plain_learner() && !method.has(Property::Learner) {
+            return Err(NOT_FOR_LEARNERS);
+        }
+        if self.gate.is_quarantined() && !method.has(Property::NoData) {
+            return Err(Error::Corrupt.into());
+        }
+        Ok(())
+    }
+}
+
+/// Returns how much of its client's `timeout` a call must have left when it leaves a queue.
+fn time_to_finish(timeout: Duration) -> Duration {
+    (timeout / 5).min(Duration::from_secs(1))
+}

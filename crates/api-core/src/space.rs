@@ -1,0 +1,174 @@
+//! Enforces `--quota-backend-bytes`. Each write reserves the bytes that it will store (its "room") until it is applied,
+//! so that concurrent writes cannot exceed the quota together. A write that does not fit is refused. On a voter, it
+//! also raises the space alarm.
+//!
+//! [`quorate_store::meta::quota`] decides whether a write fits. Some small writes, such as heartbeats, may exceed the
+//! quota by a fixed margin. [`quorate_store::reader::upkeep`] recognizes them.
+
+use quorate_consensus::api::Refusal;
+use quorate_member::{CallError, MemberHandle, PendingBytes};
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::{AlarmMember, AlarmRequest, AlarmType};
+use quorate_proto::quoratepb::command::Operation;
+use quorate_store::auth::cluster_caller;
+use quorate_store::error::Error;
+use quorate_store::meta::quota::{Admission, Quota, SHORTAGE};
+use quorate_store::reader::upkeep::Ceiling;
+use std::cell::LazyCell;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+use tokio::sync::Mutex;
+use tokio::time::{sleep, timeout};
+
+/// The interval at which the first write in the queue (`Space::line`) tries again to reserve room. Room may become
+/// available when the writes in flight are applied and release their reservations.
+const CHECK_INTERVAL: Duration = Duration::from_millis(1);
+/// A write up to this size may overtake the writes that are waiting for space, provided that it can reserve its own
+/// space at once.
+const SMALL_BYTES: u64 = 4 << 10;
+
+/// Tracks how much of the storage quota is reserved for this member's writes in flight.
+#[derive(Default)]
+pub(super) struct Space {
+    /// Bytes reserved by writes that are not yet known to be applied or lost.
+    pending: Arc<AtomicU64>,
+    /// The queue of writes that wait for room. The first write in the queue holds the lock.
+    line: Mutex<()>,
+}
+
+impl Space {
+    /// Reserves room without waiting, if the store is far from its quota. A write that stores nothing always gets room.
+    pub(super) fn try_reserve(&self, member: &MemberHandle, bytes: u64) -> Option<PendingBytes> {
+        if bytes == 0 {
+            return Some(PendingBytes::add(&self.pending, 0).0);
+        }
+
+        let (quota, reader) = (member.limits().quota, member.reader());
+        let is_roomy = !reader.space().is_short() && quota.has_room(reader.space().live_bytes() + bytes);
+        if is_roomy && self.may_skip_line(bytes) { self.take(member, quota, bytes).ok() } else { None }
+    }
+
+    /// Waits until `bytes` fit below the quota, and reserves them. Fails if they cannot fit or the wait times out.
+    ///
+    /// `ceiling` is asked only when the store is full, and says whether this write may exceed the quota.
+    pub(super) async fn reserve(
+        &self,
+        member: &MemberHandle,
+        bytes: u64,
+        ceiling: impl FnOnce() -> Ceiling,
+    ) -> Result<PendingBytes, CallError> {
+        // Slow down writes near the quota, so that compaction has time to free space.
+        let (limits, live_bytes) = (member.limits(), member.reader().space().live_bytes());
+        if may_grow(member, bytes) && limits.quota.delay_ms(live_bytes + bytes) > 0 {
+            sleep(Duration::from_millis(limits.quota.delay_ms(live_bytes + bytes))).await;
+        }
+
+        let ceiling = LazyCell::new(|| if limits.sticky_nospace { Ceiling::Quota } else { ceiling() });
+        let mut attempt = move || {
+            if may_grow(member, bytes) {
+                return self.take(member, limits.quota, bytes);
+            }
+            match *ceiling {
+                Ceiling::Quota => Err(Admission::Never),
+                Ceiling::Reserve => self.take(member, limits.quota.with_reserve(), bytes),
+                Ceiling::Unlimited => self.take(member, Quota { bytes: 0 }, bytes),
+            }
+        };
+
+        let reserving = async {
+            if let Some(reserved) = self.wait_in_line(bytes, &mut attempt).await {
+                return Ok(Some(reserved));
+            }
+
+            // This member may lag behind the deletion and the compaction that have made room. Only current data may refuse a write.
+            member.read_barrier().await?;
+            Ok::<_, CallError>(self.wait_in_line(bytes, &mut attempt).await)
+        };
+        match timeout(member.call_timeout(), reserving).await {
+            Ok(Ok(Some(reserved))) => Ok(reserved),
+            Ok(Ok(None)) => Err(raise_alarm(member).await.into()),
+            Ok(Err(error)) => Err(error),
+            Err(_) => Err(CallError::Refused(Refusal::TooManyRequests)),
+        }
+    }
+
+    /// Calls `attempt` repeatedly until it has reserved `bytes` of the quota. Returns `None` if waiting cannot help:
+    /// the write would not fit even with no other write in flight, or a space alarm forbids it.
+    async fn wait_in_line(
+        &self,
+        bytes: u64,
+        mut attempt: impl FnMut() -> Result<PendingBytes, Admission>,
+    ) -> Option<PendingBytes> {
+        let mut first_in_line = if self.may_skip_line(bytes) { None } else { Some(self.line.lock().await) };
+        loop {
+            match attempt() {
+                Err(Admission::Later) => {}
+                outcome => return outcome.ok(),
+            }
+
+            if first_in_line.is_none() {
+                first_in_line = Some(self.line.lock().await);
+            } else {
+                sleep(CHECK_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Returns whether a write may try to reserve room without queueing: it is small, or no other write waits.
+    fn may_skip_line(&self, bytes: u64) -> bool {
+        bytes <= SMALL_BYTES || self.line.try_lock().is_ok()
+    }
+
+    /// Reserves `bytes` if `quota` admits them in addition to the stored data and the writes in flight.
+    fn take(&self, member: &MemberHandle, quota: Quota, bytes: u64) -> Result<PendingBytes, Admission> {
+        // When a write is applied, its bytes are first added to the store's size (`live_bytes`), and then subtracted
+        // from `pending`. So read `pending` first and `live_bytes` second. A concurrent write may be counted twice this
+        // way, but is never missed.
+        let (reserved, pending_bytes) = PendingBytes::add(&self.pending, bytes);
+        match quota.admits(member.reader().space().live_bytes(), pending_bytes, bytes) {
+            Admission::Now => Ok(reserved),
+            not_now => Err(not_now),
+        }
+    }
+}
+
+/// Returns whether the store may grow by `bytes`. Returns false if the store would exceed the quota, or if a
+/// `SHORTAGE` alarm forbids growth.
+///
+/// A member raises that alarm when its store reaches the quota. The effect depends on which member raised it:
+/// - Another member's alarm always forbids growth.
+/// - This member's own alarm forbids growth only while the store is above 90 percent of the quota. Below that, the
+///   alarm is due to be cleared, so it is ignored.
+fn may_grow(member: &MemberHandle, bytes: u64) -> bool {
+    let (reader, quota, own_id) = (member.reader(), member.limits().quota, member.identity().member_id);
+    let live_bytes = reader.space().live_bytes();
+    let is_another = |alarm: &AlarmMember| alarm.alarm == SHORTAGE && alarm.member_id != own_id;
+    let is_short = reader.space().is_short()
+        && (!quota.has_room(live_bytes) || reader.health().own_alarms().iter().any(is_another));
+    !is_short && quota.fits(live_bytes, bytes)
+}
+
+/// Raises this member's space alarm unless it is already active, and returns the error `NoSpace` for the refused write.
+///
+/// By default the alarm is `SHORTAGE`. It still admits small writes that applications need on a full store, such as
+/// heartbeats. With `--quorate-sticky-nospace`, the alarm is etcd's NOSPACE, which refuses every put.
+///
+/// The alarm stops writes at all members, so a replica raises none: its quota says nothing about the voters.
+async fn raise_alarm(member: &MemberHandle) -> Error {
+    let member_id = member.identity().member_id;
+    let alarm = if member.limits().sticky_nospace { AlarmType::Nospace as i32 } else { SHORTAGE };
+    let is_raised = member.reader().health().own_alarms().contains(&AlarmMember { member_id, alarm });
+    if !is_raised && !member.status().is_learner {
+        tracing::warn!(
+            "quota-size-bytes" = member.limits().quota.shown(),
+            error = Error::NoSpace.to_string(),
+            "message exceeded backend quota; raising alarm"
+        );
+
+        let request = AlarmRequest { action: AlarmAction::Activate as i32, member_id, alarm };
+        // The write is refused even if the alarm cannot be raised. The next refused write tries again.
+        let _ = member.propose(Some(cluster_caller()), Operation::Alarm(request)).await;
+    }
+    Error::NoSpace
+}

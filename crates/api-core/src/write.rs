@@ -1,0 +1,226 @@
+//! Admits writes. A write waits until it has a [`WritePermit`]: a part of the work in progress, and room below the quota.
+//!
+//! If the cost of a write depends on the stored data, the member measures it first, and adds a margin. The result is the
+//! write's allowance. It goes into the log with the write, so that the apply loop can enforce it.
+
+use super::{Authorized, RepairWait};
+use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::Either;
+use quorate_consensus::api::Refusal;
+use quorate_member::{CallError, WritePermit};
+use quorate_net::fair::{CALL_WORK, Permit, Window};
+use quorate_net::turns;
+use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_proto::quoratepb::Command;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_store::apply::cost::{self, ATTEMPTS_MAX, Cost, WORK_MAX};
+use quorate_store::apply::outcome::{Reply, ReplyBody};
+use quorate_store::auth::Act;
+use quorate_store::error::Error;
+use quorate_store::meta::command::Footprint;
+use quorate_store::meta::quota::stored_bytes;
+use quorate_store::mvcc::scan::SHORT_WORK_MAX;
+use quorate_store::reader::NeededValues;
+use quorate_store::reader::upkeep::Ceiling;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use tokio::time::timeout;
+
+/// The work in progress that each window allows: about 2,000 small puts. That fills the batches of a slow disk, and is
+/// what a write of another connection has to wait for at most.
+const WINDOW_WORK: u64 = 8 << 20;
+/// A write with more work than this is heavy.
+const LIGHT_WORK_MAX: u64 = 64 << 10;
+/// The most work of reading the values for a write on the thread of its connection.
+const READ_AT_ONCE_WORK: u64 = 256 << 10;
+
+/// The windows through which writes enter the log. With one for all, a light write would wait behind the heavy ones of
+/// its own connection, which for a proxy are those of other clients.
+pub(super) struct Windows {
+    light: Window,
+    heavy: Window,
+    /// Leases and administration.
+    vital: Window,
+}
+
+impl Windows {
+    pub(super) fn new() -> Self {
+        let [light, heavy, vital] = [WINDOW_WORK; 3].map(Window::new);
+        Self { light, heavy, vital }
+    }
+
+    fn of(&self, operation: &Operation, work: u64) -> &Window {
+        if work > LIGHT_WORK_MAX {
+            &self.heavy
+        } else if Footprint::of(operation).writes_keys() {
+            &self.light
+        } else {
+            &self.vital
+        }
+    }
+}
+
+impl Authorized {
+    /// Proposes an operation on the client's behalf, and waits for its result. The apply loop authorizes the operation
+    /// again, in log order.
+    ///
+    /// This method and `send` are not `async fn`, in order to keep the future of every put small. An `async fn`
+    /// stores its arguments in its future, so each of the two methods would add the size of an `Operation`.
+    pub fn propose(&self, operation: Operation) -> impl Future<Output = Result<Reply, CallError>> + Send {
+        let needed = NeededValues::of(&operation);
+        if needed.is_some() || cost::needs_allowance(&operation) {
+            Either::Left(Box::pin(self.prepare_and_propose(operation, needed)))
+        } else {
+            Either::Right(self.send(operation, None))
+        }
+    }
+
+    /// Proposes a write that first needs stored values read, or its cost measured, or both.
+    async fn prepare_and_propose(
+        &self,
+        operation: Operation,
+        needed: Option<NeededValues>,
+    ) -> Result<Reply, CallError> {
+        if let Some(needed) = needed {
+            self.ensure_readable(needed).await?;
+        }
+        if cost::needs_allowance(&operation) {
+            return self.propose_measured(Arc::new(operation)).await;
+        }
+        self.send(operation, None).await
+    }
+
+    /// Fails if one of the values is corrupt and no repair comes in time. The values of a reply are read only as far as the
+    /// work of one write allows.
+    async fn ensure_readable(&self, needed: NeededValues) -> Result<(), Error> {
+        let mut repair = RepairWait::default();
+        loop {
+            turns::next(self.connection()).await;
+            let mut read = needed.read(self.reader(), READ_AT_ONCE_WORK);
+            turns::made(if read == Ok(false) { READ_AT_ONCE_WORK } else { CALL_WORK });
+            if read == Ok(false) {
+                let (reader, needed) = (self.reader().clone(), needed.clone());
+                read = self.read_on_blocking_thread(false, move || needed.read(&reader, WORK_MAX)).await;
+            }
+            match read {
+                Err(_) if repair.should_retry(self.reader().repair().awaits_repair()) => repair.wait().await,
+                read => return read.map(drop),
+            }
+        }
+    }
+
+    /// Proposes a write with an allowance, which is an upper bound on its cost. The apply loop refuses the write if the
+    /// stored data has meanwhile grown so that the cost exceeds the allowance. The write is then measured and proposed
+    /// again, up to `ATTEMPTS_MAX` attempts in all.
+    async fn propose_measured(&self, operation: Arc<Operation>) -> Result<Reply, CallError> {
+        for attempt in 0..ATTEMPTS_MAX {
+            let allowance = cost::allowance(self.measure(&operation).await?, attempt);
+            let outcome = self.send(Operation::clone(&operation), Some(allowance)).await;
+            if !matches!(outcome, Err(CallError::Store(Error::OverAllowance))) {
+                return outcome;
+            }
+        }
+        Err(Error::OverAllowance.into())
+    }
+
+    async fn measure(&self, operation: &Arc<Operation>) -> Result<Cost, Error> {
+        // While this thread measures the cost, its other connections have to wait. So it measures only in this
+        // connection's turn, and only up to `SHORT_WORK_MAX`. A more costly write is measured on a blocking thread.
+        turns::next(self.connection()).await;
+        let short = self.cost(operation, SHORT_WORK_MAX);
+        turns::made(short.map_or(SHORT_WORK_MAX, |cost| cost.work));
+
+        let measured = match short {
+            Some(cost) => Some(cost),
+            None => {
+                let (call, operation) = (self.clone(), operation.clone());
+                self.read_on_blocking_thread(false, move || call.cost(&operation, WORK_MAX)).await
+            }
+        };
+
+        self.request.note_txn_work(measured.map_or(WORK_MAX, |cost| cost.work));
+        measured.ok_or(Error::TooCostly)
+    }
+
+    /// Estimates the cost of a write, or returns `None` if the estimated work exceeds `work_max`. If the user may not
+    /// read a stored value, the estimate assumes the largest possible size for it, so as not to reveal the real size.
+    pub fn cost(&self, operation: &Operation, work_max: u64) -> Option<Cost> {
+        let largest = self.gate().message_bytes_max() as u64;
+        self.reader().cost(operation, work_max, &|key| (!self.may_read(key)).then_some(largest))
+    }
+
+    /// Proposes the operation as soon as it has its permit.
+    fn send(&self, operation: Operation, allowance: Option<Cost>) -> impl Future<Output = Result<Reply, CallError>> {
+        let (member, gate) = (self.member(), self.gate());
+        let bytes = allowance.map_or_else(|| stored_bytes(&operation), |allowance| allowance.stored);
+        let work = CALL_WORK + cost::expected_work(&operation, allowance);
+        let window = gate.writes.of(&operation, work);
+        let entered = match (window.try_enter(work), gate.space.try_reserve(member, bytes)) {
+            (Some(work), Some(stored)) => {
+                return Either::Left(self.send_within(WritePermit { work, stored }, operation, allowance));
+            }
+            (entered, _) => entered,
+        };
+
+        Either::Right(Box::pin(async move {
+            let work = match entered {
+                Some(permit) => permit,
+                None => self.enter(window, work).await?,
+            };
+            let stored = gate.space.reserve(member, bytes, || self.ceiling(&operation)).await?;
+            self.send_within(WritePermit { work, stored }, operation, allowance).await
+        }))
+    }
+
+    /// Waits for a part of the window, for as long as the client has time and the member makes progress.
+    async fn enter(&self, window: &Window, work: u64) -> Result<Permit, CallError> {
+        self.gate().metrics.counts.flood_writes.increment();
+        let mut turn = pin!(self.request.in_time(window.enter(self.connection().number().into(), work)));
+        let refusal = loop {
+            let applied = self.reader().applied_index();
+            match timeout(self.member().call_timeout(), &mut turn).await {
+                Ok(Some(permit)) => return Ok(permit),
+                Ok(None) => break CallError::Refused(Refusal::TooManyRequests),
+                Err(_) if self.reader().applied_index() == applied => break CallError::TimedOut,
+                Err(_) => {}
+            }
+        };
+        Err(if self.member().status().leader == 0 { CallError::Refused(Refusal::NoLeader) } else { refusal })
+    }
+
+    fn send_within(
+        &self,
+        permit: WritePermit,
+        operation: Operation,
+        allowance: Option<Cost>,
+    ) -> impl Future<Output = Result<Reply, CallError>> {
+        let member = self.member();
+        let writes_keys = matches!(
+            operation,
+            Operation::Put(_) | Operation::DeleteRange(_) | Operation::Txn(_) | Operation::LeaseRevoke(_)
+        );
+        let author = if writes_keys { self.request.author() } else { Bytes::new() };
+        let command =
+            Command { id: 0, operation: Some(operation), caller: self.who.caller(member.reader()), allowance, author };
+
+        let proposed = member.propose_noted(Some(permit), Some(&self.request.command), command);
+        proposed.inspect(move |outcome| {
+            if let Ok(reply) = outcome {
+                let revision =
+                    if let ReplyBody::V2(change) = &reply.body { change.index.cast_signed() } else { reply.revision };
+                self.request.notes.revision.store(revision, Relaxed);
+            }
+        })
+    }
+
+    fn ceiling(&self, operation: &Operation) -> Ceiling {
+        self.reader().space().ceiling(operation, &|key| self.may_read(key))
+    }
+
+    fn may_read(&self, key: &[u8]) -> bool {
+        let range = RangeRequest { key: Bytes::copy_from_slice(key), ..RangeRequest::default() };
+        self.check(Act::Range(&range)).is_ok()
+    }
+}

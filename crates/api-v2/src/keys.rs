@@ -1,0 +1,311 @@
+//! `/v2/keys`: validates requests in etcd's order, and answers them.
+
+use super::form::Form;
+use super::watch::Right;
+use super::{INSUFFICIENT, JSON, Unread, check_method, collected, json, propose, set_cluster_id, watch};
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
+use http::request::Parts;
+use http::{Method, Response, StatusCode};
+use quorate_api_core::v2_accounts::now_ns;
+use quorate_api_core::{Admission, Authorized, Demand, V2Request};
+use quorate_member::CallError;
+use quorate_net::connection::Sent;
+use quorate_net::grpc::body::ReplyBody;
+use quorate_net::grpc::room::NO_ROOM;
+use quorate_net::grpc::status::Status;
+use quorate_net::reply;
+use quorate_net::turns::{self, LARGE_BYTES};
+use quorate_proto::quoratepb::{V2Change, v2_change};
+use quorate_store::auth::Act;
+use quorate_store::error::Error;
+use quorate_store::v2::{Action, Code, Fault, Image, KEYS, WatchSpec};
+use std::num::NonZeroUsize;
+
+const ETCD_INDEX: HeaderName = HeaderName::from_static("x-etcd-index");
+const RAFT_INDEX: HeaderName = HeaderName::from_static("x-raft-index");
+const RAFT_TERM: HeaderName = HeaderName::from_static("x-raft-term");
+const PREFIX: &[u8] = b"/v2/keys";
+const NS_PER_S: i64 = 1_000_000_000;
+/// A byte of a form or of JSON takes so many times as long as one of a v3 answer.
+const READING_FACTOR: u64 = 4;
+/// A longer answer is written on another thread.
+const SHORT_READ_BYTES_MAX: usize = 2 << 20;
+
+/// A form that is refused: code, message, cause.
+type Refused = (u16, &'static str, String);
+
+/// What a request asks for.
+enum Asked {
+    Read { path: Vec<u8>, recursive: bool, sorted: bool, quorum: bool },
+    Watch(WatchSpec),
+    Change { change: Box<V2Change>, with_nodes: bool },
+}
+
+impl Asked {
+    /// Whether it says that it is about everything below its path, too.
+    fn is_recursive(&self) -> bool {
+        match self {
+            Self::Read { recursive, .. } => *recursive,
+            Self::Watch(spec) => spec.recursive,
+            Self::Change { change, .. } => change.recursive,
+        }
+    }
+}
+
+/// Answers a request; `path` is unescaped and clean.
+pub(super) async fn answer(asker: &V2Request, head: &Parts, body: Sent, path: &[u8]) -> Response<ReplyBody> {
+    if let Some(response) = check_method(&head.method, "HEAD,GET,PUT,POST,DELETE") {
+        return response;
+    }
+    let mut response = match read(asker, head, body, path).await {
+        Ok(asked) => answer_asked(asker, asked, &path[PREFIX.len()..]).await,
+        Err((code, text, cause)) => refuse(StatusCode::BAD_REQUEST, json::failure(code, text, cause.as_bytes(), 0), 0),
+    };
+    set_cluster_id(asker.request().gate(), &mut response);
+    response
+}
+
+async fn answer_asked(asker: &V2Request, asked: Asked, key: &[u8]) -> Response<ReplyBody> {
+    // Permissions that change from here on are judged again.
+    let mark = asker.rights_mark();
+    let Some(call) = asker.authorize_key(key, asked.is_recursive()).await else { return unauthorized() };
+    if let Some(admission) = admit(&call, &asked, key) {
+        if let Err(status) = admission.await {
+            asker.record().note_cause(&status.message);
+            let failure = json::failure(300, "Raft Internal Error", status.message.as_bytes(), 0);
+            return refuse(StatusCode::SERVICE_UNAVAILABLE, failure, 0);
+        }
+
+        // The user may have lost the right while the request waited for a rate.
+        if asker.authorize_key(key, asked.is_recursive()).await.is_none() {
+            return unauthorized();
+        }
+    }
+
+    match asked {
+        Asked::Read { path, recursive, sorted, quorum } => answer_read(&call, &path, recursive, sorted, quorum).await,
+        Asked::Watch(spec) => match watch::begin(&spec, Right { call: call.clone(), key: key.into(), mark }) {
+            Ok((index, body)) => success(&call, index, StatusCode::OK, body),
+            Err(fault) => failure(&fault),
+        },
+        Asked::Change { change, with_nodes } => answer_change(&call, change, with_nodes).await,
+    }
+}
+
+fn unauthorized() -> Response<ReplyBody> {
+    let text = "The request requires user authentication";
+    refuse(StatusCode::UNAUTHORIZED, json::failure(110, text, INSUFFICIENT.as_bytes(), 0), 0)
+}
+
+/// Applies the limits to a request. A key of the v2 tree counts for the prefixes of its path.
+fn admit(call: &Authorized, asked: &Asked, key: &[u8]) -> Option<Admission> {
+    let demand = match asked {
+        Asked::Read { .. } | Asked::Watch(_) => Demand::Read,
+        Asked::Change { change, .. } if change.refresh => Demand::Upkeep,
+        Asked::Change { .. } => Demand::Write,
+    };
+
+    // The key may be a directory, which a read lists and a POST adds to. The byte after the slash ends the range of all keys below it.
+    let with = |last: &[u8]| [key.strip_suffix(b"/").unwrap_or(key), last].concat();
+    let range_end = if asked.is_recursive() { with(b"0") } else { Vec::new() };
+    call.admit_demand(demand, Act::Inspect { key: &with(b"/"), range_end: &range_end })
+}
+
+async fn read(asker: &V2Request, head: &Parts, body: Sent, path: &[u8]) -> Result<Asked, Refused> {
+    let (request, connection) = (asker.request(), asker.request().connection());
+    let invalid_form = |cause: String| (210, "Invalid POST form", cause);
+    let bytes = collected(connection, body, request.gate().limits().request_bytes_max).await;
+    let bytes = bytes.map_err(|unread| match unread {
+        Unread::TooLong => invalid_form("http: POST too large".to_owned()),
+        Unread::Refused(status) => invalid_form(status.message.into_owned()),
+    })?;
+
+    // The values and the path are copied, and wait with the request for its login and its command.
+    let query = head.uri.query().unwrap_or("");
+    let sent_bytes = bytes.len() + query.len() + 2 * path.len();
+    if sent_bytes as u64 >= LARGE_BYTES {
+        turns::next(connection).await;
+        turns::made(READING_FACTOR * sent_bytes as u64);
+    }
+    request.keep(connection.hold_request(sent_bytes).ok_or_else(|| invalid_form(NO_ROOM.message.into_owned()))?);
+
+    let content_type = head.headers.get(CONTENT_TYPE).map(|value| String::from_utf8_lossy(value.as_bytes()));
+    let form = Form::read(&head.method, content_type.as_deref(), query, &bytes).map_err(invalid_form)?;
+    let now_ns = if head.method == Method::GET { 0 } else { asker.now_ns() };
+    ask(&head.method, &form, path, now_ns)
+        .inspect(|asked| asker.record().note_form(bytes.len() + query.len(), asked.is_recursive()))
+}
+
+/// Judges a form's fields in etcd's order. Only changes need the time.
+fn ask(method: &Method, form: &Form, path: &[u8], now_ns: i64) -> Result<Asked, Refused> {
+    let index_refused = |name: &str| (203, "The given index in POST form is not a number", invalid(name));
+    let field_refused = |cause: String| (209, "Invalid field", cause);
+    let number = |name: &str| form.number(name).map_err(|()| index_refused(name));
+    let switch = |name: &str| match form.switch(name) {
+        Ok(value) => Ok(value.unwrap_or(false)),
+        Err(()) => Err(field_refused(invalid(name))),
+    };
+    let optional = |name: &str| form.switch(name).map_err(|()| field_refused(format!("invalid value for {name}")));
+    let prev_index = number("prevIndex")?;
+    let since = number("waitIndex")?;
+    let recursive = switch("recursive")?;
+    let sorted = switch("sorted")?;
+    let wait = switch("wait")?;
+    let dir = switch("dir")?;
+    let quorum = switch("quorum")?;
+    let stream = switch("stream")?;
+    if wait && *method != Method::GET {
+        return Err(field_refused("\"wait\" can only be used with GET requests".to_owned()));
+    }
+    let prev_value = Bytes::copy_from_slice(form.text("prevValue"));
+    if prev_value.is_empty() && form.get("prevValue").is_some() {
+        return Err((201, "PrevValue is Required in POST form", "\"prevValue\" cannot be empty".to_owned()));
+    }
+    let without_value = switch("noValueOnSuccess")?;
+    let ttl_s = if form.text("ttl").is_empty() {
+        None
+    } else {
+        let refused = |()| (202, "The given TTL in POST form is not a number", invalid("ttl"));
+        Some(form.number("ttl").map_err(refused)?)
+    };
+    let prev_exist = optional("prevExist")?;
+    let refresh = optional("refresh")?.unwrap_or(false);
+    if refresh && !form.text("value").is_empty() {
+        return Err((211, "Value provided on refresh", "A value was provided on a refresh".to_owned()));
+    }
+    if refresh && ttl_s.is_none() {
+        return Err((212, "A TTL must be provided on refresh", "No TTL value set".to_owned()));
+    }
+    let path = [KEYS, path[PREFIX.len()..].strip_suffix(b"/").unwrap_or(&path[PREFIX.len()..])].concat();
+    let method = match *method {
+        Method::PUT => v2_change::Method::Put,
+        Method::POST => v2_change::Method::Post,
+        Method::DELETE => v2_change::Method::Delete,
+        // As in etcd, whoever asks the quorum does not wait.
+        _ if wait && !quorum => return Ok(Asked::Watch(WatchSpec { path, recursive, stream, since })),
+        _ => return Ok(Asked::Read { path, recursive, sorted, quorum }),
+    };
+    // As in etcd what overflows is long past, and counts as no time at all.
+    let expiration_ns = ttl_s.map_or(0, |ttl_s| now_ns.wrapping_add(ttl_s.cast_signed().wrapping_mul(NS_PER_S)));
+    let mut change = V2Change {
+        path: path.into(),
+        value: Bytes::copy_from_slice(form.text("value")),
+        dir,
+        recursive,
+        refresh,
+        prev_value,
+        prev_index,
+        prev_exist,
+        expiration_ns,
+        time_ns: now_ns,
+        ..V2Change::default()
+    };
+    change.set_method(method);
+    Ok(Asked::Change { change: Box::new(change), with_nodes: !without_value })
+}
+
+fn invalid(name: &str) -> String {
+    format!("invalid value for \"{name}\"")
+}
+
+async fn answer_read(
+    call: &Authorized,
+    path: &[u8],
+    recursive: bool,
+    sorted: bool,
+    quorum: bool,
+) -> Response<ReplyBody> {
+    if quorum && let Err(error) = call.member().read_barrier().await {
+        return call_failure(error);
+    }
+    turns::next(call.connection()).await;
+    let (index, found) = call.reader().v2().get(path, recursive, now_ns(call.member()));
+    let mut image = match found {
+        Ok(image) => image,
+        Err(fault) => return failure(&fault),
+    };
+
+    let is_long = json::plain_bytes(&image) > SHORT_READ_BYTES_MAX;
+    let mut render = move || {
+        if !sorted {
+            turn(&mut image, index);
+        }
+        json::fits(&image).then(|| json::read(&image))
+    };
+    let text = if is_long { Box::pin(call.read_on_blocking_thread(true, render)).await } else { render() };
+    let Some(text) = text else { return call_failure(Error::AnswerTooLarge.into()) };
+    json::note_made(&text);
+    success(call, index, StatusCode::OK, ReplyBody::Content(text.into()))
+}
+
+/// Has every listing begin somewhere else after each change. Etcd's have no order, and clients rely on that: one that always takes the
+/// last message of a queue (kombu does) would never come to the oldest.
+fn turn(image: &mut Image, index: u64) {
+    if let Some(count) = NonZeroUsize::new(image.children.len()) {
+        // Neighbouring indexes lie far apart when multiplied (Fibonacci hashing).
+        let somewhere = index.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33;
+        image.children.rotate_left(somewhere as usize % count);
+    }
+    image.children.iter_mut().for_each(|child| turn(child, index));
+}
+
+async fn answer_change(call: &Authorized, change: Box<V2Change>, with_nodes: bool) -> Response<ReplyBody> {
+    let answer = match propose(call, change).await {
+        Ok(answer) => answer,
+        Err(error) => return call_failure(error),
+    };
+    match answer.outcome {
+        Ok(event) => {
+            let status = if event.is_creation() { StatusCode::CREATED } else { StatusCode::OK };
+            let is_removal = matches!(event.action, Action::Delete | Action::CompareAndDelete);
+            let text = json::event_in_turn(&event, with_nodes || is_removal, call.connection()).await;
+            success(call, event.index(), status, ReplyBody::Content(text.into()))
+        }
+        Err(fault) => failure(&fault),
+    }
+}
+
+fn success(call: &Authorized, index: u64, status: StatusCode, body: ReplyBody) -> Response<ReplyBody> {
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    // Those below, the cluster's id, and three for browsers.
+    headers.reserve(8);
+    headers.insert(CONTENT_TYPE, JSON);
+    headers.insert(ETCD_INDEX, HeaderValue::from(index));
+    headers.insert(RAFT_INDEX, HeaderValue::from(call.reader().applied_index()));
+    headers.insert(RAFT_TERM, HeaderValue::from(call.reader().applied_term()));
+    response
+}
+
+/// The tree's refusal.
+pub(super) fn failure(fault: &Fault) -> Response<ReplyBody> {
+    let (status, text) = match fault.code {
+        Code::KeyNotFound => (StatusCode::NOT_FOUND, "Key not found"),
+        Code::TestFailed => (StatusCode::PRECONDITION_FAILED, "Compare failed"),
+        Code::NotFile => (StatusCode::FORBIDDEN, "Not a file"),
+        Code::NotDirectory => (StatusCode::BAD_REQUEST, "Not a directory"),
+        Code::NodeExists => (StatusCode::PRECONDITION_FAILED, "Key already exists"),
+        Code::RootReadOnly => (StatusCode::BAD_REQUEST, "Root is read only"),
+        Code::DirectoryNotEmpty => (StatusCode::FORBIDDEN, "Directory not empty"),
+        Code::EventIndexCleared => (StatusCode::BAD_REQUEST, "The event in requested index is outdated and cleared"),
+        Code::TooDeep => (StatusCode::BAD_REQUEST, "Invalid field"),
+        Code::TooManyWatchers => (StatusCode::INTERNAL_SERVER_ERROR, RAFT_INTERNAL),
+    };
+    refuse(status, json::failure(fault.code.number(), text, json::cause(fault), fault.index), fault.index)
+}
+
+const RAFT_INTERNAL: &str = "Raft Internal Error";
+
+fn call_failure(error: CallError) -> Response<ReplyBody> {
+    let text = Status::from(error).message;
+    let body = json::failure(300, RAFT_INTERNAL, text.as_bytes(), 0);
+    refuse(StatusCode::INTERNAL_SERVER_ERROR, body, 0)
+}
+
+fn refuse(status: StatusCode, body: Vec<u8>, index: u64) -> Response<ReplyBody> {
+    let mut response = reply::json(status, body);
+    response.headers_mut().insert(ETCD_INDEX, HeaderValue::from(index));
+    response
+}

@@ -1,0 +1,199 @@
+//! etcd's v2 API on the client port: `/v2/keys` and the other paths below `/v2`.
+//!
+//! The paths, methods, forms and texts are those of etcd 3.4. The tree of keys is in `quorate_store::v2`. Other requests
+//! pay only for one check of their path.
+
+mod accounts;
+mod auth;
+mod form;
+#[cfg(test)]
+mod fuzz;
+#[cfg(test)]
+#[path = "../../../fuzz/mutate.rs"]
+mod fuzz_mutate;
+mod json;
+mod keys;
+mod media;
+mod members;
+mod stats;
+mod watch;
+
+use bytes::{Bytes, BytesMut};
+use form::unescape_path;
+use http::header::HeaderName;
+use http::request::Parts;
+use http::{Method, Request, Response, StatusCode};
+use http_body::Body;
+use http_body_util::Limited;
+use quorate_api_core::{Authorized, Gate, Origin, V2Request};
+use quorate_member::CallError;
+use quorate_net::connection::Sent;
+use quorate_net::grpc::body::ReplyBody;
+use quorate_net::grpc::room::{Arriving, NO_ROOM, TOO_SLOW};
+use quorate_net::grpc::status::Status;
+use quorate_net::load::Opened;
+use quorate_net::reply::{self, JSON, TEXT, method_not_allowed, not_found, refusal};
+use quorate_proto::quoratepb::V2Change;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_store::apply::outcome::ReplyBody as Applied;
+use quorate_store::v2::{ChangeOutcome, clean, clean_url, is_clean};
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::Poll;
+
+const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
+
+/// Whether a path is this module's.
+pub fn is_v2(path: &str) -> bool {
+    path.starts_with("/v2/") || path.starts_with("//") && clean(path.as_bytes()).starts_with(b"/v2/")
+}
+
+/// Answers a request whose path is below `/v2`.
+pub fn answer(
+    gate: &Arc<Gate>,
+    origin: Origin,
+    request: Request<Sent>,
+) -> impl Future<Output = Response<ReplyBody>> + Send {
+    // The future holds the parts only, not the request as well.
+    let (head, body) = request.into_parts();
+    let asker = V2Request::new(gate, origin, &head);
+    async move {
+        let path = unescape_path(head.uri.path()).map(Bytes::from);
+        asker.record().note_path(path.clone().unwrap_or_default());
+
+        let response = match &path {
+            _ if gate.is_quarantined() => refusal(StatusCode::SERVICE_UNAVAILABLE, "etcdserver: corrupt cluster"),
+            None => refusal(StatusCode::BAD_REQUEST, "400 Bad Request"),
+            Some(path) if is_redirected(path) => redirect(&head, path),
+            Some(path) if path == "/v2/keys" || path.starts_with(b"/v2/keys/") => {
+                let response = keys::answer(&asker, &head, body, path).await;
+                asker.finish(response.status());
+                response
+            }
+            Some(path) => match std::str::from_utf8(path) {
+                // In a box, so that the answers about keys are no larger than they need be.
+                Ok(path) => Box::pin(answer_beside_keys(&asker, Request::from_parts(head, body), path)).await,
+                Err(_) => not_found(),
+            },
+        };
+        asker.record().note_response(&response);
+        response
+    }
+}
+
+async fn answer_beside_keys(asker: &V2Request, request: Request<Sent>, path: &str) -> Response<ReplyBody> {
+    let page = match path {
+        "/v2/machines" => None,
+        "/v2/stats/self" => Some(stats::Page::Own),
+        "/v2/stats/leader" => Some(stats::Page::Leader),
+        "/v2/stats/store" => Some(stats::Page::Store),
+        "/v2/members" => return members::answer(asker, request, "").await,
+        _ => {
+            return match (path.strip_prefix("/v2/members/"), path.strip_prefix("/v2/auth/")) {
+                (Some(name), _) => members::answer(asker, request, name).await,
+                (_, Some(rest)) => auth::answer(asker, request, rest).await,
+                _ => not_found(),
+            };
+        }
+    };
+
+    let Some(call) = asker.authorize_page().await else { return unauthorized() };
+    match page {
+        Some(page) => stats::answer(&call, request.method(), page),
+        None => members::machines(&call, request.method()),
+    }
+}
+
+/// Replicates a change of the tree.
+async fn propose(call: &Authorized, change: Box<V2Change>) -> Result<ChangeOutcome, CallError> {
+    match call.propose(Operation::V2Change(change)).await?.body {
+        Applied::V2(answer) => Ok(*answer),
+        _ => Err(CallError::TimedOut),
+    }
+}
+
+/// Why a request's body was not read.
+enum Unread {
+    /// It is longer than its bound, or broke off.
+    TooLong,
+    /// There is no room for it, or it took too long.
+    Refused(Status),
+}
+
+/// A request's body of so many bytes at the most. It is counted until it is dropped.
+async fn collected(connection: &Opened, mut body: Sent, bytes_max: usize) -> Result<Bytes, Unread> {
+    match &mut body {
+        Sent::Whole(bytes) if bytes.len() > bytes_max => Err(Unread::TooLong),
+        Sent::Whole(bytes) => Ok(std::mem::take(bytes)),
+        // In a box: most requests are whole, and do not pay for the room that this takes.
+        Sent::Arriving { .. } => {
+            let bytes = Box::pin(collect(connection, body, bytes_max)).await?;
+            connection.keep_request(bytes).ok_or(Unread::Refused(NO_ROOM))
+        }
+    }
+}
+
+async fn collect(connection: &Opened, body: Sent, bytes_max: usize) -> Result<Bytes, Unread> {
+    let mut body = Limited::new(body, bytes_max);
+    let (mut bytes, mut arriving) = (BytesMut::new(), None::<Arriving>);
+    loop {
+        let next = poll_fn(|cx| match Pin::new(&mut body).poll_frame(cx) {
+            Poll::Ready(frame) => Poll::Ready(Some(frame)),
+            Poll::Pending => arriving.as_mut().map_or(Poll::Pending, |arriving| arriving.poll_late(cx)).map(|()| None),
+        });
+        let Some(frame) = next.await.ok_or(Unread::Refused(TOO_SLOW))? else { return Ok(bytes.freeze()) };
+        if let Ok(data) = frame.map_err(|_| Unread::TooLong)?.into_data() {
+            bytes.extend_from_slice(&data);
+        }
+        if !Arriving::hold_text(&mut arriving, connection, bytes.capacity()) {
+            return Err(Unread::Refused(NO_ROOM));
+        }
+    }
+}
+
+/// As Go's router: a path with empty names or dots is asked for again without them.
+fn is_redirected(path: &[u8]) -> bool {
+    !is_clean(path.strip_suffix(b"/").unwrap_or(path)) && clean_url(path) != path
+}
+
+fn redirect(head: &Parts, path: &[u8]) -> Response<ReplyBody> {
+    let query = head.uri.query().unwrap_or("");
+    reply::redirect(StatusCode::MOVED_PERMANENTLY, &head.method, &form::escape_path(&clean_url(path)), query)
+}
+
+/// `None` when the method is among those allowed.
+fn check_method(method: &Method, allowed: &'static str) -> Option<Response<ReplyBody>> {
+    allowed.split(',').all(|name| name != method.as_str()).then(|| method_not_allowed(Some(allowed)))
+}
+
+/// `{"message":…}`, as everything but keys tells its failures.
+fn message(status: StatusCode, text: &str) -> Response<ReplyBody> {
+    reply::json(status, json::object([("message", Some(json::string(text)))]))
+}
+
+const INSUFFICIENT: &str = "Insufficient credentials";
+
+/// As everything but keys tells that somebody may not.
+fn unauthorized() -> Response<ReplyBody> {
+    message(StatusCode::UNAUTHORIZED, INSUFFICIENT)
+}
+
+fn set_cluster_id(gate: &Gate, response: &mut Response<ReplyBody>) {
+    response.headers_mut().insert(CLUSTER_ID, gate.cluster_id_text.clone());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Every request's answer is a future in a box of its own: what it holds at its largest is paid by each.
+    #[test]
+    fn an_answers_future_stays_small() {
+        fn bytes<A, B, C, F: Future>(_: impl FnOnce(A, B, C) -> F) -> usize {
+            size_of::<F>()
+        }
+        let whole = bytes(|gate: &'static Arc<Gate>, origin, request| answer(gate, origin, request));
+        assert!(whole <= 1_280, "{whole} bytes");
+    }
+}

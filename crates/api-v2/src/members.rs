@@ -1,0 +1,249 @@
+//! `/v2/members` and `/v2/machines`.
+
+use super::{TEXT, Unread, check_method, collected, message, method_not_allowed, set_cluster_id, unauthorized};
+use http::header::CONTENT_TYPE;
+use http::{Method, Request, Response, StatusCode};
+use quorate_api_core::v2_accounts::documents::field;
+use quorate_api_core::{Authorized, V2Request};
+use quorate_api_v3::cluster;
+use quorate_api_v3::gateway::scan;
+use quorate_go_compat::urls::parse as parse_url;
+use quorate_net::connection::Sent;
+use quorate_net::grpc::body::ReplyBody;
+use quorate_net::grpc::status::Status;
+use quorate_net::reply::{self, content};
+use quorate_proto::etcdserverpb::Member;
+use quorate_store::error::Error;
+use serde::Serialize;
+use serde_json::Value;
+
+/// Bytes of a request about members at the most.
+const BODY_BYTES_MAX: usize = 64 << 10;
+
+/// All that etcd tells of what it has no words for.
+pub(super) const INTERNAL: &str = "Internal Server Error";
+
+/// The status and the message of a request that fails.
+type Refusal = (StatusCode, String);
+
+/// A member as the API shows it; the order of the fields is part of the answer.
+#[derive(Serialize)]
+struct Shown {
+    id: String,
+    name: String,
+    #[serde(rename = "peerURLs")]
+    peer_urls: Vec<String>,
+    #[serde(rename = "clientURLs")]
+    client_urls: Vec<String>,
+}
+
+impl From<Member> for Shown {
+    fn from(member: Member) -> Self {
+        let Member { id, name, peer_ur_ls: peer_urls, client_ur_ls: client_urls, .. } = member;
+        Self { id: format!("{id:x}"), name, peer_urls, client_urls }
+    }
+}
+
+#[derive(Serialize)]
+struct List {
+    members: Vec<Shown>,
+}
+
+/// `/v2/machines`.
+pub(super) fn machines(call: &Authorized, method: &Method) -> Response<ReplyBody> {
+    if let Some(response) = check_method(method, "GET,HEAD") {
+        return response;
+    }
+    let members = call.reader().cluster().members();
+    let mut urls: Vec<String> = members.into_iter().flat_map(|member| member.client_ur_ls).collect();
+    urls.sort();
+    content(TEXT, urls.join(", "))
+}
+
+/// `/v2/members` and below; `name` is what follows, "" for the list.
+pub(super) async fn answer(asker: &V2Request, request: Request<Sent>, name: &str) -> Response<ReplyBody> {
+    if let Some(response) = check_method(request.method(), "GET,POST,DELETE,PUT") {
+        return response;
+    }
+    let Some(call) = &asker.authorize_change().await else { return unauthorized() };
+    let answered = match *request.method() {
+        Method::GET => get(call, name),
+        Method::POST => add(call, request).await,
+        _ if name.is_empty() => Ok(method_not_allowed(None)),
+        Method::PUT => update(call, request, name).await,
+        _ => remove(call, name).await,
+    };
+    let mut response = answered.unwrap_or_else(|(status, text)| message(status, &text));
+    set_cluster_id(call.gate(), &mut response);
+    response
+}
+
+/// A document on a line of its own.
+fn line(status: StatusCode, document: &impl Serialize) -> Response<ReplyBody> {
+    reply::json(status, serde_json::to_string(document).expect("strings are JSON") + "\n")
+}
+
+fn get(call: &Authorized, name: &str) -> Result<Response<ReplyBody>, Refusal> {
+    let mut members = call.reader().cluster().members().into_iter();
+    match name {
+        "" => Ok(line(StatusCode::OK, &List { members: members.map(Shown::from).collect() })),
+        "leader" => {
+            let leader = call.member().status().leader;
+            match members.find(|member| member.id == leader) {
+                Some(member) => Ok(line(StatusCode::OK, &Shown::from(member))),
+                None => Err((StatusCode::SERVICE_UNAVAILABLE, "During election".to_owned())),
+            }
+        }
+        _ => Err((StatusCode::NOT_FOUND, "Not found".to_owned())),
+    }
+}
+
+/// The id that a path names.
+fn parse_id(name: &str) -> Result<u64, Refusal> {
+    let digits = Some(name).filter(|name| name.bytes().all(|byte| byte.is_ascii_hexdigit()));
+    digits.and_then(|digits| u64::from_str_radix(digits, 16).ok()).ok_or_else(|| no_such_member(name))
+}
+
+fn no_such_member(name: &str) -> Refusal {
+    (StatusCode::NOT_FOUND, format!("No such member: {name}"))
+}
+
+async fn add(call: &Authorized, request: Request<Sent>) -> Result<Response<ReplyBody>, Refusal> {
+    let urls = peer_urls(call, request).await?;
+    let added = cluster::add(call, urls, cluster::Standing::Voter).await;
+    let (member, _) = added.map_err(|status| refused(0, &status))?;
+    Ok(line(StatusCode::CREATED, &Shown::from(member)))
+}
+
+async fn update(call: &Authorized, request: Request<Sent>, name: &str) -> Result<Response<ReplyBody>, Refusal> {
+    let id = parse_id(name)?;
+    let urls = peer_urls(call, request).await?;
+    if call.reader().cluster().is_removed(id) {
+        return Err((StatusCode::INTERNAL_SERVER_ERROR, INTERNAL.to_owned()));
+    }
+    cluster::update(call, id, urls).await.map_err(|status| refused(id, &status))?;
+    Ok(no_content())
+}
+
+async fn remove(call: &Authorized, name: &str) -> Result<Response<ReplyBody>, Refusal> {
+    let id = parse_id(name)?;
+    match cluster::remove(call, id).await {
+        Ok(_) => Ok(no_content()),
+        Err(_) if call.reader().cluster().is_removed(id) => {
+            Err((StatusCode::GONE, format!("Member permanently removed: {id:x}")))
+        }
+        Err(status) => Err(refused(id, &status)),
+    }
+}
+
+fn no_content() -> Response<ReplyBody> {
+    let mut response = Response::new(ReplyBody::Empty);
+    *response.status_mut() = StatusCode::NO_CONTENT;
+    response
+}
+
+/// Tells a refusal as etcd does: two of them in words, all others as its own failure.
+fn refused(id: u64, status: &Status) -> Refusal {
+    let is = |error: Error| Status::from(error).message == status.message;
+    if is(Error::PeerUrlExists) {
+        (StatusCode::CONFLICT, "membership: peerURL exists".to_owned())
+    } else if is(Error::MemberExists) {
+        (StatusCode::CONFLICT, "membership: ID exists".to_owned())
+    } else if is(Error::MemberNotFound) {
+        no_such_member(&format!("{id:x}"))
+    } else {
+        tracing::warn!(reason = &*status.message, "v2 response error");
+        (StatusCode::INTERNAL_SERVER_ERROR, INTERNAL.to_owned())
+    }
+}
+
+/// The URLs that a request's body names.
+async fn peer_urls(call: &Authorized, request: Request<Sent>) -> Result<Vec<String>, Refusal> {
+    let (parts, body) = request.into_parts();
+    let bad = |text: String| (StatusCode::BAD_REQUEST, text);
+    let given = parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
+    // As etcd reads it: without its parameters, and in small letters only if it has some.
+    let content_type = match given.split_once(';') {
+        Some((kind, _)) => kind.trim().to_lowercase(),
+        None => given.to_owned(),
+    };
+    if content_type != "application/json" {
+        let text = format!("Bad Content-Type {content_type}, accept application/json");
+        return Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
+    }
+    let body = collected(call.connection(), body, BODY_BYTES_MAX).await.map_err(|unread| match unread {
+        Unread::TooLong => bad("http: request body too large".to_owned()),
+        Unread::Refused(status) => bad(status.message.into_owned()),
+    })?;
+    let mut urls = read_urls(&body).map_err(bad)?;
+    for url in &urls {
+        parse_url(url).map_err(bad)?;
+    }
+    urls.sort();
+    Ok(urls)
+}
+
+/// The list of a document, in whatever letters its name is written; at least one entry.
+pub(super) fn read_urls(body: &[u8]) -> Result<Vec<String>, String> {
+    let wrong = |value: &Value, place: &str| {
+        let kind = match value {
+            Value::String(_) => "string",
+            Value::Number(_) => "number",
+            Value::Bool(_) => "bool",
+            Value::Array(_) => "array",
+            _ => "object",
+        };
+        format!("json: cannot unmarshal {kind} into Go {place}")
+    };
+    let document: Value =
+        serde_json::from_slice(body).map_err(|error| scan::fault(body).unwrap_or_else(|| error.to_string()))?;
+    let list = match &document {
+        Value::Null => None,
+        Value::Object(fields) => field(fields, "peerURLs"),
+        other => return Err(wrong(other, "value of type struct { PeerURLs []string \"json:\\\"peerURLs\\\"\" }")),
+    };
+    let entries = match list {
+        None => &[][..],
+        Some(Value::Array(entries)) => entries,
+        Some(other) => return Err(wrong(other, "struct field .peerURLs of type []string")),
+    };
+    let read = |entry: &Value| match entry {
+        Value::String(url) => Ok(url.trim().to_owned()),
+        Value::Null => Ok(String::new()),
+        other => Err(wrong(other, "struct field .peerURLs of type string")),
+    };
+    let urls = entries.iter().map(read).collect::<Result<Vec<_>, _>>()?;
+    if urls.is_empty() { Err("no valid URLs given".to_owned()) } else { Ok(urls) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn documents_are_judged_in_gos_words() {
+        let read = |text: &str| read_urls(text.as_bytes());
+        let urls = Ok(vec!["http://a:1".to_owned(), String::new()]);
+        assert_eq!(read(r#" {"PEERurls":[" http://a:1 ",null],"name":"x"} "#), urls);
+        for (text, want) in [
+            ("", "unexpected end of JSON input"),
+            ("{", "unexpected end of JSON input"),
+            ("x", "invalid character 'x' looking for beginning of value"),
+            ("\n\nx", "invalid character 'x' looking for beginning of value"),
+            ("{\"a\":}", "invalid character '}' looking for beginning of value"),
+            ("{} x", "invalid character 'x' after top-level value"),
+            ("{\"a\":[],}", "invalid character '}' looking for beginning of object key string"),
+            ("{\"a\":[1,]}", "invalid character ']' looking for beginning of value"),
+            ("{'a':1}", "invalid character '\\'' looking for beginning of object key string"),
+            ("{a:1}", "invalid character 'a' looking for beginning of object key string"),
+            ("{\"a\" 1}", "invalid character '1' after object key"),
+            ("{\"a\":1 2}", "invalid character '2' after object key:value pair"),
+            ("[1 2]", "invalid character '2' after array element"),
+            ("null", "no valid URLs given"),
+            ("{\"peerURLs\":{}}", "json: cannot unmarshal object into Go struct field .peerURLs of type []string"),
+            ("{\"peerURLs\":[1]}", "json: cannot unmarshal number into Go struct field .peerURLs of type string"),
+        ] {
+            assert_eq!(read(text), Err(want.to_owned()), "{text}");
+        }
+    }
+}

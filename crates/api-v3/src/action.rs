@@ -1,0 +1,305 @@
+//! Validates each request as etcd does, and names the permission (the `Act`) that it needs before its handler runs.
+//!
+//! Validation has no access to the store. So an error that is returned before authorization cannot reveal stored data.
+
+use super::checks::{check_delete, check_put, check_range, check_size, check_txn, reads_own_copy, writes_nothing};
+use super::cluster::checked_urls;
+use quorate_api_core::auth::Passwords;
+use quorate_api_core::{Freshness, Request};
+use quorate_net::grpc::failure::{KEY_NOT_PROVIDED, MEMBER_BAD_URLS, NAME_TOO_LONG, NOT_FOR_LEARNERS};
+use quorate_net::grpc::status::{Code, Status};
+use quorate_proto::Message;
+use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use quorate_proto::etcdserverpb::{self as pb, DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
+use quorate_proto::method::Method;
+use quorate_proto::quoratepb::{self as own, BackupRequest};
+use quorate_proto::v3electionpb::{CampaignRequest, LeaderKey, LeaderRequest, ProclaimRequest, ResignRequest};
+use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
+use quorate_store::auth::Act;
+use quorate_store::error::Error;
+use quorate_store::meta::lease::LEASE_TTL_S_MAX;
+
+/// Maximum length of a user or role name, in bytes. This is the key size limit of etcd's database; a longer name
+/// crashes an etcd member.
+const NAME_BYTES_MAX: usize = 32_768;
+
+/// A request that has arrived and is not authorized yet.
+pub(super) struct Arrival<'a> {
+    pub(super) request: &'a Request,
+    pub(super) method: Method,
+    /// Size of the request's message as received.
+    pub(super) bytes: usize,
+}
+
+impl Arrival<'_> {
+    fn check_size(&self, message: &impl Message) -> Result<(), Status> {
+        check_size(message, self.bytes, self.request.gate().limits().request_bytes_max)
+    }
+
+    /// Returns the result of `Action::needs` for a request whose permission depends only on its gRPC method.
+    fn by_method(&self, freshness: Freshness) -> Needs<'static> {
+        Ok((Act::Call(self.method), freshness))
+    }
+}
+
+/// The result of validating a request: the `Act` to authorize, and how up to date this member's users and roles must be
+/// for that check. An invalid request gives the error for the client.
+pub(super) type Needs<'a> = Result<(Act<'a>, Freshness), Status>;
+
+/// The request message of a gRPC method.
+pub(super) trait Action: Message + Default {
+    /// Validates the request, and returns what must be authorized before its handler runs.
+    fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_>;
+}
+
+/// Implements `Action` for messages that need no validation and whose permission depends only on their method.
+macro_rules! by_method {
+    ($freshness:ident: $($message:ty),*) => {$(
+        impl Action for $message {
+            fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_> {
+                arrival.by_method(Freshness::$freshness)
+            }
+        }
+    )*};
+}
+
+by_method!(Applied: pb::MemberListRequest, pb::MemberRemoveRequest, pb::MemberUpdateRequest, pb::MemberPromoteRequest);
+by_method!(Applied: pb::StatusRequest, pb::DefragmentRequest, pb::HashRequest, pb::HashKvRequest, pb::SnapshotRequest);
+by_method!(Applied: pb::MoveLeaderRequest, pb::DowngradeRequest, BackupRequest, pb::AuthenticateRequest);
+by_method!(Applied: own::ActivityRequest, own::KillRequest, own::UsageRequest, own::LimitRequest);
+by_method!(Linearizable: pb::AuthStatusRequest, pb::AuthUserListRequest, pb::AuthRoleListRequest);
+by_method!(Provisional: pb::CompactionRequest, pb::AuthEnableRequest, pb::AuthDisableRequest);
+by_method!(Provisional: pb::AuthUserDeleteRequest, pb::AuthUserGrantRoleRequest, pb::AuthUserRevokeRoleRequest);
+by_method!(Provisional: pb::AuthRoleDeleteRequest, pb::AuthRoleGrantPermissionRequest, pb::AuthRoleRevokePermissionRequest);
+
+impl Action for RangeRequest {
+    fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_> {
+        if !self.serializable && arrival.request.gate().is_plain_learner() {
+            return Err(NOT_FOR_LEARNERS);
+        }
+        check_range(self)?;
+        if arrival.method == Method::RangeStream {
+            check_streamable(self)?;
+        }
+
+        Ok((Act::Range(self), if self.serializable { Freshness::Applied } else { Freshness::Linearizable }))
+    }
+}
+
+/// Refuses the options that RangeStream does not support: custom sort orders and revision filters.
+fn check_streamable(request: &RangeRequest) -> Result<(), Status> {
+    let by_key = request.sort_target == SortTarget::Key as i32;
+    if request.sort_order == SortOrder::Descend as i32 || (request.sort_order != SortOrder::None as i32 && !by_key) {
+        return Err(Status::new(Code::Unimplemented, "RangeStream does not support custom sort orders"));
+    }
+
+    let filters =
+        [request.min_mod_revision, request.max_mod_revision, request.min_create_revision, request.max_create_revision];
+    if filters.iter().any(|&revision| revision != 0) {
+        return Err(Status::new(Code::Unimplemented, "RangeStream does not support revision filters"));
+    }
+    Ok(())
+}
+
+impl Action for own::HistoryRequest {
+    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+        inspection(&self.key, b"", self.serializable)
+    }
+}
+
+impl Action for own::BrowseRequest {
+    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+        inspection(&self.key, &self.range_end, self.serializable)
+    }
+}
+
+fn inspection<'a>(key: &'a [u8], range_end: &'a [u8], serializable: bool) -> Needs<'a> {
+    if key.is_empty() {
+        return Err(KEY_NOT_PROVIDED);
+    }
+    Ok((Act::Inspect { key, range_end }, if serializable { Freshness::Applied } else { Freshness::Linearizable }))
+}
+
+impl Action for PutRequest {
+    fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_> {
+        check_put(self)?;
+        arrival.check_size(self)?;
+        Ok((Act::Put(self), Freshness::Provisional))
+    }
+}
+
+impl Action for DeleteRangeRequest {
+    fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_> {
+        check_delete(self)?;
+        arrival.check_size(self)?;
+        Ok((Act::DeleteRange(self), Freshness::Provisional))
+    }
+}
+
+impl Action for TxnRequest {
+    fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_> {
+        check_txn(self, arrival.request.gate().limits().txn_operations_max)?;
+        if !writes_nothing(self) {
+            arrival.check_size(self)?;
+            return Ok((Act::Txn(self), Freshness::Provisional));
+        }
+
+        arrival.request.note_reads_only();
+        Ok((Act::Txn(self), if reads_own_copy(self) { Freshness::Applied } else { Freshness::Linearizable }))
+    }
+}
+
+impl Action for pb::LeaseGrantRequest {
+    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+        if self.ttl > LEASE_TTL_S_MAX {
+            return Err(Error::LeaseTtlTooLarge.into());
+        }
+        Ok((Act::LeaseGrant, Freshness::Provisional))
+    }
+}
+
+impl Action for pb::LeaseRevokeRequest {
+    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+        Ok((Act::LeaseRevoke(self.id), Freshness::Provisional))
+    }
+}
+
+impl Action for pb::LeaseTimeToLiveRequest {
+    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+        Ok((Act::LeaseTimeToLive { id: self.id, keys: self.keys }, Freshness::Linearizable))
+    }
+}
+
+impl Action for pb::LeaseLeasesRequest {
+    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+        Ok((Act::LeaseLeases, Freshness::Linearizable))
+    }
+}
+
+impl Action for pb::MemberAddRequest {
+    fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_> {
+        checked_urls(&self.peer_ur_ls).ok_or(MEMBER_BAD_URLS)?;
+        arrival.by_method(Freshness::Applied)
+    }
+}
+
+impl Action for pb::AlarmRequest {
+    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+        Ok((Act::Alarm(self.action), Freshness::Applied))
+    }
+}
+
+fn check_name(name: &str) -> Result<(), Status> {
+    if name.len() > NAME_BYTES_MAX { Err(NAME_TOO_LONG) } else { Ok(()) }
+}
+
+impl Action for pb::AuthUserAddRequest {
+    fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_> {
+        check_name(&self.name)?;
+        if !self.options.is_some_and(|options| options.no_password) {
+            Passwords::check_length(&self.password)?;
+        }
+        arrival.by_method(Freshness::Provisional)
+    }
+}
+
+impl Action for pb::AuthUserChangePasswordRequest {
+    fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_> {
+        Passwords::check_length(&self.password)?;
+        arrival.by_method(Freshness::Provisional)
+    }
+}
+
+impl Action for pb::AuthRoleAddRequest {
+    fn needs(&self, arrival: &Arrival<'_>) -> Needs<'_> {
+        check_name(&self.name)?;
+        arrival.by_method(Freshness::Provisional)
+    }
+}
+
+impl Action for pb::AuthUserGetRequest {
+    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+        Ok((Act::UserGet(&self.name), Freshness::Linearizable))
+    }
+}
+
+impl Action for pb::AuthRoleGetRequest {
+    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+        Ok((Act::RoleGet(&self.role), Freshness::Linearizable))
+    }
+}
+
+impl Action for LockRequest {
+    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+        Ok((Act::Contend { name: &self.name, lease: self.lease }, Freshness::Provisional))
+    }
+}
+
+impl Action for UnlockRequest {
+    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+        if self.key.is_empty() {
+            return Err(KEY_NOT_PROVIDED);
+        }
+        Ok((Act::Unlock(&self.key), Freshness::Provisional))
+    }
+}
+
+impl Action for CampaignRequest {
+    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+        Ok((Act::Contend { name: &self.name, lease: self.lease }, Freshness::Provisional))
+    }
+}
+
+/// Returns the request's `LeaderKey`, which identifies the winner of an election. Fails if the `LeaderKey` is missing
+/// or its `key` field is empty.
+fn named(leader: Option<&LeaderKey>) -> Result<&LeaderKey, Status> {
+    let leader = leader.ok_or_else(|| Status::new(Code::Unknown, "\"leader\" field must be provided"))?;
+    if leader.key.is_empty() { Err(KEY_NOT_PROVIDED) } else { Ok(leader) }
+}
+
+impl Action for ProclaimRequest {
+    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+        let leader = named(self.leader.as_ref())?;
+        Ok((Act::Proclaim { key: &leader.key, lease: leader.lease }, Freshness::Provisional))
+    }
+}
+
+impl Action for ResignRequest {
+    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+        Ok((Act::Resign(&named(self.leader.as_ref())?.key), Freshness::Provisional))
+    }
+}
+
+impl Action for LeaderRequest {
+    fn needs(&self, _: &Arrival<'_>) -> Needs<'_> {
+        Ok((Act::Observe(&self.name), Freshness::Provisional))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stream_takes_the_order_of_keys_only() {
+        let check = |sort_order: SortOrder, sort_target: SortTarget| {
+            check_streamable(&RangeRequest {
+                sort_order: sort_order as i32,
+                sort_target: sort_target as i32,
+                ..Default::default()
+            })
+        };
+        assert_eq!(check(SortOrder::None, SortTarget::Key), Ok(()));
+        assert_eq!(check(SortOrder::None, SortTarget::Create), Ok(()));
+        assert_eq!(check(SortOrder::Ascend, SortTarget::Key), Ok(()));
+        for (order, target) in [(SortOrder::Descend, SortTarget::Key), (SortOrder::Ascend, SortTarget::Value)] {
+            let status = check(order, target).unwrap_err();
+            assert_eq!(status.message, "RangeStream does not support custom sort orders");
+        }
+        let filtered = RangeRequest { max_create_revision: 1, ..Default::default() };
+        assert_eq!(
+            check_streamable(&filtered),
+            Err(Status::new(Code::Unimplemented, "RangeStream does not support revision filters"))
+        );
+    }
+}

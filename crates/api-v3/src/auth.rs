@@ -1,0 +1,205 @@
+//! The auth service: logins, users and roles (RBAC).
+//!
+//! A password is hashed here, and only its hash is replicated. The store decides who may make a change, and applies it.
+
+use crate::kv::done;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use quorate_api_core::Authorized;
+use quorate_api_core::auth::{ClockReading, Session, TOKEN_KEY_BYTES};
+use quorate_consensus::api::NodeStatus;
+use quorate_net::grpc::request::framed;
+use quorate_net::grpc::status::Status;
+use quorate_proto::etcdserverpb::{
+    AuthEnableRequest, AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleListRequest, AuthRoleListResponse,
+    AuthStatusRequest, AuthStatusResponse, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserGetRequest,
+    AuthUserGetResponse, AuthUserListRequest, AuthUserListResponse, AuthenticateRequest, AuthenticateResponse,
+};
+use quorate_proto::method::Method;
+use quorate_proto::quoratepb::AuthTokenKeySet;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_store::auth::{Act, AuthError, AuthView};
+use quorate_store::error::Error;
+use tokio::time::timeout;
+
+/// The most attempts at a login, if the user's password keeps changing during it.
+const LOG_INS_MAX: usize = 8;
+
+/// Reads users and roles for the act that was authorized.
+fn read<T>(call: &Authorized, act: Act<'_>, read: impl FnOnce(&AuthView) -> Result<T, AuthError>) -> Result<T, Status> {
+    call.confirmed(act, read(&call.reader().access().auth()).map_err(Error::Auth))
+}
+
+fn header(call: &Authorized) -> Option<quorate_proto::etcdserverpb::ResponseHeader> {
+    Some(call.header(call.reader().revision()))
+}
+
+pub(super) fn status(call: &Authorized, _: AuthStatusRequest) -> Result<Bytes, Status> {
+    let seen = |view: &AuthView| Ok((view.enabled(), view.revision()));
+    let (enabled, auth_revision) = read(call, Act::Call(Method::AuthStatus), seen)?;
+    Ok(framed(&AuthStatusResponse { header: header(call), enabled, auth_revision }))
+}
+
+/// Checks a password and issues a token.
+pub(super) async fn authenticate(call: &Authorized, mut request: AuthenticateRequest) -> Result<Bytes, Status> {
+    // Who looks for the cause must get in where nobody leads. A token says as of when its password was right, so one that was
+    // changed elsewhere opens nothing but this member, and that only until it hears of the change.
+    tokio::select! {
+        biased;
+        confirmed = call.member().read_barrier() => confirmed?,
+        () = without_leader(call) => {}
+    }
+    for _ in 0..LOG_INS_MAX {
+        let checked = check_password(call, &request).await?;
+        if call.authenticator().tokens.need_key() {
+            provide_token_key(call).await?;
+        }
+        let view = call.reader().access().auth();
+        let current = view.user(&request.name).is_some_and(|user| user.identity_revision() == checked);
+        if !view.enabled() || !current {
+            tracing::info!("revision when password checked became stale; retrying");
+            continue;
+        }
+        let session = Session { name: std::mem::take(&mut request.name).into(), revision: view.revision() };
+        let token = call.authenticator().tokens.issue(view.token_key(), &session, ClockReading::now(call.member()))?;
+        return Ok(framed(&AuthenticateResponse { header: header(call), token }));
+    }
+    Err(AuthError::AuthOldRevision.into())
+}
+
+/// Returns when nobody has led for an election timeout.
+async fn without_leader(call: &Authorized) {
+    let mut newest = call.member().subscribe_status();
+    let is_led = |status: &NodeStatus| status.leader != 0;
+    loop {
+        // The sender lives as long as the process.
+        let _ = newest.wait_for(|status| !is_led(status)).await;
+        if timeout(call.gate().settings.election_timeout, newest.wait_for(is_led)).await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Whether the password is the user's. Answers the revision of the identity that it proves.
+async fn check_password(call: &Authorized, request: &AuthenticateRequest) -> Result<u64, Status> {
+    let view = call.reader().access().auth();
+    if !view.enabled() {
+        return Err(AuthError::AuthNotEnabled.into());
+    }
+    let user = view.user(&request.name);
+    let failed = |error: AuthError| {
+        tracing::warn!(user = request.name.as_str(), error = %error, "invalid authentication was requested");
+        Status::from(error)
+    };
+    if user.is_some_and(|user| user.no_password()) {
+        return Err(failed(AuthError::NoPasswordUser));
+    }
+    let hash = user.map(|user| &user.password_hash()[..]);
+    let passwords = &call.authenticator().passwords;
+    let matches = passwords.verify(call.connection().number(), &request.name, hash, request.password.clone()).await?;
+    match user {
+        Some(user) if matches => Ok(user.identity_revision()),
+        _ => Err(failed(AuthError::AuthFailed)),
+    }
+}
+
+/// Sees to it that the cluster has a key for its tokens: the first one that is proposed stands.
+async fn provide_token_key(call: &Authorized) -> Result<(), Status> {
+    if call.reader().access().auth().token_key().is_some() {
+        return Ok(());
+    }
+    let key: [u8; TOKEN_KEY_BYTES] = rand::random();
+    let command = Operation::AuthTokenKeySet(AuthTokenKeySet { key: key.to_vec().into() });
+    call.propose(command).await?;
+    Ok(())
+}
+
+/// A password's hash as it is replicated.
+async fn hashed(call: &Authorized, password: &mut String) -> Result<String, Status> {
+    let hash = call.authenticator().passwords.hash(std::mem::take(password)).await?;
+    Ok(STANDARD.encode(hash))
+}
+
+pub(super) async fn user_add(call: &Authorized, mut request: AuthUserAddRequest) -> Result<Bytes, Status> {
+    if request.options.is_some_and(|options| options.no_password) {
+        request.password.clear();
+    } else {
+        request.hashed_password = hashed(call, &mut request.password).await?;
+    }
+    change(call, Operation::AuthUserAdd(request)).await
+}
+
+pub(super) async fn user_change_password(
+    call: &Authorized,
+    mut request: AuthUserChangePasswordRequest,
+) -> Result<Bytes, Status> {
+    // As in etcd, an empty password is none: nobody logs in with it.
+    if !request.password.is_empty() {
+        request.hashed_password = hashed(call, &mut request.password).await?;
+    }
+    change(call, Operation::AuthUserChangePassword(request)).await
+}
+
+/// What the log says of a change, since who changed may be asked for later: the text, the user and the role, as etcd has them.
+fn logged(operation: &Operation) -> (&'static str, &str, &str) {
+    match operation {
+        Operation::AuthEnable(_) => ("enabled authentication", "", ""),
+        Operation::AuthDisable(_) => ("disabled authentication", "", ""),
+        Operation::AuthUserAdd(request) => ("added a user", &request.name, ""),
+        Operation::AuthUserDelete(request) => ("deleted a user", &request.name, ""),
+        Operation::AuthUserChangePassword(request) => ("changed a password of a user", &request.name, ""),
+        Operation::AuthUserGrantRole(request) => ("granted a role to a user", &request.user, &request.role),
+        Operation::AuthUserRevokeRole(request) => ("revoked a role from a user", &request.name, &request.role),
+        Operation::AuthRoleAdd(request) => ("created a role", "", &request.name),
+        Operation::AuthRoleDelete(request) => ("deleted a role", "", &request.role),
+        Operation::AuthRoleGrantPermission(request) => ("granted/updated a permission to a user", "", &request.name),
+        Operation::AuthRoleRevokePermission(request) => ("revoked a permission on range", "", &request.role),
+        _ => ("changed authentication", "", ""),
+    }
+}
+
+/// Any change that answers with its header only.
+pub(super) async fn change(call: &Authorized, operation: Operation) -> Result<Bytes, Status> {
+    let (text, user, role) = logged(&operation);
+    let (user, role) = (user.to_owned(), role.to_owned());
+    let applied = call.propose(operation).await?;
+    tracing::info!("user-name" = user, "role-name" = role, "{text}");
+    Ok(done(call, &applied))
+}
+
+pub(super) async fn enable(call: &Authorized, request: AuthEnableRequest) -> Result<Bytes, Status> {
+    let reply = change(call, Operation::AuthEnable(request)).await?;
+
+    // With the key in place, even the first login needs no quorum. If this fails, that login proposes one.
+    if call.authenticator().tokens.need_key() {
+        let _ = provide_token_key(call).await;
+    }
+    Ok(reply)
+}
+
+pub(super) fn user_get(call: &Authorized, request: &AuthUserGetRequest) -> Result<Bytes, Status> {
+    let seen =
+        |view: &AuthView| view.user(&request.name).map(|user| user.roles().to_vec()).ok_or(AuthError::UserNotFound);
+    let roles = read(call, Act::UserGet(&request.name), seen)?;
+    Ok(framed(&AuthUserGetResponse { header: header(call), roles }))
+}
+
+pub(super) fn user_list(call: &Authorized, _: AuthUserListRequest) -> Result<Bytes, Status> {
+    let seen = |view: &AuthView| Ok(view.users().map(|(name, _)| name.to_owned()).collect());
+    let users = read(call, Act::Call(Method::UserList), seen)?;
+    Ok(framed(&AuthUserListResponse { header: header(call), users }))
+}
+
+pub(super) fn role_get(call: &Authorized, request: &AuthRoleGetRequest) -> Result<Bytes, Status> {
+    let seen =
+        |view: &AuthView| view.role(&request.role).map(|role| role.shown(&request.role)).ok_or(AuthError::RoleNotFound);
+    let perm = read(call, Act::RoleGet(&request.role), seen)?;
+    Ok(framed(&AuthRoleGetResponse { header: header(call), perm }))
+}
+
+pub(super) fn role_list(call: &Authorized, _: AuthRoleListRequest) -> Result<Bytes, Status> {
+    let seen = |view: &AuthView| Ok(view.roles().map(|(name, _)| name.to_owned()).collect());
+    let roles = read(call, Act::Call(Method::RoleList), seen)?;
+    Ok(framed(&AuthRoleListResponse { header: header(call), roles }))
+}

@@ -1,0 +1,61 @@
+//! `quorate ctl backup`: reports the status of the continuous backup, and starts, changes or stops it.
+
+use bytes::Bytes;
+use quorate_api_core::Authorized;
+use quorate_backup::health::Health;
+use quorate_backup_uploader::Refusal;
+use quorate_net::grpc::request::framed;
+use quorate_net::grpc::status::{Code, Status};
+use quorate_proto::quoratepb::backup_request::Action;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::{BackupRequest, BackupResponse, BackupState};
+
+/// Carries a request out.
+pub(super) async fn backup(call: &Authorized, request: BackupRequest) -> Result<Bytes, Status> {
+    let handle = call.member();
+    handle.read_barrier().await?;
+    let action = request.action();
+    // A change of the backup is finished even if its client gives up, as one of release 0.2.0 does after 5 s.
+    let shortfall = match action {
+        Action::Status => None,
+        Action::Start | Action::Stop => {
+            let ordered = tokio::spawn(order(call.clone(), request)).await;
+            ordered.map_err(|error| Status::new(Code::Internal, format!("quorate: {error}")))??
+        }
+    };
+
+    let view = handle.reader().backup();
+    let Health { problem, warnings, waiting_s } = quorate_backup_uploader::health(handle, &view);
+    let unix_s = quorate_backup_uploader::unix_s(handle);
+    let waiting = view.running().filter(|(_, mark)| !view.is_covered_by(mark));
+    let (waiting_entries, waiting_since_unix_s) =
+        waiting.map_or((0, 0), |(_, mark)| (view.applied.index.saturating_sub(mark.index).max(1), unix_s - waiting_s));
+
+    // Clients of every release fail if the mark has a problem.
+    let BackupState { series, mut mark, .. } = view.state;
+    if let Some(mark) = &mut mark {
+        mark.problem = if action == Action::Status { problem } else { shortfall }.unwrap_or_default();
+        mark.tokens.clear();
+    }
+    let state = Some(BackupState { series, mark, ..BackupState::default() });
+    Ok(framed(&BackupResponse { state, waiting_entries, waiting_since_unix_s, unix_s, warnings }))
+}
+
+/// Starts or stops. Returns what falls short although that was done.
+async fn order(call: Authorized, request: BackupRequest) -> Result<Option<String>, Status> {
+    let backup = call.backup();
+    let wanted = if request.action() == Action::Stop {
+        quorate_backup_uploader::stop(backup).await
+    } else {
+        quorate_backup_uploader::start(backup, request).await
+    };
+    let (series, shortfall) = wanted.map_err(|refusal| match refusal {
+        Refusal::Invalid(text) => Status::new(Code::InvalidArgument, format!("quorate: {text}")),
+        Refusal::Impossible(text) => Status::new(Code::FailedPrecondition, format!("quorate: {text}")),
+        Refusal::Call(error) => error.into(),
+    })?;
+
+    call.propose(Operation::BackupSeries(Box::new(series))).await?;
+    backup.wake();
+    Ok(shortfall)
+}

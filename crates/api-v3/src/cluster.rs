@@ -1,0 +1,335 @@
+//! The cluster service, which lists and changes the members.
+//!
+//! This module makes the checks of `--strict-reconfig-check`, which depend on which members are connected or have ever
+//! started. Checks that depend only on the member table are made when the change is applied, on every member alike.
+
+use crate::kv::unexpected;
+use bytes::Bytes;
+use quorate_api_core::Authorized;
+use quorate_datadir::member_ids::added_member_id;
+use quorate_go_compat::urls::parse as parse_url;
+use quorate_net::grpc::failure::{LEARNER_NOT_READY, MEMBER_BAD_URLS, UNHEALTHY};
+use quorate_net::grpc::request::framed;
+use quorate_net::grpc::status::Status;
+use quorate_proto::etcdserverpb::{
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
+    MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
+    ResponseHeader,
+};
+use quorate_proto::quoratepb::MemberChange;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::member_change::Action;
+use quorate_store::apply::outcome::ReplyBody;
+use quorate_store::error::Error;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// A connection counts when it stands for so long, as in etcd.
+const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(super) async fn member_list(call: &Authorized, request: MemberListRequest) -> Result<Bytes, Status> {
+    if request.linearizable {
+        call.member().read_barrier().await?;
+    }
+    Ok(framed(&MemberListResponse { header: header(call), members: call.reader().cluster().members() }))
+}
+
+/// Answers about members have no revision in their header.
+fn header(call: &Authorized) -> Option<ResponseHeader> {
+    Some(call.header(0))
+}
+
+/// The log names the caller, but does not authorize it again, as in etcd.
+async fn change(call: &Authorized, change: MemberChange) -> Result<Vec<Member>, Status> {
+    match call.propose(Operation::MemberChange(change)).await?.body {
+        ReplyBody::Members(members) => Ok(members),
+        body => Err(unexpected(&body)),
+    }
+}
+
+fn change_of(action: Action, member: Member) -> MemberChange {
+    MemberChange { member: Some(member), action: action as i32, ..MemberChange::default() }
+}
+
+pub(super) async fn member_add(call: &Authorized, request: MemberAddRequest) -> Result<Bytes, Status> {
+    let peer_urls = checked_urls(&request.peer_ur_ls).ok_or(MEMBER_BAD_URLS)?;
+    let standing = match (request.replaces, request.auto_promote, request.is_learner) {
+        (0, false, false) => Standing::Voter,
+        (0, false, true) => Standing::Learner,
+        (0, true, _) => Standing::Candidate,
+        (voter, ..) => Standing::Replaces(voter),
+    };
+    let (member, members) = add(call, peer_urls, standing).await?;
+    Ok(framed(&MemberAddResponse { header: header(call), member: Some(member), members }))
+}
+
+/// The initial role of a new member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// It has a vote at once.
+    Voter,
+    /// It learns until somebody promotes it.
+    Learner,
+    /// It learns until it has caught up.
+    Candidate,
+    /// The same, and then this voter goes.
+    Replaces(u64),
+}
+
+/// Adds a member with checked URLs: the member, and all members.
+pub async fn add(
+    call: &Authorized,
+    peer_urls: Vec<String>,
+    standing: Standing,
+) -> Result<(Member, Vec<Member>), Status> {
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let member = Member {
+        id: added_member_id(&peer_urls, since_epoch.as_secs()),
+        peer_ur_ls: peer_urls,
+        is_learner: standing != Standing::Voter,
+        ..Member::default()
+    };
+    let replaces = if let Standing::Replaces(voter) = standing { voter } else { 0 };
+    if call.gate().settings.strict_reconfig {
+        Quorum(call).has_source(member.id)?;
+        match replaces {
+            0 => Quorum(call).may_add(&member)?,
+            voter => Quorum(call).may_replace(voter)?,
+        }
+    }
+    let learners_max = call.gate().settings.learners_max;
+    let members = change(
+        call,
+        MemberChange {
+            learners_max: if replaces == 0 {
+                learners_max
+            } else {
+                call.reader().cluster().membership().room_for_candidate(learners_max)
+            },
+            auto_promote: matches!(standing, Standing::Candidate | Standing::Replaces(_)),
+            replaces,
+            ..change_of(Action::Add, member.clone())
+        },
+    )
+    .await?;
+    Ok((member, members))
+}
+
+pub(super) async fn member_remove(call: &Authorized, request: MemberRemoveRequest) -> Result<Bytes, Status> {
+    let members = remove(call, request.id).await?;
+    Ok(framed(&MemberRemoveResponse { header: header(call), members }))
+}
+
+/// Removes a member: those who are left.
+pub async fn remove(call: &Authorized, id: u64) -> Result<Vec<Member>, Status> {
+    if call.gate().settings.strict_reconfig {
+        Quorum(call).may_remove(id)?;
+    }
+    let removal = change(call, change_of(Action::Remove, Member { id, ..Member::default() }));
+
+    // The others may drop this member before it hears that its own removal is committed. They then tell it at its next attempt.
+    let peers = call.peers().config();
+    tokio::select! {
+        biased;
+        members = removal => members,
+        () = peers.removal.posted(), if id == peers.member_id => {
+            Ok(call.reader().cluster().members().into_iter().filter(|member| member.id != id).collect())
+        }
+    }
+}
+
+pub(super) async fn member_update(call: &Authorized, request: MemberUpdateRequest) -> Result<Bytes, Status> {
+    let is_known = call.reader().cluster().members().iter().any(|member| member.id == request.id);
+    // etcd takes anything, and ends when it then cannot connect to it.
+    let peer_ur_ls = match checked_urls(&request.peer_ur_ls) {
+        Some(urls) => urls,
+        None if is_known => return Err(MEMBER_BAD_URLS),
+        None => Vec::new(),
+    };
+    let members = update(call, request.id, peer_ur_ls).await?;
+    Ok(framed(&MemberUpdateResponse { header: header(call), members }))
+}
+
+/// Gives a member other URLs, which were checked: all members.
+pub async fn update(call: &Authorized, id: u64, peer_urls: Vec<String>) -> Result<Vec<Member>, Status> {
+    change(call, change_of(Action::Update, Member { id, peer_ur_ls: peer_urls, ..Member::default() })).await
+}
+
+pub(super) async fn member_promote(call: &Authorized, request: MemberPromoteRequest) -> Result<Bytes, Status> {
+    let promoted = promote(call, request.id).await;
+    match &promoted {
+        Ok(_) => call.gate().metrics.counts.learner_promotions.increment(),
+        Err(refusal) => {
+            if refusal.message == LEARNER_NOT_READY.message {
+                tracing::warn!(
+                    "member-id" = format!("{:x}", request.id),
+                    "rejecting promote learner: learner is not ready"
+                );
+            }
+            call.gate().metrics.refused_promotions.count(&refusal.message);
+        }
+    }
+    Ok(framed(&MemberPromoteResponse { header: header(call), members: promoted? }))
+}
+
+async fn promote(call: &Authorized, id: u64) -> Result<Vec<Member>, Status> {
+    if call.gate().settings.strict_reconfig {
+        Quorum(call).may_promote(id)?;
+    }
+    change(call, change_of(Action::Promote, Member { id, ..Member::default() })).await
+}
+
+/// Sorted, each once; `None` when there is none, or one that etcd does not take.
+pub(super) fn checked_urls(urls: &[String]) -> Option<Vec<String>> {
+    let mut checked = Vec::with_capacity(urls.len());
+    for url in urls {
+        let url = url.trim().to_owned();
+        parse_url(&url).ok()?;
+        checked.push(url);
+    }
+    checked.sort();
+    (!checked.is_empty()).then_some(checked)
+}
+
+/// How many of `members` a quorum takes.
+fn quorum(members: usize) -> usize {
+    members / 2 + 1
+}
+
+/// A member that told its name has been started.
+fn count_started<'a>(members: impl Iterator<Item = &'a Member>) -> usize {
+    members.filter(|member| !member.name.is_empty()).count()
+}
+
+/// The checks of `--strict-reconfig-check`.
+struct Quorum<'a>(&'a Authorized);
+
+impl Quorum<'_> {
+    fn voters(&self) -> Vec<Member> {
+        self.0.reader().cluster().members().into_iter().filter(|member| !member.is_learner).collect()
+    }
+
+    /// Voters that this member is connected to for long enough, itself among them.
+    fn count_connected(&self, voters: &[Member]) -> usize {
+        let own_id = self.0.member().identity().member_id;
+        let is_connected = |id: u64| {
+            id == own_id || self.0.peers().active_since(id).is_some_and(|since| since.elapsed() > HEALTH_INTERVAL)
+        };
+        voters.iter().filter(|voter| is_connected(voter.id)).count()
+    }
+
+    /// The cluster with the new member, which counts as down, must not lose its quorum.
+    fn may_add(&self, added: &Member) -> Result<(), Status> {
+        let voters = self.voters();
+        let started = count_started(voters.iter());
+        let is_first_addition = started == 1 && voters.len() == 1;
+        if !added.is_learner && !is_first_addition && started < quorum(voters.len() + 1) {
+            return Err(self.too_few_started("member add", added.id));
+        }
+        if voters.len() > 1 && self.count_connected(&voters) < quorum(voters.len() + 1) {
+            return Err(self.too_few_connected("member add", added.id, "majority"));
+        }
+        Ok(())
+    }
+
+    /// The number of voters stays, and the new one votes only while it is there: so it is enough that there is a quorum.
+    fn may_replace(&self, id: u64) -> Result<(), Status> {
+        let voters = self.voters();
+        if self.count_connected(&voters) < quorum(voters.len()) {
+            return Err(self.too_few_connected("member replace", id, "majority"));
+        }
+        Ok(())
+    }
+
+    /// A new member needs one with intact data. Otherwise both would wait for a repair from each other.
+    fn has_source(&self, id: u64) -> Result<(), Status> {
+        if self
+            .0
+            .reader()
+            .cluster()
+            .members()
+            .iter()
+            .all(|member| self.0.reader().health().has_corrupt_alarm(member.id))
+        {
+            let reason = "no member has intact data to send: use `quorate utl recover`, or restore a backup";
+            self.log_refusal("member add", id, "not enough healthy members", reason);
+            return Err(Error::Corrupt.into());
+        }
+        Ok(())
+    }
+
+    /// The cluster without the member must not lose its quorum.
+    fn may_remove(&self, id: u64) -> Result<(), Status> {
+        let members = self.0.reader().cluster().members();
+        let mut others = members.iter().filter(|member| member.id != id).peekable();
+        let may_have_data = count_started(members.iter().filter(|member| member.id == id)) > 0;
+        if may_have_data
+            && others.peek().is_some()
+            && others.all(|other| self.0.reader().health().has_corrupt_alarm(other.id))
+        {
+            let reason =
+                "it is the only member whose data is right: wait until the others have repaired theirs from it";
+            self.log_refusal("member remove", id, "not enough healthy members", reason);
+            return Err(UNHEALTHY);
+        }
+        if members.iter().any(|member| member.id == id && member.is_learner) {
+            return Ok(());
+        }
+        let voters = self.voters();
+        let others = || voters.iter().filter(|voter| voter.id != id);
+        if count_started(others()) < quorum(others().count()) {
+            return Err(self.too_few_started("member remove", id));
+        }
+        // Whoever is down is no part of the quorum that works.
+        if id != self.0.member().identity().member_id && self.0.peers().active_since(id).is_none() {
+            return Ok(());
+        }
+        if self.count_connected(&voters) < 1 + quorum(voters.len() - 1) {
+            return Err(self.too_few_connected("member remove", id, "all"));
+        }
+        Ok(())
+    }
+
+    /// The learner counts as started; whether it is ready only the leader knows.
+    fn may_promote(&self, id: u64) -> Result<(), Status> {
+        let voters = self.voters();
+        let is_learner = self.0.reader().cluster().members().iter().any(|member| member.id == id && member.is_learner);
+        if is_learner && count_started(voters.iter()) + 1 < quorum(voters.len() + 1) {
+            return Err(self.too_few_started("member promote", id));
+        }
+        Ok(())
+    }
+
+    fn too_few_started(&self, request: &str, id: u64) -> Status {
+        self.log_refusal(request, id, "not enough healthy members", "start the members that were added before");
+        Error::NotEnoughStartedMembers.into()
+    }
+
+    fn too_few_connected(&self, request: &str, id: u64, needed: &str) -> Status {
+        let cause = format!("local member has not been connected to {needed} peers, reconfigure breaks active quorum");
+        self.log_refusal(request, id, &cause, "connections count after 5 s: wait, or start the members that are down");
+        UNHEALTHY
+    }
+
+    fn log_refusal(&self, request: &str, id: u64, cause: &str, reason: &str) {
+        tracing::warn!(
+            "local-member-id" = format!("{:x}", self.0.member().identity().member_id),
+            "requested-member-id" = format!("{id:x}"),
+            reason,
+            "rejecting {request} request; {cause}"
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_are_judged_as_in_etcd() {
+        let checked = |urls: &[&str]| checked_urls(&urls.iter().map(|&url| url.to_owned()).collect::<Vec<_>>());
+        assert_eq!(checked(&["http://b:2", "http://a:1"]), Some(vec!["http://a:1".into(), "http://b:2".into()]));
+        for refused in [&[][..], &[""], &["nonsense"], &["127.0.0.1:1"], &["http://127.0.0.1"], &["http://a:1/path"]] {
+            assert_eq!(checked(refused), None, "{refused:?}");
+        }
+    }
+}

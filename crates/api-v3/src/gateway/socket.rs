@@ -1,0 +1,316 @@
+//! The gateway over WebSocket: what the client says is the request's body, message by message, and each line of the answer
+//! is a message.
+//!
+//! As etcd serves it: whatever the path, the request is a POST, and since a browser can't set headers, the token comes as
+//! the subprotocol `Bearer, TOKEN` or in the cookie `token`. The connection ends with the answer. Invariant: neither side's
+//! messages are ever whole in memory here but for a client's, which are bounded.
+
+#[cfg(test)]
+mod fuzz;
+
+use super::answer;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
+use futures::stream::{SplitSink, SplitStream, poll_fn};
+use futures::{SinkExt, StreamExt};
+use http::header::{
+    AUTHORIZATION, CONNECTION, COOKIE, HeaderMap, HeaderName, HeaderValue, ORIGIN, REFERER, SEC_WEBSOCKET_ACCEPT,
+    SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, SEC_WEBSOCKET_VERSION, UPGRADE,
+};
+use http::{Method, Request, Response, StatusCode, Version};
+use http_body::{Body, Frame};
+use http_body_util::{BodyExt, StreamBody};
+use quorate_api_core::{Gate, Origin};
+use quorate_net::grpc::body::{Duplex, ReplyBody};
+use quorate_net::load::Opened;
+use quorate_net::reply::refusal;
+use quorate_net::routes;
+use quorate_proto::method::Kind;
+use ring::digest;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::error::Error;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
+use tokio_tungstenite::tungstenite::protocol::frame::{CloseFrame, Frame as SocketFrame};
+use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
+
+/// A client's message may be so long. What streams are asked is short; and what arrives takes no room that is counted.
+const MESSAGE_BYTES_MAX: usize = 64 << 10;
+
+/// Of what follows behind a message that is too long, so much is passed over, and for so long, while the client learns why.
+const REST_BYTES_MAX: u64 = 16 << 20;
+const REST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Read at once, bytes: what a connection costs while it rests.
+const READ_BYTES: usize = 1 << 10;
+
+/// What a server adds to a client's key before it hashes it (RFC 6455).
+const KEY_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+
+type Socket = WebSocketStream<Box<dyn Duplex>>;
+
+/// Whether a request wants to go on as a WebSocket.
+pub fn is_asked_for(headers: &HeaderMap) -> bool {
+    lists(headers, CONNECTION, "upgrade") && lists(headers, UPGRADE, "websocket")
+}
+
+fn lists(headers: &HeaderMap, name: HeaderName, word: &str) -> bool {
+    let texts = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
+    texts.flat_map(|text| text.split(',')).any(|listed| listed.trim().eq_ignore_ascii_case(word))
+}
+
+/// Answers a request that [asks](is_asked_for) for a WebSocket under a path of the gateway.
+pub fn open<B: Body>(gate: &Arc<Gate>, origin: Origin, path: &str, request: &Request<B>) -> Response<ReplyBody> {
+    let accept = match accept_key(request) {
+        Ok(accept) => accept,
+        Err(status) => {
+            let text = status.canonical_reason().unwrap_or_default();
+            let mut response = refusal(status, format!("{text}\n"));
+            response.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
+            return response;
+        }
+    };
+    let mut asked = Request::new(());
+    *asked.method_mut() = Method::POST;
+    *asked.headers_mut() = headers_of_call(request.headers());
+    let (gate, path) = (gate.clone(), path.to_owned());
+    let mut response = Response::new(ReplyBody::Switched(Box::new(move |connection| {
+        Box::pin(converse(gate, origin, path, asked, connection))
+    })));
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let headers = response.headers_mut();
+    headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+    headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(SEC_WEBSOCKET_ACCEPT, accept);
+    if protocol(request.headers()).is_some_and(|protocol| protocol.starts_with("Bearer")) {
+        headers.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("Bearer"));
+    }
+    response
+}
+
+/// What proves to the client that its key was read, or why its handshake is none.
+fn accept_key<B: Body>(request: &Request<B>) -> Result<HeaderValue, StatusCode> {
+    if request.method() != Method::GET {
+        return Err(StatusCode::METHOD_NOT_ALLOWED);
+    }
+    let key = request.headers().get(SEC_WEBSOCKET_KEY).map_or(&b""[..], HeaderValue::as_bytes);
+    let is_key = BASE64.decode(key).is_ok_and(|bytes| bytes.len() == 16);
+    let speaks = lists(request.headers(), SEC_WEBSOCKET_VERSION, "13");
+    if !is_key || !speaks || request.version() != Version::HTTP_11 || !request.body().is_end_stream() {
+        return Err(StatusCode::BAD_REQUEST);
+    }
+    let hash = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, &[key, KEY_SUFFIX].concat());
+    Ok(HeaderValue::try_from(BASE64.encode(hash)).expect("base64 is text"))
+}
+
+fn protocol(headers: &HeaderMap) -> Option<&str> {
+    headers.get(SEC_WEBSOCKET_PROTOCOL)?.to_str().ok()
+}
+
+/// What the call is told of the handshake: whose it is, and where the page comes from.
+fn headers_of_call(headers: &HeaderMap) -> HeaderMap {
+    let mut told = HeaderMap::new();
+    for name in [ORIGIN, REFERER] {
+        if let Some(value) = headers.get(&name) {
+            told.insert(name, value.clone());
+        }
+    }
+    let listed = protocol(headers).filter(|protocol| !protocol.is_empty()).map(|protocol| {
+        protocol.split_once("Bearer,").map_or(String::new(), |(_, token)| format!("Bearer {}", token.trim_matches(' ')))
+    });
+    let cookies = headers.get_all(COOKIE).into_iter().filter_map(|value| value.to_str().ok());
+    let mut pairs = cookies.flat_map(|text| text.split(';')).filter_map(|pair| pair.trim().split_once('='));
+    let kept = pairs.find(|(name, _)| *name == "token").map(|(_, token)| format!("Bearer {}", token.trim_matches('"')));
+    if let Some(Ok(value)) = kept.or(listed).map(HeaderValue::try_from) {
+        told.insert(AUTHORIZATION, value);
+    }
+    told
+}
+
+/// The library's buffer stays as large as the largest frame that it has sent.
+const FRAME_BYTES_MAX: usize = 8 << 10;
+
+fn settings() -> WebSocketConfig {
+    WebSocketConfig::default()
+        .read_buffer_size(READ_BYTES)
+        .write_buffer_size(0)
+        // The answers to pings of a client that does not read would pile up.
+        .max_write_buffer_size(4 * FRAME_BYTES_MAX)
+        .max_frame_size(Some(MESSAGE_BYTES_MAX))
+        .max_message_size(Some(MESSAGE_BYTES_MAX))
+}
+
+/// Makes the call, until it is answered in full or the client has gone.
+async fn converse(gate: Arc<Gate>, origin: Origin, path: String, asked: Request<()>, connection: Box<dyn Duplex>) {
+    let (mut answers, mut messages) = Socket::from_raw_socket(connection, Role::Server, Some(settings())).await.split();
+    let (said, mut pieces) = mpsc::channel(1);
+    // What the client says, as a body.
+    let body = StreamBody::new(poll_fn(move |cx| pieces.poll_recv(cx)).map(Frame::data).map(Ok::<_, Infallible>));
+    // Where there is one request, nothing more is waited for.
+    let asks_once = routes::find(&path).is_some_and(|method| method.kind() != Kind::BidiStream);
+    let is_too_long = tokio::select! {
+        is_too_long = hear(&mut messages, said, asks_once) => is_too_long,
+        () = async {
+            let response = answer(&gate, origin.clone(), &path, asked.map(|()| body)).await;
+            // Whoever has gone needs no answer.
+            let _ = say(&mut answers, response.into_body(), &origin.connection).await;
+        } => false,
+    };
+    if is_too_long {
+        let reason = format!("a message is longer than {MESSAGE_BYTES_MAX} bytes");
+        let _ = answers.send(Message::Close(Some(CloseFrame { code: CloseCode::Size, reason: reason.into() }))).await;
+    }
+    if let Ok(socket) = answers.reunite(messages) {
+        let mut connection = socket.into_inner();
+        let _ = connection.shutdown().await;
+        if is_too_long {
+            // To close with unread bytes resets the connection, and the client would never see the reason.
+            let _ = timeout(REST_TIMEOUT, copy(&mut connection.take(REST_BYTES_MAX), &mut sink())).await;
+        }
+    }
+}
+
+/// Hands on what the client says until it goes. Whether that is because it said too much at once.
+async fn hear(messages: &mut SplitStream<Socket>, said: mpsc::Sender<Bytes>, asks_once: bool) -> bool {
+    let mut said = Some(said);
+    loop {
+        match messages.next().await {
+            Some(Ok(message @ (Message::Text(_) | Message::Binary(_)))) => {
+                for piece in [message.into_data(), Bytes::from_static(b"\n")] {
+                    if let Some(said) = &said {
+                        // A call that has heard enough still answers.
+                        let _ = said.send(piece).await;
+                    }
+                }
+                said = said.filter(|_| !asks_once);
+            }
+            // The library answers pings, and a farewell.
+            Some(Ok(_)) => {}
+            Some(Err(Error::Capacity(_))) => return true,
+            Some(Err(_)) | None => return false,
+        }
+    }
+}
+
+/// Sends each line of an answer as a message, in as many frames as it comes in pieces. What waits counts for the connection.
+async fn say(answers: &mut SplitSink<Socket, Message>, mut body: ReplyBody, connection: &Opened) -> Result<(), Error> {
+    // The newest piece of a line whose end is still to come.
+    let mut held: Option<Bytes> = None;
+    let mut kind = Data::Text;
+    while let Some(Ok(frame)) = body.frame().await {
+        let mut bytes = frame.into_data().unwrap_or_default();
+        let _held = connection.waits(bytes.len());
+        while !bytes.is_empty() {
+            let most = bytes.len().min(FRAME_BYTES_MAX);
+            let end = bytes[..most].iter().position(|byte| *byte == b'\n');
+            let mut piece = bytes.split_to(end.map_or(most, |end| end + 1));
+            if let Some(begun) = held.take() {
+                answers.send(part(begun, kind, false)).await?;
+                kind = Data::Continue;
+            }
+            let Some(end) = end else {
+                held = Some(piece);
+                continue;
+            };
+            piece.truncate(end);
+            if piece.is_empty() && kind == Data::Text {
+                continue;
+            }
+            answers.send(part(piece, kind, true)).await?;
+            kind = Data::Text;
+        }
+    }
+    match held {
+        Some(last) => answers.send(part(last, kind, true)).await,
+        None => Ok(()),
+    }
+}
+
+fn part(bytes: Bytes, kind: Data, is_last: bool) -> Message {
+    Message::Frame(SocketFrame::message(bytes, OpCode::Data(kind), is_last))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http_body_util::Empty;
+    use quorate_net::load::Loads;
+
+    fn headers(pairs: &[(HeaderName, &'static str)]) -> HeaderMap {
+        pairs.iter().map(|(name, value)| (name.clone(), HeaderValue::from_static(value))).collect()
+    }
+
+    #[test]
+    fn a_handshake_is_answered_as_the_standard_says() {
+        let mut request = Request::new(Empty::<Bytes>::new());
+        *request.headers_mut() = headers(&[
+            (CONNECTION, "keep-alive, Upgrade"),
+            (UPGRADE, "WebSocket"),
+            (SEC_WEBSOCKET_KEY, "dGhlIHNhbXBsZSBub25jZQ=="),
+        ]);
+        assert!(is_asked_for(request.headers()));
+        assert_eq!(accept_key(&request), Err(StatusCode::BAD_REQUEST), "without a version");
+        request.headers_mut().insert(SEC_WEBSOCKET_VERSION, HeaderValue::from_static("13"));
+        assert_eq!(accept_key(&request).expect("a key"), "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=");
+        *request.method_mut() = Method::POST;
+        assert_eq!(accept_key(&request), Err(StatusCode::METHOD_NOT_ALLOWED));
+        assert!(!is_asked_for(&headers(&[(CONNECTION, "Upgrade, HTTP2-Settings"), (UPGRADE, "h2c")])));
+    }
+
+    #[test]
+    fn tokens_come_as_browsers_can_send_them() {
+        let token = |pairs: &[(HeaderName, &'static str)]| {
+            headers_of_call(&headers(pairs)).get(AUTHORIZATION).map(|value| value.to_str().expect("text").to_owned())
+        };
+        assert_eq!(token(&[(AUTHORIZATION, "a")]), None);
+        assert_eq!(token(&[(SEC_WEBSOCKET_PROTOCOL, "Bearer, a")]).as_deref(), Some("Bearer a"));
+        assert_eq!(token(&[(SEC_WEBSOCKET_PROTOCOL, "json")]).as_deref(), Some(""));
+        assert_eq!(token(&[(COOKIE, "x=y; token=\"a\"; token=b")]).as_deref(), Some("Bearer a"));
+        assert_eq!(token(&[(COOKIE, "x=y"), (SEC_WEBSOCKET_PROTOCOL, "Bearer,b")]).as_deref(), Some("Bearer b"));
+    }
+
+    #[tokio::test]
+    async fn a_long_line_passes_a_bounded_buffer() {
+        let (ours, theirs) = tokio::io::duplex(1 << 20);
+        let ours: Box<dyn Duplex> = Box::new(ours);
+        let (mut answers, _) = Socket::from_raw_socket(ours, Role::Server, Some(settings())).await.split();
+        let line = "x".repeat(20 * FRAME_BYTES_MAX);
+        let body = ReplyBody::Content(format!("{line}\n").into());
+        say(&mut answers, body, &Loads::new().unattributed()).await.expect("somebody listens");
+
+        let mut client = WebSocketStream::from_raw_socket(theirs, Role::Client, None).await;
+        assert_eq!(client.next().await.expect("a message").expect("a whole one").into_data(), line);
+        assert!(settings().max_write_buffer_size < line.len());
+    }
+
+    #[tokio::test]
+    async fn lines_are_messages_however_they_are_cut() {
+        let text = b"one\n{\"two\":2}\n\nthe last";
+        for size in 1..=text.len() {
+            let (ours, theirs) = tokio::io::duplex(10);
+            let ours: Box<dyn Duplex> = Box::new(ours);
+            let (mut answers, _) = Socket::from_raw_socket(ours, Role::Server, None).await.split();
+            let pieces: Vec<Bytes> = text.chunks(size).map(Bytes::copy_from_slice).collect();
+            let saying = async {
+                let body = ReplyBody::Text(Box::pin(futures::stream::iter(pieces)));
+                say(&mut answers, body, &Loads::new().unattributed()).await.expect("somebody listens");
+            };
+            let mut client = WebSocketStream::from_raw_socket(theirs, Role::Client, None).await;
+            let hearing = async {
+                let mut heard = Vec::new();
+                while heard.len() < 3 {
+                    heard.push(client.next().await.expect("a message").expect("a whole one").into_data());
+                }
+                heard
+            };
+            let ((), heard) = tokio::join!(saying, hearing);
+            assert_eq!(heard, ["one", "{\"two\":2}", "the last"], "{size} bytes at a time");
+        }
+    }
+}

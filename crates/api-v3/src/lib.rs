@@ -1,0 +1,40 @@
+//! The services of the v3 API.
+//!
+//! [`call()`] passes each call through the request layer. `action` validates the request and names the permission that
+//! it needs, and `dispatch` chooses the handler. So a handler always receives a valid request and an
+//! [`Authorized`](quorate_api_core::Authorized).
+
+mod action;
+mod auth;
+mod backup;
+mod call;
+mod checks;
+pub mod cluster;
+mod dispatch;
+mod downgrade;
+mod eager_progress;
+mod election;
+mod errors;
+#[cfg(test)]
+#[path = "../../../fuzz/mutate.rs"]
+mod fuzz_mutate;
+pub mod gateway;
+mod header;
+mod health;
+mod inspect;
+mod kv;
+mod large_events;
+mod lease;
+mod lock;
+pub mod maintenance;
+mod operator;
+mod promotion;
+mod queue;
+mod range;
+mod snapshot;
+mod stalled_reply;
+mod watch;
+mod watch_response;
+
+pub use call::{Opened, UnaryCall, call, open};
+pub use promotion::promotion;

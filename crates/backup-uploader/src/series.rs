@@ -1,0 +1,282 @@
+//! Starts, changes and stops a backup series, at the request of a client or of `--quorate-backup-to`.
+//!
+//! A request changes only what it names. Retention, encryption and lineage pass from each series to the next.
+
+use super::trial::{self, Outcome};
+use super::{Backup, LOOK_INTERVAL, unix_s};
+use quorate_backup::key::describe;
+use quorate_backup::ship::is_contested;
+use quorate_backup::{catalog, names, retention};
+use quorate_backup_storage::{Purpose, open};
+use quorate_member::CallError;
+use quorate_member::require_feature_level;
+use quorate_net::beat;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::{BackupMark, BackupRequest, BackupSeries};
+use quorate_store::meta::feature_level::FeatureLevel;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long `stop` waits for the last changes to be uploaded.
+const LAST_UPLOAD_WAIT: Duration = Duration::from_secs(20);
+/// Between two looks at that.
+const UPLOAD_LOOK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Between two trials of a new destination in the flags that does not work.
+const MOVE_RETRY_PAUSE: Duration = Duration::from_secs(30);
+
+/// Why there is no series.
+pub enum Refusal {
+    /// The request lacks something.
+    Invalid(&'static str),
+    /// The cluster or the destination does not allow it.
+    Impossible(String),
+    Call(CallError),
+}
+
+/// An order to propose, and what its caller must hear although it is carried out.
+pub(crate) type Wanted = (BackupSeries, Option<String>);
+
+/// The newest series and its mark. The series names its lineage, or none if that may be another cluster's.
+fn current(backup: &Backup) -> (BackupSeries, BackupMark) {
+    let state = backup.handle.reader().backup().state;
+    let (series, mark) = (state.series.unwrap_or_default(), state.mark.unwrap_or_default());
+    (BackupSeries { lineage: if is_contested(&mark) { 0 } else { names::lineage(&series) }, ..series }, mark)
+}
+
+/// The series after `last`, to a destination.
+fn successor(last: &BackupSeries, url: &str, unix_s: i64) -> BackupSeries {
+    let next = quorate_store::meta::backup::successor(last, rand::random::<u64>().max(1), unix_s);
+    BackupSeries { url: url.to_owned(), retention: last.retention.or(Some(retention::DEFAULT)), ..next }
+}
+
+fn with_key(series: BackupSeries, key_id: u64) -> BackupSeries {
+    BackupSeries { encrypted: key_id != 0, key_id, ..series }
+}
+
+async fn require_level(backup: &Backup) -> Result<(), CallError> {
+    let needed = FeatureLevel::of(&Operation::BackupSeries(Box::default()));
+    require_feature_level(&backup.handle, &backup.peers, needed).await
+}
+
+/// The series for `ctl backup start`. With the same destination and key, the running one goes on.
+pub async fn start(backup: &Backup, request: BackupRequest) -> Result<Wanted, Refusal> {
+    require_level(backup).await.map_err(Refusal::Call)?;
+    let (last, mark) = current(backup);
+    let names_place = !request.url.is_empty();
+    let url = if names_place { request.url } else { last.url.clone() };
+    if url.is_empty() {
+        return Err(Refusal::Invalid("say where to: s3://, gs://, az:// or a directory"));
+    }
+
+    // The flag counts as followed, so that it does not take the backup back to its own destination.
+    let flag_url = if last.flag_url.is_empty() { backup.settings.to.clone() } else { last.flag_url.clone() };
+    let last = BackupSeries { retention: request.retention.or(last.retention), flag_url, ..last };
+    let may_go_on = last.run != 0 && last.lineage != 0 && last.url == url;
+    if may_go_on && !names_place && request.retention.is_some() && !request.unencrypted {
+        return Ok((last, None));
+    }
+
+    let next = successor(&last, &url, unix_s(&backup.handle));
+    let outcome = trial::conduct(backup, &url, names::directory(if may_go_on { &last } else { &next })).await;
+    let outcome = outcome.map_err(|error| Refusal::Impossible(unusable("this member", &error.to_string())))?;
+    let key_id = common_key(&outcome).map_err(Refusal::Impossible)?;
+    let is_shared = has_moved(&outcome, &mark) || is_overtaken(&last, &url).await;
+    let (may_go_on, next) =
+        (may_go_on && !is_shared, if is_shared { BackupSeries { lineage: next.run, ..next } } else { next });
+
+    if key_id == 0 && last.encrypted && !request.unencrypted {
+        let text = "the backup is encrypted, but the members have no key. Start them with --quorate-backup-key-file, or add \
+            --unencrypted";
+        return Err(Refusal::Impossible(text.to_owned()));
+    }
+    if key_id != 0 && request.unencrypted {
+        return Err(Refusal::Impossible(
+            "the members have a key: start them without --quorate-backup-key-file".to_owned(),
+        ));
+    }
+
+    if last.run == 0 || last.url != url {
+        backup.withdraw_notice(&url).await.map_err(|error| Refusal::Impossible(unusable("this member", &error)))?;
+    }
+
+    // A series of release 0.2.0 names no key, but its uploader has one that fits unless it reports a problem.
+    let is_unnamed = last.encrypted && last.key_id == 0;
+    let is_same_key = if is_unnamed {
+        key_id != 0 && mark.problem.is_empty() && mark.proven.is_some()
+    } else {
+        last.key_id == key_id
+    };
+    let silent: Vec<&str> =
+        outcome.iter().filter(|(_, report)| report.is_none()).map(|(name, _)| name.as_str()).collect();
+    let doubt = (!silent.is_empty()).then(|| {
+        format!(
+            "the backup runs, but {} did not prove that it can use the destination. Run this again when it is back",
+            silent.join(", ")
+        )
+    });
+    Ok((with_key(if may_go_on && is_same_key { last } else { next }, key_id), doubt))
+}
+
+/// Whether the last uploader runs in another place now. It may be a copy, whose original goes on with the lineage.
+fn has_moved(outcome: &Outcome, mark: &BackupMark) -> bool {
+    let mut reports = outcome.iter().filter_map(|(_, report)| report.as_ref());
+    mark.home != 0 && reports.any(|report| report.member == mark.member && report.home != mark.home)
+}
+
+/// Whether the destination has a later series of the lineage than this cluster's last. A copy or its original has made it.
+async fn is_overtaken(last: &BackupSeries, url: &str) -> bool {
+    let (url, lineage) = (url.to_owned(), last.lineage);
+    let latest_own = names::directory(&BackupSeries { run: u64::MAX, ..last.clone() });
+    let runs = tokio::task::spawn_blocking(move || catalog::survey(&open(&url, Purpose::Upload)?)).await;
+    runs.into_iter().flatten().flatten().any(|run| run.lineage() == lineage && run.directory > latest_own)
+}
+
+fn unusable(member: &str, problem: &str) -> String {
+    let is_read_only = problem.to_lowercase().contains("read-only file system");
+    let advice = if is_read_only { ". Under systemd, add the directory to the service's ReadWritePaths=" } else { "" };
+    format!("{member} cannot use the destination: {problem}{advice}")
+}
+
+/// The key of the members that answered, if all can use the destination and have the same.
+fn common_key(outcome: &Outcome) -> Result<u64, String> {
+    let reports: Vec<_> = outcome.iter().filter_map(|(name, report)| Some((name, report.as_ref()?))).collect();
+    if let Some((name, report)) = reports.iter().find(|(_, report)| !report.problem.is_empty()) {
+        return Err(unusable(&format!("member {name}"), &report.problem));
+    }
+
+    let key_id = reports.first().ok_or("no member could test the destination in time")?.1.key_id;
+    if reports.iter().any(|(_, report)| report.key_id != key_id) {
+        let keys: Vec<_> =
+            reports.iter().map(|(name, report)| format!("{name} has {}", describe(report.key_id))).collect();
+        return Err(format!("the members need the same --quorate-backup-key-file: {}", keys.join(", ")));
+    }
+    Ok(key_id)
+}
+
+/// The series for `ctl backup stop`, once the changes so far are uploaded.
+pub async fn stop(backup: &Backup) -> Result<Wanted, Refusal> {
+    require_level(backup).await.map_err(Refusal::Call)?;
+    let (reader, deadline) = (backup.handle.reader(), Instant::now() + LAST_UPLOAD_WAIT);
+    let index = reader.boundary().index;
+    let lack = loop {
+        let view = reader.backup();
+        let Some((series, mark)) = view.running() else {
+            return Err(Refusal::Impossible("no backup is running".to_owned()));
+        };
+        // The backup of another cluster lacks nothing of its own.
+        if mark.is_taken_over {
+            break None;
+        }
+        if mark.proven.is_some() && (mark.index >= index || view.is_covered_by(mark)) {
+            break find_end(series, mark.index).await.err().map(|cause| format!("the backup has stopped, but {cause}"));
+        }
+        if !mark.problem.is_empty() || Instant::now() >= deadline {
+            let lacks = if mark.proven.is_some() {
+                format!("the changes after revision {}", mark.revision)
+            } else {
+                "a copy of the store".to_owned()
+            };
+            let cause = if mark.problem.is_empty() { "the upload took too long" } else { &mark.problem };
+            break Some(format!("the backup has stopped, but it lacks {lacks}: {cause}"));
+        }
+        tokio::time::sleep(UPLOAD_LOOK_INTERVAL).await;
+    };
+    Ok((BackupSeries { run: 0, ..current(backup).0 }, lack))
+}
+
+/// Checks that the storage has a way to an entry. Nobody looks at a series after its end.
+async fn find_end(series: &BackupSeries, index: u64) -> Result<(), String> {
+    let (url, directory) = (series.url.clone(), names::directory(series));
+    let listed = tokio::task::spawn_blocking(move || catalog::list(&open(&url, Purpose::Upload)?, &directory)).await;
+    let run =
+        listed.map_err(|error| error.to_string())?.map_err(|error| format!("this member cannot check it: {error}"))?;
+    let is_there = run.stretches().last().is_some_and(|stretch| stretch.last >= index);
+    is_there.then_some(()).ok_or_else(|| "objects of it are missing; `quorate backup list` shows the rest".to_owned())
+}
+
+/// Has the leader order what its flags say, once. A later change of the backup is not overruled.
+///
+/// The flag is an order that was given when this process started. It is spent once the cluster has followed any flag since, or
+/// members with different flags would move the backup at each change of the leader.
+pub(super) async fn follow_settings(backup: Arc<Backup>) {
+    let (mut logged, mut followed_at_start, mut is_spent) = (String::new(), None, false);
+    while !backup.settings.to.is_empty() {
+        let is_due = followed_at_start.is_none() || backup.handle.is_leader();
+        if is_due && backup.handle.read_barrier().await.is_ok() {
+            let followed = current(&backup).0.flag_url;
+            is_spent |= *followed_at_start.get_or_insert_with(|| followed.clone()) != followed;
+            if is_spent && followed != backup.settings.to {
+                tracing::warn!(
+                    url = followed,
+                    "the cluster has followed another member's --quorate-backup-to; this member's flag has no effect until its \
+                     next start"
+                );
+                return;
+            }
+
+            match follow_once(&backup).await {
+                Ok(()) => backup.wake(),
+                Err(error) if error == logged => {}
+                Err(error) => {
+                    tracing::warn!(url = backup.settings.to.as_str(), error, "cannot start the continuous backup yet");
+                    logged = error;
+                }
+            }
+        }
+        beat::next(LOOK_INTERVAL).await;
+    }
+}
+
+async fn follow_once(backup: &Backup) -> Result<(), String> {
+    let (last, url) = (current(backup).0, &backup.settings.to);
+    let is_moving = *url != last.url;
+    let is_due = backup.handle.is_leader() && *url != last.flag_url;
+    if !is_due || !is_moving && !backup.handle.reader().backup().has_tokens {
+        return Ok(());
+    }
+
+    require_level(backup).await.map_err(|error| error.to_string())?;
+    let mut series = last.clone();
+    if is_moving {
+        series = successor(&last, url, unix_s(&backup.handle));
+
+        // A destination that does not work ends no backup that runs. Without one it gets its series, so that status and
+        // metrics show why.
+        let outcome = trial::conduct(backup, url, names::directory(&series)).await;
+        if last.run != 0
+            && let Err(problem) = outcome.as_ref().map_err(String::clone).and_then(common_key)
+        {
+            tracing::warn!(
+                url = url.as_str(),
+                error = problem,
+                "the backup keeps its destination: that of --quorate-backup-to does not work"
+            );
+            tokio::time::sleep(MOVE_RETRY_PAUSE).await;
+            return Ok(());
+        }
+
+        // The uploader reports a destination that does not work.
+        let _ = backup.withdraw_notice(url).await;
+
+        tracing::info!(url = url.as_str(), "starting a continuous backup");
+        let outcome = outcome.unwrap_or_default();
+        let keys = outcome.iter().filter_map(|(_, report)| Some(report.as_ref()?.key_id));
+        let key_id = keys.chain(backup.member.key.as_ref().map(|key| key.id())).find(|&key_id| key_id != 0);
+        // Only `ctl backup start` replaces a key or ends encryption.
+        if let Some(key_id) = key_id.filter(|_| last.key_id == 0) {
+            series = with_key(series, key_id);
+        }
+    }
+    series.flag_url.clone_from(url);
+
+    // A client's order that came meanwhile stands.
+    if current(backup).0 == last {
+        backup
+            .handle
+            .propose(None, Operation::BackupSeries(Box::new(series)))
+            .await
+            .map_err(|error| error.to_string())?;
+    }
+    Ok(())
+}

@@ -1,0 +1,151 @@
+//! A temporary store that is restored from a continuous backup, in order to verify, read or export it.
+//!
+//! Its directory is removed when it is dropped. `utl` restores a member's permanent directory.
+
+use crate::new_member::path;
+use crate::point::{Point, now_s, since_1970};
+use crate::progress::Progress;
+use anyhow::Context;
+use quorate_backup::choice::{Selector, Target};
+use quorate_backup::key::Key;
+use quorate_backup::restore::{Reached, Source};
+use quorate_backup_storage::{Purpose, open};
+use quorate_datadir::disk::{Durability, RealDisk};
+use quorate_datadir::from_backup::{Outcome, RestorePoint};
+use quorate_datadir::layout::{REVISION_LOG, STORE};
+use quorate_etcd_files::export::Export;
+use quorate_go_compat::flags::{Flag, Hint, Kind, Values};
+use quorate_go_compat::saved;
+use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
+use quorate_store::error::Error;
+use quorate_store::storage::disk::Disk;
+use quorate_store::store::{Store, StoreConfig};
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+pub const BACKUP: Flag = Flag::new(
+    "backup",
+    Kind::Text,
+    "URL of a continuous backup from which to read values that the cluster has compacted",
+);
+/// The flag that selects a backup's order. It has another name here, because `get` already has etcdctl's `--order`.
+pub const ORDER_OF_BACKUP: Flag = Flag::new(
+    "backup-order",
+    Kind::Text,
+    "Name of a backup series or its beginning, as `quorate backup list` shows it, if several clusters share the destination",
+);
+pub const KEY_FILE: Flag =
+    Flag::new("key-file", Kind::Text, "The members' --quorate-backup-key-file, if the backup is encrypted")
+        .offering(Hint::File);
+
+impl From<Point> for Target {
+    fn from(point: Point) -> Self {
+        match point {
+            Point::Revision(revision) => Self::Revision(revision),
+            Point::Time { unix_s } => Self::Time(unix_s),
+        }
+    }
+}
+
+/// Returns the restore point that `--to` names.
+pub fn target(text: &str) -> Result<Target, String> {
+    Target::read(text, since_1970())
+}
+
+/// The key of `--key-file`, if it is given.
+pub fn key(values: &Values) -> anyhow::Result<Option<Key>> {
+    let file = values.text("key-file");
+    if file.is_empty() {
+        return Ok(None);
+    }
+    let contents = saved::read_bytes(path(file)).with_context(|| format!("open {file}"))?;
+    Key::of(&contents).map(Some).map_err(|reason| anyhow::anyhow!("{file}: {reason}"))
+}
+
+/// Opens a backup, and finds the objects from which a restore point is restored. `series` is the beginning of the name of
+/// a backup series, or empty for any series.
+pub fn find(url: &str, series: &str, target: Target, key: Option<Key>) -> anyhow::Result<RestorePoint> {
+    let selector = Selector { series: series.to_owned(), ..Selector::new(target, now_s()) };
+    RestorePoint::find(Box::new(open(url, Purpose::Read)?), selector, key)
+}
+
+/// Prints the warnings of a restore.
+pub fn print_notes(outcome: &Outcome) {
+    outcome.notes().iter().for_each(|note| eprintln!("{note}"));
+}
+
+/// Written at once of a file, bytes.
+const PIECE_BYTES: usize = 1 << 20;
+
+/// A restored store in a temporary directory.
+pub struct Restored {
+    store: Store,
+    _directory: Directory,
+}
+
+struct Directory(PathBuf);
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}
+
+impl Restored {
+    /// Restores a point in time for one of `ctl`'s commands.
+    pub async fn at(target: Target, values: &Values) -> anyhow::Result<(Self, Outcome)> {
+        let (url, series, key) =
+            (values.text("backup").to_owned(), values.text("backup-order").to_owned(), key(values)?);
+        let restored = tokio::task::spawn_blocking(move || Self::of(&mut find(&url, &series, target, key)?)).await?;
+        restored.map_err(|error| anyhow::anyhow!("{}", format!("{error:#}").replace("--order=", "--backup-order=")))
+    }
+
+    /// Restores what was found.
+    pub fn of(found: &mut RestorePoint) -> anyhow::Result<(Self, Outcome)> {
+        found.restore(&mut |note| eprintln!("{note}"), |source| {
+            let mut progress = Progress::of_bytes();
+            Self::fill(source, &mut |bytes| progress.report_of(bytes, source.base().bytes))
+        })
+    }
+
+    fn fill(source: &Source<'_>, progress: &mut dyn FnMut(u64)) -> anyhow::Result<(Self, Reached)> {
+        let name = format!("quorate-backup-{}-{:08x}", std::process::id(), rand::random::<u32>());
+        let directory = Directory(std::env::temp_dir().join(name));
+        let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(&directory.0, Durability::Unsynced));
+        let (store, reached) = source.restore(disk, STORE, StoreConfig { revlog: REVISION_LOG }, progress)?;
+        Ok((Self { store, _directory: directory }, reached))
+    }
+
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Answers as a server would.
+    pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
+        let reply = self.store.reader().range(request)?;
+        let header = Some(ResponseHeader { revision: reply.revision, ..Default::default() });
+        Ok(RangeResponse { header, kvs: reply.items.decode()?, more: reply.more, count: reply.count })
+    }
+
+    /// Writes etcd's snapshot file.
+    pub fn export(&self, path: &Path) -> anyhow::Result<()> {
+        let written = self.write(path);
+        if written.is_err() {
+            let _ = std::fs::remove_file(path);
+        }
+        written
+    }
+
+    fn write(&self, path: &Path) -> anyhow::Result<()> {
+        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+        let mut export = Export::new(&self.store.point_in_time())?;
+        while let Some(piece) = export.next(PIECE_BYTES)? {
+            file.write_all(&piece)?;
+        }
+        file.write_all(&export.sum())?;
+        Ok(file.sync_all()?)
+    }
+}

@@ -1,0 +1,125 @@
+//! The entry point of the v2 commands: parses the command line, runs the command and returns the exit code.
+//!
+//! Commands return their failures to this file, and never exit the process themselves.
+
+use super::context::Context;
+use super::flags::{self, Given};
+use super::show::print;
+use super::tree::{COMMANDS, Command, Doing, FLAGS, OWN_COMMANDS};
+use super::{Exit, help};
+use quorate_cli_common::command_line::Called;
+
+/// Runs etcdctl's commands of v2; `arguments` are the words behind the program's name. Returns the exit code.
+pub fn main(arguments: &[String], called: Called) -> i32 {
+    let program = match called {
+        Called::AsEtcd => ETCDCTL,
+        Called::AsQuorate => "quorate ctl --v2",
+    };
+    match start(arguments, program) {
+        Ok(()) => 0,
+        Err(exit) => {
+            eprint!("{}", exit.text);
+            exit.code
+        }
+    }
+}
+
+/// Wrong use: a page on standard output, and the reason on standard error.
+fn misused(reason: &str, page: &str) -> Exit {
+    match print(page) {
+        Ok(()) => Exit::usage(reason),
+        Err(exit) => exit,
+    }
+}
+
+fn no_topic(name: &str) -> Exit {
+    Exit { code: 3, text: format!("No help topic for '{name}'\n") }
+}
+
+fn is_help(word: &str) -> bool {
+    matches!(word.trim_start_matches('-'), "help" | "h")
+}
+
+/// The program by etcd's name.
+const ETCDCTL: &str = "etcdctl";
+
+fn start(arguments: &[String], program: &'static str) -> Result<(), Exit> {
+    // Commands that etcdctl has not exist only under the program's own name.
+    let commands = [COMMANDS, if program == ETCDCTL { &[] } else { OWN_COMMANDS }];
+    let page = help::program(program, "A simple command line client for etcd.", &commands, false);
+    let global = flags::read(FLAGS, true, arguments).map_err(|reason| {
+        // As in etcdctl, only this one is told without a word in front.
+        let is_plain = reason.starts_with(flags::TWO_FORMS);
+        let told = if is_plain { format!("{reason}\n") } else { format!("Incorrect Usage. {reason}\n\n") };
+        misused(&reason, &(told + &page))
+    })?;
+    if global.help {
+        return print(&page);
+    }
+    if global.version {
+        return print(&help::version());
+    }
+    Menu { path: program, commands: &commands, overview: page, help_path: "" }.choose(&global, &global.words)
+}
+
+/// The commands of the program or of a group, of which the next word chooses one.
+struct Menu<'a> {
+    /// The words that lead here.
+    path: &'a str,
+    commands: &'a [&'a [Command]],
+    /// The page for `help` without a topic.
+    overview: String,
+    /// What `help help` calls the command.
+    help_path: &'a str,
+}
+
+impl Menu<'_> {
+    fn choose(&self, global: &Given, words: &[String]) -> Result<(), Exit> {
+        let Self { path, commands, overview, help_path } = self;
+        let find = |name: &str| {
+            commands.iter().copied().flatten().find(|command| command.name == name).ok_or_else(|| no_topic(name))
+        };
+        match words {
+            [name, words @ ..] if !is_help(name) => run(find(name)?, &format!("{path} {name}"), global, words),
+            [] | [_] => print(overview),
+            [_, topic, ..] if is_help(topic) => print(&help::help(help_path)),
+            [_, topic, ..] => print(&help::command(&format!("{path} {topic}"), find(topic)?)),
+        }
+    }
+}
+
+fn run_of_group(
+    group: &Command,
+    commands: &[Command],
+    path: &str,
+    global: &Given,
+    words: &[String],
+) -> Result<(), Exit> {
+    let page = help::group(path, group, commands);
+    let given = flags::read(&[], false, words)
+        .map_err(|reason| misused(&reason, &format!("Incorrect Usage. {reason}\n\n{page}")))?;
+    if given.help || given.words.is_empty() {
+        return print(&page);
+    }
+    let overview = help::program(path, group.usage, &[commands], true);
+    Menu { path, commands: &[commands], overview, help_path: &format!("{path} help") }.choose(global, &given.words)
+}
+
+fn run(command: &Command, path: &str, global: &Given, words: &[String]) -> Result<(), Exit> {
+    let action = match command.action {
+        Doing::Run(action) => action,
+        Doing::Group(commands) => return run_of_group(command, commands, path, global, words),
+    };
+    let page = help::command(path, command);
+    let given = flags::read(command.flags, false, &flags::reordered(command.flags, words))
+        .map_err(|reason| misused(&reason, &format!("Incorrect Usage: {reason}\n\n{page}")))?;
+    if given.help {
+        return print(&page);
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Exit::usage)?;
+    let context = Context { global: global.clone(), given, is_etcdctl: path.starts_with(ETCDCTL) };
+    let result = runtime.block_on(action.start(context));
+    // A thread that still waits for a line of input must not hold up the end.
+    runtime.shutdown_background();
+    result
+}

@@ -1,0 +1,249 @@
+//! `auth apply`: creates the users and permissions (RBAC) that a file describes, and enables authentication. The
+//! command is idempotent, and changes only what differs.
+
+use std::sync::Arc;
+
+use quorate_go_compat::{io_text, saved, word};
+use quorate_proto::authpb::{Permission, permission::Type};
+use quorate_proto::etcdserverpb as pb;
+use quorate_store::kv::range::prefix_end;
+use serde_json::Value;
+
+use super::config::check_json;
+use crate::client::Client;
+use crate::invocation::Invocation;
+use crate::settings::{Identity, Settings};
+use quorate_cli_common::failure::Failure;
+use quorate_cli_common::print::write_out;
+
+const ROOT: &str = "root";
+const WRONG_PASSWORD: &str = "etcdserver: authentication failed";
+/// Refusals that only a cluster with authentication gives.
+const NO_RIGHTS: [&str; 3] =
+    ["etcdserver: user name is empty", "etcdserver: user name not found", "etcdserver: permission denied"];
+
+/// A user, and the role of its name.
+#[derive(Debug, PartialEq)]
+struct Account {
+    name: String,
+    password: String,
+    permissions: Vec<Permission>,
+}
+
+/// `auth apply`
+pub(crate) async fn apply(mut run: Invocation) -> Result<(), Failure> {
+    let [path] = run.exactly("auth apply needs the file with the users")?;
+    let settings = run.settings()?;
+    if run.values.is_set("unless-enabled") && is_enabled(&settings).await? {
+        return write_out(b"Authentication is on already\n");
+    }
+
+    let accounts = read_text(&path).and_then(|text| parse(&text, |file| read_text(&password_path(&path, file))));
+    let accounts = accounts.map_err(|reason| Failure::input(format!("{path}: {reason}")))?;
+    if let Identity::Login { name, password } = &settings.identity
+        && accounts.iter().any(|account| account.name == *name && account.password == without_line_end(password))
+        && password != without_line_end(password)
+    {
+        return Err(Failure::input(format!(
+            "the password given for {name} ends in a line break, which would prevent logging in: remove the line break"
+        )));
+    }
+
+    for Account { name, password, .. } in &accounts {
+        if password.trim() != password || password.contains(['\r', '\n']) {
+            eprintln!(
+                "Warning: the password of {name:?} has several lines, or white space at one end. These count as a part of it."
+            );
+        }
+    }
+
+    let mut client = Client::new(&settings).await?;
+    let is_enabled = client.ask(pb::AuthStatusRequest {}).await?.enabled;
+    let roles = client.ask(pb::AuthRoleListRequest {}).await?.roles;
+    let mut users = client.ask(pb::AuthUserListRequest {}).await?.users;
+
+    // The API does not show whether root has a password. A root without one locks everybody out, so the command recreates it.
+    if !is_enabled && users.iter().any(|name| name == ROOT) {
+        client.ask(pb::AuthUserDeleteRequest { name: ROOT.to_owned() }).await?;
+        users.retain(|name| name != ROOT);
+    }
+
+    for account in &accounts {
+        let name = || account.name.clone();
+        if !roles.contains(&account.name) {
+            client.ask(pb::AuthRoleAddRequest { name: name() }).await?;
+        }
+        if account.name != ROOT {
+            set_permissions(&mut client, account).await?;
+        }
+
+        let (password, is_new) = (account.password.clone(), !users.contains(&account.name));
+        if is_new {
+            client
+                .ask(pb::AuthUserAddRequest { name: name(), password: password.clone(), ..Default::default() })
+                .await?;
+        }
+        if !client.ask(pb::AuthUserGetRequest { name: name() }).await?.roles.contains(&account.name) {
+            client.ask(pb::AuthUserGrantRoleRequest { user: name(), role: name() }).await?;
+        }
+        if !is_new && (!is_enabled || !has_password(&mut client, account).await?) {
+            client.ask(pb::AuthUserChangePasswordRequest { name: name(), password, ..Default::default() }).await?;
+        }
+    }
+
+    if !is_enabled {
+        client.ask(pb::AuthEnableRequest {}).await?;
+    }
+    // A user that was made with --no-password takes a new password, but cannot log in with it.
+    for account in accounts.iter().filter(|account| users.contains(&account.name)) {
+        if !has_password(&mut client, account).await? {
+            return Err(Failure::failed(format!(
+                "the user {:?} cannot log in with its password. If it was made with --no-password, delete it, and apply the file again",
+                account.name
+            )));
+        }
+    }
+
+    let names: Vec<&str> = accounts.iter().map(|account| account.name.as_str()).collect();
+    write_out(format!("Authentication is on, with the users {}\n", names.join(", ")).as_bytes())
+}
+
+/// Whether authentication is on. It needs no user.
+async fn is_enabled(settings: &Arc<Settings>) -> Result<bool, Failure> {
+    match Client::new(settings).await?.ask(pb::AuthStatusRequest {}).await {
+        Ok(status) => Ok(status.enabled),
+        Err(error) if NO_RIGHTS.iter().any(|text| error.message.starts_with(text)) => Ok(true),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Setting a password ends the user's tokens, also if it is the same one.
+async fn has_password(client: &mut Client, account: &Account) -> Result<bool, Failure> {
+    match client.ask(pb::AuthenticateRequest { name: account.name.clone(), password: account.password.clone() }).await {
+        Ok(_) => Ok(true),
+        Err(error) if error.message.starts_with(WRONG_PASSWORD) || error.message.contains("no password") => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Grants first, so that a client never loses a right that it has before and after.
+async fn set_permissions(client: &mut Client, account: &Account) -> Result<(), Failure> {
+    let role = || account.name.clone();
+    let present = client.ask(pb::AuthRoleGetRequest { role: role() }).await?.perm;
+    for wanted in account.permissions.iter().filter(|wanted| !present.contains(wanted)) {
+        client.ask(pb::AuthRoleGrantPermissionRequest { name: role(), perm: Some(wanted.clone()) }).await?;
+    }
+
+    // A grant has replaced a permission with the same range.
+    let is_wanted =
+        |old: &Permission| account.permissions.iter().any(|new| new.key == old.key && new.range_end == old.range_end);
+    for Permission { key, range_end, .. } in present.into_iter().filter(|old| !is_wanted(old)) {
+        client.ask(pb::AuthRoleRevokePermissionRequest { role: role(), key, range_end }).await?;
+    }
+    Ok(())
+}
+
+fn without_line_end(text: &str) -> &str {
+    text.trim_end_matches(['\r', '\n'])
+}
+
+/// `{folder}/` at the beginning of a path stands for the directory of the users' file.
+fn password_path(users: &str, file: &str) -> String {
+    let directory = &users[..users.rfind('/').map_or(0, |slash| slash + 1)];
+    file.strip_prefix("{folder}/").map_or_else(|| file.to_owned(), |rest| format!("{directory}{rest}"))
+}
+
+fn read_text(path: &str) -> Result<String, String> {
+    saved::read(word::os_string(path)).map_err(|error| format!("open {path}: {}", io_text::reason(&error)))
+}
+
+/// The accounts of a file. Root comes last, since a new password ends this client's own login.
+fn parse(text: &str, read: impl Fn(&str) -> Result<String, String>) -> Result<Vec<Account>, String> {
+    // A `Value` keeps only the last of a repeated user or field, which would drop permissions.
+    check_json(text)?;
+    let document: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    let users = document.as_object().filter(|users| users.contains_key(ROOT));
+    let users = users.ok_or("expected a JSON object with one entry for each user, and root among them")?;
+
+    let accounts = users
+        .iter()
+        .map(|(name, user)| parse_account(name, user, &read).map_err(|reason| format!("user {name:?}: {reason}")));
+    let mut accounts = accounts.collect::<Result<Vec<_>, _>>()?;
+    accounts.sort_by_key(|account| account.name == ROOT);
+    Ok(accounts)
+}
+
+fn parse_account(name: &str, user: &Value, read: impl Fn(&str) -> Result<String, String>) -> Result<Account, String> {
+    let file = user.get("password-file").and_then(Value::as_str).ok_or("password-file is missing")?;
+    let password = without_line_end(&read(file)?).to_owned();
+    if name.is_empty() || password.is_empty() {
+        return Err("the name or the password is empty".to_owned());
+    }
+    // UTF-16 without a byte order mark is valid UTF-8, but no command line or variable can hold its zero bytes.
+    if password.contains('\0') {
+        return Err(format!("{file} has a zero byte; save it as UTF-8"));
+    }
+
+    let mut permissions: Vec<Permission> = Vec::new();
+    for (field, prefixes) in user.as_object().into_iter().flatten().filter(|(field, _)| *field != "password-file") {
+        let allowed = match field.as_str() {
+            _ if name == ROOT => return Err("root may do everything, and takes only password-file".to_owned()),
+            "read" => Type::Read,
+            "write" => Type::Write,
+            "readwrite" => Type::Readwrite,
+            _ => return Err(format!("unknown field {field:?}: use password-file, read, write or readwrite")),
+        };
+        let prefixes = prefixes.as_array().and_then(|list| list.iter().map(Value::as_str).collect::<Option<Vec<_>>>());
+        for prefix in prefixes.ok_or_else(|| format!("{field} must be a list of prefixes"))? {
+            let (key, range_end) =
+                if prefix.is_empty() { (vec![0], vec![0]) } else { (prefix.into(), prefix_end(prefix.as_bytes())) };
+            // A role has one permission for each range.
+            match permissions.iter_mut().find(|known| known.key == key && known.range_end == range_end) {
+                Some(known) if known.perm_type != i32::from(allowed) => known.perm_type = Type::Readwrite.into(),
+                Some(_) => {}
+                None => permissions.push(Permission {
+                    perm_type: allowed.into(),
+                    key: key.into(),
+                    range_end: range_end.into(),
+                }),
+            }
+        }
+    }
+    Ok(Account { name: name.to_owned(), password, permissions })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(users: &str) -> Result<Vec<Account>, String> {
+        parse(&format!(r#"{{"root": {{"password-file": "r"}}{users}}}"#), |file| Ok(format!("{file}\r\n")))
+    }
+
+    #[test]
+    fn a_prefix_that_is_read_and_written_is_one_permission() {
+        let accounts = parsed(r#", "web": {"password-file": "w", "read": ["a/"], "write": ["a/"]}"#).unwrap();
+        let permission = Permission { perm_type: Type::Readwrite.into(), key: "a/".into(), range_end: "a0".into() };
+        assert_eq!(
+            accounts[0],
+            Account { name: "web".to_owned(), password: "w".to_owned(), permissions: vec![permission] }
+        );
+        assert_eq!(accounts[1].name, ROOT);
+    }
+
+    #[test]
+    fn mistakes_are_named() {
+        for (user, reason) in [
+            (r#"{"read": ["a"]}"#, "password-file is missing"),
+            (r#"{"password-file": ""}"#, "password is empty"),
+            (r#"{"password-file": "w", "raed": []}"#, "unknown field"),
+            (r#"{"password-file": "w", "read": "a"}"#, "list of prefixes"),
+            (r#"{"password-file": "w\u0000"}"#, "zero byte"),
+            (r#"{"password-file": "w", "read": ["a"], "read": ["b"]}"#, r#""read" is also set"#),
+            ("{\"password-file\": \"w\"},\n\"web\": {}", r#"line 2: "web" is also set in line 1"#),
+        ] {
+            assert!(parsed(&format!(r#", "web": {user}"#)).unwrap_err().contains(reason), "{user}");
+        }
+        assert!(parse("{}", |_| unreachable!()).unwrap_err().contains("root"));
+    }
+}

@@ -1,0 +1,46 @@
+//! `du`: the keys, bytes and history of each folder below a prefix.
+
+use quorate_go_compat::{count, counted, escape, size_text, word};
+use quorate_proto::quoratepb::{PrefixUsage, UsageRequest};
+use serde_json::{Value, json};
+
+use super::{columns, connect, explained, rows_max};
+use crate::invocation::Invocation;
+use quorate_cli_common::failure::Failure;
+
+/// `du`
+pub(crate) async fn du(mut run: Invocation) -> Result<(), Failure> {
+    let prefix = match run.words() {
+        [] => Vec::new(),
+        [prefix] => word::bytes(prefix),
+        _ => return Err(Failure::arguments("du takes at most one prefix")),
+    };
+    let (mut client, form) = connect(&mut run).await?;
+    let reply = client.ask(UsageRequest { prefix: prefix.into() }).await.map_err(explained)?;
+
+    let (total, entries) =
+        (reply.total.unwrap_or_default(), &reply.entries[..reply.entries.len().min(rows_max(&run, form))]);
+    let omitted = reply.omitted + (reply.entries.len() - entries.len()) as u64;
+    let text = || {
+        let name = |entry: &PrefixUsage| match entry.prefix == total.prefix {
+            true => "(keys in no further folder)".to_owned(),
+            false => escape(&entry.prefix),
+        };
+        let rows = entries.iter().map(|entry| cells(entry, name(entry))).chain([cells(&total, "(total)".to_owned())]);
+        let rest = if omitted > 0 {
+            format!("The total includes {} more.\n", counted(omitted, "folder"))
+        } else {
+            String::new()
+        };
+        columns::draw(&[">KEYS", ">BYTES", ">OLD VERSIONS", ">OLD BYTES", "PREFIX"], rows) + &rest
+    };
+    form.print(text, || json!({ "entries": entries.iter().map(object).collect::<Value>(), "total": object(&total), "omitted": omitted }))
+}
+
+fn cells(entry: &PrefixUsage, name: String) -> Vec<String> {
+    vec![count(entry.keys), size_text(entry.bytes), count(entry.old_versions), size_text(entry.old_bytes), name]
+}
+
+fn object(PrefixUsage { prefix, keys, bytes, old_versions, old_bytes }: &PrefixUsage) -> Value {
+    json!({ "prefix": escape(prefix), "keys": keys, "bytes": bytes, "old_versions": old_versions, "old_bytes": old_bytes })
+}

@@ -1,0 +1,195 @@
+//! `backup start|status|stop`: controls the continuous backup, which allows point-in-time recovery.
+//!
+//! The status comes from the replicated state, so all members give the same one. Restores are in `quorate backup`.
+
+use quorate_backup::choice::time;
+use quorate_backup::{key, names, retention};
+use quorate_go_compat::{counted, duration_text};
+use quorate_proto::quoratepb::backup_request::Action;
+use quorate_proto::quoratepb::{BackupMark, BackupRequest, BackupResponse, BackupSeries};
+use quorate_store::meta::times::after;
+use std::time::Duration;
+use tokio::time::Instant;
+
+use crate::invocation::Invocation;
+use quorate_cli_common::failure::Failure;
+use quorate_cli_common::print::write_out;
+use quorate_cli_common::retention::{Given, describe};
+
+/// How long `start` and `stop` may take, unless a time was set. Both wait for the backup destination.
+const SERIES_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// `backup start`
+pub(crate) async fn start(run: Invocation) -> Result<(), Failure> {
+    let url = match run.words() {
+        [] => String::new(),
+        [url] => url.clone(),
+        _ => return Err(Failure::arguments("backup start takes one URL")),
+    };
+    let given = Given::read(&run.values).map_err(Failure::arguments)?;
+    let unencrypted = run.values.is_set("unencrypted");
+    ask(run, BackupRequest { action: Action::Start as i32, url, retention: None, unencrypted }, Some(given)).await
+}
+
+/// `backup stop`
+pub(crate) async fn stop(run: Invocation) -> Result<(), Failure> {
+    ask(run, BackupRequest { action: Action::Stop as i32, ..BackupRequest::default() }, None).await
+}
+
+/// `backup status`
+pub(crate) async fn status(run: Invocation) -> Result<(), Failure> {
+    ask(run, BackupRequest::default(), None).await
+}
+
+async fn ask(mut run: Invocation, mut request: BackupRequest, given: Option<Given>) -> Result<(), Failure> {
+    let action = request.action();
+    if action != Action::Start && !run.words().is_empty() {
+        return Err(Failure::arguments("this command takes no arguments"));
+    }
+    let (mut client, _) = run.client().await?;
+
+    // The status also shows soon whether anybody answers at all.
+    let mut reply = client.ask(BackupRequest::default()).await?;
+    if action != Action::Status {
+        let kept = reply.state.and_then(|state| state.series?.retention).unwrap_or(retention::DEFAULT);
+        request.retention = given.filter(|given| !given.is_empty()).map(|given| given.over(kept));
+        let is_limited = run.values.is_given("command-timeout");
+        let deadline = if is_limited { client.command_deadline() } else { Some(Instant::now() + SERIES_TIMEOUT) };
+        reply = client.call(request, deadline).await?;
+    }
+
+    write_out(told(&reply, action).as_bytes())?;
+    match reply.state.and_then(|state| state.mark) {
+        Some(mark) if !mark.problem.is_empty() => Err(Failure::failed(mark.problem)),
+        _ => Ok(()),
+    }
+}
+
+fn told(reply: &BackupResponse, action: Action) -> String {
+    let state = reply.state.clone().unwrap_or_default();
+    let (series, mark) = (state.series.unwrap_or_default(), state.mark.unwrap_or_default());
+    if series.url.is_empty() {
+        return "There is no backup: `quorate ctl backup start URL` starts one.\n".to_owned();
+    }
+
+    let mut lines = settings(&series, &mark);
+    if mark.revision > 0 {
+        lines.push(format!(
+            "Uploaded: revision {} of {}, by member {:x}",
+            mark.revision,
+            time(after(mark.unix_s)),
+            mark.member
+        ));
+    }
+    if series.run != 0 && action == Action::Status {
+        lines.extend(progress(reply, &mark));
+    }
+    lines.extend(reply.warnings.iter().map(|warning| format!("Warning: {warning}")));
+    lines.iter().flat_map(|line| [line, "\n"]).collect()
+}
+
+/// What was ordered.
+fn settings(series: &BackupSeries, mark: &BackupMark) -> Vec<String> {
+    if series.run == 0 {
+        return vec![format!("Backup to {}: stopped", series.url)];
+    }
+    let seal = match (series.encrypted, series.key_id) {
+        (false, _) => "not encrypted".to_owned(),
+        (true, 0) => "encrypted".to_owned(),
+        (true, key_id) => format!("encrypted with {}", key::describe(key_id)),
+    };
+    let mut lines = vec![
+        format!("Backup to {}: running since {}, {seal}", series.url, time(series.unix_s)),
+        format!("Order: {}", names::directory(series)),
+        format!("Kept: {}", describe(series.retention.unwrap_or(retention::DEFAULT))),
+    ];
+
+    let others: Vec<String> =
+        mark.key_ids.iter().filter(|&&id| id != series.key_id).map(|&id| key::describe(id)).collect();
+    if !others.is_empty() {
+        lines.push(format!("Kept moments also need: {}", others.join(", ")));
+    }
+    lines
+}
+
+/// What can be restored, and what is still on its way.
+fn progress(reply: &BackupResponse, mark: &BackupMark) -> Vec<String> {
+    if mark.is_taken_over {
+        return Vec::new();
+    }
+    // An uploader of release 0.2.0 reads nothing back.
+    if mark.base_index == 0 || mark.proven.is_none() && mark.checked_unix_s != 0 {
+        return vec!["Nothing can be restored yet: a copy of the store is needed first.".to_owned()];
+    }
+
+    let read_back = mark.proven.filter(|_| mark.problem.is_empty()).map(|copy| {
+        let (since, checked) = (time(after(copy.unix_s)), time(mark.checked_unix_s));
+        format!("Can be restored: any moment since {since} (revision {}); checked at {checked}", copy.revision)
+    });
+    let waiting = if reply.waiting_entries > 0 {
+        let age = Duration::from_secs(u64::try_from(reply.unix_s - reply.waiting_since_unix_s).unwrap_or(0).max(1));
+        Some(format!(
+            "Not uploaded yet: up to {} of the last {}",
+            counted(reply.waiting_entries, "change"),
+            duration_text(age)
+        ))
+    } else {
+        mark.problem.is_empty().then(|| "Everything is uploaded.".to_owned())
+    };
+    read_back.into_iter().chain(waiting).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proto::quoratepb::{BackupCopy, BackupState};
+
+    #[test]
+    fn the_state_is_told_in_words() {
+        let series = BackupSeries {
+            url: "/backup".to_owned(),
+            run: 5,
+            unix_s: 60,
+            encrypted: true,
+            key_id: 2,
+            ..BackupSeries::default()
+        };
+        let mark = BackupMark {
+            member: 0xab,
+            revision: 7,
+            unix_s: 90,
+            base_index: 3,
+            checked_unix_s: 92,
+            proven: Some(BackupCopy { index: 3, revision: 2, unix_s: 61 }),
+            key_ids: vec![1, 2],
+            ..BackupMark::default()
+        };
+        let status = |mark: BackupMark, waiting_entries| {
+            let state = Some(BackupState { series: Some(series.clone()), mark: Some(mark), ..BackupState::default() });
+            told(
+                &BackupResponse { state, waiting_entries, waiting_since_unix_s: 90, unix_s: 95, warnings: Vec::new() },
+                Action::Status,
+            )
+        };
+
+        assert_eq!(
+            status(mark.clone(), 0),
+            "Backup to /backup: running since 1970-01-01T00:01:00Z, encrypted with key 0000000000000002
+Order: 1970-01-01T00-01-00.000-0000000000000005
+Kept: everything for 168h, each hour for 720h, each day for 8760h
+Kept moments also need: key 0000000000000001
+Uploaded: revision 7 of 1970-01-01T00:01:31Z, by member ab
+Can be restored: any moment since 1970-01-01T00:01:02Z (revision 2); checked at 1970-01-01T00:01:32Z
+Everything is uploaded.
+"
+        );
+        assert!(status(mark.clone(), 1).ends_with("Not uploaded yet: up to 1 change of the last 5s\n"));
+        for unsafe_mark in
+            [BackupMark { proven: None, ..mark.clone() }, BackupMark { problem: "no".to_owned(), ..mark }]
+        {
+            let text = status(unsafe_mark, 0);
+            assert!(!text.contains("Everything is uploaded") && !text.contains("Can be restored"), "{text}");
+        }
+        assert!(told(&BackupResponse::default(), Action::Status).starts_with("There is no backup"));
+    }
+}

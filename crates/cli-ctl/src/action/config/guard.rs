@@ -1,0 +1,145 @@
+//! The transactions of `config apply`, which write only if the configuration has not changed since it was read.
+//!
+//! The complete guard compares every key of the plan. With `--prune`, it also requires that each gap between two keys is
+//! empty or holds only keys with leases, so locks never disturb it. A list of comparisons can express neither this "or"
+//! nor more than `--max-txn-ops` conditions. Each condition is therefore a nested transaction that reads at a future
+//! revision if it fails. The server checks for such a read before it writes, and rejects the whole request.
+//!
+//! If the complete guard does not fit into a request, one comparison covers the whole range. That comparison notices every
+//! write but no deletion, so the caller must read the keys again afterwards.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::mvccpb::KeyValue;
+
+use crate::action::change::{Change, transaction};
+use quorate_cli_common::failure::CallError;
+
+/// The default of `--max-txn-ops`.
+const OPERATIONS_MAX: usize = 128;
+/// The most entries of a nested transaction. The server adds up the longest lists of a transaction and of those around
+/// it, and applies `--max-txn-ops` to that sum, so a tree of short lists holds far more than one long list.
+const FAN_OUT: usize = 16;
+/// The most keys for which the complete guard is built. This bounds its memory.
+const KEYS_MAX: usize = 32_768;
+
+/// The state of the store that a plan depends on.
+#[derive(Default)]
+pub(super) struct Guard {
+    /// The first key and the end of a range that holds all keys of the plan.
+    pub(super) range: (Bytes, Bytes),
+    /// The revision at which the keys were read.
+    pub(super) revision: i64,
+    /// The settings that already have their wanted value.
+    pub(super) unchanged: Vec<KeyValue>,
+    /// With `--prune`, the keys of the source and all stored keys without a lease. The gaps lie between them.
+    pub(super) borders: BTreeSet<Bytes>,
+}
+
+impl Guard {
+    /// Returns the transactions that notice every change of the configuration, in the order in which to try them. There are
+    /// none if there are too many keys.
+    pub(super) fn complete(&self, changes: &[Change]) -> Vec<pb::TxnRequest> {
+        let count = changes.len() + self.unchanged.len();
+        if count.max(self.borders.len()) > KEYS_MAX {
+            return Vec::new();
+        }
+
+        let changed = changes.iter().map(|change| (&change.key, change.revision));
+        let unchanged = self.unchanged.iter().map(|kv| (&kv.key, kv.mod_revision));
+        let keys: Vec<_> = changed.chain(unchanged).map(unwritten_key).collect();
+        let mut conditions: Vec<_> = keys.chunks(FAN_OUT).map(|some| or_else(some.to_vec(), self.abort())).collect();
+        conditions.extend(self.gaps().map(|(first, end)| self.no_configuration(&first, &end)));
+
+        let conditions = group(nest(conditions));
+        let guarded = |mut success: Vec<pb::RequestOp>| {
+            success.push(conditions.clone());
+            pb::TxnRequest { success, ..Default::default() }
+        };
+
+        // Nested writes leave more room for the conditions, but the cache of etcd's gRPC proxy does not notice them. A very
+        // large change stays flat, so that the server's limit applies to it.
+        let writes = transaction(changes).success;
+        let nested = (FAN_OUT + 1..=OPERATIONS_MAX).contains(&writes.len()).then(|| nest(writes.clone()));
+        std::iter::once(writes).chain(nested).map(guarded).collect()
+    }
+
+    /// Returns the transaction that fails if any key in the range was written, even one with a lease.
+    pub(super) fn over_range(&self, changes: &[Change]) -> pb::TxnRequest {
+        let (first, end) = &self.range;
+        let unwritten = compare(first, end, CompareResult::Less, self.revision + 1);
+        let existing = changes.iter().filter(|change| change.revision != 0);
+        let keys = existing.map(|change| unwritten_key((&change.key, change.revision)));
+        let compare = std::iter::once(unwritten).chain(keys).take(OPERATIONS_MAX).collect();
+        pb::TxnRequest { compare, ..transaction(changes) }
+    }
+
+    /// Returns the ranges before, between and after the borders. Without borders, there are none.
+    fn gaps(&self) -> impl Iterator<Item = (Bytes, Bytes)> {
+        let after = self.borders.iter().map(|border| Bytes::from([border, &b"\0"[..]].concat()));
+        let firsts = std::iter::once(self.range.0.clone()).chain(after);
+        let ends = self.borders.iter().chain(self.borders.last().map(|_| &self.range.1)).cloned();
+        firsts.zip(ends).filter(|(first, end)| first != end)
+    }
+
+    /// Returns the condition that a range is empty, or that all of its keys have leases.
+    fn no_configuration(&self, first: &Bytes, end: &Bytes) -> pb::RequestOp {
+        // The server compares an empty range as one key whose revisions and lease are 0.
+        let empty = compare(first, end, CompareResult::Equal, 0);
+        let leased = pb::Compare {
+            result: CompareResult::NotEqual.into(),
+            target: CompareTarget::Lease.into(),
+            target_union: Some(TargetUnion::Lease(0)),
+            ..empty.clone()
+        };
+        or_else(vec![empty], or_else(vec![leased], self.abort()))
+    }
+
+    /// Returns the read that makes the server reject the request. Its key is one that the user may read.
+    fn abort(&self) -> pb::RequestOp {
+        let read = pb::RangeRequest { key: self.range.0.clone(), revision: i64::MAX, ..Default::default() };
+        pb::RequestOp { request: Some(Request::RequestRange(read)) }
+    }
+}
+
+/// Returns whether an error says that a condition of the complete guard has failed. etcd's gRPC proxy changes the code of
+/// the error, so only its text counts.
+pub(super) fn is_abort(error: &CallError) -> bool {
+    error.message.contains("required revision is a future revision")
+}
+
+/// Groups operations into a tree of transactions, until at most [`FAN_OUT`] are left at its top.
+fn nest(mut operations: Vec<pb::RequestOp>) -> Vec<pb::RequestOp> {
+    while operations.len() > FAN_OUT {
+        operations = operations.chunks(FAN_OUT).map(|some| group(some.to_vec())).collect();
+    }
+    operations
+}
+
+fn group(success: Vec<pb::RequestOp>) -> pb::RequestOp {
+    pb::RequestOp { request: Some(Request::RequestTxn(pb::TxnRequest { success, ..Default::default() })) }
+}
+
+/// Returns a transaction that runs an operation unless all comparisons hold.
+fn or_else(compare: Vec<pb::Compare>, operation: pb::RequestOp) -> pb::RequestOp {
+    let request = pb::TxnRequest { compare, failure: vec![operation], ..Default::default() };
+    pb::RequestOp { request: Some(Request::RequestTxn(request)) }
+}
+
+fn unwritten_key((key, revision): (&Bytes, i64)) -> pb::Compare {
+    compare(key, &Bytes::new(), CompareResult::Equal, revision)
+}
+
+fn compare(key: &Bytes, end: &Bytes, result: CompareResult, revision: i64) -> pb::Compare {
+    pb::Compare {
+        result: result.into(),
+        target: CompareTarget::Mod.into(),
+        key: key.clone(),
+        range_end: end.clone(),
+        target_union: Some(TargetUnion::ModRevision(revision)),
+    }
+}

@@ -1,0 +1,178 @@
+//! `config run`: runs a command with the keys below a prefix as its environment variables. With `--restart`, it
+//! restarts the command after a change.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use futures::FutureExt;
+use quorate_go_compat::{counted, duration_text, word};
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use super::is_configuration;
+use super::variables::{Rules, Variables};
+use crate::action::live::Live;
+use crate::action::pages::with_slash;
+use crate::action::quiet::Quiet;
+use crate::invocation::Invocation;
+use quorate_cli_common::child::{self, ChildFault, Stop};
+use quorate_cli_common::failure::Failure;
+use quorate_cli_common::interrupt::Interrupt;
+use quorate_cli_common::notice;
+
+/// The keys, and the last variables that they made without an error.
+struct Followed {
+    live: Live,
+    prefix: String,
+    rules: Rules,
+    quiet: Quiet,
+    variables: Variables,
+    /// The reason why the newest keys made no variables, so that it is printed once.
+    last_error: Option<String>,
+}
+
+/// `config run`
+pub(crate) async fn run(mut run: Invocation) -> Result<(), Failure> {
+    let (prefix, command) = match run.words() {
+        [prefix, command @ ..]
+            if !prefix.is_empty() && !command.is_empty() && run.values.words_before_dashes == Some(1) =>
+        {
+            (with_slash(prefix), command.to_vec())
+        }
+        _ => return Err(Failure::arguments("config run takes a prefix of keys, and a command after --")),
+    };
+    let restarts = run.values.is_set("restart");
+    if let Some(name) = ["wait", "stop-timeout"].iter().find(|name| run.values.is_given(name) && !restarts) {
+        return Err(Failure::arguments(format!("--{name} needs --restart")));
+    }
+    let (rules, quiet) = (Rules::read(&run.values), Quiet::read(&run.values)?);
+
+    // A process that runs for good may start before its cluster.
+    let (client, _) = if restarts { run.waiting_client(None).await? } else { run.client().await? };
+    let deadline = client.command_deadline().filter(|_| !restarts);
+    let (live, _) = Live::start_by(client, &prefix, deadline).await?;
+    let leased = live.keys().values().filter(|kv| !is_configuration(kv)).count();
+    if leased > 0 {
+        notice::warn(format!("skipped because they have leases: {}", counted(leased as u64, "key")));
+    }
+
+    // A busy lock must neither begin a quiet period nor extend it.
+    let live = live.reporting_only(is_configuration);
+    let mut followed = Followed { live, prefix, rules, quiet, variables: Variables::default(), last_error: None };
+    followed.update().map_err(Failure::failed)?;
+
+    if !restarts {
+        notice::flush();
+        return Err(failure(child::replace_process(&command, &followed.variables.pairs())));
+    }
+
+    let mut interrupt = Interrupt::listen_for_all()?;
+    while followed.supervise(&command, &mut interrupt, run.values.duration("stop-timeout")).await? {}
+    Ok(())
+}
+
+impl Followed {
+    /// Runs the command until it exits, or its variables change. Returns whether it is to start again.
+    async fn supervise(
+        &mut self,
+        command: &[String],
+        interrupt: &mut Interrupt,
+        stop_timeout: Duration,
+    ) -> Result<bool, Failure> {
+        let (outdated, is_ending) = (Notify::new(), Cell::new(false));
+        let stops = async || {
+            tokio::select! {
+                () = outdated.notified() => Stop::Terminate,
+                stop = interrupt.next() => match stop {
+                    Stop::Terminate | Stop::Interrupt => {
+                        is_ending.set(true);
+                        Stop::Terminate
+                    }
+                    Stop::Quit | Stop::Foreign(_) => stop,
+                },
+            }
+        };
+
+        let given = self.variables.clone();
+        let mut change = None;
+        let overdue = async {
+            let changed = self.changed().await;
+            if is_ending.get() {
+                return std::future::pending().await;
+            }
+            if changed.is_ok() {
+                notice::warn("the configuration has changed, restarting the command".to_owned());
+            }
+            change = Some(changed);
+            outdated.notify_one();
+
+            // Changes that come while the command ends need no second restart.
+            let follow = async {
+                while let Some(Ok(())) = change {
+                    change = Some(self.changed().await);
+                }
+                std::future::pending::<()>().await;
+            };
+            let _ = timeout(stop_timeout, follow).await;
+            notice::warn(format!("the command has not exited within {}, and is killed", duration_text(stop_timeout)));
+        };
+        let ran = child::supervise(command, &given.pairs(), stops, overdue).await;
+
+        // A signal that came while the command ended is still waiting.
+        let is_ending = is_ending.get() || interrupt.wait().now_or_never().is_some();
+        if change.transpose()?.is_none() || is_ending {
+            return ran.map(|_| false).map_err(failure);
+        }
+        self.update_or_warn();
+        Ok(true)
+    }
+
+    /// Waits until the keys make other variables.
+    async fn changed(&mut self) -> Result<(), Failure> {
+        loop {
+            self.live.next().await?;
+            self.quiet.wait(&mut self.live).await?;
+            if self.update_or_warn() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Works like [`Self::update`]. A mistake in the keys must not stop a service that runs.
+    fn update_or_warn(&mut self) -> bool {
+        let updated = self.update();
+        if let Err(reason) = &updated
+            && self.last_error.as_ref() != Some(reason)
+        {
+            notice::warn(format!("the command keeps its variables: {reason}"));
+        }
+
+        self.last_error = updated.clone().err();
+        updated.unwrap_or(false)
+    }
+
+    /// Makes the variables of the known keys, and returns whether they have changed.
+    fn update(&mut self) -> Result<bool, String> {
+        let start = word::bytes(&self.prefix).len();
+        let settings = self.live.keys().values().filter(|kv| is_configuration(kv));
+        let settings: Vec<_> = settings.map(|kv| (&kv.key[start..], &kv.value[..])).collect();
+        let mut variables = self.rules.variables(&settings)?;
+
+        // A prefix that has lost all its settings was probably deleted by mistake, or is about to be filled again.
+        if variables.values.is_empty() && !self.variables.values.is_empty() {
+            return Err(format!("no key below {:?} makes a variable", self.prefix));
+        }
+        if settings.is_empty() {
+            variables.warnings.insert(format!("there are no keys below {:?}", self.prefix));
+        }
+        variables.warnings.difference(&self.variables.warnings).cloned().for_each(notice::warn);
+
+        let has_changed = variables.values != self.variables.values;
+        self.variables = variables;
+        Ok(has_changed)
+    }
+}
+
+fn failure(fault: ChildFault) -> Failure {
+    Failure::new(fault.code, fault.message)
+}

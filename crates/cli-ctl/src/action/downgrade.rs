@@ -1,0 +1,43 @@
+//! `downgrade`: enable, validate, cancel.
+//!
+//! Each command is a single call.
+
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
+
+use crate::client::check_names;
+use crate::invocation::Invocation;
+use quorate_cli_common::failure::Failure;
+
+/// `downgrade validate`
+pub(crate) async fn validate(run: Invocation) -> Result<(), Failure> {
+    let version = version(&run)?;
+    ask(run, DowngradeAction::Validate, "validate", version).await
+}
+
+/// `downgrade enable`
+pub(crate) async fn enable(run: Invocation) -> Result<(), Failure> {
+    let version = version(&run)?;
+    ask(run, DowngradeAction::Enable, "enable", version).await
+}
+
+/// `downgrade cancel`
+pub(crate) async fn cancel(run: Invocation) -> Result<(), Failure> {
+    ask(run, DowngradeAction::Cancel, "cancel", String::new()).await
+}
+
+fn version(run: &Invocation) -> Result<String, Failure> {
+    match run.words() {
+        [] => Err(Failure::arguments("TARGET_VERSION not provided")),
+        [version] if version.is_empty() => Err(Failure::arguments("target version not provided")),
+        [version] => Ok(version.clone()),
+        _ => Err(Failure::arguments("too many arguments")),
+    }
+}
+
+async fn ask(mut run: Invocation, action: DowngradeAction, name: &str, version: String) -> Result<(), Failure> {
+    let (mut client, printer) = run.client().await?;
+    check_names(&[&version])?;
+    let reply = client.ask(pb::DowngradeRequest { action: action.into(), version }).await?;
+    printer.tell(&reply, &format!("Downgrade {name} success, cluster version {}", reply.version))
+}

@@ -1,0 +1,81 @@
+//! `member keep`: removes the members that are not named, one after the other. It can be repeated.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use quorate_proto::etcdserverpb as pb;
+use tokio::time::timeout;
+
+use super::replace::change;
+use crate::client::Client;
+use crate::invocation::Invocation;
+use crate::settings::Settings;
+use quorate_cli_common::failure::Failure;
+use quorate_cli_common::print::Printable;
+
+/// A member that takes longer to list the members counts as silent.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// `member keep`
+pub(crate) async fn keep(mut run: Invocation) -> Result<(), Failure> {
+    let names = run.words().to_vec();
+    if names.is_empty() {
+        return Err(Failure::arguments("member keep needs the names of the members to keep"));
+    }
+    let sets = run.values.texts("only-pods-of");
+    let (mut client, printer) = run.client().await?;
+    let pb::MemberListResponse { header, members } = client.ask(pb::MemberListRequest { linearizable: true }).await?;
+    let is_spared = |name: &str| !sets.is_empty() && !sets.iter().any(|set| is_pod_of(set, name));
+    let (kept, leaving): (Vec<_>, Vec<_>) =
+        members.iter().partition(|member| names.contains(&member.name) || is_spared(&member.name));
+
+    // A mistyped name would remove the member that was meant.
+    let unknown = names
+        .iter()
+        .find(|name| !kept.iter().any(|member| member.name == **name && (!member.is_learner || member.is_replica)));
+    if let (Some(name), false) = (unknown, leaving.is_empty()) {
+        return Err(Failure::failed(format!(
+            "no voting member or replica is named {name:?} (see `member list`). Nothing was removed"
+        )));
+    }
+
+    // The cluster takes a member that has just hung for connected, so each one is asked.
+    let probes = members.iter().map(|member| async { answers(client.settings(), member).await.then_some(member.id) });
+    let alive: Vec<u64> =
+        if leaving.is_empty() { Vec::new() } else { join_all(probes).await.into_iter().flatten().collect() };
+    let voters: Vec<_> = kept.iter().filter(|member| !member.is_learner).collect();
+    let silent: Vec<&str> =
+        voters.iter().filter(|member| !alive.contains(&member.id)).map(|member| member.name.as_str()).collect();
+    if !leaving.is_empty() && silent.len() * 2 >= voters.len() {
+        return Err(Failure::failed(format!(
+            "the members that stay would have no quorum: no answer at the client URLs of {}. Nothing was removed",
+            silent.join(", ")
+        )));
+    }
+
+    // Silent members go first, which costs no vote. The member that was asked may be among those that leave, and goes last.
+    let asked = header.unwrap_or_default().member_id;
+    let mut ids: Vec<u64> = leaving.iter().map(|member| member.id).collect();
+    ids.sort_by_key(|id| (*id == asked, alive.contains(id)));
+    for id in ids {
+        let reply = change(&mut client, pb::MemberRemoveRequest { id }).await?;
+        let list = pb::MemberListResponse { header: reply.header, members: reply.members };
+        printer.print(Printable::MemberChanged(id, "removed from", &list))?;
+    }
+    Ok(())
+}
+
+/// Returns whether `name` has the form that a StatefulSet gives to its pods.
+fn is_pod_of(set: &str, name: &str) -> bool {
+    name.rsplit_once('-').is_some_and(|(owner, number)| owner == set && number.parse::<u32>().is_ok())
+}
+
+/// Whether this very member answers at its client URLs.
+async fn answers(settings: &Arc<Settings>, member: &pb::Member) -> bool {
+    let list = async {
+        let mut client = Client::of_endpoints(&Arc::new(settings.quiet()), member.client_ur_ls.clone()).await.ok()?;
+        client.ask(pb::MemberListRequest { linearizable: false }).await.ok()?.header
+    };
+    timeout(ANSWER_TIMEOUT, list).await.ok().flatten().is_some_and(|header| header.member_id == member.id)
+}

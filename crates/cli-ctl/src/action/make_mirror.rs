@@ -1,0 +1,247 @@
+//! `make-mirror`: copies a cluster's keys to another cluster, and then forwards every change.
+//!
+//! Invariants: revisions reach the destination in order. The changes of one revision arrive together, unless they
+//! exceed the limits of a transaction. The mirror never writes into the range that it copies.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::mvccpb::{Event, event::EventType};
+
+use super::pages::{Pages, range_of};
+use super::same_cluster::is_same_cluster;
+use crate::client::{Call, Client, Watch};
+use crate::invocation::Invocation;
+use crate::password;
+use crate::settings::{identity, tls};
+use crate::transport::TlsFiles;
+use quorate_cli_common::failure::{self, CallError, Failure};
+use quorate_cli_common::print::write_out;
+use quorate_go_compat::flags::Values;
+use quorate_go_compat::word;
+
+/// How often the number of copied changes is shown.
+const REPORT_INTERVAL: Duration = Duration::from_secs(30);
+/// How servers and clients refuse a transaction of which a part would be taken.
+const TOO_MUCH: [&str; 3] = ["request is too large", "too many operations in txn request", "message larger than max"];
+/// Returns whether a transaction was refused for its size, so that a smaller one may succeed.
+pub(super) fn is_too_much(error: &CallError) -> bool {
+    TOO_MUCH.iter().any(|text| error.message.contains(text))
+}
+
+/// The key that is read for nothing but the revision, where no prefix names one.
+const PROBE_KEY: &[u8] = b"foo";
+
+/// `make-mirror`
+pub(crate) async fn make_mirror(mut run: Invocation) -> Result<(), Failure> {
+    let [destination] = run.exactly("make-mirror takes one destination argument")?;
+    let values = &run.values;
+    let ask = || password::ask("Destination Password: ");
+    let identity = identity(values.text("dest-user"), values.text("dest-password"), ask)?;
+    let tls = tls(&destination_files(values), values.is_set("dest-insecure-transport"))?;
+    let mut renaming =
+        Renaming { prefix: word::bytes(values.text("prefix")), destination: word::bytes(values.text("dest-prefix")) };
+    let keeps_no_prefix = values.is_set("no-dest-prefix");
+    let operations_max = usize::try_from(values.uint("max-txn-ops")).unwrap_or(usize::MAX);
+    let start_revision = (values.int("rev") - 1).max(0);
+    let settings = run.settings()?;
+    let destination = Client::new(&Arc::new(settings.of_cluster(vec![destination], tls, identity))).await?;
+    let source = Client::new(&settings).await?;
+    if keeps_no_prefix && !renaming.destination.is_empty() {
+        let message = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
+        return Err(Failure::arguments(message));
+    }
+    // As etcdctl has it, a start in the past takes the prefix off unless one is given: only a whole copy keeps it.
+    if start_revision == 0 && !keeps_no_prefix && renaming.destination.is_empty() {
+        renaming.destination.clone_from(&renaming.prefix);
+    }
+    let copied = AtomicI64::new(0);
+    let mut mirror = Mirror { source, destination, renaming, operations_max, copied: &copied, is_one_cluster: false };
+    tokio::select! {
+        result = mirror.run(start_revision) => result,
+        result = report(&copied) => result,
+    }
+}
+
+fn destination_files(values: &Values) -> TlsFiles {
+    let text = |name: &str| values.text(name).to_owned();
+    TlsFiles { cert: text("dest-cert"), key: text("dest-key"), cacert: text("dest-cacert"), ..TlsFiles::default() }
+}
+
+async fn report(copied: &AtomicI64) -> Result<(), Failure> {
+    loop {
+        tokio::time::sleep(REPORT_INTERVAL).await;
+        write_out(format!("{}\n", copied.load(Ordering::Relaxed)).as_bytes())?;
+    }
+}
+
+/// What a key is called at the destination.
+#[derive(Debug)]
+struct Renaming {
+    prefix: Vec<u8>,
+    destination: Vec<u8>,
+}
+
+impl Renaming {
+    fn rename(&self, key: &[u8]) -> Bytes {
+        let rest = key.strip_prefix(self.prefix.as_slice()).unwrap_or(key);
+        [self.destination.as_slice(), rest].concat().into()
+    }
+
+    /// Whether a copy's key would be copied itself, if source and destination are one cluster.
+    fn is_in_source(&self, copy: &[u8]) -> bool {
+        copy.starts_with(&self.prefix)
+    }
+
+    /// Whether that can happen.
+    fn overlaps(&self) -> bool {
+        self.is_in_source(&self.destination) || self.prefix.starts_with(&self.destination)
+    }
+}
+
+struct Mirror<'run> {
+    source: Client,
+    destination: Client,
+    renaming: Renaming,
+    operations_max: usize,
+    copied: &'run AtomicI64,
+    /// Source and destination are one cluster, and a key may be copied into the range that is being copied.
+    is_one_cluster: bool,
+}
+
+impl Mirror<'_> {
+    /// Copies all keys, unless a revision to start behind is given, and then every change.
+    async fn run(&mut self, start_revision: i64) -> Result<(), Failure> {
+        if self.renaming.overlaps() && is_same_cluster(&mut self.destination, &mut self.source).await? {
+            self.is_one_cluster = true;
+            self.ensure_outside(&self.renaming.destination)?;
+        }
+        let revision = if start_revision == 0 { self.copy_all().await? } else { start_revision };
+        let (key, range_end) = range_of(&self.renaming.prefix);
+        let create = pb::WatchCreateRequest { key, range_end, start_revision: revision + 1, ..Default::default() };
+        let mut watch = Watch::new(self.source.clone(), create).keeping_up();
+        loop {
+            let reply = watch.next().await;
+            if let Some(reason) = reply.ended {
+                return Err(Failure::failed(reason));
+            }
+            for batch in batches(&reply.events, self.operations_max) {
+                self.apply(batch).await?;
+            }
+        }
+    }
+
+    /// Refuses to write into the source range, where the copy would be copied again endlessly, or overwrite another key.
+    fn ensure_outside(&self, copy: &[u8]) -> Result<(), Failure> {
+        if !self.is_one_cluster || !self.renaming.is_in_source(copy) {
+            return Ok(());
+        }
+        let message = format!(
+            "both are the same cluster, and \"{}\" is among the keys to copy: choose a destination prefix beside --prefix",
+            copy.escape_ascii()
+        );
+        Err(Failure::new(failure::FEATURE, message))
+    }
+
+    /// Copies every key as it is at one revision; answers that revision.
+    async fn copy_all(&mut self) -> Result<i64, Failure> {
+        let probe = match self.renaming.prefix.as_slice() {
+            b"" => PROBE_KEY,
+            prefix => prefix,
+        };
+        let request = pb::RangeRequest { key: Bytes::copy_from_slice(probe), ..Default::default() };
+        let revision = self.source.call(request, None).await?.header.unwrap_or_default().revision;
+        let mut pages = Pages::new(&self.renaming.prefix, revision);
+        while let Some(kv) = pages.next(&mut self.source).await? {
+            let (key, value) = (self.renaming.rename(&kv.key), kv.value);
+            self.ensure_outside(&key)?;
+            self.write(pb::PutRequest { key, value, ..Default::default() }).await?;
+            self.copied.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(revision)
+    }
+
+    /// Writes to the destination, for as long as it takes to be there: twice written is the same.
+    async fn write<R: Call + Clone>(&mut self, request: R) -> Result<(), CallError> {
+        self.destination.insist(request, None).await.map(drop)
+    }
+
+    /// Makes changes in one transaction, or in as few as the destination takes.
+    async fn apply(&mut self, events: &[Event]) -> Result<(), Failure> {
+        let mut waiting = vec![events];
+        while let Some(events) = waiting.pop() {
+            let success = events.iter().map(|event| self.operation(event)).collect::<Result<_, _>>()?;
+            match self.write(pb::TxnRequest { success, ..Default::default() }).await {
+                Err(error) if events.len() > 1 && is_too_much(&error) => {
+                    let (first, rest) = events.split_at(events.len() / 2);
+                    waiting.extend([rest, first]);
+                }
+                written => {
+                    written?;
+                    self.copied.fetch_add(i64::try_from(events.len()).unwrap_or(i64::MAX), Ordering::Relaxed);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn operation(&self, event: &Event) -> Result<pb::RequestOp, Failure> {
+        let kv = event.kv.clone().unwrap_or_default();
+        let key = self.renaming.rename(&kv.key);
+        self.ensure_outside(&key)?;
+        Ok(put_or_delete(key, (event.r#type() == EventType::Put).then_some(kv.value)))
+    }
+}
+
+/// The operation that gives a key a value, or deletes it for `None`.
+pub(super) fn put_or_delete(key: Bytes, value: Option<Bytes>) -> pb::RequestOp {
+    let request = match value {
+        Some(value) => Request::RequestPut(pb::PutRequest { key, value, ..Default::default() }),
+        None => Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() }),
+    };
+    pb::RequestOp { request: Some(request) }
+}
+
+/// Cuts events into those that go into one transaction: of one revision, and at most `operations_max` (0: any number).
+fn batches(events: &[Event], operations_max: usize) -> Vec<&[Event]> {
+    let operations_max = if operations_max == 0 { usize::MAX } else { operations_max };
+    let revision = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
+    let of_one_revision = events.chunk_by(|left, right| revision(left) == revision(right));
+    of_one_revision.flat_map(|events| events.chunks(operations_max)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proto::mvccpb::KeyValue;
+
+    #[test]
+    fn keys_change_their_prefix() {
+        let renamed = |prefix: &str, destination: &str, key: &str| {
+            let renaming = Renaming { prefix: prefix.into(), destination: destination.into() };
+            String::from_utf8(renaming.rename(key.as_bytes()).to_vec()).expect("UTF-8")
+        };
+        assert_eq!(renamed("", "", "a/b"), "a/b");
+        assert_eq!(renamed("", "x/", "a/b"), "x/a/b");
+        assert_eq!(renamed("a/", "x/", "a/a/b"), "x/a/b");
+        assert_eq!(renamed("a/", "", "a/b"), "b");
+    }
+
+    #[test]
+    fn a_revision_stays_together() {
+        let event = |revision| Event {
+            kv: Some(KeyValue { mod_revision: revision, ..Default::default() }),
+            ..Default::default()
+        };
+        let events: Vec<Event> = [3, 3, 3, 4, 5, 5].map(event).to_vec();
+        let sizes = |max| batches(&events, max).iter().map(|batch| batch.len()).collect::<Vec<_>>();
+        assert_eq!(sizes(128), [3, 1, 2]);
+        assert_eq!(sizes(2), [2, 1, 1, 2]);
+        assert_eq!(sizes(0), [3, 1, 2]);
+        assert!(batches(&[], 1).is_empty());
+    }
+}

@@ -1,0 +1,124 @@
+//! One health check of an instance: a connection, an HTTP request, or a command.
+
+use std::time::Duration;
+
+use http_body_util::Full;
+use hyper::{Request, Uri, header};
+use quorate_dns::authority;
+use quorate_dns::instance::parse_address;
+use quorate_go_compat::{duration_text, io_text};
+use quorate_net::client::http1;
+
+use crate::transport::{Stream, Tls, TlsFiles};
+use quorate_cli_common::child::{self, LastLine};
+use quorate_cli_common::failure::Failure;
+
+/// A way to find out whether an instance works.
+pub(super) enum Check {
+    /// The instance accepts a connection.
+    Tcp { host: String, port: u16 },
+    /// The answer to a GET has a status from 200 to 399.
+    Http { url: Uri, host: String, port: u16, tls: Option<Tls> },
+    /// A line for `sh -c` ends with the code 0.
+    Command(String),
+}
+
+/// The reason why a check does not pass.
+#[derive(Clone)]
+pub(super) struct Fault {
+    /// The text for this process's own output.
+    pub(super) text: String,
+    /// The text for other users. It leaves out a URL's query and a command's arguments, which may hold passwords.
+    pub(super) public: String,
+}
+
+impl Check {
+    pub(super) fn tcp(address: &str) -> Result<Self, Failure> {
+        match parse_address(address) {
+            Some((host, port @ 1..)) => Ok(Self::Tcp { host: host.to_string(), port }),
+            _ => Err(Failure::arguments(format!("--check-tcp needs an address like 10.0.0.7:80, not {address:?}"))),
+        }
+    }
+
+    pub(super) fn http(text: &str) -> Result<Self, Failure> {
+        let wrong =
+            || Failure::arguments(format!("--check-http needs a URL like http://10.0.0.7/health, not {text:?}"));
+        let url: Uri = text.parse().map_err(|_| wrong())?;
+        let (Some(scheme @ ("http" | "https")), Some(authority)) = (url.scheme_str(), url.authority()) else {
+            return Err(wrong());
+        };
+        let (host, port) = parse_address(&format!("{scheme}://{authority}")).ok_or_else(wrong)?;
+
+        // The service is unrelated to the cluster's CA, so the system's CAs are trusted.
+        let tls = (scheme == "https").then(|| Tls::read(&TlsFiles::default())).transpose().map_err(Failure::failed)?;
+        Ok(Self::Http { host: host.to_string(), port, tls: tls.map(|tls| tls.for_http1()), url })
+    }
+
+    /// Runs the check once, or until `stop` is ready.
+    ///
+    /// # Errors
+    /// The reason why it does not pass, for the user.
+    pub(super) async fn run(&self, timeout: Duration, stop: impl Future<Output = ()>) -> Result<(), Fault> {
+        match self {
+            Self::Tcp { host, port } => {
+                let connected = within(timeout, stop, async { connect(host, *port).await.map(drop) }).await;
+                connected.map_err(|reason| {
+                    let text = format!("{}: {reason}", authority(host, *port));
+                    Fault { public: text.clone(), text }
+                })
+            }
+            Self::Http { url, host, port, tls } => {
+                let answered = within(timeout, stop, get(url, host, *port, tls.as_ref())).await;
+                answered.map_err(|reason| Fault {
+                    text: format!("{url}: {reason}"),
+                    public: format!("GET {}{}: {reason}", authority(host, *port), url.path()),
+                })
+            }
+            Self::Command(line) => {
+                let last_line = LastLine::default();
+                let Err(reason) = child::run_line(line, &[], Some(&last_line), timeout, stop).await else {
+                    return Ok(());
+                };
+
+                let program = line.split_whitespace().next().filter(|word| !word.contains('=')).unwrap_or("sh");
+                let said = last_line.read().await;
+                let colon = if said.is_empty() { "" } else { ": " };
+                Err(Fault { text: format!("{line}: {reason}"), public: format!("{program}: {reason}{colon}{said}") })
+            }
+        }
+    }
+}
+
+async fn within(
+    timeout: Duration,
+    stop: impl Future<Output = ()>,
+    check: impl Future<Output = Result<(), String>>,
+) -> Result<(), String> {
+    tokio::select! {
+        outcome = check => outcome,
+        _ = tokio::time::timeout(timeout, stop) => Err(format!("no answer within {}", duration_text(timeout))),
+    }
+}
+
+async fn connect(host: &str, port: u16) -> Result<Stream, String> {
+    let stream = quorate_dns::connect((host, port)).await.map_err(|error| io_text::reason(&error))?;
+    Ok(Box::new(stream))
+}
+
+async fn get(url: &Uri, host: &str, port: u16, tls: Option<&Tls>) -> Result<(), String> {
+    let mut stream = connect(host, port).await?;
+    if let Some(tls) = tls {
+        stream = tls.protect(stream, host).await?;
+    }
+
+    let request =
+        Request::get(url.query().map_or_else(|| url.path().to_owned(), |query| format!("{}?{query}", url.path())))
+            .header(header::HOST, url.authority().map_or(host, |authority| authority.as_str()))
+            .header(header::USER_AGENT, "quorate-check")
+            .header(header::CONNECTION, "close")
+            .body(Full::default())
+            .map_err(|error| error.to_string())?;
+
+    let status = http1::send(stream, request).await.map_err(|error| error.to_string())?.head.status;
+    if status.is_success() || status.is_redirection() { Ok(()) } else { Err(format!("status {status}")) }
+}

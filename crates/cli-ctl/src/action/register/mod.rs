@@ -1,0 +1,366 @@
+//! `register`: lists an instance of a service while this process runs and the instance's checks pass.
+//!
+//! The instance is a key on a lease, with JSON as Go's `naming/endpoints` writes it. A process that exits normally has
+//! removed the key. The checks run here, beside the service, so no member ever connects to an address that a client
+//! names.
+
+mod check;
+mod failing;
+mod health;
+mod value;
+
+pub(super) use failing::FAILING_PREFIX;
+pub(super) use value::tags;
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::LocalBoxFuture;
+use quorate_go_compat::word;
+use quorate_proto::code::Code;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::mvccpb::event::EventType;
+use quorate_store::kv::lock_queue::{Place, made_at, put};
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use super::live::Live;
+use super::lock::canceled;
+use super::queue::take;
+use crate::client::{Client, NO_LEASE, Session};
+use crate::invocation::Invocation;
+use failing::Report;
+use health::{Checks, Health};
+use quorate_cli_common::child::Stop;
+use quorate_cli_common::failure::{CallError, Failure};
+use quorate_cli_common::interrupt::Interrupt;
+use quorate_cli_common::{child, notice};
+
+/// The pause before another attempt to register.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// An instance, and the session that keeps it listed.
+struct Registration {
+    client: Client,
+    key: String,
+    value: String,
+    ttl_seconds: i64,
+    /// It is kept here, not in a future, so that its lease is revoked wherever the work is interrupted.
+    session: Option<Session>,
+    closing: Option<LocalBoxFuture<'static, Result<(), CallError>>>,
+    was_listed: bool,
+    has_checks: bool,
+    /// The time for which clients may still come after the instance is withdrawn.
+    drain: Option<Duration>,
+}
+
+/// `register`
+pub(crate) async fn register(mut run: Invocation) -> Result<(), Failure> {
+    let [service, instance, address, command @ ..] = run.words() else {
+        return Err(Failure::arguments(
+            "register takes a service, an instance and its address, and an optional command",
+        ));
+    };
+    if service.is_empty() || service.ends_with('/') || instance.is_empty() || instance.contains('/') {
+        return Err(Failure::arguments(
+            "a service name must not end with a slash, and an instance name must not contain one",
+        ));
+    }
+    let ttl_seconds = run.values.int("ttl");
+    if ttl_seconds <= 0 {
+        return Err(Failure::arguments("--ttl must be a number of seconds above zero"));
+    }
+    if run.values.text("drain").starts_with('-') {
+        return Err(Failure::arguments("--drain must not be negative"));
+    }
+
+    let key = format!("{service}/{instance}");
+    let value = value::read(&run.values, address)?;
+    let checks = Checks::read(&run.values, address)?;
+    let command = command.to_vec();
+    let (client, _) = run.waiting_client(None).await?;
+    let mut interrupt = Interrupt::listen_for_all()?;
+    let mut report = Report::new(client.clone(), &key, value.clone(), ttl_seconds);
+
+    // A command with checks must run before they can pass. Any other starts only when its instance is listed.
+    let mut registration = Registration {
+        client,
+        key,
+        value: value.to_string(),
+        ttl_seconds,
+        session: None,
+        closing: None,
+        was_listed: false,
+        has_checks: checks.is_some(),
+        drain: run.values.is_given("drain").then(|| run.values.duration("drain")),
+    };
+    if checks.is_none() {
+        tokio::select! {
+            listed = registration.list() => listed?,
+            () = interrupt.wait() => {
+                let _ = registration.withdraw().await;
+                return Err(canceled());
+            }
+        }
+    }
+
+    let mut health = Health::start(checks);
+    let reporting = report.follow(health.subscribe());
+    let keeping = async {
+        match command.is_empty() {
+            true => registration.keep_alone(&mut health, &mut interrupt).await,
+            false => registration.keep_beside(&command, &mut health, &mut interrupt).await,
+        }
+    };
+    let ended = tokio::select! {
+        ended = keeping => ended,
+        never = reporting => match never {},
+    };
+
+    let (withdrawn, (), ()) = tokio::join!(registration.withdraw(), report.remove(), health.stop());
+    match withdrawn {
+        Err(error) if command.is_empty() => return ended.and(Err(error.into())),
+        // The exit code is the command's.
+        Err(error) => registration.warn_of_remaining(&error),
+        Ok(()) => {}
+    }
+    ended
+}
+
+impl Registration {
+    /// Keeps the instance listed until the process is asked to end.
+    async fn keep_alone(&mut self, health: &mut Health, interrupt: &mut Interrupt) -> Result<(), Failure> {
+        tokio::select! {
+            Err(failure) = self.keep(health) => return Err(failure),
+            () = interrupt.wait() => {}
+        }
+
+        tokio::select! {
+            () = self.drain() => {}
+            () = interrupt.wait() => {}
+        }
+        Ok(())
+    }
+
+    /// Runs a command, and keeps the instance listed until that has ended. If the instance cannot be listed, the
+    /// command is ended.
+    async fn keep_beside(
+        &mut self,
+        command: &[String],
+        health: &mut Health,
+        interrupt: &mut Interrupt,
+    ) -> Result<(), Failure> {
+        let (refused, leaving, drained) = (Notify::new(), Notify::new(), Notify::new());
+
+        // With `--drain`, the first request to end is held back. A second one is not.
+        let drains = self.drain.is_some();
+        let mut is_leaving = false;
+        let stops = async || loop {
+            let stop = tokio::select! {
+                stop = interrupt.next() => stop,
+                () = drained.notified() => return Stop::Terminate,
+            };
+            if !(drains && matches!(stop, Stop::Terminate | Stop::Interrupt)) {
+                return stop;
+            }
+            if std::mem::replace(&mut is_leaving, true) {
+                return Stop::Terminate;
+            }
+            leaving.notify_one();
+        };
+
+        let refusal = async {
+            tokio::select! {
+                Err(failure) = self.keep(health) => return failure,
+                () = leaving.notified() => {}
+            }
+            self.drain().await;
+            drained.notify_one();
+            std::future::pending().await
+        };
+
+        let child = child::supervise(command, &[], stops, refused.notified());
+        tokio::pin!(child);
+
+        tokio::select! {
+            ran = &mut child => ran.map(drop).map_err(|fault| Failure::new(fault.code, fault.message)),
+            failure = refusal => {
+                refused.notify_one();
+                let _ = child.await;
+                Err(failure)
+            }
+        }
+    }
+
+    /// Withdraws the instance, and gives clients the time of `--drain` to notice.
+    async fn drain(&mut self) {
+        let Some(time) = self.drain else { return };
+        self.withdraw_and_tell().await;
+        sleep(time).await;
+    }
+
+    /// Keeps the instance listed exactly while it is healthy. Fails only if the first attempt to list it is refused.
+    async fn keep(&mut self, health: &mut Health) -> Result<Infallible, Failure> {
+        loop {
+            health.passing().await;
+            tokio::select! {
+                Err(failure) = self.stay_listed() => return Err(failure),
+                () = health.failing() => {}
+            }
+
+            self.withdraw_and_tell().await;
+        }
+    }
+
+    async fn stay_listed(&mut self) -> Result<Infallible, Failure> {
+        loop {
+            let Some(session) = &mut self.session else {
+                self.list().await?;
+                continue;
+            };
+
+            let (key, value, lease) = (&self.key, &self.value, session.lease);
+            tokio::select! {
+                never = session.following(|client| restore(client, key, value, lease)) => match never {},
+                () = session.lost() => notice::warn(format!("lost {}, registering again", self.key)),
+            }
+            self.session = None;
+        }
+    }
+
+    /// Writes the key on a new lease. A refusal at the first time is probably a mistake of the user, so it ends the
+    /// command. With checks the service may already run, and a refusal that can pass is retried.
+    async fn list(&mut self) -> Result<(), Failure> {
+        let takeover = if self.was_listed { Takeover::OwnValue } else { Takeover::Always };
+        while let Err(error) =
+            put_on_lease(&mut self.session, &self.client, self.ttl_seconds, &self.key, &self.value, takeover).await
+        {
+            // The lease ends by itself if this fails.
+            let _ = self.withdraw().await;
+            let may_pass = matches!(error.code, Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted);
+            if !(self.was_listed || (may_pass && self.has_checks)) {
+                return Err(error.into());
+            }
+
+            notice::warn(format!("not registered: {error}"));
+            sleep(RETRY_PAUSE).await;
+        }
+
+        self.was_listed = true;
+        notice::report(format!("registered {}", self.key));
+        Ok(())
+    }
+
+    /// Revokes the lease, which removes the key unless another process has taken it over. If the future is dropped, the
+    /// next call completes its work.
+    async fn withdraw(&mut self) -> Result<(), CallError> {
+        if let Some(session) = self.session.take() {
+            self.closing = Some(Box::pin(session.close()));
+        }
+
+        let Some(closing) = &mut self.closing else { return Ok(()) };
+        let closed = closing.await;
+        self.closing = None;
+        closed
+    }
+
+    async fn withdraw_and_tell(&mut self) {
+        match self.withdraw().await {
+            Ok(()) => notice::report(format!("withdrawn {}", self.key)),
+            Err(error) => self.warn_of_remaining(&error),
+        }
+    }
+
+    fn warn_of_remaining(&self, error: &CallError) {
+        notice::warn(format!("{} stays until its lease expires: {}", self.key, error.message));
+    }
+}
+
+/// Which existing key a write replaces.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Takeover {
+    Always,
+    /// Only one with the same value. While this process was cut off or unhealthy, a successor may have taken its name.
+    OwnValue,
+}
+
+/// Writes a key on the lease of a session, which is started if there is none.
+async fn put_on_lease<'a>(
+    session: &'a mut Option<Session>,
+    client: &Client,
+    ttl_seconds: i64,
+    key: &str,
+    value: &str,
+    takeover: Takeover,
+) -> Result<&'a mut Session, CallError> {
+    let session = match session {
+        Some(session) => session,
+        None => session.insert(Session::start(client.clone(), ttl_seconds).await?),
+    };
+    let mut client = session.client();
+
+    let (key, value): (Bytes, Bytes) = (word::bytes(key).into(), word::bytes(value).into());
+    if takeover == Takeover::OwnValue {
+        match client.insist(put_unless_taken(&key, value.clone(), session.lease), client.command_deadline()).await {
+            // A user who may only write the key cannot compare it.
+            Err(error) if error.code == Code::PermissionDenied => {}
+            written => return written.map(|_| session),
+        }
+    }
+
+    let put = pb::PutRequest { key, value, lease: session.lease, ..Default::default() };
+    client.insist(put, client.command_deadline()).await.map(|_| session)
+}
+
+/// Returns the transaction that writes a key, unless it exists with another value.
+fn put_unless_taken(key: &Bytes, value: Bytes, lease: i64) -> pb::TxnRequest {
+    let is_own = pb::Compare {
+        target: CompareTarget::Value as i32,
+        target_union: Some(TargetUnion::Value(value.clone())),
+        ..made_at(key, 0)
+    };
+    let create = pb::RequestOp { request: Some(Request::RequestTxn(Place::take(key, value.clone(), lease))) };
+    pb::TxnRequest { compare: vec![is_own], success: vec![put(key, value, lease)], failure: vec![create] }
+}
+
+/// Writes the key again whenever it is missing: a client may delete it, or another process of the same name may replace
+/// it and leave.
+async fn restore(mut client: Client, key: &str, value: &str, lease: i64) -> Infallible {
+    loop {
+        // The session reports a lease that has expired.
+        let Err(failure) = restore_until_error(&mut client, key, value, lease).await;
+        if failure.message != NO_LEASE {
+            notice::warn(format!("cannot watch {key}: {}", failure.message));
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+async fn restore_until_error(client: &mut Client, key: &str, value: &str, lease: i64) -> Result<Infallible, Failure> {
+    let range = pb::RangeRequest { key: word::bytes(key).into(), ..Default::default() };
+    let (mut live, read) = Live::of_range(client.clone(), range, None).await?;
+    let mut holder = read.kvs.first().map(|kv| kv.lease);
+    loop {
+        match holder {
+            Some(holder) if holder == lease => {}
+            Some(_) => {
+                notice::warn(format!("{key} was registered by another process; waiting until that registration ends"))
+            }
+            // If another process is faster, the watch reports its key.
+            None => {
+                take(client, word::bytes(key).into(), value, lease).await?;
+            }
+        }
+
+        let before = holder;
+        while holder == before {
+            for event in live.next().await?.events {
+                let Some(kv) = &event.kv else { continue };
+                holder = (event.r#type() == EventType::Put).then_some(kv.lease);
+            }
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! `member replace`: replaces a member so that the quorum never depends on a member that is not running.
+//!
+//! The new member begins as a learner, so a mistyped address does no harm. Once it has the data, the leader gives it
+//! the old member's vote in one change. If the new member reuses the old URL, the old member is removed first.
+//!
+//! No member is removed without a successor. The command accepts an existing member at the new address only if the user
+//! says that it was added for this purpose.
+
+use std::time::Duration;
+
+use quorate_proto::code::Code;
+use quorate_proto::etcdserverpb as pb;
+use tokio::time::{Instant, sleep};
+
+use super::member::{check_urls, peer_urls, resolve};
+use crate::client::{Call, Client};
+use crate::invocation::Invocation;
+use quorate_cli_common::failure::{CallError, Failure};
+use quorate_cli_common::member_name::NameError;
+use quorate_cli_common::print::{Printable, Printer};
+
+/// How long the old member may stay on the list once the new one has its vote.
+const SECOND_HALF_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a change is asked for again that is refused with this: a member judges by connections of five seconds.
+const HEALTHY_TIMEOUT: Duration = Duration::from_secs(15);
+const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
+/// How often the members are asked whether the new one has its vote.
+const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+/// How long nobody may answer: an election takes seconds, and a member that was removed can leave a call without an
+/// answer.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+
+/// `member replace`
+pub(crate) async fn replace(mut run: Invocation) -> Result<(), Failure> {
+    let [old, name] = run.words() else {
+        return Err(Failure::arguments("the name or ID of the old member and the name of the new one are needed"));
+    };
+    let (old, name) = (old.clone(), name.clone());
+    let peer_urls = peer_urls(&run)?;
+    let (resumes, timeout) = (run.values.is_set("resume"), run.values.duration("wait"));
+    if resumes && old == name {
+        return Err(Failure::arguments(format!(
+            "with --resume, {old:?} could be the old member or the new one. Give the ID of the old member, also if it was \
+             removed already"
+        )));
+    }
+
+    let (mut client, printer) = run.client().await?;
+    check_urls(&peer_urls)?;
+    let list = client.ask(pb::MemberListRequest { linearizable: true }).await?;
+    let has_successor = list.members.iter().any(|member| has_one_of(member, &peer_urls));
+    let id = match resolve(&old, &list.members) {
+        // The earlier run has removed the old member. No member has the ID 0.
+        Err(NameError::Unknown { .. }) if resumes && has_successor => 0,
+        id => id?,
+    };
+
+    let cluster_id = list.header.unwrap_or_default().cluster_id;
+    Replacement { client, printer, id, name, peer_urls, resumes, timeout, cluster_id }.run(list).await
+}
+
+fn has_one_of(member: &pb::Member, peer_urls: &[String]) -> bool {
+    member.peer_ur_ls.iter().any(|url| peer_urls.iter().any(|own| own.trim() == url))
+}
+
+struct Replacement {
+    client: Client,
+    printer: Printer,
+    id: u64,
+    name: String,
+    peer_urls: Vec<String>,
+    /// Whether the caller says that a learner with these URLs was added by an earlier run of the same command.
+    resumes: bool,
+    timeout: Duration,
+    /// The cluster that answered first.
+    cluster_id: u64,
+}
+
+impl Replacement {
+    async fn run(mut self, list: pb::MemberListResponse) -> Result<(), Failure> {
+        let old = list.members.iter().find(|member| member.id == self.id);
+        let holder = list.members.iter().find(|member| member.id != self.id && has_one_of(member, &self.peer_urls));
+        if let Some(refusal) = holder.and_then(|holder| self.refusal(holder, old.is_some())) {
+            return Err(Failure::failed(format!("{refusal}. Nothing was changed")));
+        }
+        if let Some(new) = holder.filter(|new| new.name.is_empty()) {
+            // It has yet to be started, and what it must be started with may be lost with the earlier run.
+            let (header, member, members) = (list.header, Some(new.clone()), list.members.clone());
+            let reply = pb::MemberAddResponse { header, member, members };
+            self.printer.print(Printable::MemberAdd { name: &self.name, reply: &reply })?;
+        }
+        match (old, holder) {
+            (None, None) => {
+                let message = format!(
+                    "etcdserver: member not found. If {:x} was removed before, add the new one with `member add {} --peer-urls={} \
+                     --auto-promote`",
+                    self.id,
+                    self.name,
+                    self.peer_urls.join(",")
+                );
+                Err(Failure::failed(message))
+            }
+            // An earlier run removed it, or the leader did.
+            (None, Some(new)) => self.wait_for_vote(new.id).await,
+            (Some(_), Some(new)) => {
+                self.wait_for_vote(new.id).await?;
+                self.see_off(false).await
+            }
+            (Some(old), None) if old.is_replica => Err(Failure::failed(format!(
+                "{:x} is a replica, and the new member would get a vote. Remove it with `member remove`, and start the new one with \
+                 --quorate-replica",
+                self.id
+            ))),
+            // A learner has no vote to hand on, and an address belongs to one member.
+            (Some(old), None) if old.is_learner || has_one_of(old, &self.peer_urls) => {
+                self.client.reach_also(list.members.iter().flat_map(|member| &member.client_ur_ls));
+                self.remove().await?;
+                // The removed member may be the current endpoint and still answer briefly, but the next change must go
+                // to another.
+                while self.list_until_answered().await?.header.unwrap_or_default().member_id == self.id {
+                    self.client.leave_endpoint();
+                    sleep(LOOK_INTERVAL).await;
+                }
+                let new = self.add(0).await?;
+                self.wait_for_vote(new).await
+            }
+            (Some(_), None) => {
+                let new = self.add(self.id).await?;
+                self.wait_for_vote(new).await?;
+                self.see_off(true).await
+            }
+        }
+    }
+
+    /// Returns why the command must not wait for a member that already has the new URL. The member list does not say
+    /// which member a learner replaces.
+    fn refusal(&self, holder: &pb::Member, is_old_there: bool) -> Option<String> {
+        let Self { id: old, name, .. } = self;
+        let (id, urls) = (holder.id, self.peer_urls.join(","));
+        if !holder.name.is_empty() && holder.name != *name {
+            let other = &holder.name;
+            return Some(format!(
+                "{urls} belongs to member {id:x}, which is called {other} and not {name}: give the URL at which {name} will \
+                 listen, or the right name"
+            ));
+        }
+        if !holder.is_learner {
+            return is_old_there.then(|| {
+                format!(
+                    "{urls} belongs to member {id:x}, which is already a voting member and replaces no other: give the URL of a new member, or remove {old:x} with `member remove {old:x}`"
+                )
+            });
+        }
+        (!self.resumes).then(|| {
+            format!(
+                "{urls} belongs to learner {id:x}, which may have been added to replace a member other than {old:x}. If `member replace {old:x}` added it, repeat this command with --resume; otherwise, remove it first with `member remove {id:x}`"
+            )
+        })
+    }
+
+    /// The members, by whichever of them answers: the one that goes may be the only one that was asked so far.
+    async fn look(&mut self) -> Result<pb::MemberListResponse, CallError> {
+        let list = self.client.ask(pb::MemberListRequest { linearizable: true }).await?;
+        if list.header.unwrap_or_default().cluster_id != self.cluster_id {
+            // What members advertise, such as localhost, can lead to somebody else from here.
+            let message = "another cluster answers where a member should".to_owned();
+            return Err(CallError { code: Code::Unavailable, message });
+        }
+        self.client.reach_also(list.members.iter().flat_map(|member| &member.client_ur_ls));
+        Ok(list)
+    }
+
+    /// Looks until somebody answers.
+    async fn list_until_answered(&mut self) -> Result<pb::MemberListResponse, Failure> {
+        let until = Instant::now() + SILENCE_MAX;
+        loop {
+            let error = match self.look().await {
+                Ok(list) => return Ok(list),
+                Err(error) => error,
+            };
+            if !matches!(error.code, Code::DeadlineExceeded | Code::Unavailable) {
+                return Err(error.into());
+            }
+            if Instant::now() >= until {
+                let message = format!(
+                    "no member answers any more ({error}). The leader continues the replacement by itself: see `member list` \
+                     with the --endpoints of another member, and repeat this command there with --resume if {:x} is still on it",
+                    self.id
+                );
+                return Err(Failure::failed(message));
+            }
+            self.client.leave_endpoint();
+            sleep(LOOK_INTERVAL).await;
+        }
+    }
+
+    /// Adds the new member. It replaces a voter unless `replaces` is 0.
+    async fn add(&mut self, replaces: u64) -> Result<u64, Failure> {
+        let peer_ur_ls = self.peer_urls.clone();
+        let request = pb::MemberAddRequest { peer_ur_ls, is_learner: true, auto_promote: true, replaces };
+        let reply = change(&mut self.client, request).await?;
+        self.printer.print(Printable::MemberAdd { name: &self.name, reply: &reply })?;
+        Ok(reply.member.unwrap_or_default().id)
+    }
+
+    async fn remove(&mut self) -> Result<(), Failure> {
+        let list = match change(&mut self.client, pb::MemberRemoveRequest { id: self.id }).await {
+            Ok(reply) => pb::MemberListResponse { header: reply.header, members: reply.members },
+            // A member that is asked to remove itself can be cut off before it learns the outcome. The other members know it.
+            Err(error) if matches!(error.code, Code::DeadlineExceeded | Code::Unavailable) => {
+                let list = self.list_until_answered().await?;
+                if list.members.iter().any(|member| member.id == self.id) {
+                    return Err(error.into());
+                }
+                list
+            }
+            Err(error) => return Err(error.into()),
+        };
+        self.printer.print(Printable::MemberChanged(self.id, "removed from", &list))
+    }
+
+    /// The new member has its vote. The old one goes by the same change, of which the second half may still be under
+    /// way. If it does not and the new one was added here, nobody else went for it (somebody promoted it, or the server
+    /// knows no replacements): then the old one is removed here.
+    async fn see_off(&mut self, was_added_here: bool) -> Result<(), Failure> {
+        let until = Instant::now() + SECOND_HALF_TIMEOUT;
+        loop {
+            let list = self.list_until_answered().await?;
+            if list.members.iter().all(|member| member.id != self.id) {
+                return self.printer.print(Printable::MemberChanged(self.id, "removed from", &list));
+            }
+            if Instant::now() < until {
+                sleep(LOOK_INTERVAL).await;
+                continue;
+            }
+            if was_added_here {
+                return self.remove().await;
+            }
+            let Self { id, name, .. } = self;
+            let message = format!(
+                "{name} has its vote, but not that of {id:x}, which is still a member: it was added for something else. See \
+                 `member list`; if there is one voter too many now, remove {id:x} with `member remove {id:x}`"
+            );
+            return Err(Failure::failed(message));
+        }
+    }
+
+    /// Waits until the new member runs, holds the data and was promoted.
+    async fn wait_for_vote(&mut self, new: u64) -> Result<(), Failure> {
+        let name = &self.name;
+        eprintln!("waiting until {name} ({new:x}) runs, holds the data and has its vote");
+        let deadline = Instant::now() + self.timeout;
+        loop {
+            let list = self.list_until_answered().await?;
+            match list.members.iter().find(|member| member.id == new) {
+                None => return Err(Failure::failed(format!("member {new:x} was removed meanwhile"))),
+                Some(member) if !member.is_learner && !member.name.is_empty() => return Ok(()),
+                Some(_) if Instant::now() >= deadline => {
+                    let message = format!(
+                        "member {new:x} has no vote yet: it is not running at {}, or is still catching up. Nothing \
+                         else changes in the meantime. Start it and repeat this command with --resume, or remove it \
+                         with `member remove \
+                         {new:x}`",
+                        self.peer_urls.join(",")
+                    );
+                    return Err(Failure::failed(message));
+                }
+                Some(_) => sleep(LOOK_INTERVAL).await,
+            }
+        }
+    }
+}
+
+/// Retries a membership change until the members have been connected long enough for the cluster to accept it.
+pub(super) async fn change<Request: Call>(client: &mut Client, request: Request) -> Result<Request::Reply, CallError> {
+    let until = Instant::now() + HEALTHY_TIMEOUT;
+    loop {
+        match client.ask(request.clone()).await {
+            Err(error) if error.message == UNHEALTHY && Instant::now() < until => sleep(LOOK_INTERVAL).await,
+            answered => return answered,
+        }
+    }
+}

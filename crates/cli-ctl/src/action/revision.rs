@@ -1,0 +1,77 @@
+//! `revision`: prints the newest revision, now or at a given time. Other commands use this file to turn a time into a
+//! revision.
+//!
+//! Invariant: the revision of a time never includes a later write.
+
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::quoratepb::{RevisionAnswer, RevisionQuestion};
+
+use crate::client::Client;
+use crate::invocation::Invocation;
+use quorate_backup::choice::time;
+use quorate_cli_common::failure::Failure;
+use quorate_cli_common::point::{Point, unix_s};
+use quorate_cli_common::print::write_out;
+use quorate_go_compat::Timestamp;
+
+/// `revision`
+pub(crate) async fn revision(mut run: Invocation) -> Result<(), Failure> {
+    let [] = run.exactly("revision takes no arguments")?;
+    let wanted = match run.values.text("at") {
+        "" => None,
+        text => Some(unix_s(text).map_err(Failure::arguments)?),
+    };
+    let (mut client, _) = run.client().await?;
+    let revision = match wanted {
+        Some(unix_s) => at(&mut client, unix_s).await?,
+        None => newest(&mut client).await?,
+    };
+    write_out(format!("{revision}\n").as_bytes())
+}
+
+/// Reads the value of a flag that takes a revision or a time.
+///
+/// # Errors
+/// The text is neither a revision nor a time.
+pub(crate) fn point(text: &str) -> Result<Point, Failure> {
+    Point::read(text).map_err(Failure::arguments)
+}
+
+/// The revision that a point stands for.
+///
+/// # Errors
+/// The server has no revision for that time, or the call fails.
+pub(crate) async fn revision_of(point: Point, client: &mut Client) -> Result<i64, Failure> {
+    match point {
+        Point::Revision(revision) => Ok(revision),
+        Point::Time { unix_s } => at(client, unix_s).await,
+    }
+}
+
+/// The newest revision, asked of a quorum.
+pub(super) async fn newest(client: &mut Client) -> Result<i64, Failure> {
+    let any = pb::RangeRequest { key: b"\0".as_slice().into(), count_only: true, ..Default::default() };
+    Ok(client.ask(any).await?.header.unwrap_or_default().revision)
+}
+
+/// The first time at which the cluster had a revision, if it knows.
+pub(super) async fn time_of(client: &mut Client, revision: i64) -> Option<i64> {
+    let answer = client.ask(RevisionQuestion { revision, ..Default::default() }).await.ok()?;
+    Some(answer.unix_s).filter(|&unix_s| unix_s != 0)
+}
+
+async fn at(client: &mut Client, unix_s: i64) -> Result<i64, Failure> {
+    let message = match client.ask(RevisionQuestion { unix_s, ..Default::default() }).await? {
+        RevisionAnswer { revision: revision @ 1.., .. } => return Ok(revision),
+        RevisionAnswer { earlier_unix_s: earlier @ 1.., later_unix_s: later, .. } => format!(
+            "the cluster no longer has exact timestamps for that period. Specify {} or {}, or use a backup (--backup=URL)",
+            time(earlier),
+            time(later)
+        ),
+        RevisionAnswer { oldest_unix_s: oldest @ 1.., .. } => {
+            format!("the oldest revision whose time is known is from {}", Timestamp::of_unix_s(oldest).for_line())
+        }
+        _ => "the server does not know when its revisions were written".to_owned(),
+    };
+    Err(Failure::failed(message))
+}

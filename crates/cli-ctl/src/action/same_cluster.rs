@@ -1,0 +1,31 @@
+//! Tests whether two clients are connected to the same cluster, even through different members, proxies or host names.
+//!
+//! The test writes no key.
+
+use quorate_proto::etcdserverpb as pb;
+
+use crate::client::Client;
+use quorate_cli_common::failure::CallError;
+
+/// How long the lease lives that is asked about, if nobody can end it, in seconds.
+const PROBE_TTL_SECONDS: i64 = 60;
+/// The error for granting a lease whose ID already exists.
+const LEASE_EXISTS: &str = "etcdserver: lease already exists";
+
+/// Grants a lease through one client, and looks for it through the other. Cluster IDs cannot decide this, since all
+/// clusters that were set up with the same flags have the same ID.
+///
+/// # Errors
+/// A call fails.
+pub(crate) async fn is_same_cluster(one: &mut Client, other: &mut Client) -> Result<bool, CallError> {
+    let id = rand::random_range(1..=i64::MAX);
+    match one.call(pb::LeaseGrantRequest { ttl: PROBE_TTL_SECONDS, id }, None).await {
+        // It was granted, and the answer was lost.
+        Err(error) if error.message == LEASE_EXISTS => {}
+        granted => drop(granted?),
+    }
+    let known = other.call(pb::LeaseTimeToLiveRequest { id, keys: false }, None).await;
+    // It ends by itself if this fails.
+    let _ = one.call(pb::LeaseRevokeRequest { id }, one.command_deadline()).await;
+    Ok(known?.ttl > 0)
+}

@@ -1,0 +1,192 @@
+//! The hints that `quorate ctl` prints below an error of the cluster.
+//!
+//! The errors themselves keep etcd's texts, since clients compare them. No hint is printed under the name etcdctl.
+
+use quorate_cli_common::failure::NO_ANSWER;
+
+/// The error for a compacted revision.
+const COMPACTED: &str = "mvcc: required revision has been compacted";
+/// The same for a command that was given no `--rev`.
+const COMPACTED_MEANWHILE: &str = "that part of the history was compacted. If you restart a command that follows changes, it begins with the current keys";
+
+/// Parts of the reasons why no member answers, the more special ones first, and what helps.
+const UNREACHABLE: &[(&[&str], &str)] = &[
+    (&["connection refused"], "start a member with `quorate server`, or name those of your cluster with --endpoints"),
+    (&["no such file or directory"], "no member listens on that socket: check its path in --endpoints"),
+    (&["permission denied"], "this user may not open that socket: check its owner and mode"),
+    (&["missing port"], "give each endpoint a port, usually 2379"),
+    (
+        &["lookup", "no such host", "not known", "name resolution"],
+        "the host name does not resolve: check --endpoints and DNS",
+    ),
+    (&["unknown authority"], "pass the certificate authority (CA) that signed the member's certificate with --cacert"),
+    (
+        &["certificate is valid for", "IP SANs", "not valid for any names"],
+        "use a name in --endpoints that the member's certificate has, or give the member a certificate for this name",
+    ),
+    (&["has expired or is not yet valid"], "renew the member's certificate, or correct this machine's clock"),
+    (&["certificate required"], "the member requires a client certificate (mTLS): give --cert and --key"),
+    (
+        &[
+            "bad certificate",
+            "unknown certificate",
+            "expired certificate",
+            "revoked certificate",
+            "unsupported certificate",
+        ],
+        "the member refuses the client certificate, or requires one (--cert, --key). Its log says why",
+    ),
+    (
+        &["does not look like a TLS handshake"],
+        "that port does not speak TLS: use http://, and leave out --cacert, --cert and --key",
+    ),
+    (
+        &["frame too large"],
+        "that port does not speak gRPC in plain text: use the client port (usually 2379), with https:// if it has TLS",
+    ),
+    // With TLS 1.3, the end of the connection can overtake the alert that refuses a certificate.
+    (
+        &["EOF", "connection reset", "broken pipe"],
+        "the other side closed the connection: check http:// against https://, that this is the client port, and with TLS the client \
+         certificate (--cert, --key). The member's log may say more",
+    ),
+    (&["unreachable", "no route"], "there is no route to that address: check --endpoints and the network"),
+];
+
+/// The advice for every other reason.
+const SILENT: &str = "check the address and the firewall, and read the member's log: a starting member serves requests only after it has joined its cluster";
+
+/// The advice if a member is reached, but the time of the command is over.
+const TOO_LATE: &str = "the cluster has no quorum, or this member hangs or is overloaded. `quorate ctl endpoint status -w table` with all members in \
+     --endpoints shows which are up, and whether one leads. A write may still have been applied";
+
+/// The advice for a response that is a web page with an error, and not gRPC.
+const NOT_A_MEMBER: &str = "a load balancer or proxy answered in place of a member: check that its members are up and that it \
+     passes gRPC on, or name the members themselves in --endpoints";
+
+/// Ends of etcd's texts, the more special ones first, and what helps.
+const ADVICE: &[(&str, &str)] = &[
+    (
+        "re-configuration failed due to not enough started members",
+        "a member that was added has never been started: start it, or remove it (`quorate ctl member list` shows it without a name)",
+    ),
+    (
+        "unhealthy cluster",
+        "the change could cost the quorum, as too few members have been connected for the last 5 s: start those \
+         that are down (`quorate ctl \
+         endpoint health --cluster` names them), then try again. `quorate ctl member replace` replaces a member that is lost",
+    ),
+    (
+        "can only promote a learner member which is in sync with leader",
+        "it is still catching up: try again later, or add it with --auto-promote, and it is promoted when it is ready",
+    ),
+    ("can only promote a learner member", "it has a vote already: there is nothing to do"),
+    (
+        "too many learner members in cluster",
+        "promote or remove one (`quorate ctl member list` shows them), or start the members with a higher --max-learners",
+    ),
+    (
+        "Peer URLs already exists",
+        "`quorate ctl member list` shows which member has that URL; `quorate ctl member replace` replaces it",
+    ),
+    ("member not found", "`quorate ctl member list` shows the names and IDs of the members"),
+    (
+        "rpc not supported for learner",
+        "send the request to a voting member: `quorate ctl endpoint status --cluster -w table` shows which members are learners",
+    ),
+    ("bad leader transferee", "only a voting member can lead: `quorate ctl member list` shows them"),
+    (
+        "mvcc: database space exceeded",
+        "free space by deleting keys and with `quorate ctl compaction`, both of which still work, or start the \
+         members with a higher \
+         --quota-backend-bytes",
+    ),
+    (
+        COMPACTED,
+        "that revision was compacted: read the current one (without --rev and --at), or read it from a continuous \
+         backup (--backup=URL)",
+    ),
+    ("mvcc: required revision is a future revision", "`quorate ctl endpoint status -w json` shows the newest revision"),
+    ("requested lease not found", "it has expired or was revoked: `quorate ctl lease grant` creates a new one"),
+    ("request is too large", "split it, or start the members with a higher --max-request-bytes"),
+    ("too many operations in txn request", "split it, or start the members with a higher --max-txn-ops"),
+    (
+        "too many requests",
+        "the member is overloaded, or a rate limit applies (see `quorate ctl limit list`): retry with fewer requests at a time",
+    ),
+    ("user name is empty", "authentication is enabled: log in with --user NAME"),
+    ("permission denied", "run `quorate ctl user get NAME --detail` as root to see the user's permissions (RBAC)"),
+    ("root user does not exist", "create it first: `quorate ctl user add root`"),
+    ("root user does not have root role", "give it the role first: `quorate ctl user grant-role root root`"),
+    (
+        "no leader",
+        "more than half of the members must be up: `quorate ctl endpoint status -w table` with all members in --endpoints shows which are",
+    ),
+    (
+        "request timed out",
+        "the request may still have been applied: check before you repeat it. `quorate ctl endpoint status -w \
+         table` with all members in \
+         --endpoints shows which are up",
+    ),
+    (
+        "corrupt cluster",
+        "`quorate ctl alarm list` names the member whose data is corrupt; its log says whether it repairs itself, or what to do",
+    ),
+];
+
+/// Returns the hint for an error message. `names_revision` says whether the command was given `--rev`.
+pub(super) fn advice(message: &str, names_revision: bool) -> Option<&'static str> {
+    if let Some(rest) = message.strip_prefix(NO_ANSWER) {
+        // The reason stands behind the endpoints, whose names may hold any word.
+        let reason = rest.split_once(": ").map_or(rest, |(_, reason)| reason);
+        let known = UNREACHABLE.iter().find(|(parts, _)| parts.iter().any(|part| reason.contains(part)));
+        return Some(known.map_or(SILENT, |&(_, advice)| advice));
+    }
+    if message.ends_with("context deadline exceeded") {
+        return Some(TOO_LATE);
+    }
+    if message.starts_with("rpc error: ") && message.contains("HTTP status ") {
+        return Some(NOT_A_MEMBER);
+    }
+    if message.starts_with("no leader endpoint given") {
+        return Some("the leader must get this request: name all members in --endpoints");
+    }
+
+    let (_, text) = message.rsplit_once("etcdserver: ")?;
+    if text.starts_with(COMPACTED) && !names_revision {
+        return Some(COMPACTED_MEANWHILE);
+    }
+    ADVICE.iter().find(|(known, _)| text.starts_with(known)).map(|&(_, advice)| advice)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refusals_say_what_to_do() {
+        let advice = |message| super::advice(message, false);
+        let first = |message| advice(message).and_then(|advice| advice.split([':', ',']).next());
+        assert_eq!(first("etcdserver: can only promote a learner member"), Some("it has a vote already"));
+        assert_eq!(
+            first(
+                "rpc error: code = FailedPrecondition desc = etcdserver: can only promote a learner member which is in sync with leader"
+            ),
+            Some("it is still catching up")
+        );
+        assert_eq!(
+            advice("etcdserver: request timed out, possibly due to connection lost"),
+            advice("etcdserver: request timed out")
+        );
+        assert_eq!(advice("context deadline exceeded"), Some(TOO_LATE));
+        assert_eq!(advice("etcdserver: key is not provided"), None);
+    }
+
+    /// `lock`, `compaction` and others have no such flag, and a watch may fall behind a compaction without it.
+    #[test]
+    fn a_flag_that_was_not_given_is_not_to_be_left_out() {
+        let message = "etcdserver: mvcc: required revision has been compacted";
+        let names_flag = |names_revision| advice(message, names_revision).expect("advice").contains("--rev");
+        assert!(names_flag(true) && !names_flag(false));
+    }
+}

@@ -1,0 +1,162 @@
+//! Calls over a channel to an HTTP/2 server that answers as each test says.
+
+use std::io;
+
+use http::header::CONTENT_TYPE;
+use hyper::server::conn::http2::Builder;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use quorate_net::grpc::status::{Code, Status, ok_trailers};
+use tokio::net::TcpListener;
+use tokio::task::{JoinHandle, yield_now};
+
+use super::*;
+use quorate_cli_common::failure::CallError;
+
+const BYTES_MAX: usize = 8;
+const MESSAGE: &[u8] = b"\0\0\0\0\x02\x08\x07";
+
+/// An error resets the stream, in the place of the response or of one of its frames.
+type Answer = io::Result<Response<RequestBody>>;
+
+fn answer(status: u16, data: &'static [u8], trailers: Option<HeaderMap>) -> Answer {
+    let data = (!data.is_empty()).then(|| Frame::data(Bytes::from_static(data)));
+    let frames = futures::stream::iter(data.into_iter().chain(trailers.map(Frame::trailers)).map(Ok));
+    Ok(Response::builder().status(status).body(StreamBody::new(frames).boxed_unsync()).unwrap())
+}
+
+/// Answers each request with its own body, and then leaves the stream open for as long as the client does.
+fn echo(request: Request<Incoming>) -> Answer {
+    Ok(Response::new(request.into_body().map_err(Into::into).boxed_unsync()))
+}
+
+fn success(_: Request<Incoming>) -> Answer {
+    answer(200, MESSAGE, Some(ok_trailers()))
+}
+
+type Script = fn(Request<Incoming>) -> Answer;
+
+/// Takes one connection, and returns the task that serves it.
+async fn serve(listener: &TcpListener, script: Script) -> JoinHandle<hyper::Result<()>> {
+    let (stream, _) = listener.accept().await.unwrap();
+    let service = service_fn(move |request| std::future::ready(script(request)));
+    tokio::spawn(Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service))
+}
+
+/// Returns a channel, the listener that it has connected to, and the task that serves its connection.
+async fn connected(script: Script) -> (Channel, TcpListener, JoinHandle<hyper::Result<()>>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let target = Target::read(&listener.local_addr().unwrap().to_string()).unwrap();
+    let (channel, server) = tokio::join!(Channel::connect(&target, None, None), serve(&listener, script));
+    (channel.unwrap(), listener, server)
+}
+
+async fn call(channel: &Channel) -> Result<Bytes, Fault> {
+    channel.unary(Method::Put, HeaderMap::new(), framed(&()), BYTES_MAX).await
+}
+
+async fn fault_of(script: Script) -> Fault {
+    call(&connected(script).await.0).await.unwrap_err()
+}
+
+/// Ends a connection at the server, and waits until the channel has noticed.
+async fn hang_up(server: JoinHandle<hyper::Result<()>>, channel: &Channel) {
+    server.abort();
+    while channel.connected().is_some() {
+        yield_now().await;
+    }
+}
+
+#[tokio::test]
+async fn a_call_has_the_headers_of_grpc() {
+    let (channel, ..) = connected(|request| {
+        assert_eq!((request.method().as_str(), request.uri().path()), ("POST", "/etcdserverpb.KV/Put"));
+        assert_eq!(request.headers()[CONTENT_TYPE], "application/grpc");
+        assert_eq!(request.headers()["te"], "trailers");
+        assert!(request.headers()[USER_AGENT].as_bytes().starts_with(b"quorate/"));
+        success(request)
+    })
+    .await;
+    assert_eq!(call(&channel).await.unwrap(), MESSAGE[5..]);
+}
+
+#[tokio::test]
+async fn a_bad_response_leaves_the_connection_in_use() {
+    let cases: [(Script, Code, &str); 7] = [
+        (|_| answer(200, MESSAGE, Some(Status::new(Code::Aborted, "late").trailers())), Code::Aborted, "late"),
+        (|_| answer(200, b"", Some(ok_trailers())), Code::Internal, "Missing response message."),
+        (|_| answer(200, b"\0\0\0\0\x09", None), Code::ResourceExhausted, "larger than max (9 vs. 8)"),
+        (|_| answer(503, b"", None), Code::Unavailable, "HTTP status 503"),
+        (|_| answer(500, b"", None), Code::Unknown, "HTTP status 500"),
+        (|_| answer(404, b"", None), Code::Unimplemented, "HTTP status 404"),
+        (|_| answer(502, b"<html>", None), Code::Unavailable, "HTTP status 502 Bad Gateway"),
+    ];
+    for (script, code, text) in cases {
+        let fault = fault_of(script).await;
+        assert!(!fault.is_of_transport(), "{fault:?}");
+        let error = CallError::from(fault);
+        assert!(error.code == code && error.message.contains(text), "{error:?} for {text}");
+    }
+}
+
+/// etcd ends its streams so when it stops. A watch must then go on at another member.
+#[tokio::test]
+async fn an_end_without_a_status_is_a_fault_of_the_transport() {
+    let fault = fault_of(|_| answer(200, MESSAGE, None)).await;
+    assert!(fault.is_of_transport());
+    assert_eq!(CallError::from(fault).code, Code::Unavailable);
+}
+
+#[tokio::test]
+async fn a_reset_is_a_fault_of_the_transport() {
+    let reset: Script = |_| Err(io::Error::other("reset"));
+    let fault = fault_of(reset).await;
+    assert!(fault.is_of_transport());
+    let text = "rpc error: code = Unavailable desc = error reading from server: transport error";
+    assert_eq!(CallError::from(fault).to_string(), text);
+
+    let status = Status::from(fault_of(reset).await);
+    assert_eq!(status.code, Code::Unknown);
+    assert!(status.message.starts_with("transport error: stream error received"), "{status}");
+}
+
+#[tokio::test]
+async fn a_stream_carries_its_messages_until_the_connection_breaks() {
+    let (channel, _listener, server) = connected(echo).await;
+    let (mut requests, outgoing) = mpsc::channel(3);
+    for number in 1..=3_u64 {
+        requests.try_send(number).unwrap();
+    }
+    let mut replies = channel.open(Method::Watch, HeaderMap::new(), stream_body(outgoing), BYTES_MAX).await.unwrap();
+    for number in 1..=3_u64 {
+        assert_eq!(replies.next().await.unwrap(), Some(number));
+    }
+
+    server.abort();
+    let error = CallError::from(replies.next::<u64>().await.unwrap_err());
+    assert_eq!(error.code, Code::Unavailable);
+    assert_eq!(error.message, "error reading from server: error reading a body from connection");
+}
+
+#[tokio::test]
+async fn calls_share_the_connection_that_replaces_a_closed_one() {
+    let (channel, listener, server) = connected(success).await;
+    hang_up(server, &channel).await;
+
+    // Only one more connection is served.
+    let (first, second, server) = tokio::join!(call(&channel), call(&channel), serve(&listener, success));
+    drop(listener);
+    assert_eq!(first.unwrap(), second.unwrap());
+
+    hang_up(server, &channel).await;
+    let status = Status::from(call(&channel).await.unwrap_err());
+    assert!(status.code == Code::Unavailable && status.message.ends_with("connection refused"), "{status}");
+}
+
+#[test]
+fn a_servers_name_in_requests() {
+    let authority = |endpoint: &str| origin(&Target::read(endpoint).unwrap(), "https").to_string();
+    assert_eq!(authority("https://a.b:1"), "https://a.b:1/");
+    assert_eq!(authority("[::1]:7"), "https://[::1]:7/");
+    assert_eq!(authority("unix:///run/a b"), "https://localhost/");
+}

@@ -1,0 +1,499 @@
+//! The client: one connection to whichever endpoint can be reached, and the calls over it.
+//!
+//! Invariant: a call that may have changed something is not sent twice, unless that is harmless. A read is retried at
+//! the next endpoint until its deadline.
+
+mod call;
+mod channel;
+mod connect;
+mod fault;
+mod metrics;
+mod recovery;
+mod replies;
+mod session;
+mod watch;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use http::{HeaderMap, HeaderValue};
+use quorate_net::client::http2::{RequestBody, message_body};
+use quorate_net::grpc::head::timeout_value;
+use quorate_net::grpc::request::framed;
+use quorate_proto::Message;
+use quorate_proto::code::Code;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::method::Method;
+use tokio::time::Instant;
+
+pub use call::Call;
+pub use channel::{Channel, stream_body};
+pub(crate) use connect::connect_any;
+pub use connect::{Route, connect};
+pub(crate) use metrics::{metric, metrics_page};
+pub use replies::{Replies, decode};
+pub(crate) use session::{KeepAlive, NO_LEASE, Session};
+pub use watch::Watch;
+
+use self::call::{Leader, Repeat};
+use self::fault::Fault;
+use self::recovery::{Remedy, Setbacks, is_turned_away};
+use super::settings::{Identity, Settings};
+use super::transport::{DialError, Target};
+use quorate_cli_common::API_VERSION;
+use quorate_cli_common::failure::{self, CallError, Failure, NO_ANSWER};
+use quorate_cli_common::notice;
+use quorate_go_compat::quote;
+use quorate_go_compat::word;
+
+/// How long a command that may give up early tries to reach endpoints where nobody listens: a server may just be
+/// starting.
+const REFUSED_TIMEOUT: Duration = Duration::from_secs(1);
+/// The metadata key under which etcd looks for a token.
+pub const TOKEN_KEY: &str = "token";
+/// The metadata that members count their clients' versions by.
+const API_VERSION_KEY: &str = "client-api-version";
+/// The metadata by which a request asks to be refused, and a stream to be ended, if its member has no leader.
+const LEADER_KEY: &str = "hasleader";
+/// The server's error for a login while authentication is off.
+pub const AUTH_IS_OFF: &str = "etcdserver: authentication is not enabled";
+/// The start of the errors that etcd does not have, such as the one for a client that is blocked.
+pub(crate) const OWN_ERROR: &str = "quorate: ";
+
+/// The time at which a call gives up; None is never.
+pub type Deadline = Option<Instant>;
+
+/// An encoded request with one reply. Calls are made and repeated in this form, so that their code is compiled once
+/// for all types of requests.
+struct Unary {
+    method: Method,
+    repeat: Repeat,
+    leader: Leader,
+    framed: Bytes,
+    /// For a call without a deadline: how long it tries to connect, and how long it is repeated after its first error.
+    patience: Option<Duration>,
+}
+
+impl Unary {
+    fn of<Request: Call>(request: &Request) -> Self {
+        let (method, repeat) = (Request::METHOD, Request::REPEAT);
+        Self { method, repeat, leader: request.leader(), framed: framed(request), patience: None }
+    }
+}
+
+/// A connection to the cluster. Clones share nothing but the settings: each makes its own connection when it must.
+#[derive(Clone)]
+pub struct Client {
+    settings: Arc<Settings>,
+    route: Arc<Route>,
+    /// The endpoint to try first.
+    preferred: usize,
+    channel: Option<Channel>,
+    token: Option<HeaderValue>,
+    /// Why there is no connection; for the user, if there is none to the end.
+    unreachable: Option<DialError>,
+    /// Whether there was a connection once: a cluster that was there comes back.
+    was_connected: bool,
+}
+
+impl Client {
+    /// A client of the endpoints of the settings, logged in if they name a user.
+    ///
+    /// # Errors
+    /// No endpoint, one that cannot be reached whatever runs there, or a login that failed.
+    pub async fn new(settings: &Arc<Settings>) -> Result<Self, Failure> {
+        Self::of_endpoints(settings, settings.endpoints.clone()).await
+    }
+
+    /// Works like [`Client::new`], for a command that waits for its cluster: the login has time until `deadline`.
+    ///
+    /// # Errors
+    /// As [`Client::new`].
+    pub async fn waiting(settings: &Arc<Settings>, deadline: Deadline) -> Result<Self, Failure> {
+        Self::logged_in(settings, &settings.endpoints, deadline).await
+    }
+
+    /// A client of other endpoints than those of the settings.
+    ///
+    /// # Errors
+    /// As [`Client::new`].
+    pub(crate) async fn of_endpoints(settings: &Arc<Settings>, endpoints: Vec<String>) -> Result<Self, Failure> {
+        let deadline = deadline_after(settings.dial_timeout).filter(|_| !settings.dial_timeout.is_zero());
+        Self::logged_in(settings, &endpoints, deadline).await
+    }
+
+    async fn logged_in(settings: &Arc<Settings>, endpoints: &[String], deadline: Deadline) -> Result<Self, Failure> {
+        if endpoints.is_empty() {
+            return Err(Failure::new(failure::CONNECTION, "etcdclient: no available endpoints"));
+        }
+        let route = Route::read(endpoints, settings.tls.as_ref());
+        let route = route.map_err(Failure::failed)?;
+        let mut client = Self {
+            settings: Arc::clone(settings),
+            route: Arc::new(route),
+            preferred: 0,
+            channel: None,
+            token: None,
+            unreachable: None,
+            was_connected: false,
+        };
+        if let Identity::Token(token) = &settings.identity {
+            client.token = Some(ascii(token)?);
+        }
+        client.log_in(deadline).await.map_err(|error| Failure::new(failure::CONNECTION, error.to_string()))?;
+        Ok(client)
+    }
+
+    /// The deadline of a command that starts now.
+    pub(crate) fn command_deadline(&self) -> Deadline {
+        deadline_after(self.settings.command_timeout)
+    }
+
+    /// Works like [`Self::call`], with the command timeout as its deadline.
+    pub async fn ask<Request: Call>(&mut self, request: Request) -> Result<Request::Reply, CallError> {
+        self.call(request, self.command_deadline()).await
+    }
+
+    /// The settings that the client was made with.
+    pub fn settings(&self) -> &Arc<Settings> {
+        &self.settings
+    }
+
+    /// The endpoint that calls go to, for a client of the settings' own endpoints.
+    pub fn endpoint(&self) -> &str {
+        &self.settings.endpoints[self.preferred]
+    }
+
+    /// Refuses a request that is larger than the settings allow.
+    ///
+    /// # Errors
+    /// The request is refused, with the message of gRPC for Go.
+    pub fn measure(&self, request: &impl Message) -> Result<(), CallError> {
+        let (length, limit) = (request.encoded_len(), self.settings.request_bytes_max);
+        if length <= limit {
+            return Ok(());
+        }
+        let message = format!("trying to send message larger than max ({length} vs. {limit})");
+        Err(CallError { code: Code::ResourceExhausted, message })
+    }
+
+    /// Sends a request and waits for its reply.
+    ///
+    /// # Errors
+    /// The server returns an error, or the deadline passes.
+    pub async fn call<Request: Call>(
+        &mut self,
+        request: Request,
+        deadline: Deadline,
+    ) -> Result<Request::Reply, CallError> {
+        self.call_as(Request::REPEAT, request, deadline).await
+    }
+
+    /// Works like [`Client::call`], for a write that does no harm if it is carried out twice.
+    ///
+    /// # Errors
+    /// As [`Client::call`].
+    pub(crate) async fn insist<Request: Call>(
+        &mut self,
+        request: Request,
+        deadline: Deadline,
+    ) -> Result<Request::Reply, CallError> {
+        self.call_as(Repeat::UntilDeadline, request, deadline).await
+    }
+
+    async fn call_as<Request: Call>(
+        &mut self,
+        repeat: Repeat,
+        request: Request,
+        deadline: Deadline,
+    ) -> Result<Request::Reply, CallError> {
+        self.measure(&request)?;
+        let call = Unary { repeat, ..Unary::of(&request) };
+        Ok(decode(self.exchange(call, deadline).await?)?)
+    }
+
+    /// Returns the encoded reply to a call. The future is boxed, since it is large and may log in with another call.
+    fn exchange(&mut self, call: Unary, deadline: Deadline) -> BoxFuture<'_, Result<Bytes, CallError>> {
+        Box::pin(async move {
+            let (mut refusal, is_patient) = (None, call.patience.is_some());
+            let result = self.repeat(call, deadline, &mut refusal).await;
+            self.explain_timeout(result, refusal, is_patient)
+        })
+    }
+
+    /// Tells the last refusal of a call that was repeated until its deadline, or until its patience was over.
+    fn explain_timeout(
+        &self,
+        result: Result<Bytes, CallError>,
+        refusal: Option<CallError>,
+        is_patient: bool,
+    ) -> Result<Bytes, CallError> {
+        let Some(refusal) = refusal.filter(|_| matches!(result, Err(CallError { code: Code::DeadlineExceeded, .. })))
+        else {
+            return result;
+        };
+
+        // A timeout would make the user look for a fault of the cluster.
+        if is_patient || refusal.message.starts_with(OWN_ERROR) {
+            return Err(refusal);
+        }
+        if !self.settings.is_quiet {
+            log_as_etcd(&self.route, "retrying of unary invoker failed", &refusal.as_grpc());
+        }
+        result
+    }
+
+    /// Sends a request until it has a reply that counts. What was answered last instead is left in `refusal`.
+    async fn repeat(
+        &mut self,
+        call: Unary,
+        deadline: Deadline,
+        refusal: &mut Option<CallError>,
+    ) -> Result<Bytes, CallError> {
+        let mut setbacks = Setbacks::default();
+        let mut retry_deadline = deadline;
+        let end_of_patience = || call.patience.and_then(deadline_after);
+        loop {
+            let channel = self.connection(retry_deadline.or_else(end_of_patience)).await?;
+            let mut metadata = self.metadata(deadline);
+            // A member that is cut off would keep the request until its time is over, although another one could serve it.
+            let endpoints = self.route.targets.len();
+            let asks_for_leader = match call.leader {
+                Leader::Needed => endpoints > 1,
+                Leader::Preferred => setbacks.count() + 1 < endpoints,
+                Leader::Needless => false,
+            };
+            if asks_for_leader {
+                metadata.insert(LEADER_KEY, HeaderValue::from_static("true"));
+            }
+
+            let attempt = channel.unary(call.method, metadata, call.framed.clone(), self.settings.receive_bytes_max);
+            let error = match before(deadline, attempt).await? {
+                Ok(reply) => {
+                    setbacks.end();
+                    return Ok(reply);
+                }
+                Err(fault) => self.classify(fault, deadline),
+            };
+
+            retry_deadline = retry_deadline.or_else(end_of_patience);
+            let may_repeat = match self.remedy(&error, retry_deadline) {
+                Some(Remedy::LogIn) => call.method != Method::Authenticate,
+                Some(Remedy::NextMember) => {
+                    *refusal = Some(error.clone());
+                    call.repeat == Repeat::UntilDeadline || endpoints > 1 && is_turned_away(&error)
+                }
+                None => false,
+            };
+            if !may_repeat {
+                refusal.take_if(|refusal| *refusal == error);
+                return Err(error);
+            }
+            self.recover(error, &mut setbacks, retry_deadline).await?;
+        }
+    }
+
+    /// Works like [`Client::call`], for the requests on which etcdctl sets no deadline. The reply may take any time, as
+    /// hashing a password does, but the attempts to connect and the retries end after the command timeout.
+    ///
+    /// # Errors
+    /// The server cannot be reached, returns a final error, or keeps refusing the request.
+    pub(crate) async fn call_without_deadline<Request: Call>(
+        &mut self,
+        request: Request,
+    ) -> Result<Request::Reply, CallError> {
+        self.measure(&request)?;
+        let patience = Some(self.settings.command_timeout.max(self.settings.dial_timeout));
+        Ok(decode(self.exchange(Unary { patience, ..Unary::of(&request) }, None).await?)?)
+    }
+
+    /// The connection, made if there is none.
+    pub async fn connection(&mut self, deadline: Deadline) -> Result<Channel, CallError> {
+        if let Some(channel) = &self.channel {
+            return Ok(channel.clone());
+        }
+        let (route, settings, asked) = (&self.route, &self.settings, Instant::now());
+        let unreachable = &mut self.unreachable;
+        let gives_up_early = settings.gives_up_early && deadline.is_some() && !self.was_connected;
+        let mut is_told = self.settings.is_quiet;
+        // Who waits without end is told why, too.
+        let fail = |error: DialError| {
+            if deadline.is_none() && !is_told && asked.elapsed() >= self.settings.command_timeout {
+                match settings.speaks_plainly {
+                    true => notice::warn(format!("{}; waiting", no_answer(route, &error))),
+                    false => log_unreachable(route, &error),
+                }
+                is_told = true;
+            }
+            // Somebody looks at a command that says nothing.
+            let is_over = gives_up_early && error.is_refusal() && asked.elapsed() >= REFUSED_TIMEOUT;
+            *unreachable = Some(error);
+            !is_over
+        };
+        let connecting = connect_any(&self.settings, route, self.preferred, fail);
+        let connected = before(deadline, connecting).await;
+        let (endpoint, channel) = match (connected, &self.unreachable) {
+            (Ok(Some(connected)), _) => connected,
+            (_, Some(error)) if self.settings.speaks_plainly => return Err(no_answer(&self.route, error)),
+            (_, error) => {
+                if let (Some(error), false) = (error, self.settings.is_quiet) {
+                    log_unreachable(&self.route, error);
+                }
+                return Err(CallError::deadline());
+            }
+        };
+        (self.unreachable, self.was_connected) = (None, true);
+        self.preferred = endpoint;
+        self.channel = Some(channel.clone());
+        Ok(channel)
+    }
+
+    /// Returns the metadata of a call: the token and the time that is left.
+    fn metadata(&self, deadline: Deadline) -> HeaderMap {
+        let mut metadata = HeaderMap::new();
+        metadata.insert(API_VERSION_KEY, HeaderValue::from_static(API_VERSION));
+        if let Some(token) = &self.token {
+            metadata.insert(TOKEN_KEY, token.clone());
+        }
+        if let Some(deadline) = deadline {
+            metadata.insert("grpc-timeout", timeout_value(deadline.saturating_duration_since(Instant::now())));
+        }
+        metadata
+    }
+
+    /// Starts a call with one request and a stream of replies. It is not repeated.
+    pub(crate) async fn download(
+        &mut self,
+        method: Method,
+        request: &impl Message,
+        deadline: Deadline,
+    ) -> Result<Replies, CallError> {
+        let channel = self.connection(deadline).await?;
+        let (metadata, body) = (self.metadata(deadline), message_body(framed(request)));
+        let opened = before(deadline, channel.open(method, metadata, body, self.settings.receive_bytes_max)).await?;
+        opened.map_err(|fault| self.classify(fault, deadline))
+    }
+
+    /// Starts a call with streams both ways. It is to end when its member has no leader, since another may have one.
+    async fn converse(&mut self, method: Method, requests: RequestBody) -> Result<Replies, CallError> {
+        let channel = self.connection(None).await?;
+        let mut metadata = self.metadata(None);
+        metadata.insert(LEADER_KEY, HeaderValue::from_static("true"));
+        let opened = channel.open(method, metadata, requests, self.settings.receive_bytes_max).await;
+        opened.map_err(|fault| self.classify(fault, None))
+    }
+
+    /// Reads the fault of a call that had until `deadline`; a connection that broke is given up, so that the next call
+    /// makes another.
+    pub(crate) fn classify(&mut self, fault: Fault, deadline: Deadline) -> CallError {
+        if !fault.is_of_transport() {
+            return fault.into();
+        }
+        self.leave_endpoint();
+        // The server keeps the time as well, and breaks off what is late.
+        let is_late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
+        if is_late { CallError::deadline() } else { fault.into() }
+    }
+
+    /// Returns whether a client of these endpoints would send a password or a token without TLS, although this one uses
+    /// TLS.
+    pub(crate) fn would_expose_login(&self, endpoints: &[String]) -> bool {
+        let is_plain = Route::read(endpoints, self.settings.tls.as_ref()).is_ok_and(|route| route.tls.is_none());
+        is_plain && self.route.tls.is_some() && self.settings.identity != Identity::Nobody
+    }
+
+    /// Adds fallback endpoints, which use the same TLS settings as the others.
+    pub(crate) fn reach_also<'url>(&mut self, endpoints: impl Iterator<Item = &'url String>) {
+        // What members advertise need not be anything that can be reached.
+        for target in endpoints.filter_map(|endpoint| Target::read(endpoint).ok()) {
+            if self.route.targets.iter().all(|known| known.socket != target.socket) {
+                Arc::make_mut(&mut self.route).targets.push(target);
+            }
+        }
+    }
+
+    /// Makes the next call reconnect, to another endpoint if there are several.
+    pub(crate) fn leave_endpoint(&mut self) {
+        self.channel = None;
+        self.preferred = (self.preferred + 1) % self.route.targets.len();
+    }
+
+    /// Gets a new token if there is a name to log in with.
+    ///
+    /// # Errors
+    /// The login fails.
+    pub async fn log_in(&mut self, deadline: Deadline) -> Result<(), CallError> {
+        let settings = Arc::clone(&self.settings);
+        let Identity::Login { name, password } = &settings.identity else { return Ok(()) };
+        self.token = None;
+        check_names(&[name, password])?;
+
+        let request = pb::AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
+        match self.call(request, deadline).await {
+            Ok(reply) => {
+                let token = ascii(&reply.token)
+                    .map_err(|failure| CallError { code: Code::Internal, message: failure.message })?;
+                self.token = Some(token);
+                Ok(())
+            }
+            Err(error) if error.message == AUTH_IS_OFF => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Refuses names that are not valid UTF-8, since the protocol sends them as strings.
+///
+/// # Errors
+/// The request is refused, with the message of gRPC for Go.
+pub(crate) fn check_names(names: &[impl AsRef<str>]) -> Result<(), CallError> {
+    if names.iter().all(|name| word::is_text(name.as_ref())) {
+        return Ok(());
+    }
+    let message = "grpc: error while marshaling: string field contains invalid UTF-8".to_owned();
+    Err(CallError { code: Code::Internal, message })
+}
+
+/// Says why nothing could be reached, in the form of the log lines of etcd's client: the error that may follow says
+/// only that the time is over.
+fn log_unreachable(route: &Route, DialError(reason): &DialError) {
+    log_as_etcd(route, "no endpoint can be reached", &format!("connection error: desc = {}", quote(reason.as_bytes())));
+}
+
+/// Writes a line as etcd's client does.
+fn log_as_etcd(route: &Route, what: &str, error: &str) {
+    let text = |text: &str| serde_json::Value::from(text).to_string();
+    let endpoints: Vec<String> = route.targets.iter().map(|target| text(&target.name)).collect();
+    eprintln!(
+        "{{\"level\":\"warn\",\"logger\":\"etcd-client\",\"msg\":{},\"endpoints\":[{}],\"error\":{}}}",
+        text(what),
+        endpoints.join(","),
+        text(error)
+    );
+}
+
+/// No endpoint answered, in words for people.
+fn no_answer(route: &Route, DialError(reason): &DialError) -> CallError {
+    let endpoints = route.targets.iter().map(|target| target.name.as_str()).collect::<Vec<_>>().join(", ");
+    let reason = reason.rsplit(": ").next().unwrap_or_default();
+    CallError { code: Code::DeadlineExceeded, message: format!("{NO_ANSWER} {endpoints}: {reason}") }
+}
+
+fn ascii(token: &str) -> Result<HeaderValue, Failure> {
+    token.parse().map_err(|_| Failure::new(failure::CONNECTION, "the token has characters that cannot be sent"))
+}
+
+/// The deadline that lies this far ahead.
+fn deadline_after(duration: Duration) -> Deadline {
+    Some(Instant::now() + duration)
+}
+
+/// Waits for something until a deadline.
+pub async fn before<Output>(deadline: Deadline, future: impl Future<Output = Output>) -> Result<Output, CallError> {
+    match deadline {
+        None => Ok(future.await),
+        Some(deadline) => tokio::time::timeout_at(deadline, future).await.map_err(|_| CallError::deadline()),
+    }
+}

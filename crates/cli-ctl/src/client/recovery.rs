@@ -1,0 +1,134 @@
+//! Decides how a call, a lease renewal or a watch recovers from an error.
+//!
+//! All three ask [`Client::recover`], whether the error came as a status or as the reason of a cancelled watch.
+
+use std::time::Duration;
+
+use quorate_proto::code::Code;
+use tokio::time::{Instant, sleep};
+
+use super::{Client, Deadline, before};
+use crate::settings::Identity;
+use quorate_cli_common::failure::CallError;
+use quorate_cli_common::notice;
+
+/// The pause after the first setback, and the longest one. A session must be able to renew soon after an election.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(250));
+/// A client gives up when so many new tokens in a row were refused. One member may refuse a token because it lags.
+const LOGINS_MAX: u32 = 3;
+
+/// The errors that a new token ends.
+const LOGIN_IS_DUE: [&str; 3] =
+    ["etcdserver: invalid auth token", "etcdserver: revision of auth store is old", "etcdserver: user name is empty"];
+const PERMISSION_DENIED: &str = "etcdserver: permission denied";
+const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
+/// The beginnings of refusals that come before a write is proposed, and that another member may not give.
+const MEMBER_CANNOT_WRITE: [&str; 4] = [
+    "etcdserver: no leader",
+    "quorate: this member refuses writes",
+    "quorate: this member is left behind",
+    NOT_FOR_LEARNERS,
+];
+const NOT_FOR_LEARNERS: &str = "etcdserver: rpc not supported for learner";
+
+/// The step that may end an error.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Remedy {
+    /// The request was not carried out, and needs a new token.
+    LogIn,
+    /// The request may have been carried out. Another member, or the same one later, may answer.
+    NextMember,
+}
+
+/// The errors of one operation since its last success.
+#[derive(Default)]
+pub(super) struct Setbacks {
+    count: u32,
+    /// The logins since the last error of another kind.
+    logins: u32,
+    since: Option<Instant>,
+    is_told: bool,
+}
+
+impl Setbacks {
+    pub(super) fn count(&self) -> usize {
+        self.count as usize
+    }
+
+    /// Records a success, and reports it if the user was told to wait.
+    pub(super) fn end(&mut self) {
+        if std::mem::take(self).is_told {
+            notice::warn("the cluster serves again".to_owned());
+        }
+    }
+}
+
+/// Returns whether an error shows that a write was not carried out.
+pub(super) fn is_turned_away(error: &CallError) -> bool {
+    MEMBER_CANNOT_WRITE.iter().any(|start| error.message.starts_with(start))
+}
+
+impl Client {
+    /// Returns what helps against an error of work that has time until `deadline`, or `None` if the error is final.
+    pub(super) fn remedy(&self, error: &CallError, deadline: Deadline) -> Option<Remedy> {
+        // A client that came before `auth enable` has no token, so its certificate may be taken for its user.
+        let lacks_token = self.token.is_none() && error.message == PERMISSION_DENIED;
+        if lacks_token || LOGIN_IS_DUE.contains(&error.message.as_str()) {
+            return matches!(self.settings.identity, Identity::Login { .. }).then_some(Remedy::LogIn);
+        }
+
+        let may_pass = match error.code {
+            _ if error.message == NOT_FOR_LEARNERS => self.route.targets.len() > 1,
+            Code::Unavailable => true,
+            // The time that a server gives itself may be over before the caller's.
+            Code::DeadlineExceeded => deadline.is_none_or(|deadline| Instant::now() < deadline),
+            // A command with a deadline reports an overload at once.
+            _ => deadline.is_none() && error.message == TOO_MANY_REQUESTS,
+        };
+        may_pass.then_some(Remedy::NextMember)
+    }
+
+    /// Prepares the next attempt after an error. The future may be dropped at any time.
+    ///
+    /// # Errors
+    /// The error itself if it is final, that of a login, or that the deadline has passed.
+    pub(super) async fn recover(
+        &mut self,
+        error: CallError,
+        setbacks: &mut Setbacks,
+        deadline: Deadline,
+    ) -> Result<(), CallError> {
+        let remedy = match self.remedy(&error, deadline) {
+            Some(Remedy::LogIn) if setbacks.logins >= LOGINS_MAX => return Err(error),
+            Some(remedy) => remedy,
+            None => return Err(error),
+        };
+
+        // The first refusal of a token says nothing against the member.
+        if remedy == Remedy::NextMember || setbacks.logins > 0 {
+            self.tell_of_wait(&error, setbacks, deadline);
+            self.leave_endpoint();
+            let pause = (PAUSES.0 * (1 << setbacks.count.min(8))).min(PAUSES.1);
+            setbacks.count = setbacks.count.saturating_add(1);
+            before(deadline, sleep(pause)).await?;
+        }
+
+        match remedy {
+            Remedy::NextMember => setbacks.logins = 0,
+            Remedy::LogIn => {
+                self.log_in(deadline).await?;
+                setbacks.logins += 1;
+            }
+        }
+        Ok(())
+    }
+
+    /// Says once why work without a deadline takes longer than a command may.
+    fn tell_of_wait(&self, error: &CallError, setbacks: &mut Setbacks, deadline: Deadline) {
+        let is_long = setbacks.since.get_or_insert_with(Instant::now).elapsed() >= self.settings.command_timeout;
+        let may_tell = deadline.is_none() && self.settings.speaks_plainly && !self.settings.is_quiet;
+        if is_long && may_tell && !std::mem::replace(&mut setbacks.is_told, true) {
+            notice::warn(format!("the cluster does not serve ({}); waiting", error.message));
+        }
+    }
+}

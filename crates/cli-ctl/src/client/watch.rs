@@ -1,0 +1,200 @@
+//! A watch that resumes after a broken connection.
+//!
+//! Invariant: every event is delivered exactly once, also across a change of endpoint.
+
+use std::time::Duration;
+
+use futures::SinkExt;
+use futures::channel::mpsc;
+use quorate_proto::code::Code;
+use quorate_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use quorate_proto::method::Method;
+use tokio::sync::broadcast;
+use tokio::time::sleep;
+
+use super::recovery::Setbacks;
+use super::{Client, Replies, stream_body};
+use quorate_cli_common::failure::CallError;
+use quorate_cli_common::watch_reply::WatchReply;
+
+/// How many requests of one watch may wait to be sent.
+const REQUESTS_WAITING_MAX: usize = 4;
+/// A watch that keeps up asks for its revision after so long without a reply.
+const QUIET_MAX: Duration = Duration::from_secs(1);
+/// The id in the answer to a request for progress.
+const ALL_WATCHES: i64 = -1;
+/// The reason for a watch that begins below the compaction.
+const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
+/// The reason for a watch that the server ended without saying why.
+const UNEXPLAINED: &str = "etcdserver: mvcc: required revision is a future revision";
+
+type Stream = (mpsc::Sender<pb::WatchRequest>, Replies);
+
+/// A watch of one range.
+pub struct Watch {
+    client: Client,
+    /// The request that would create the watch now. It starts after the last event that was delivered.
+    create: pb::WatchCreateRequest,
+    stream: Option<Stream>,
+    /// Each message asks how far the watch is.
+    questions: Option<broadcast::Receiver<()>>,
+    /// How many of them wait for an answer.
+    unanswered: u32,
+    keeps_up: bool,
+    repeats_last: bool,
+    reports_resumption: bool,
+    was_created: bool,
+    /// The error that the next stream must recover from. It is kept here, since [`Self::next`] may be dropped
+    /// meanwhile.
+    error: Option<CallError>,
+    setbacks: Setbacks,
+}
+
+impl Watch {
+    /// Prepares a watch. The stream is opened when the first reply is awaited.
+    pub fn new(client: Client, create: pb::WatchCreateRequest) -> Self {
+        Self {
+            client,
+            create,
+            stream: None,
+            questions: None,
+            unanswered: 0,
+            keeps_up: false,
+            repeats_last: false,
+            reports_resumption: false,
+            was_created: false,
+            error: None,
+            setbacks: Setbacks::default(),
+        }
+    }
+
+    /// Makes the watch request a progress notification for each message on `questions`. A request waits while there is
+    /// no stream.
+    pub(crate) fn asked_by(self, questions: broadcast::Receiver<()>) -> Self {
+        Self { questions: Some(questions), ..self }
+    }
+
+    /// The same watch, which follows the store's revision while its keys do not change. Otherwise it would resume at
+    /// its last event, which a compaction may have passed. Under etcd's name it does not, since etcdctl's does not.
+    pub(crate) fn keeping_up(self) -> Self {
+        Self { keeps_up: self.client.settings().speaks_plainly, ..self }
+    }
+
+    /// The same watch, which delivers its last revision again after each broken connection, so that its reader can
+    /// compare them.
+    pub(crate) fn repeating_last(self) -> Self {
+        Self { repeats_last: true, ..self }
+    }
+
+    /// The same watch, which delivers a reply without events each time that it has resumed on a new stream.
+    pub(crate) fn reporting_resumption(self) -> Self {
+        Self { reports_resumption: true, ..self }
+    }
+
+    /// Returns a client of the member that serves the watch.
+    pub fn client(&self) -> Client {
+        self.client.clone()
+    }
+
+    /// Waits for the next reply. The one in which [`WatchReply::ended`] is set is the last.
+    ///
+    /// This may be dropped at any time: no reply is lost by it.
+    pub async fn next(&mut self) -> WatchReply {
+        loop {
+            if let Some(error) = self.error.clone() {
+                self.stream = None;
+                if let Err(error) = self.client.recover(error, &mut self.setbacks, None).await {
+                    return WatchReply { ended: Some(error.to_string()), ..WatchReply::default() };
+                }
+                self.error = None;
+            }
+
+            match self.receive().await {
+                Ok(reply) => {
+                    if let Some(reply) = self.read(reply) {
+                        return reply;
+                    }
+                }
+                Err(error) => self.error = Some(error),
+            }
+        }
+    }
+
+    /// Waits for a reply of the stream, which it opens if there is none. A cancellation that a remedy can end is an
+    /// error.
+    async fn receive(&mut self) -> Result<pb::WatchResponse, CallError> {
+        if self.stream.is_none() {
+            self.stream = Some(self.open().await?);
+        }
+
+        let (requests, replies) = self.stream.as_mut().expect("opened above");
+        let reply = loop {
+            tokio::select! {
+                reply = replies.next::<pb::WatchResponse>() => break reply,
+                () = asked(&mut self.questions) => self.unanswered = self.unanswered.saturating_add(1),
+                () = sleep(QUIET_MAX), if self.keeps_up => {}
+            }
+            let request_union = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+            // A stream that has ended is noticed, and made again, by the next reading.
+            let _ = requests.send(pb::WatchRequest { request_union }).await;
+        };
+
+        let ended = || CallError { code: Code::Unavailable, message: "the stream of events ended".to_owned() };
+        let reply = reply.map_err(|fault| self.client.classify(fault, None))?.ok_or_else(ended)?;
+        match reply.canceled.then(|| CallError::of_reason(&reply.cancel_reason)) {
+            Some(error) if self.client.remedy(&error, None).is_some() => Err(error),
+            _ => Ok(reply),
+        }
+    }
+
+    async fn open(&mut self) -> Result<Stream, CallError> {
+        let (mut requests, outgoing) = mpsc::channel(REQUESTS_WAITING_MAX);
+        let request_union = Some(RequestUnion::CreateRequest(self.create.clone()));
+        let request = pb::WatchRequest { request_union };
+        self.client.measure(&request)?;
+        requests.send(request).await.expect("the receiver is held here");
+        Ok((requests, self.client.converse(Method::Watch, stream_body(outgoing)).await?))
+    }
+
+    fn read(&mut self, reply: pb::WatchResponse) -> Option<WatchReply> {
+        let revision = reply.header.as_ref().map_or(0, |header| header.revision);
+        if reply.canceled {
+            let ended = match (reply.compact_revision, reply.cancel_reason.as_str()) {
+                (0, "") => UNEXPLAINED.to_owned(),
+                (0, reason) => reason.to_owned(),
+                _ => COMPACTED.to_owned(),
+            };
+            // A watch that was never created has no revision to report.
+            let header = reply.header.filter(|_| reply.compact_revision != 0 || !reply.created);
+            let compact_revision = reply.compact_revision;
+            return Some(WatchReply { header, events: Vec::new(), compact_revision, ended: Some(ended) });
+        }
+        if reply.created {
+            self.setbacks.end();
+            if self.create.start_revision == 0 {
+                self.create.start_revision = revision + 1;
+            }
+            let is_reported = std::mem::replace(&mut self.was_created, true) && self.reports_resumption;
+            return is_reported.then(|| WatchReply { header: reply.header, ..WatchReply::default() });
+        }
+        if let Some(last) = reply.events.last().and_then(|event| event.kv.as_ref()) {
+            self.create.start_revision = last.mod_revision + i64::from(!self.repeats_last);
+        } else if !self.repeats_last {
+            self.create.start_revision = self.create.start_revision.max(revision + 1);
+        }
+        if reply.watch_id == ALL_WATCHES && self.keeps_up {
+            // The reader gets only as many answers as it has asked for.
+            self.unanswered = self.unanswered.checked_sub(1)?;
+        }
+        Some(WatchReply { header: reply.header, events: reply.events, compact_revision: 0, ended: None })
+    }
+}
+
+/// Waits for a question; for ever if nobody asks.
+async fn asked(questions: &mut Option<broadcast::Receiver<()>>) {
+    match questions {
+        // One that was missed is answered by the one after it.
+        Some(questions) => drop(questions.recv().await),
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,108 @@
+//! The entry point of `ctl`: parses the command line, runs the command and returns the exit code.
+//!
+//! Only this file prints `Error:` and chooses the exit code.
+
+use super::action::config;
+use super::advice::advice;
+use super::invocation::{Action, Invocation, OWN_PROGRAM};
+use super::{lookup, tree};
+use quorate_cli_common::command_line::select::{Selection, names_for, select};
+use quorate_cli_common::command_line::{Called, complete, manual};
+use quorate_cli_common::failure::{self, Failure};
+use quorate_cli_common::print::write_out;
+
+/// Runs etcdctl's commands; `arguments` are the words behind the program's name. Returns the exit code.
+pub fn main(arguments: Vec<String>, called: Called) -> i32 {
+    let program = match called {
+        Called::AsEtcd => "etcdctl",
+        Called::AsQuorate => OWN_PROGRAM,
+    };
+    let completions = match called {
+        Called::AsEtcd => complete::answer(tree::root(program), &arguments),
+        Called::AsQuorate => complete::answer_with(tree::root(program), &arguments, lookup::words),
+    };
+    let selection = match completions {
+        Some(answer) => Selection::Help(answer),
+        None => select(tree::root(program), program, &arguments),
+    };
+    finish(selection, program, &arguments)
+}
+
+/// Returns whether a word is a command of `quorate ctl`, or a flag that all its commands take.
+pub fn knows(word: &str) -> bool {
+    let root = tree::root(OWN_PROGRAM);
+    root.has_child(word) || root.inherited.iter().any(|flag| word.strip_prefix("--") == Some(flag.name))
+}
+
+pub fn manual_pages() -> Vec<manual::Page> {
+    manual::pages(tree::root(OWN_PROGRAM), OWN_PROGRAM)
+}
+
+/// Does what was selected; returns the exit code.
+fn finish(selection: Selection<Action>, program: &'static str, arguments: &[String]) -> i32 {
+    let names_revision =
+        matches!(&selection, Selection::Run(_, values) if ["rev", "at"].iter().any(|name| values.is_given(name)));
+    let result = match selection {
+        Selection::Run(action, values) => {
+            run(action, Invocation { values, program, root: tree::root(program), etcdctl_root: &tree::ROOT })
+        }
+        Selection::Help(text) => write_out(text.as_bytes()),
+        Selection::Refuse(refusal) => {
+            eprint!("{refusal}");
+            // For `config diff`, the usual code means that the keys differ.
+            return if is_config_diff(program, arguments) { config::TROUBLE } else { failure::SERVER };
+        }
+    };
+    match result {
+        Ok(()) => 0,
+        Err(failure) => {
+            if !failure.message.is_empty() {
+                eprintln!("Error: {}", failure.message);
+            }
+            if program == OWN_PROGRAM
+                && let Some(advice) = advice(&failure.message, names_revision)
+            {
+                eprintln!("What to do: {advice}");
+            }
+            failure.code
+        }
+    }
+}
+
+/// Returns whether refused words were meant as `config diff`. An unknown flag takes the next word for its value, so the
+/// words may lead to no command.
+fn is_config_diff(program: &'static str, arguments: &[String]) -> bool {
+    let names = names_for(tree::root(program), program, arguments);
+    let words: Vec<&str> = arguments.iter().map(String::as_str).filter(|word| !word.starts_with('-')).collect();
+    let names = if matches!(names[..], [] | ["config"]) { &words[..] } else { &names[..] };
+    names.windows(2).any(|pair| pair == ["config", "diff"])
+}
+
+fn run(action: &Action, invocation: Invocation) -> Result<(), Failure> {
+    // What is renewed must not wait for somebody to read what is printed: tasks have a thread of their own.
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::failed(format!("cannot start: {error}")))?;
+    let result = runtime.block_on(action.start(invocation));
+    // A thread that still waits for a line of input must not hold up the end.
+    runtime.shutdown_background();
+    quorate_cli_common::notice::flush();
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{OWN_PROGRAM, tree};
+    use quorate_cli_common::command_line::usage::help;
+
+    #[test]
+    fn summaries_name_the_tool_as_it_was_called() {
+        let shown = |program: &str| help(&[tree::root(program)], program);
+        assert!(shown("etcdctl").contains("Use `etcdctl lease --help`"));
+        let ours = shown(OWN_PROGRAM);
+        assert!(ours.contains("Use `quorate ctl lease --help`") && !ours.contains("`etcdctl "), "{ours}");
+        assert!(shown("etcdctl").contains("version of etcdctl") && ours.contains("version of quorate ctl"), "{ours}");
+    }
+}

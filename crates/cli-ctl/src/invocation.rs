@@ -1,0 +1,117 @@
+//! The input of every command: its flags and arguments, and the client and printer that the global flags describe.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::client::{Call, Client, check_names};
+use super::password;
+use super::settings::{self, Settings, World};
+use super::transport::look_up;
+use quorate_cli_common::command_line::tree::{AsyncAction, Command};
+use quorate_cli_common::failure::Failure;
+use quorate_cli_common::print::Printer;
+use quorate_go_compat::flags::Values;
+
+/// The command path under this program's own name.
+pub(crate) const OWN_PROGRAM: &str = "quorate ctl";
+
+/// The function that runs for a command.
+pub(crate) type Action = &'static dyn AsyncAction<Invocation, Failure>;
+
+/// One run of a command: its flags and arguments, and the name by which the program was called.
+pub(crate) struct Invocation {
+    pub values: Values,
+    /// The command path that help and hints name.
+    pub program: &'static str,
+    /// The tree of this program's commands, for those that describe other commands.
+    pub root: &'static Command<Action>,
+    /// The tree of etcdctl's commands. Lines that are typed into `txn` and `watch` have its syntax.
+    pub(crate) etcdctl_root: &'static Command<Action>,
+}
+
+impl Invocation {
+    /// The words that are no flags.
+    pub(crate) fn words(&self) -> &[String] {
+        &self.values.words
+    }
+
+    /// The words of a command that takes a fixed number of them; `refusal` is the error for another number.
+    pub(crate) fn exactly<const N: usize>(&self, refusal: &str) -> Result<[String; N], Failure> {
+        self.words().to_vec().try_into().map_err(|_| Failure::arguments(refusal))
+    }
+
+    /// Reads the global flags.
+    ///
+    /// # Errors
+    /// As [`Settings::read`].
+    pub(crate) fn settings(&mut self) -> Result<Arc<Settings>, Failure> {
+        let world = World {
+            variable: &|variable| std::env::var(variable).ok(),
+            ask: &password::ask,
+            discover: &|discovery| discovery.endpoints(look_up),
+        };
+        let mut settings = Settings::read(&mut self.values, &world)?;
+        settings.speaks_plainly = self.program == OWN_PROGRAM;
+        settings.gives_up_early = settings.speaks_plainly && !self.values.is_given("command-timeout");
+        warn_of_unknown_variables(&self.values);
+        Ok(Arc::new(settings))
+    }
+
+    /// Reads the global flags and makes a client and a printer by them.
+    ///
+    /// # Errors
+    /// As [`Invocation::settings`] and [`Client::new`].
+    pub(crate) async fn client(&mut self) -> Result<(Client, Printer), Failure> {
+        let settings = self.settings()?;
+        let client = Client::new(&settings).await?;
+        Ok((client, printer(&settings)))
+    }
+
+    /// Works like [`Invocation::client`], for a command that may start before its cluster: its login waits, too, for at
+    /// most `limit`. Under etcd's name it does not, since etcdctl's does not.
+    ///
+    /// # Errors
+    /// As [`Invocation::client`].
+    pub(crate) async fn waiting_client(&mut self, limit: Option<Duration>) -> Result<(Client, Printer), Failure> {
+        if self.program != OWN_PROGRAM {
+            return self.client().await;
+        }
+
+        let settings = self.settings()?;
+        let deadline =
+            limit.and_then(|limit| Instant::now().checked_add(limit.saturating_add(settings.command_timeout)));
+        Ok((Client::waiting(&settings, deadline).await?, printer(&settings)))
+    }
+
+    /// Sends the one request of a command about users or roles, if its `names` are text; gives the reply and a printer
+    /// for it.
+    pub(crate) async fn ask_about<R: Call>(
+        &mut self,
+        names: &[&str],
+        request: R,
+    ) -> Result<(R::Reply, Printer), Failure> {
+        let (mut client, printer) = self.client().await?;
+        check_names(names)?;
+        Ok((client.call_without_deadline(request).await?, printer))
+    }
+}
+
+/// Says which variables look like flags and are none, in the form of the log lines of etcd's client.
+fn warn_of_unknown_variables(values: &Values) {
+    for (name, value) in std::env::vars_os() {
+        let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
+        if settings::is_unknown_variable(&name, &values.inherited) {
+            let text = serde_json::Value::from(format!("{name}={value}"));
+            eprintln!(
+                "{{\"level\":\"warn\",\"msg\":\"unrecognized environment variable\",\"environment-variable\":{text}}}"
+            );
+        }
+    }
+}
+
+/// The printer that the settings ask for.
+pub(crate) fn printer(settings: &Settings) -> Printer {
+    Printer { format: settings.format, hex: settings.hex, values_only: false }
+}

@@ -1,0 +1,83 @@
+//! Prompts for passwords at the terminal, or reads them from standard input.
+//!
+//! Invariant: a typed password is never echoed.
+
+use std::io::{BufRead, IsTerminal, Read};
+use std::process::{Child, Command, Stdio};
+
+use quorate_cli_common::failure::Failure;
+use quorate_cli_common::print::write_out;
+use quorate_go_compat::word;
+
+/// Shows a prompt and reads a line.
+///
+/// # Errors
+/// An input that cannot be read.
+pub fn ask(prompt: &str) -> Result<String, Failure> {
+    // Before the prompt: who types at once is not to be read by others.
+    let hidden = std::io::stdin().is_terminal().then(Hidden::new);
+    let line = write_out(&word::bytes(prompt)).and_then(|()| read_line());
+    drop(hidden);
+    write_out(b"\n")?;
+    Ok(word::from_bytes(&line?).trim().to_owned())
+}
+
+/// Reads the first word of a line; there need not be one.
+///
+/// # Errors
+/// An input that cannot be read.
+pub fn read() -> Result<String, Failure> {
+    Ok(String::from_utf8_lossy(&read_line()?).split_whitespace().next().unwrap_or_default().to_owned())
+}
+
+/// Reads a line; the end of the input ends it as well.
+fn read_line() -> Result<Vec<u8>, Failure> {
+    let mut line = Vec::new();
+    let reading = std::io::stdin().lock().read_until(b'\n', &mut line);
+    reading.map_err(|error| Failure::input(error.to_string()))?;
+    Ok(line)
+}
+
+/// Asks for a new password, twice.
+///
+/// # Errors
+/// An empty line, two different answers, or as [`ask`].
+pub(crate) fn ask_new(user: &str) -> Result<String, Failure> {
+    let password = ask(&format!("Password of {user}: "))?;
+    if password.is_empty() {
+        return Err(Failure::arguments("empty password"));
+    }
+    if ask(&format!("Type password of {user} again for confirmation: "))? != password {
+        return Err(Failure::arguments("given passwords are different"));
+    }
+    Ok(password)
+}
+
+/// A terminal that does not show what is typed, until this is dropped or the process ends, by an interrupt, too. Where
+/// that cannot be had the password is visible, which is no reason to give up.
+struct Hidden(Option<Child>);
+
+/// Lasts as long as its input does, and outlives the interrupt that ends this process.
+const HIDING: &str = "trap '' INT TTOU; stty -echo </dev/tty; echo; read _; stty echo </dev/tty";
+
+impl Hidden {
+    fn new() -> Self {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", HIDING]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut child = shell.spawn().ok();
+        if let Some(output) = child.as_mut().and_then(|child| child.stdout.as_mut()) {
+            // Says that the echo is off; the end of it says that it never will be.
+            let _ = output.read_exact(&mut [0]);
+        }
+        Self(child)
+    }
+}
+
+impl Drop for Hidden {
+    fn drop(&mut self) {
+        if let Some(mut child) = self.0.take() {
+            // This closes its input.
+            let _ = child.wait();
+        }
+    }
+}

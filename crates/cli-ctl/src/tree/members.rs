@@ -1,0 +1,80 @@
+//! The flags and help of `member`.
+
+use super::{Action, CLUSTER, CONSISTENCY, leaf, topic};
+use crate::action::{keep, member, replace};
+use quorate_cli_common::command_line::tree::{Command, Lookup};
+use quorate_go_compat::flags::{Flag, Kind};
+
+const PEER_URLS: Flag = Flag::new("peer-urls", Kind::Text, "comma separated peer URLs for the new member.");
+
+const LEARNER: Flag = Flag::new("learner", Kind::Bool, "indicates if the new member is raft learner");
+
+const MEMBER_ADD: Command<Action> = leaf("add <memberName> [options]", "Adds a member into the cluster", &member::add)
+    .flags(&[PEER_URLS, LEARNER])
+    .lesson("PROGRAM member add node4 --peer-urls=http://10.0.0.4:2380 --learner");
+
+const MEMBER_LIST: Command<Action> = leaf("list", "Lists all members in the cluster", &member::list)
+    .long(
+        "When --write-out is set to simple, this command prints out comma-separated member lists for each \
+         endpoint.\nThe items in the lists are ID, Status, Name, Peer Addrs, Client Addrs, Is Learner.",
+    )
+    .flags(&[CONSISTENCY])
+    .lesson("PROGRAM member list -w table");
+
+const MEMBER_PROMOTE: Command<Action> =
+    leaf("promote <memberID>", "Promotes a non-voting member in the cluster", &member::promote)
+        .long("Promotes a non-voting learner member to a voting one in the cluster.")
+        .lesson("PROGRAM member promote node4");
+
+const MEMBER_REMOVE: Command<Action> = leaf("remove <memberID>", "Removes a member from the cluster", &member::remove)
+    .lesson("PROGRAM member remove node2\nPROGRAM member remove 8e9e05c52164694d");
+
+const MEMBER_UPDATE: Command<Action> =
+    leaf("update <memberID> [options]", "Updates a member in the cluster", &member::update)
+        .flags(&[Flag::new("peer-urls", Kind::Text, "comma separated peer URLs for the updated member.")])
+        .lesson("PROGRAM member update node4 --peer-urls=http://10.0.0.4:2380");
+
+pub(super) const MEMBER: Command<Action> = topic!("member", "Membership related commands").group(CLUSTER).children(&[
+    MEMBER_ADD,
+    MEMBER_LIST,
+    MEMBER_PROMOTE,
+    MEMBER_REMOVE,
+    MEMBER_UPDATE,
+]);
+
+/// `member` with the additional subcommands of `quorate ctl`.
+pub(super) const OWN_MEMBER: Command<Action> = MEMBER.children(&[
+    MEMBER_ADD
+        .flags(&[
+            PEER_URLS,
+            LEARNER,
+            Flag::new(
+                "auto-promote",
+                Kind::Bool,
+                "add the member as a learner; the leader promotes it as soon as it has caught up",
+            ),
+        ])
+        .lesson("PROGRAM member add node4 --peer-urls=http://10.0.0.4:2380 --auto-promote"),
+    leaf("keep <memberName>...", "Removes all members except the named ones", &keep::keep)
+        .long("Shrinks a cluster, one member at a time. The command is safe to repeat, and stops before the cluster would lose its quorum.")
+        .flags(&[Flag::new("only-pods-of", Kind::Text, "remove only members that are pods of these StatefulSets (comma-separated)")])
+        .completing(Lookup::MemberNames)
+        .lesson("PROGRAM member keep node1 node2 node3"),
+    MEMBER_LIST,
+    Command { usage: "promote <member name or ID>", ..MEMBER_PROMOTE.completing(Lookup::Learner) },
+    Command { usage: "remove <member name or ID>", ..MEMBER_REMOVE.completing(Lookup::Member) },
+    leaf("replace <old member name or ID> <new member name> [options]", "Replaces a member with a new one", &replace::replace)
+        .long(
+            "Adds the new member as a learner. Once it is running and has caught up, it takes over the old member's \
+             vote in one step. If both have the same peer URL, the old member is removed first. Use --resume to \
+             continue an interrupted replacement.",
+        )
+        .flags(&[
+            PEER_URLS,
+            Flag::new("resume", Kind::Bool, "continue with the learner that an earlier run of this command added"),
+            Flag::new("wait", Kind::Duration, "how long the new member may take to start and to catch up").or("10m"),
+        ])
+        .completing(Lookup::Member)
+        .lesson("PROGRAM member replace node2 node4 --peer-urls=http://10.0.0.4:2380"),
+    Command { usage: "update <member name or ID> [options]", ..MEMBER_UPDATE.completing(Lookup::Member) },
+]);

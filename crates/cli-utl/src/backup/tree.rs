@@ -1,0 +1,96 @@
+//! The commands of `quorate backup`, with their flags and texts.
+
+use super::prune::prune;
+use super::verify::verify;
+use super::{export, list, restore};
+use crate::action::{Action, run};
+use crate::tree::{BUMP_REVISION, MARK_COMPACTED};
+use quorate_cli_common::command_line::shell::completion;
+use quorate_cli_common::command_line::tree::Command;
+use quorate_cli_common::new_member::{DATA_DIR, INITIAL_CLUSTER, NAME, PEER_URLS, TOKEN, WAL_DIR};
+use quorate_cli_common::restored::KEY_FILE;
+use quorate_cli_common::retention::{KEEP, KEEP_DAILY, KEEP_HOURLY};
+use quorate_go_compat::flags::{Flag, Kind};
+
+const TO: Flag = Flag::new(
+    "to",
+    Kind::Text,
+    "The restore point: a revision, a time (\"2026-12-24T10:15:00Z\", \"2h ago\"), or \"end\"",
+)
+.or("end");
+const FROM_ORDER: Flag = Flag::new(
+    "order",
+    Kind::Text,
+    "Beginning of the name of a backup series, as `list` shows it, if several clusters share the destination",
+);
+
+const ACCEPT_DIFFERENCES: Flag = Flag::new(
+    "accept-differences",
+    Kind::Bool,
+    "Continue even if the restored data differs from the data of the member that uploaded it",
+);
+
+static RESTORE_FLAGS: [Flag; 12] = [
+    TO,
+    FROM_ORDER,
+    KEY_FILE,
+    ACCEPT_DIFFERENCES,
+    DATA_DIR,
+    WAL_DIR,
+    INITIAL_CLUSTER,
+    TOKEN,
+    PEER_URLS,
+    NAME,
+    BUMP_REVISION,
+    MARK_COMPACTED,
+];
+
+pub(crate) static ROOT: Command<Action> = Command::parent(
+    "backup",
+    "Lists, verifies, exports and prunes the continuous backup that `quorate ctl backup start` writes",
+    &[
+        completion(Action::Completion),
+        Command::leaf(
+            "export <url> <filename>",
+            "Writes a restore point as an etcd snapshot file, for etcdutl and `quorate utl`",
+            run(export),
+        )
+        .flags(&[TO, FROM_ORDER, KEY_FILE, ACCEPT_DIFFERENCES])
+        .with_recovery_guide()
+        .lesson("PROGRAM export s3://backups/prod etcd.db --to=\"2h ago\""),
+        Command::leaf("help [command]", "Help about any command", Action::Help),
+        Command::leaf("list <url>", "Lists the backup series, and the periods for which point-in-time recovery is possible", run(list))
+            .with_recovery_guide()
+            .lesson("PROGRAM list s3://backups/prod"),
+        Command::leaf("prune <url>", "Removes the objects that are past their retention", run(prune))
+            .with_recovery_guide()
+            .flags(&[
+                KEEP,
+                KEEP_HOURLY,
+                KEEP_DAILY,
+                FROM_ORDER,
+                Flag::new("running", Kind::Text, "Beginning of the name of the backup series to which the members still upload"),
+                Flag::new("dry-run", Kind::Bool, "Only list the objects that would be removed"),
+            ])
+            .long("The members prune the backup automatically, with the retention that was given to `quorate ctl backup start`.\n\
+                   That retention also applies here, except for the periods that you set with flags.")
+            .lesson("PROGRAM prune /backup --keep=24h --dry-run"),
+        Command::leaf(
+            "restore <url> --data-dir {output dir} [options]",
+            "Creates a data directory from a restore point, like `etcdutl snapshot restore`; prefer `quorate recover`",
+            run(restore),
+        )
+        .with_recovery_guide()
+        .flags(&RESTORE_FLAGS)
+        .lesson("PROGRAM restore s3://backups/prod --to=\"2026-12-24T10:15:00Z\" --data-dir=new"),
+        Command::leaf(
+            "verify <url>",
+            "Restores into a temporary directory, compares the result with the members' data, and reads all other objects",
+            run(verify),
+        )
+        .flags(&[TO, FROM_ORDER, KEY_FILE])
+        .with_recovery_guide()
+        .lesson("PROGRAM verify s3://backups/prod"),
+    ],
+)
+.with_recovery_guide();

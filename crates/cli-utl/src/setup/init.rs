@@ -1,0 +1,167 @@
+//! `quorate init`: writes the directory of a new cluster, or generates the members' files in a directory that exists.
+
+use super::backup::{self, Wanted};
+use super::certificate::new_authority;
+use super::directory::{CertificateAuthorities, Directory, Files, Port};
+use super::installed::compare;
+use super::issue::{add_member, add_user, end_of_validity, is_issued};
+use super::member::{Listed, Member, ensure_distinct, shared_settings};
+use super::sources::{OWN_FILE, SHARED_FILE, Sources};
+use super::update::{self, ENVIRONMENT_FILE, MEMBERS_FILE, SCRIPT_FILE, endpoints_line};
+use quorate_cli_common::failure::Failure;
+use quorate_cli_common::new_member::path;
+use quorate_go_compat::flags::Values;
+use quorate_go_compat::{hex, shell_word};
+
+const ROOT: &str = "root";
+const USERS_FILE: &str = "users.json";
+const PASSWORD_FILE: &str = "root/password";
+const USAGE: &str = "name a directory and the members: quorate init DIRECTORY m1=HOST m2=HOST m3=HOST";
+
+pub(super) fn init(values: &Values) -> Result<(), Failure> {
+    let (directory, members) = match &values.words[..] {
+        [directory, members @ ..] if path(directory).is_dir() || !members.is_empty() && !directory.contains('=') => {
+            (path(directory), members)
+        }
+        _ => return Err(Failure::arguments(USAGE)),
+    };
+    let members = members.iter().map(|word| Member::parse(word)).collect::<Result<Vec<_>, _>>();
+    let members = members.map_err(Failure::arguments)?;
+    if let Some(flag) = ["config-dir", "data-dir"].into_iter().find(|flag| values.text(flag).is_empty()) {
+        return Err(Failure::arguments(format!("--{flag} is empty")));
+    }
+    let backup = Wanted::read(values)?;
+
+    if let Some(name) = values.given("compare") {
+        return Ok(compare(&Directory::open(directory)?, name)?);
+    }
+    if members.is_empty() {
+        return refresh(&Directory::open(directory)?, backup, values);
+    }
+
+    let (sources, files) = first_files(&members, values)?;
+    let directory = Directory::create(directory)?;
+    if members.iter().all(|member| is_issued(&directory, member)) {
+        return refresh(&directory, backup, values);
+    }
+    create(&directory, sources, files, backup, values)
+}
+
+/// Completes and writes the files of a new cluster.
+fn create(
+    directory: &Directory,
+    mut sources: Sources,
+    mut files: Files,
+    backup: Wanted,
+    values: &Values,
+) -> Result<(), Failure> {
+    directory.ensure_new(&files)?;
+    update::plan(directory, &mut sources, backup, &mut files)?;
+    directory.write_new(&files)?;
+
+    let names: Vec<&str> = sources.members.iter().map(|member| member.name.as_str()).collect();
+    let config_dir = values.text("config-dir");
+    let secrets = if directory.has(backup::KEY_FILE) { "CAs and of the backup" } else { "CAs" };
+    print!(
+        "Wrote a directory for each member: {names}. The next steps:\n\
+         1. Copy the files of each member's directory to {config_dir} on its machine, and start the member there.\n\
+         2. Enable authentication:\n     . {environment}\n     quorate ctl auth apply {users}\n\
+         3. Keep {directory} safe, and away from the members. It holds the keys of the {secrets}, and root's password.\n\
+         Change the configuration only in {shared} and in each member's {OWN_FILE}, and not on the machines.\n",
+        names = names.join(", "),
+        environment = shell_word(&directory.show(ENVIRONMENT_FILE)),
+        users = shell_word(&directory.show(USERS_FILE)),
+        directory = values.words[0],
+        shared = directory.show(SHARED_FILE),
+    );
+    if names.len() < 3 {
+        eprintln!("Warning: a cluster of fewer than three members stops when one of them fails.");
+    }
+    Ok(())
+}
+
+/// Generates the members' files in a directory that exists.
+fn refresh(directory: &Directory, backup: Wanted, values: &Values) -> Result<(), Failure> {
+    let (mut sources, mut files) = (Sources::load(directory)?, Files::default());
+    if sources.members.is_empty() {
+        return Err(Failure::arguments(format!("{} contains no member's configuration; {USAGE}", values.words[0])));
+    }
+
+    // A running member would not find its data or its certificates if these paths changed.
+    let present =
+        [("config-dir", Some(sources.config_dir())), ("data-dir", sources.shared.document.string("data-dir"))];
+    for (flag, present) in present {
+        if values.given(flag).is_some_and(|given| present.map(path) != Some(path(given))) {
+            let file = directory.show(SHARED_FILE);
+            return Err(Failure::failed(format!(
+                "{file} exists with a different --{flag}, and nothing is overwritten"
+            )));
+        }
+    }
+
+    update::plan(directory, &mut sources, backup, &mut files)?;
+    update::write(directory, &sources, &files)?;
+    if files.paths().contains(&backup::KEY_FILE) {
+        println!(
+            "Keep a copy of {} elsewhere: nobody can read the backup without it.",
+            directory.show(backup::KEY_FILE)
+        );
+    }
+    Ok(())
+}
+
+/// Returns the configuration of a new cluster, and the files that are not generated from it.
+fn first_files(members: &[Member], values: &Values) -> Result<(Sources, Files), Failure> {
+    let (cluster, not_after): (Vec<Listed>, _) =
+        (members.iter().map(Member::listed).collect(), end_of_validity(values)?);
+    ensure_distinct(&cluster)?;
+    let ports = [Port::Client, Port::Peer];
+    let mut taken = vec![ROOT, ENVIRONMENT_FILE, USERS_FILE, SHARED_FILE, MEMBERS_FILE, SCRIPT_FILE, backup::KEY_FILE];
+    taken.extend(ports.iter().flat_map(|port| [port.authorities_file(), port.key_file()]));
+    if let Some(member) = members.iter().find(|member| taken.contains(&member.name.as_str())) {
+        return Err(Failure::arguments(format!(
+            "no member can be named {}, because the directory uses that name for something else",
+            member.name
+        )));
+    }
+
+    let mut files = Files::default();
+    let [clients, peers] = ports.map(|port| {
+        let pair = new_authority(port.word())?;
+        files.add(port.key_file(), &pair.key);
+        files.add(port.authorities_file(), &pair.certificate);
+        CertificateAuthorities::of_new(&pair)
+    });
+    let (clients, peers) = (clients?, peers?);
+
+    let shared = shared_settings(&cluster, &secret(), values.text("config-dir"), values.text("data-dir"))?;
+    let mut sources = Sources::new(shared);
+    for member in members {
+        add_member(&mut files, member, &clients, Some(&peers), not_after)?;
+        sources.add(member);
+    }
+
+    add_user(&mut files, ROOT, ROOT, &clients, not_after)?;
+    files.add(PASSWORD_FILE, secret() + "\n");
+    files.add(USERS_FILE, format!("{{\n  \"{ROOT}\": {{\"password-file\": \"{{folder}}/{PASSWORD_FILE}\"}}\n}}\n"));
+    files.add(ENVIRONMENT_FILE, environment(&cluster));
+    Ok((sources, files))
+}
+
+fn secret() -> String {
+    hex(&rand::random::<[u8; 16]>())
+}
+
+/// The script finds its own directory, so the directory may be moved, or be written from a container.
+fn environment(cluster: &[Listed]) -> String {
+    format!(
+        "# Makes `quorate ctl` and etcdctl act as root. In bash or zsh: . DIRECTORY/env\n\
+         {}\n\
+         quorate_root=$(CDPATH= cd -- \"$(dirname -- \"${{BASH_SOURCE:-$0}}\")\" > /dev/null && pwd)/{ROOT}\n\
+         export ETCDCTL_CACERT=\"$quorate_root/ca.crt\"\n\
+         export ETCDCTL_CERT=\"$quorate_root/client.crt\"\n\
+         export ETCDCTL_KEY=\"$quorate_root/client.key\"\n\
+         unset quorate_root\n",
+        endpoints_line(cluster)
+    )
+}

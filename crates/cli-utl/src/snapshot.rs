@@ -1,0 +1,122 @@
+//! `snapshot status` and `snapshot restore`: describe a snapshot file, and create a data directory from it.
+
+use super::action::OWN_PROGRAM;
+use super::directories::{client_warning, cluster, directories, ensure_file, io_text, next_step, path, revision_bump};
+use super::log;
+use super::output;
+use quorate_cli_common::failure::Failure;
+use quorate_cli_common::print::Format;
+use quorate_cli_common::progress::Progress;
+use quorate_datadir::build::ensure_vacant;
+use quorate_datadir::reading_disk::ReadingFile;
+use quorate_datadir::restore::{HashCheck, restore as restore_file};
+use quorate_etcd_files::bbolt::Reader;
+use quorate_etcd_files::status::status as status_of;
+use quorate_go_compat::flags::Values;
+use quorate_store::meta::timeline::Beginning;
+use serde_json::Value;
+
+/// The source locations in etcdutl's log lines of a restore.
+const RESTORING: &str = "snapshot/v3_snapshot.go:306";
+const RESTORED: &str = "snapshot/v3_snapshot.go:334";
+const TRIMMING: &str = "schema/membership.go:125";
+const ADDED: &str = "membership/cluster.go:408";
+const BUMPING: &str = "snapshot/v3_snapshot.go:389";
+const MARKING: &str = "snapshot/v3_snapshot.go:404";
+
+/// Opens a backend file and looks at every page.
+pub(super) fn open_sound(word: &str) -> Result<Reader, Failure> {
+    quorate_datadir::layout::ensure_no_note(&path(word))?;
+    let file = ReadingFile::open(&path(word)).map_err(|error| Failure::failed(io_text("open", word, &error)))?;
+    let reader = Reader::open(file).map_err(|error| Failure::failed(error.to_string()))?;
+    reader
+        .check()
+        .map_err(|error| Failure::failed(format!("snapshot file integrity check failed. 1 errors found.\n{error}")))?;
+    Ok(reader)
+}
+
+pub(super) fn status(values: &Values) -> Result<(), Failure> {
+    let [file] = &values.words[..] else {
+        return Err(Failure::arguments("snapshot status requires exactly one argument"));
+    };
+    ensure_file(file)?;
+    let form = Format::read(values.text("write-out"))?;
+    let reader = open_sound(file)?;
+    let mut progress = Progress::new("records");
+    let status =
+        status_of(&reader, &mut |count| progress.tell(count)).map_err(|error| Failure::failed(error.to_string()))?;
+    drop(progress);
+    print!("{}", output::status(&status, form)?);
+    Ok(())
+}
+
+pub(super) fn restore(values: &Values) -> Result<(), Failure> {
+    let [file] = &values.words[..] else {
+        return Err(Failure::arguments("snapshot restore requires exactly one argument"));
+    };
+    let revision_bump = revision_bump(values)?;
+    let cluster = cluster(values)?;
+    let directories = directories(values, &format!("{}.etcd", values.text("name")));
+    ensure_vacant(&directories)?;
+    let data = directories.data.display().to_string();
+    let wal = match values.text("wal-dir") {
+        "" => directories.member().join("wal").display().to_string(),
+        wal => wal.to_owned(),
+    };
+    let fields: [(&str, Value); 5] = [
+        ("path", file.as_str().into()),
+        ("wal-dir", wal.into()),
+        ("data-dir", data.clone().into()),
+        ("snap-dir", directories.member().join("snap").display().to_string().into()),
+        ("initial-memory-map-size", values.uint("initial-memory-map-size").into()),
+    ];
+    // As etcdutl, the command writes that tool's log. As `quorate utl`, it prints the result and the next step instead.
+    let info = |place: &str, text: &str, fields: &[(&str, Value)]| {
+        if values.program != OWN_PROGRAM {
+            log::info(place, text, fields);
+        }
+    };
+    info(RESTORING, "restoring snapshot", &fields);
+    let check = if values.is_set("skip-hash-check") { HashCheck::Skipped } else { HashCheck::Required };
+    if let Err(error) = std::fs::File::open(path(file)) {
+        return Err(Failure::failed(io_text("open", file, &error)));
+    }
+    let mut progress = Progress::new("records");
+    let beginning = Beginning { revision_bump, ..Beginning::default() };
+    let built = restore_file(&path(file), &directories, &cluster, check, beginning, &mut |count| progress.tell(count))?;
+    drop(progress);
+    info(TRIMMING, "Trimming membership information from the backend...", &[]);
+    if revision_bump > 0 {
+        let revision = built.checkpoint.revision;
+        info(
+            BUMPING,
+            "bumping latest revision",
+            &[
+                ("latest-revision", built.latest_revision.into()),
+                ("bump-amount", revision_bump.into()),
+                ("new-latest-revision", revision.into()),
+            ],
+        );
+        info(MARKING, "marking revision compacted", &[("revision", revision.into())]);
+    }
+    for member in &cluster.members {
+        info(
+            ADDED,
+            "added member",
+            &[
+                ("cluster-id", format!("{:x}", cluster.cluster_id).into()),
+                ("local-member-id", "0".into()),
+                ("added-peer-id", format!("{:x}", member.id).into()),
+                ("added-peer-peer-urls", member.peer_ur_ls.clone().into()),
+                ("added-peer-is-learner", false.into()),
+            ],
+        );
+    }
+    info(RESTORED, "restored snapshot", &fields);
+    if values.program == OWN_PROGRAM {
+        println!("Restored {file} into {data}: revision {}", built.checkpoint.revision);
+        println!("{}", next_step(values, &directories));
+        eprintln!("{}", client_warning(revision_bump));
+    }
+    Ok(())
+}

@@ -1,0 +1,292 @@
+//! A member's work on the data of a recovery: it inspects a backup, and builds the new timeline. Both may take long.
+
+use anyhow::{Context, ensure};
+use quorate_backup::catalog::{Run, survey};
+use quorate_backup::choice::{Selector, owner};
+use quorate_backup::key::{describe, fits, id_of};
+use quorate_backup::target::Target;
+use quorate_backup_storage::{Objects, Purpose, open};
+use quorate_consensus::wal::LogReader;
+use quorate_datadir::build::Built;
+use quorate_datadir::from_backup::RestorePoint;
+use quorate_datadir::initial_cluster::NewCluster;
+use quorate_datadir::reading_disk::ReadingDisk;
+use quorate_datadir::recover::{self, Survivor, survey_in_use};
+use quorate_datadir::restore::{HashCheck, restore};
+use quorate_datadir::switch;
+use quorate_go_compat::counted;
+use quorate_member::peer::Token;
+use quorate_proto::etcdserverpb::Member;
+use quorate_proto::quoratepb::{
+    BackupManifest, Destination, EntrySample, Holding, Inquiry, RecoveryPlan, RecoverySource,
+};
+use quorate_recovery_rules::compare::{SAMPLES_MAX, sample};
+use quorate_recovery_rules::{inquiry, plan, votes};
+use quorate_server_config::Config;
+use quorate_store::meta::timeline::{Beginning, NextSeries, PAUSE_LEASE};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+/// The log is read in parts of this size.
+const READ_BYTES: usize = 4 << 20;
+
+pub(super) fn now_s() -> i64 {
+    quorate_go_compat::since_1970_ns(SystemTime::now()) / 1_000_000_000
+}
+
+/// The backup series with which a backup goes on after a new beginning.
+pub fn next_series(config: &Config, url: Option<String>) -> NextSeries {
+    NextSeries { run: rand::random::<u64>().max(1), unix_s: now_s(), url, flag_url: config.backup.to.clone() }
+}
+
+fn find(config: &Config, source: &RecoverySource, purpose: Purpose) -> anyhow::Result<RestorePoint> {
+    let target = match (source.revision, source.unix_s) {
+        (0, 0) => Target::End,
+        (0, unix_s) => Target::Time(unix_s),
+        (revision, _) => Target::Revision(revision),
+    };
+    let selector = Selector { series: source.series.clone(), ..Selector::new(target, now_s()) };
+    RestorePoint::find(Box::new(open(&source.destination, purpose)?), selector, config.backup.key()?)
+}
+
+fn is_file(source: &RecoverySource) -> anyhow::Result<bool> {
+    let is_file = Path::new(&source.destination).is_absolute() && Path::new(&source.destination).is_file();
+    ensure!(
+        !is_file || (source.revision, source.unix_s) == (0, 0),
+        "a snapshot file has only one restore point, so --to does not apply"
+    );
+    Ok(is_file)
+}
+
+/// Describes a source, with samples of the entries at `indexes`. Of the member's present data, which has applied `applied_index`,
+/// it gives only those. `None`: the member keeps no earlier data.
+pub(super) fn inspect(
+    config: &Config,
+    source: &RecoverySource,
+    indexes: &[u64],
+    applied_index: u64,
+) -> anyhow::Result<Option<Holding>> {
+    let indexes = &indexes[..indexes.len().min(SAMPLES_MAX)];
+    if source.is_kept {
+        Ok(open_kept(config)?.map(|kept| kept.holding()))
+    } else if source.destination.is_empty() {
+        Ok(Some(Holding { samples: own_samples(config, indexes, applied_index), ..Holding::default() }))
+    } else {
+        inspect_backup(config, source, indexes).map(Some)
+    }
+}
+
+/// Opens the data that the last recovery has put aside, if there is any.
+fn open_kept(config: &Config) -> anyhow::Result<Option<Survivor>> {
+    let Some(kept) = switch::kept(&config.directories) else { return Ok(None) };
+
+    // The store alone may be much older than the log.
+    ensure!(kept.has_log(), "the log of {} is missing", kept.data.display());
+    let survivor = recover::survey(&kept)?;
+    ensure!(survivor.has_whole_log(), "the log of {} is damaged", kept.data.display());
+    Ok(Some(survivor))
+}
+
+/// Returns samples of those entries from which this member's log leads to its present data.
+fn own_samples(config: &Config, indexes: &[u64], applied_index: u64) -> Vec<EntrySample> {
+    let (root, name) = config.directories.wal_parts();
+    let mut log = LogReader::new(Arc::new(ReadingDisk::new(root)), &name);
+
+    let (mut samples, mut next) = (Vec::new(), indexes.iter().copied().min().unwrap_or(u64::MAX));
+    while next <= applied_index {
+        let entries = log.read(next, applied_index, READ_BYTES).unwrap_or_default();
+        let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return Vec::new() };
+
+        // A gap is a snapshot, which has replaced whatever the earlier entries made.
+        if first.index != next {
+            samples.clear();
+        }
+        samples.extend(entries.iter().filter(|entry| indexes.contains(&entry.index)).map(sample));
+        next = last.index + 1;
+    }
+    samples
+}
+
+/// Returns whether a backup series belongs to the cluster of a configuration. The cluster id follows from the first members, which
+/// the configuration no longer names once others were added.
+fn is_own(config: &Config, manifest: &BackupManifest) -> bool {
+    manifest.cluster_id == config.cluster.first_members().1
+        || manifest.cluster_token_hash == Token::new(&config.cluster.initial_cluster_token).hash()
+}
+
+/// Looks for signs of life in the backup destinations, and leaves the claims.
+pub(super) fn visit(config: &Config, inquiry: &Inquiry) -> Vec<Destination> {
+    let is_own = |manifest: &BackupManifest| is_own(config, manifest);
+    inquiry.urls.iter().map(|url| inquiry::visit(&Objects::new(url, Purpose::Upload), url, inquiry, &is_own)).collect()
+}
+
+/// Describes the newest end of the backup that holds the wanted restore point. Of a file it only checks that it can be opened.
+fn inspect_backup(config: &Config, source: &RecoverySource, indexes: &[u64]) -> anyhow::Result<Holding> {
+    if is_file(source)? {
+        std::fs::File::open(&source.destination).context("the member's user cannot read it")?;
+        return Ok(Holding::default());
+    }
+
+    // The operator waits for the answer, so the storage gets few attempts.
+    let found = find(config, source, Purpose::Upload)?;
+    let (manifest, own_key) = (found.plan.run.manifest.as_ref(), id_of(found.key.as_ref()));
+    if let Some(needed) = manifest.map(|manifest| manifest.key_id).filter(|&needed| !fits(found.key.as_ref(), needed)) {
+        anyhow::bail!(
+            "the backup has {}, and the member has {} (--quorate-backup-key-file)",
+            describe(needed),
+            describe(own_key)
+        );
+    }
+
+    let (index, term, revision) = found.source().end()?;
+    let mut samples = Vec::new();
+    for &wanted in indexes.iter().filter(|wanted| **wanted < index).chain([&index]) {
+        samples.extend(found.source().entry(wanted)?.as_ref().map(sample));
+    }
+
+    let stretches = found.runs.iter().flat_map(|run| run.stretches());
+    let origin = format!("It is order {}, of {}.", found.plan.run.directory, owner(&found.plan.run));
+    let ended = manifest.filter(|manifest| manifest.has_ended);
+    let ended =
+        ended.map(|_| "It was stopped or moved then. If it continued at another destination, name that with --from.");
+    // The backup series of its own ancestors are no surprise.
+    let others = found.plan.others.clone().filter(|_| manifest.is_none_or(|manifest| manifest.ancestors.is_empty()));
+    Ok(Holding {
+        timeline: manifest.and_then(|manifest| manifest.timeline),
+        revision,
+        index,
+        term,
+        unix_s: found.plan.stretch.until_s,
+        is_doubtful: ended.is_some(),
+        cluster_id: manifest.map_or(0, |manifest| manifest.cluster_id),
+        samples,
+        highest_revision: stretches.map(|stretch| stretch.revision).max().unwrap_or(0),
+        notes: [Some(origin), others, ended.map(str::to_owned)].into_iter().flatten().collect(),
+        ..Holding::default()
+    })
+}
+
+/// Builds the new timeline beside the member's data. Returns sentences on the result.
+pub(super) fn prepare(
+    config: &Config,
+    plan: &RecoveryPlan,
+    progress: &mut dyn FnMut(u64),
+) -> anyhow::Result<Vec<String>> {
+    let (directories, mut notes) = (config.directories.clone(), Vec::new());
+    switch::discard(&directories)?;
+    let prepared = switch::prepared(&directories);
+    let known = known_orders(config, plan);
+    let beginning = |url| plan::beginning(plan, &known, next_series(config, url));
+
+    let built = match &plan.source {
+        None => {
+            let survivor = survey_in_use(&directories)?;
+            survivor.copy(&prepared, &new_cluster(config, plan, survivor.cluster_id()), beginning(None), progress)?
+        }
+        Some(source) if source.is_kept => {
+            let survivor = open_kept(config)?.context("it keeps no data from before a recovery")?;
+            survivor.copy(&prepared, &new_cluster(config, plan, survivor.cluster_id()), beginning(None), progress)?
+        }
+        Some(source) if is_file(source)? => restore(
+            Path::new(&source.destination),
+            &prepared,
+            &new_cluster(config, plan, cluster_of_file(config, plan, &known)),
+            HashCheck::Required,
+            Beginning {
+                retention: known.iter().rev().find_map(|run| run.manifest.as_ref()?.retention),
+                ..beginning(None)
+            },
+            progress,
+        )?,
+        Some(source) => {
+            let mut found = find(config, source, Purpose::Read)?;
+            let cluster =
+                new_cluster(config, plan, found.plan.run.manifest.as_ref().map_or(0, |manifest| manifest.cluster_id));
+            let tell = &mut |note| notes.push(note);
+            let (built, outcome) = found.build(
+                &prepared,
+                &cluster,
+                beginning(Some(source.destination.clone())),
+                tell,
+                &mut |bytes, _| progress(bytes),
+            )?;
+            notes.extend(outcome.doubt());
+            built
+        }
+    };
+    notes.extend(result_lines(config, &built, plan.lock_pause_s));
+    Ok(notes)
+}
+
+/// Returns the id of the cluster that a snapshot file is restored into, or 0 if neither a member nor the backup tells it.
+fn cluster_of_file(config: &Config, plan: &RecoveryPlan, known: &[Run]) -> u64 {
+    // Unrelated clusters share the default token.
+    let manifests = known.iter().filter_map(|run| run.manifest.as_ref());
+    let backed_up =
+        manifests.filter(|manifest| manifest.cluster_token_hash != 0).rfind(|manifest| is_own(config, manifest));
+    if plan.cluster_id == 0 { backed_up.map_or(0, |manifest| manifest.cluster_id) } else { plan.cluster_id }
+}
+
+/// The backup series at the destination of the flags and at that of the source, as far as they can be read now.
+/// The oldest series of each destination comes first.
+fn known_orders(config: &Config, plan: &RecoveryPlan) -> Vec<Run> {
+    let mut places = vec![config.backup.to.as_str()];
+    places.extend(plan.source.iter().map(|source| source.destination.as_str()));
+    places.retain(|destination| !destination.is_empty() && !Path::new(destination).is_file());
+    places.dedup();
+    places
+        .into_iter()
+        .filter_map(|destination| survey(&open(destination, Purpose::Upload).ok()?).ok())
+        .flatten()
+        .collect()
+}
+
+/// The cluster with this member as its only voter, and a place for each other one. All have new ids, since the old ones may have
+/// voted. A `cluster_id` of 0 is not known.
+fn new_cluster(config: &Config, plan: &RecoveryPlan, cluster_id: u64) -> NewCluster {
+    let (member_id, peer_ur_ls) = (rand::random::<u64>().max(1), config.cluster.initial_advertise_peer_urls.clone());
+    let member = Member { id: member_id, name: config.cluster.name.clone(), peer_ur_ls, ..Member::default() };
+    let mut members: Vec<Member> = plan.invited.iter().map(placeholder).chain([member]).collect();
+    members.sort_by_key(|member| member.id);
+    let cluster_id = match cluster_id {
+        _ if plan.is_drill => rand::random::<u64>().max(1),
+        0 => config.cluster.first_members().1,
+        known => known,
+    };
+    NewCluster { members, member_id, cluster_id }
+}
+
+/// Returns the learner that keeps the place of an invited member, under a new id.
+pub(super) fn placeholder(invited: &Member) -> Member {
+    votes::placeholder(invited, rand::random::<u64>().max(1))
+}
+
+fn result_lines(config: &Config, built: &Built, lock_pause_s: i64) -> Vec<String> {
+    let checkpoint = &built.checkpoint;
+    let leases = checkpoint.leases.iter().filter(|lease| lease.id != PAUSE_LEASE).count() as u64;
+    let mut lines = vec![format!(
+        "Prepared on {}: the data of revision {} with {}, as revision {}",
+        config.cluster.name,
+        built.latest_revision,
+        counted(leases, "lease"),
+        checkpoint.revision
+    )];
+
+    if lock_pause_s > 0 {
+        lines.push(format!(
+            "Locks: for the first {lock_pause_s} s no new lock is granted, so that holders of lost locks notice first"
+        ));
+    }
+    let series = checkpoint.backup.as_ref().and_then(|backup| backup.series.as_ref());
+    lines.push(match series {
+        Some(series) if series.run != 0 => format!("Backup: goes on in {}, with its retention", series.url),
+        _ if !config.backup.to.is_empty()
+            && series.is_none_or(|series| series.url.is_empty() && series.flag_url.is_empty()) =>
+        {
+            format!("Backup: begins in {}", config.backup.to)
+        }
+        _ => "Backup: none runs; `quorate ctl backup start` begins one".to_owned(),
+    });
+    lines
+}
