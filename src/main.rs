@@ -97,7 +97,7 @@ fn write_manual(arguments: &[String]) -> i32 {
         quorate_cli_ctl::manual_pages(),
         quorate_cli_utl::manual_pages(),
         quorate_cli_utl::backup_manual_pages(),
-        quorate_cli_utl::setup_manual_pages(),
+        quorate_cli_deploy::manual_pages(),
     ]
     .concat();
     pages.push(Page::of_text("quorate", "a replicated key-value and coordination store", &help::text()));
@@ -126,8 +126,8 @@ fn run(command: &str, mut arguments: Vec<String>) -> i32 {
         "ctl" => quorate_cli_ctl::main(arguments, Called::AsQuorate),
         "utl" => quorate_cli_utl::main(arguments, Called::AsQuorate),
         "backup" => quorate_cli_utl::backup_main(arguments),
-        "init" => quorate_cli_utl::init_main(&arguments),
-        "cert" => quorate_cli_utl::cert_main(&arguments),
+        "init" => quorate_cli_deploy::init_main(&arguments),
+        "cert" => quorate_cli_deploy::cert_main(&arguments),
         "recover" => quorate_recovery_command::main(&arguments),
         "bench" => quorate_cli_bench::main(arguments),
         "demo" => quorate_cli_common::demo::main(&called_as(), &arguments),

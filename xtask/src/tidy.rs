@@ -17,7 +17,7 @@ use anyhow::{Context, Result, ensure};
 use crate::generate::GENERATED;
 
 /// The crates and the crates of ours that each may name. An edge is added here, in a commit that says why.
-const EDGES: [(&str, &[&str]); 35] = [
+const EDGES: [(&str, &[&str]); 36] = [
     // The forms of text that users know from etcd's tools.
     ("quorate-go-compat", &[]),
     // Asking name servers: both who starts a member and who talks to one may have to.
@@ -81,6 +81,7 @@ const EDGES: [(&str, &[&str]); 35] = [
             "quorate-store",
             "quorate-consensus",
             "quorate-telemetry",
+            "quorate-backup",
         ],
     ),
     // A member's part in the continuous backup.
@@ -97,6 +98,7 @@ const EDGES: [(&str, &[&str]); 35] = [
             "quorate-backup",
             "quorate-backup-storage",
             "quorate-datadir",
+            "quorate-server-config",
         ],
     ),
     // Every request passes through it. It knows no protocol.
@@ -110,7 +112,7 @@ const EDGES: [(&str, &[&str]); 35] = [
             "quorate-proto",
             "quorate-store",
             "quorate-consensus",
-            "quorate-backup-uploader",
+            "quorate-server-config",
         ],
     ),
     (
@@ -126,7 +128,6 @@ const EDGES: [(&str, &[&str]); 35] = [
             "quorate-etcd-files",
             "quorate-backup",
             "quorate-datadir",
-            "quorate-backup-uploader",
             "quorate-api-core",
         ],
     ),
@@ -144,19 +145,18 @@ const EDGES: [(&str, &[&str]); 35] = [
             "quorate-api-v3",
         ],
     ),
-    // Flags become the settings of the crates below.
+    // Flags become settings, which the APIs, the uploader and the server read.
     (
         "quorate-server-config",
         &[
             "quorate-go-compat",
             "quorate-net",
-            "quorate-member",
             "quorate-telemetry",
             "quorate-proto",
             "quorate-datadir",
             "quorate-dns",
-            "quorate-backup-uploader",
-            "quorate-api-core",
+            "quorate-store",
+            "quorate-backup",
         ],
     ),
     (
@@ -259,10 +259,13 @@ const EDGES: [(&str, &[&str]); 35] = [
             "quorate-backup",
             "quorate-backup-storage",
             "quorate-datadir",
-            "quorate-dns",
             "quorate-net",
             "quorate-cli-common",
         ],
+    ),
+    (
+        "quorate-cli-deploy",
+        &["quorate-go-compat", "quorate-backup", "quorate-dns", "quorate-net", "quorate-cli-common"],
     ),
     (
         "quorate-sim",
@@ -281,6 +284,7 @@ const EDGES: [(&str, &[&str]); 35] = [
             "quorate-cli-bench",
             "quorate-net",
             "quorate-profile",
+            "quorate-cli-deploy",
         ],
     ),
     // The coverage-guided targets reach every decoder; those of the server are included as files.

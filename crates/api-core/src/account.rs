@@ -3,7 +3,6 @@
 
 use super::{Request, keys};
 use crate::activity::{Client, DELAYED, encode_author, short_name};
-use crate::audit::{AuditLog, Event, Kind as AuditKind, Outcome};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_go_compat::{duration_text, size_text};
@@ -13,6 +12,7 @@ use quorate_proto::quoratepb::{Counts, NotableCall};
 use quorate_store::apply::reply::{OperationAnswer, TxnAnswer};
 use quorate_store::auth::Act;
 use quorate_store::reader::RangeReply;
+use quorate_telemetry::audit::{AuditLog, Event, Kind as AuditKind, Outcome};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};

@@ -5,7 +5,6 @@
 
 use super::Request;
 use super::account::{Effects, Ended};
-use crate::audit::{Event, KeyUse, Kind, Outcome};
 use bytes::Bytes;
 use quorate_go_compat::{escape, lease_text};
 use quorate_net::grpc::request::decode;
@@ -14,6 +13,7 @@ use quorate_proto::etcdserverpb::request_op::Request as Operation;
 use quorate_proto::method::{Method, Property};
 use quorate_proto::quoratepb::{self as own, backup_request};
 use quorate_proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
+use quorate_telemetry::audit::{Event, KeyUse, Kind, Outcome};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 

@@ -84,8 +84,8 @@ impl Authorized {
         &self.request.gate.peers
     }
 
-    pub fn backup(&self) -> &quorate_backup_uploader::Backup {
-        &self.gate().backup
+    pub fn backup(&self) -> &dyn crate::BackupControl {
+        &*self.gate().backup
     }
 
     pub fn authenticator(&self) -> &Authenticator {

@@ -11,11 +11,11 @@
 mod account;
 pub mod activity;
 mod admit;
-pub mod audit;
 mod audited;
 pub mod auth;
 mod authorize;
 mod authorized;
+mod backup_control;
 mod ending;
 mod keys;
 mod obstacle;
@@ -33,6 +33,7 @@ mod write;
 pub use admit::{Admission, Demand};
 pub use authorize::Freshness;
 pub use authorized::Authorized;
+pub use backup_control::BackupControl;
 pub use ending::{Ending, every};
 pub use obstacle::Obstacle;
 pub use origin::{ClientProtocol, Origin};
@@ -44,12 +45,10 @@ pub use v2::V2Request;
 pub use v2_record::V2Record;
 
 use crate::activity::Activity;
-use crate::audit::AuditLog;
 use crate::auth::{Authenticator, Credentials, Identity};
 use http::HeaderMap;
 use http::header::HeaderValue;
 use parking_lot::Mutex;
-use quorate_backup_uploader::Backup;
 use quorate_member::peer::Transport;
 use quorate_member::{Limits, MemberHandle};
 use quorate_net::fair::Window;
@@ -60,6 +59,7 @@ use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::method::{Method, Property};
 use quorate_store::error::Error;
 use quorate_store::mvcc::scan::SHORT_WORK_MAX;
+use quorate_telemetry::audit::AuditLog;
 use quorate_telemetry::metrics::Metrics;
 use quorate_telemetry::spans::Tracer;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -107,7 +107,7 @@ pub struct Observers {
 pub struct Gate {
     handle: MemberHandle,
     peers: Transport,
-    backup: Arc<Backup>,
+    backup: Box<dyn BackupControl>,
     authenticator: Authenticator,
     tracer: Option<Arc<Tracer>>,
     audit: Option<Arc<AuditLog>>,
@@ -132,7 +132,7 @@ impl Gate {
     pub fn new(
         handle: MemberHandle,
         peers: Transport,
-        backup: Arc<Backup>,
+        backup: Box<dyn BackupControl>,
         authenticator: Authenticator,
         observers: Observers,
         settings: Settings,

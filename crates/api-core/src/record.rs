@@ -6,7 +6,6 @@
 use super::Request;
 use super::account::Ended;
 use super::slow::{self, Outcome};
-use crate::audit::Outcome as Audited;
 use bytes::Bytes;
 use futures::Stream;
 use http::HeaderMap;
@@ -17,6 +16,7 @@ use quorate_net::grpc::reply::Reply;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::method::{Kind, Method};
 use quorate_proto::quoratepb::Counts;
+use quorate_telemetry::audit::Outcome as Audited;
 use quorate_telemetry::metrics::Metrics;
 use quorate_telemetry::spans::{OpenSpan, Stages, TRACEPARENT};
 use std::borrow::Cow;

@@ -3,13 +3,13 @@
 use super::Request;
 use super::account::Ended;
 use crate::activity::short_name;
-use crate::audit::{Event, KeyUse, Kind, Outcome};
 use bytes::Bytes;
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
 use http_body::Body;
 use parking_lot::Mutex;
 use quorate_store::kv::range::prefix_end;
+use quorate_telemetry::audit::{Event, KeyUse, Kind, Outcome};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;

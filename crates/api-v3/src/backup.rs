@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use quorate_api_core::Authorized;
 use quorate_backup::health::Health;
-use quorate_backup_uploader::Refusal;
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::quoratepb::backup_request::Action;
@@ -25,8 +24,8 @@ pub(super) async fn backup(call: &Authorized, request: BackupRequest) -> Result<
     };
 
     let view = handle.reader().backup();
-    let Health { problem, warnings, waiting_s } = quorate_backup_uploader::health(handle, &view);
-    let unix_s = quorate_backup_uploader::unix_s(handle);
+    let Health { problem, warnings, waiting_s } = handle.backup_health(&view);
+    let unix_s = handle.unix_s();
     let waiting = view.running().filter(|(_, mark)| !view.is_covered_by(mark));
     let (waiting_entries, waiting_since_unix_s) =
         waiting.map_or((0, 0), |(_, mark)| (view.applied.index.saturating_sub(mark.index).max(1), unix_s - waiting_s));
@@ -44,17 +43,7 @@ pub(super) async fn backup(call: &Authorized, request: BackupRequest) -> Result<
 /// Starts or stops. Returns what falls short although that was done.
 async fn order(call: Authorized, request: BackupRequest) -> Result<Option<String>, Status> {
     let backup = call.backup();
-    let wanted = if request.action() == Action::Stop {
-        quorate_backup_uploader::stop(backup).await
-    } else {
-        quorate_backup_uploader::start(backup, request).await
-    };
-    let (series, shortfall) = wanted.map_err(|refusal| match refusal {
-        Refusal::Invalid(text) => Status::new(Code::InvalidArgument, format!("quorate: {text}")),
-        Refusal::Impossible(text) => Status::new(Code::FailedPrecondition, format!("quorate: {text}")),
-        Refusal::Call(error) => error.into(),
-    })?;
-
+    let (series, shortfall) = backup.prepare(request).await?;
     call.propose(Operation::BackupSeries(Box::new(series))).await?;
     backup.wake();
     Ok(shortfall)

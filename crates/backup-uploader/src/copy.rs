@@ -1,6 +1,6 @@
 //! Uploads full copies of the store and prunes old backups, in parallel with the upload of the log.
 
-use super::{Backup, unix_s};
+use super::Backup;
 use quorate_backup::base;
 use quorate_backup::piece::Press;
 use quorate_backup::retention::{Pruned, Pruning};
@@ -83,7 +83,7 @@ fn copy(backup: &Backup, runtime: &Handle, series: &BackupSeries) -> anyhow::Res
     let point_in_time = runtime.block_on(backup.handle.point_in_time())?;
     let key = backup.member.key.as_ref().map(|key| key.for_id(series.key_id));
     let press = &mut Press { key, random: rand::make_rng::<StdRng>() };
-    let bytes = base::write(&storage, series, backup.member.cluster_id, &point_in_time, unix_s(&backup.handle), press)?;
+    let bytes = base::write(&storage, series, backup.member.cluster_id, &point_in_time, backup.handle.unix_s(), press)?;
 
     let (revision, took) = (point_in_time.checkpoint().revision, quorate_go_compat::duration_text(started.elapsed()));
     tracing::info!(revision, bytes, took, "copied the store to the backup");

@@ -11,8 +11,6 @@ mod upload;
 
 pub use series::{Refusal, start, stop};
 
-use quorate_backup::health::Health;
-use quorate_backup::key::Key;
 use quorate_backup::ship::{End, Member};
 use quorate_datadir::layout::DataDirectories;
 use quorate_member::LogHold;
@@ -21,9 +19,10 @@ use quorate_member::peer::Transport;
 use quorate_net::beat;
 use quorate_net::thread::spawn_low_priority;
 use quorate_proto::quoratepb::BackupManifest;
+use quorate_server_config::BackupSettings;
 use quorate_store::meta::backup::BackupView;
 use ring::digest::{Context, SHA256};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -39,30 +38,6 @@ const LAST_UPLOAD_WAIT: Duration = Duration::from_secs(5);
 
 /// How long a quorum may take to confirm that this member is current, and for how long that counts as now.
 const CONFIRMATION_WAIT: Duration = Duration::from_secs(1);
-
-/// Settings of the backup.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct BackupSettings {
-    /// `--quorate-backup-to`; empty: only clients start a backup.
-    pub to: String,
-    /// `--quorate-backup-key-file`.
-    pub key_file: Option<PathBuf>,
-    /// `--quorate-backup-hold-bytes`.
-    pub hold_bytes: u64,
-    /// Whether the member has `--initial-cluster-state=auto`, with which it joins a recovered cluster.
-    pub can_rejoin: bool,
-}
-
-impl BackupSettings {
-    /// Reads the key, if there is one.
-    pub fn key(&self) -> anyhow::Result<Option<Key>> {
-        let Some(path) = &self.key_file else { return Ok(None) };
-        let contents = quorate_go_compat::saved::read_bytes(path)
-            .map_err(|error| anyhow::anyhow!("cannot read {}: {error}", path.display()))?;
-        let key = Key::of(&contents).map_err(|reason| anyhow::anyhow!("{}: {reason}", path.display()))?;
-        Ok(Some(key))
-    }
-}
 
 /// Whether a destination has a copy of a store whose manifest `is_own` accepts. A series without a manifest may be any cluster's.
 pub fn holds_cluster(url: &str, is_own: impl Fn(&BackupManifest) -> bool) -> Result<bool, String> {
@@ -185,7 +160,7 @@ impl Backup {
         if self.handle.status().leader == 0 || self.handle.reader().backup().running().is_none() {
             return;
         }
-        let asked = (Instant::now(), unix_s(&self.handle));
+        let asked = (Instant::now(), self.handle.unix_s());
         if let Ok(Ok(())) = tokio::time::timeout(CONFIRMATION_WAIT, self.handle.read_barrier()).await {
             *self.confirmed.lock() = Some(asked);
         }
@@ -215,19 +190,6 @@ impl Backup {
             Err(_) => tracing::warn!("the last upload of the backup takes too long; it goes on at the next start"),
         }
     }
-}
-
-/// The time of day, s since 1970.
-pub fn unix_s(handle: &MemberHandle) -> i64 {
-    handle.cluster_clock().now_ns(Instant::now()) / 1_000_000_000
-}
-
-/// Whether the backup is safe, as far as this member knows.
-pub fn health(handle: &MemberHandle, view: &BackupView) -> Health {
-    let members = handle.reader().cluster().members();
-    Health::of(view, unix_s(handle), |id| {
-        members.iter().find(|member| member.id == id).map(|member| member.name.clone())
-    })
 }
 
 /// From which entry on the log is wanted, and how many bytes of it may be held beside what the member itself needs.

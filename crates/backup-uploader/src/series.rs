@@ -3,7 +3,7 @@
 //! A request changes only what it names. Retention, encryption and lineage pass from each series to the next.
 
 use super::trial::{self, Outcome};
-use super::{Backup, LOOK_INTERVAL, unix_s};
+use super::{Backup, LOOK_INTERVAL};
 use quorate_backup::key::describe;
 use quorate_backup::ship::is_contested;
 use quorate_backup::{catalog, names, retention};
@@ -77,7 +77,7 @@ pub async fn start(backup: &Backup, request: BackupRequest) -> Result<Wanted, Re
         return Ok((last, None));
     }
 
-    let next = successor(&last, &url, unix_s(&backup.handle));
+    let next = successor(&last, &url, backup.handle.unix_s());
     let outcome = trial::conduct(backup, &url, names::directory(if may_go_on { &last } else { &next })).await;
     let outcome = outcome.map_err(|error| Refusal::Impossible(unusable("this member", &error.to_string())))?;
     let key_id = common_key(&outcome).map_err(Refusal::Impossible)?;
@@ -239,7 +239,7 @@ async fn follow_once(backup: &Backup) -> Result<(), String> {
     require_level(backup).await.map_err(|error| error.to_string())?;
     let mut series = last.clone();
     if is_moving {
-        series = successor(&last, url, unix_s(&backup.handle));
+        series = successor(&last, url, backup.handle.unix_s());
 
         // A destination that does not work ends no backup that runs. Without one it gets its series, so that status and
         // metrics show why.

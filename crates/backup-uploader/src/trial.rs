@@ -1,6 +1,6 @@
 //! Has every member test a backup destination, through the log. [`quorate_backup::trial`] describes the test.
 
-use super::{Backup, unix_s};
+use super::Backup;
 use quorate_backup::key::id_of;
 use quorate_backup::ship::shortened;
 use quorate_backup::storage::{ObjectStorage, StorageError};
@@ -38,7 +38,7 @@ pub(super) async fn conduct(backup: &Backup, url: &str, directory: String) -> Re
 }
 
 async fn attempt(backup: &Backup, url: &str, directory: String) -> Result<Outcome, String> {
-    let (id, unix_s) = (rand::random::<u64>().max(1), unix_s(&backup.handle));
+    let (id, unix_s) = (rand::random::<u64>().max(1), backup.handle.unix_s());
     let trial = BackupTrial { id, url: url.to_owned(), directory, unix_s, reports: Vec::new() };
     in_place(&trial, trial::begin).await?;
 
@@ -76,7 +76,7 @@ async fn collect(backup: &Backup, trial: &BackupTrial) -> Result<Outcome, String
 pub(super) async fn take_part(backup: Arc<Backup>, trial: BackupTrial) {
     let (handle, member) = (&backup.handle, backup.member.id);
     let has_reported = trial.reports.iter().any(|report| report.member == member);
-    if has_reported || unix_s(handle) - trial.unix_s > AGE_S_MAX {
+    if has_reported || handle.unix_s() - trial.unix_s > AGE_S_MAX {
         return;
     }
 
@@ -87,7 +87,7 @@ pub(super) async fn take_part(backup: Arc<Backup>, trial: BackupTrial) {
     let report = BackupReport {
         subject: trial.id,
         member,
-        unix_s: unix_s(handle),
+        unix_s: handle.unix_s(),
         problem,
         key_id,
         home: backup.member.home,

@@ -1,7 +1,7 @@
 //! The upload thread. It uploads while this member is the uploader, and otherwise monitors the member that is.
 
+use super::Backup;
 use super::copy::Chores;
-use super::{Backup, unix_s};
 use parking_lot::{Condvar, Mutex};
 use quorate_backup::ship::{End, Now, Shipper, Turn};
 use quorate_backup_storage::{Objects, Purpose};
@@ -115,7 +115,7 @@ fn surroundings(backup: &Backup, mark: &BackupMark, begun: Instant) -> Now {
     let is_there = members.iter().any(|member| member.id == mark.member);
     Now {
         ms: u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX),
-        unix_s: unix_s(&backup.handle),
+        unix_s: backup.handle.unix_s(),
         stale_since_s: backup.stale_since_s(),
         rank: members.iter().filter(|member| place(member.id) < place(own_id)).count() as u64,
         is_alone: members.len() == 1,

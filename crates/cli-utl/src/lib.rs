@@ -1,4 +1,4 @@
-//! `utl`: the commands that work on files, namely `quorate utl`, `backup`, `init` and `cert`. `quorate utl` has the arguments
+//! `utl`: the commands that work on files, namely `quorate utl` and `quorate backup`. `quorate utl` has the arguments
 //! and output of etcdutl 3.7.5, and further commands.
 //!
 //! `quorate_datadir` and `quorate_etcd_files` do the work on files. Every command that changes something reports what
@@ -8,7 +8,6 @@
 #[macro_use]
 extern crate quorate_cli_common;
 
-mod action;
 mod backup;
 mod bbolt;
 mod check;
@@ -20,10 +19,10 @@ mod in_place;
 mod log;
 mod output;
 mod recover;
-mod setup;
 mod snapshot;
 mod tree;
 
-pub use entry::{
-    backup_main, backup_manual_pages, cert_main, init_main, knows, main, manual_pages, setup_manual_pages,
-};
+pub use entry::{backup_main, backup_manual_pages, knows, main, manual_pages};
+
+/// The command path under this program's own name.
+const OWN_PROGRAM: &str = "quorate utl";

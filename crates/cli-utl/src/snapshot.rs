@@ -1,6 +1,6 @@
 //! `snapshot status` and `snapshot restore`: describe a snapshot file, and create a data directory from it.
 
-use super::action::OWN_PROGRAM;
+use super::OWN_PROGRAM;
 use super::directories::{client_warning, cluster, directories, ensure_file, io_text, next_step, path, revision_bump};
 use super::log;
 use super::output;

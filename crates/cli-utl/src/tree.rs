@@ -2,8 +2,10 @@
 //!
 //! The commands that etcdutl also has keep its names and texts.
 
-use super::action::{Action, run};
+use super::OWN_PROGRAM;
 use super::{bbolt, check, hash, import, in_place, recover, snapshot};
+use quorate_cli_common::API_VERSION;
+use quorate_cli_common::command_line::execute::{Action, run};
 use quorate_cli_common::command_line::shell::completion;
 use quorate_cli_common::command_line::tree::Command;
 use quorate_cli_common::new_member::{DATA_DIR, INITIAL_CLUSTER, NAME, PEER_URLS, TOKEN, WAL_DIR};
@@ -169,7 +171,14 @@ pub(super) static ROOT: Command<Action> = Command {
             .own()
             .flags(&RECOVER_FLAGS),
             Command::parent("snapshot <subcommand>", "Manages etcd node snapshots", &SNAPSHOT).with_recovery_guide(),
-            Command::leaf("version", "Prints the version of etcdutl", Action::Version),
+            Command::leaf("version", "Prints the version of etcdutl", Action::Version(print_version)),
         ],
     )
 };
+
+fn print_version(program: &str) {
+    if program == OWN_PROGRAM {
+        println!("quorate version: {}", env!("CARGO_PKG_VERSION"));
+    }
+    println!("etcdutl version: {}\nAPI version: {API_VERSION}", quorate_net::version::ETCD);
+}

@@ -11,17 +11,9 @@ use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_store::auth::cluster_caller;
 use quorate_store::error::Error;
+use quorate_store::meta::retention::AutoCompaction;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
-
-/// The retention of automatic compaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AutoCompaction {
-    /// Revisions older than this.
-    Periodic(Duration),
-    /// All revisions but this many, the newest.
-    Revision(i64),
-}
 
 /// Looks at the revision between two compactions by age.
 const LOOKS_PER_PERIOD: u32 = 10;

@@ -1,18 +1,17 @@
 //! The inputs from which a member starts: its settings and its open files.
 
-use crate::compactor::AutoCompaction;
 use crate::handle::{Limits, leaderless_ms};
 use crate::waiting::{COMMANDS_MAX, READS_MAX};
 use quorate_consensus::api::NodeConfig;
 use quorate_consensus::wal::{self, Wal};
+use quorate_proto::REQUEST_BYTES_MAX;
 use quorate_proto::quoratepb::LeaseRecord;
+use quorate_store::meta::retention::AutoCompaction;
 use quorate_store::storage::disk::Disk;
 use quorate_store::store::Store;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The largest request, whatever `--max-request-bytes` says. The queues between threads and members must hold two of them.
-pub const REQUEST_BYTES_MAX: u64 = 32 << 20;
 /// The largest message between members, in bytes. It holds one entry or several small ones. It follows no flag, because a member
 /// must take the largest request that any other member may accept.
 pub(crate) const FRAME_BYTES_MAX: usize = 2 * REQUEST_BYTES_MAX as usize;

@@ -3,6 +3,7 @@
 //! [`RunningMember::start`] starts all of that from a [`MemberConfig`] and an open [`Storage`]. The server then reads and proposes
 //! through a [`MemberHandle`]. This crate does not know which requests there are, or how they look on the wire.
 
+mod backup_health;
 mod board;
 mod cluster_clock;
 mod cluster_version;
@@ -31,8 +32,7 @@ mod waiting;
 
 pub use board::CallError;
 pub use command_times::Stages;
-pub use compactor::AutoCompaction;
-pub use config::{FOUNDING_TERM, MemberConfig, REQUEST_BYTES_MAX, Storage};
+pub use config::{FOUNDING_TERM, MemberConfig, Storage};
 pub use feature_level::{await_imminent as await_imminent_feature_level, require as require_feature_level};
 pub use handle::{Identity, Limits, MemberHandle, Urgency};
 pub use lag::Lag;

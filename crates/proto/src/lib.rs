@@ -42,3 +42,6 @@ pub mod method;
 pub mod shape;
 
 pub use prost::Message;
+
+/// The largest request, whatever `--max-request-bytes` says. The queues between threads and members must hold two of them.
+pub const REQUEST_BYTES_MAX: u64 = 32 << 20;

@@ -1,8 +1,8 @@
 //! The flags of the audit log.
 
 use super::given::Lookup;
-use quorate_api_core::audit::{AuditSettings, Rules};
 use quorate_go_compat::{io_text, saved, word};
+use quorate_telemetry::audit::{AuditSettings, Rules};
 use quorate_telemetry::logging::LogRotation;
 
 /// Returns `None` if there is no audit log.

@@ -1,6 +1,8 @@
 //! Turns the given values into a consistent [`Config`]: fills in defaults, derives values, and checks the rules between
 //! settings.
 
+use super::auth_token::{self, TokenOptions};
+use super::backup::BackupSettings;
 use super::cluster::{ClusterSettings, InitialClusterState, member_text, parse_cluster};
 use super::discovery;
 use super::dns::DnsSettings;
@@ -12,11 +14,9 @@ use super::parts::{
 };
 use super::security::{self, Listening};
 use super::{audit, dns};
-use quorate_api_core::audit::AuditSettings;
-use quorate_api_core::auth::options::{self, TokenOptions};
-use quorate_backup_uploader::BackupSettings;
 use quorate_datadir::layout::DataDirectories;
 use quorate_go_compat::urls::{self, Address};
+use quorate_telemetry::audit::AuditSettings;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -111,7 +111,7 @@ pub(crate) fn resolve(values: &Values, mut notes: Vec<Note>) -> Result<Config, S
         parsed => parsed?,
     };
     let mut unknown = Vec::new();
-    let tokens = options::parse(given.text("auth-token"), given.unsigned("auth-token-ttl"), &mut unknown)?;
+    let tokens = auth_token::parse(given.text("auth-token"), given.unsigned("auth-token-ttl"), &mut unknown)?;
     notes.extend(unknown.into_iter().map(|setting| Note::warning("unknown JWT option", setting)));
 
     Ok(Config {

@@ -2,9 +2,9 @@
 //!
 //! Invariant: no value is a secret or is derived from `--initial-cluster-token`, which could then be guessed offline.
 
+use super::auth_token::TokenOptions;
 use super::checks::Config;
 use super::operability::AutoCompaction;
-use quorate_api_core::auth::options::TokenOptions;
 use quorate_go_compat::duration_text;
 use std::collections::BTreeMap;
 

@@ -4,6 +4,8 @@
 //! `Config` is consistent, so its users do not validate it again.
 
 mod audit;
+pub mod auth_token;
+mod backup;
 mod checks;
 mod cluster;
 mod common;
@@ -27,6 +29,7 @@ mod etcd_flags;
 #[cfg(test)]
 mod tests;
 
+pub use backup::BackupSettings;
 pub use checks::Config;
 pub use cluster::{ClusterSettings, InitialClusterState};
 pub use cluster::{member_text, parse_cluster};

@@ -3,10 +3,10 @@
 use super::given::{Lookup, Note};
 use super::operability;
 use quorate_go_compat::urls::Address;
-use quorate_member::REQUEST_BYTES_MAX;
 use quorate_net::access::{Allowed, HttpSettings};
 use quorate_net::connection::ConnectionSettings;
 use quorate_net::tls::TlsSettings;
+use quorate_proto::REQUEST_BYTES_MAX;
 use quorate_telemetry::logging::LogFormat;
 use std::time::Duration;
 

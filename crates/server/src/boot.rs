@@ -17,13 +17,13 @@ mod settings;
 pub(crate) use check::check;
 pub use ready::Greeting;
 
+use crate::backup_control::UploaderControl;
 use crate::dns::DnsServer;
 use crate::state::ServerState;
 use anyhow::Context;
 use data::{Data, ensure_can_begin, find_start_first, hold_directories, lock_directories, open_data, with_advice};
 use ports::{Claims, Clients, Tls};
 use quorate_api_core::activity::Activity;
-use quorate_api_core::audit::AuditLog;
 use quorate_api_core::auth::Authenticator;
 use quorate_api_core::{Gate, Observers};
 use quorate_backup::key::Key;
@@ -42,6 +42,7 @@ use quorate_net::thread;
 use quorate_recovery_command::Desk;
 use quorate_recovery_rules::standing::Verdict;
 use quorate_server_config::Config;
+use quorate_telemetry::audit::AuditLog;
 use quorate_telemetry::logging::FATAL;
 use quorate_telemetry::metrics::{Metrics, history};
 use quorate_telemetry::spans::{self, Tracer};
@@ -219,8 +220,14 @@ impl Server {
 
         let settings = settings::of_requests(&config, threads.count(), stopped.clone());
         let observers = Observers { metrics: metrics.clone(), tracer, activity, audit: audit.clone() };
-        let gate =
-            Arc::new(Gate::new(handle.clone(), peers.clone(), backup.clone(), authenticator, observers, settings));
+        let gate = Arc::new(Gate::new(
+            handle.clone(),
+            peers.clone(),
+            Box::new(UploaderControl(backup.clone())),
+            authenticator,
+            observers,
+            settings,
+        ));
         tokio::spawn(gate.clone().keep_limits());
         let server = Arc::new(ServerState {
             gate,

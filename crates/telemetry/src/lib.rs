@@ -2,6 +2,7 @@
 //!
 //! This crate records and formats them. The member and the server decide what is recorded.
 
+pub mod audit;
 pub mod logging;
 pub mod metrics;
 pub mod process;

@@ -1,8 +1,8 @@
 //! ECDSA on the three curves of JSON Web Tokens: each hash has its own.
 
-use crate::auth::options::Hash;
 use p256::ecdsa::signature::{Signer, Verifier};
 use p256::pkcs8::DecodePrivateKey;
+use quorate_server_config::auth_token::Hash;
 
 /// A key does not fit its curve, or is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

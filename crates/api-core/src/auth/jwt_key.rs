@@ -4,10 +4,10 @@
 //! key stands for its public key as well; a public key, or a certificate that holds it, makes a member that only verifies.
 
 use crate::auth::ecdsa::{EcSigner, EcVerifier};
-use crate::auth::options::{Hash, JwtOptions, SignMethod};
 use anyhow::{Context, anyhow, bail, ensure};
 use quorate_go_compat::saved;
 use quorate_net::grpc::status::{Code, Status};
+use quorate_server_config::auth_token::{Hash, JwtOptions, SignMethod};
 use quorate_store::auth::AuthError;
 use ring::hmac;
 use ring::rand::SystemRandom;

@@ -14,7 +14,6 @@ mod jwt;
 mod jwt_key;
 mod lines;
 mod logins;
-pub mod options;
 mod passwords;
 mod sessions;
 mod simple;
@@ -29,7 +28,7 @@ pub use sessions::Session;
 pub use simple::KEY_BYTES as TOKEN_KEY_BYTES;
 pub(crate) use tokens::{Tokens, Unidentified, fingerprint};
 
-use options::TokenOptions;
+use quorate_server_config::auth_token::TokenOptions;
 
 /// Authenticates the callers of this member.
 #[derive(Debug)]

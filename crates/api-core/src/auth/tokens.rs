@@ -5,10 +5,10 @@ use crate::auth::identity::{Identity, Standing};
 use crate::auth::jwt::JwtTokens;
 use crate::auth::jwt_key::IssueError;
 use crate::auth::jwt_key::JwtKey;
-use crate::auth::options::TokenOptions;
 use crate::auth::sessions::Session;
 use crate::auth::simple::{SimpleTokens, claimed_revision};
 use bytes::Bytes;
+use quorate_server_config::auth_token::TokenOptions;
 use quorate_store::auth::AuthView;
 use ring::digest;
 

@@ -8,6 +8,7 @@
 //! fixed by what etcd's tools accept and print, down to the suggestions for a misspelt command.
 
 pub mod complete;
+pub mod execute;
 pub mod manual;
 pub mod recovery_guide;
 pub mod select;

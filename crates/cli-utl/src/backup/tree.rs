@@ -3,8 +3,8 @@
 use super::prune::prune;
 use super::verify::verify;
 use super::{export, list, restore};
-use crate::action::{Action, run};
 use crate::tree::{BUMP_REVISION, MARK_COMPACTED};
+use quorate_cli_common::command_line::execute::{Action, run};
 use quorate_cli_common::command_line::shell::completion;
 use quorate_cli_common::command_line::tree::Command;
 use quorate_cli_common::new_member::{DATA_DIR, INITIAL_CLUSTER, NAME, PEER_URLS, TOKEN, WAL_DIR};

@@ -5,8 +5,8 @@
 mod buckets;
 mod pages;
 
-use super::action::{Action, run};
 use super::directories::{io_text, path};
+use quorate_cli_common::command_line::execute::{Action, run};
 use quorate_cli_common::command_line::tree::Command;
 use quorate_cli_common::failure::Failure;
 use quorate_datadir::import::ensure_stopped;

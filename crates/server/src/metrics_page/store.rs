@@ -86,7 +86,7 @@ pub(super) fn store(out: &mut Exposition, server: &ServerState) {
     let reader = server.handle.reader();
     let backup = reader.backup();
     let mark = backup.running().map(|(_, mark)| mark);
-    let health = quorate_backup_uploader::health(&server.handle, &backup);
+    let health = server.handle.backup_health(&backup);
     out.gauge("quorate_backup_running", "1 while the cluster is backed up continuously.")
         .show(u64::from(mark.is_some()));
     out.gauge("quorate_backup_waiting_seconds", "Age of the oldest change that may not be backed up yet.")

@@ -10,5 +10,6 @@ pub mod lease;
 pub mod limits;
 pub mod members;
 pub mod quota;
+pub mod retention;
 pub mod timeline;
 pub mod times;

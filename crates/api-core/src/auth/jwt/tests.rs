@@ -1,7 +1,7 @@
 //! Tests that each signing method verifies its own tokens, with every format of its key, and rejects all others.
 
 use super::*;
-use crate::auth::options::SignMethod;
+use quorate_server_config::auth_token::SignMethod;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::Instant;
 

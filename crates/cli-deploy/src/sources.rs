@@ -12,13 +12,13 @@ use quorate_go_compat::hex;
 use serde_yaml_ng::Value;
 use sha2::{Digest, Sha256};
 
-pub(super) const SHARED_FILE: &str = "cluster.yaml";
-pub(super) const OWN_FILE: &str = "member.yaml";
-pub(super) const CONFIG_FILE: &str = "quorate.yaml";
+pub(crate) const SHARED_FILE: &str = "cluster.yaml";
+pub(crate) const OWN_FILE: &str = "member.yaml";
+pub(crate) const CONFIG_FILE: &str = "quorate.yaml";
 /// A copy of `quorate.yaml` as it was last generated.
 const BASE_FILE: &str = ".quorate.yaml.generated";
 /// A copy of the last `quorate.yaml` that had been edited.
-pub(super) const EDITED_FILE: &str = ".quorate.yaml.edited";
+pub(crate) const EDITED_FILE: &str = ".quorate.yaml.edited";
 /// The first line of a generated file. The checksum of the other lines follows it.
 const HEADER: &str = "# Do not edit: `quorate init` generates this file from cluster.yaml and member.yaml. Checksum: ";
 const MEMBER_LIST: &str = "initial-cluster";
@@ -36,24 +36,24 @@ const NEVER_SHARED: [&str; 9] = [
     "quorate-replica",
 ];
 
-pub(super) struct Sources {
-    pub(super) shared: Source,
-    pub(super) members: Vec<MemberSource>,
+pub(crate) struct Sources {
+    pub(crate) shared: Source,
+    pub(crate) members: Vec<MemberSource>,
     /// What the operator must be told once the files are written.
-    pub(super) warnings: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 /// A file that the operator edits. It is written only if a command changes it.
 #[derive(Default)]
-pub(super) struct Source {
-    pub(super) document: Document,
+pub(crate) struct Source {
+    pub(crate) document: Document,
     /// The text of the document when it was read. `None` if the file did not exist.
     read: Option<String>,
 }
 
-pub(super) struct MemberSource {
-    pub(super) name: String,
-    pub(super) own: Source,
+pub(crate) struct MemberSource {
+    pub(crate) name: String,
+    pub(crate) own: Source,
     /// The text and the keys of `quorate.yaml`, if it was edited since it was generated.
     edited: Option<(String, Document)>,
     base: Document,
@@ -102,18 +102,18 @@ impl MemberSource {
     }
 
     /// Returns the member's complete configuration.
-    pub(super) fn config(&self, shared: &Source) -> Document {
+    pub(crate) fn config(&self, shared: &Source) -> Document {
         self.own.document.over(&shared.document)
     }
 }
 
 impl Sources {
-    pub(super) fn new(shared: Document) -> Self {
+    pub(crate) fn new(shared: Document) -> Self {
         Self { shared: Source::new(shared), members: Vec::new(), warnings: Vec::new() }
     }
 
     /// Reads the sources, and moves the edits of generated files into them. A directory of `make.sh` has no members.
-    pub(super) fn load(directory: &Directory) -> anyhow::Result<Self> {
+    pub(crate) fn load(directory: &Directory) -> anyhow::Result<Self> {
         let (mut members, mut warnings) = (Vec::new(), Vec::new());
         let shared = Source::load(directory, SHARED_FILE, &mut warnings)?;
         for name in directory.holders()? {
@@ -195,12 +195,12 @@ impl Sources {
         }
     }
 
-    pub(super) fn find(&self, name: &str) -> Option<&MemberSource> {
+    pub(crate) fn find(&self, name: &str) -> Option<&MemberSource> {
         self.members.iter().find(|member| member.name == name)
     }
 
     /// Adds a member that has the shared settings, and nothing of any other member.
-    pub(super) fn add(&mut self, member: &Member) {
+    pub(crate) fn add(&mut self, member: &Member) {
         let mut own = member.own_settings();
         if self.shared.document.string("initial-cluster-state") != Some("auto") {
             own.set(Entry::new("initial-cluster-state", "auto"));
@@ -220,7 +220,7 @@ impl Sources {
     }
 
     /// Returns the members in the order of their names, with their URLs.
-    pub(super) fn listed(&self, directory: &Directory) -> anyhow::Result<Vec<Listed>> {
+    pub(crate) fn listed(&self, directory: &Directory) -> anyhow::Result<Vec<Listed>> {
         let read = |member: &MemberSource| {
             let file = || directory.show(&format!("{}/{OWN_FILE}", member.name));
             Listed::read(&member.name, &member.config(&self.shared)).with_context(file)
@@ -232,7 +232,7 @@ impl Sources {
     }
 
     /// Returns the directory that holds a member's files on its machine.
-    pub(super) fn config_dir(&self) -> &str {
+    pub(crate) fn config_dir(&self) -> &str {
         let documents = self.members.iter().map(|member| &member.own.document);
         let mut documents = [&self.shared.document].into_iter().chain(documents);
         let certificate = documents.find_map(|keys| keys.get("peer-transport-security")?["cert-file"].as_str());
@@ -242,7 +242,7 @@ impl Sources {
     /// Adds the sources and the generated files that differ from those in the directory.
     ///
     /// Their order lets an interrupted command be repeated: an edit is in the sources before its file is replaced.
-    pub(super) fn generate(&mut self, directory: &Directory, files: &mut Files) -> anyhow::Result<()> {
+    pub(crate) fn generate(&mut self, directory: &Directory, files: &mut Files) -> anyhow::Result<()> {
         let cluster = self.listed(directory)?;
         let mut dropped = relist(&mut self.shared.document, &cluster);
         for member in &mut self.members {
@@ -294,7 +294,7 @@ fn split_header(text: &str) -> Option<(&str, &str)> {
 }
 
 /// Returns whether some directory has generated this file, and nobody has edited it since.
-pub(super) fn is_generated(text: &str) -> bool {
+pub(crate) fn is_generated(text: &str) -> bool {
     split_header(text).is_some_and(|(sum, rest)| sum == checksum(rest))
 }
 
@@ -303,7 +303,7 @@ fn checksum(text: &str) -> String {
 }
 
 /// Returns each word once, in the order of its first appearance.
-pub(super) fn distinct<'a>(words: impl Iterator<Item = &'a str>) -> Vec<String> {
+pub(crate) fn distinct<'a>(words: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut seen = std::collections::BTreeSet::new();
     words.filter(|word| seen.insert(*word)).map(str::to_owned).collect()
 }

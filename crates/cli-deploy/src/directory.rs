@@ -17,24 +17,24 @@ const HISTORY_FILE: &str = ".history";
 
 /// The port for which a CA signs.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Port {
+pub(crate) enum Port {
     Client,
     Peer,
 }
 
 /// The certificates that a subdirectory may hold, without the extension, and their ports.
-pub(super) const LEAVES: [(&str, Port); 3] = [("server", Port::Client), ("peer", Port::Peer), ("client", Port::Client)];
+pub(crate) const LEAVES: [(&str, Port); 3] = [("server", Port::Client), ("peer", Port::Peer), ("client", Port::Client)];
 
 impl Port {
     /// The file with the port's CAs. The first one signs, and the others are being retired.
-    pub(super) fn authorities_file(self) -> &'static str {
+    pub(crate) fn authorities_file(self) -> &'static str {
         match self {
             Self::Client => "ca.crt",
             Self::Peer => "peer-ca.crt",
         }
     }
 
-    pub(super) fn key_file(self) -> &'static str {
+    pub(crate) fn key_file(self) -> &'static str {
         match self {
             Self::Client => "ca.key",
             Self::Peer => "peer-ca.key",
@@ -42,7 +42,7 @@ impl Port {
     }
 
     /// Returns the word by which the command line names the users of this port.
-    pub(super) fn word(self) -> &'static str {
+    pub(crate) fn word(self) -> &'static str {
         match self {
             Self::Client => "clients",
             Self::Peer => "members",
@@ -52,22 +52,22 @@ impl Port {
 
 /// Files to be written, each with its path below the directory.
 #[derive(Default)]
-pub(super) struct Files(Vec<(String, Vec<u8>)>);
+pub(crate) struct Files(Vec<(String, Vec<u8>)>);
 
 impl Files {
-    pub(super) fn add(&mut self, path: impl Into<String>, contents: impl AsRef<[u8]>) {
+    pub(crate) fn add(&mut self, path: impl Into<String>, contents: impl AsRef<[u8]>) {
         self.0.push((path.into(), contents.as_ref().to_vec()));
     }
 
     /// Adds a file unless the directory has it with this text.
-    pub(super) fn update(&mut self, directory: &Directory, path: String, text: &str) {
+    pub(crate) fn update(&mut self, directory: &Directory, path: String, text: &str) {
         if !directory.bytes(&path).is_ok_and(|present| present == text.as_bytes()) {
             self.add(path, text);
         }
     }
 
     /// Removes and returns the files of one subdirectory.
-    pub(super) fn take_subdirectory(&mut self, name: &str) -> Self {
+    pub(crate) fn take_subdirectory(&mut self, name: &str) -> Self {
         Self(self.0.extract_if(.., |(path, _)| path.split('/').next() == Some(name)).collect())
     }
 
@@ -76,83 +76,83 @@ impl Files {
     }
 
     /// Returns the paths of the files that are not hidden.
-    pub(super) fn paths(&self) -> Vec<&str> {
+    pub(crate) fn paths(&self) -> Vec<&str> {
         self.0.iter().map(|(path, _)| path.as_str()).filter(|path| !path.contains("/.")).collect()
     }
 
-    pub(super) fn add_pair(&mut self, stem: &str, pair: Pair) {
+    pub(crate) fn add_pair(&mut self, stem: &str, pair: Pair) {
         self.add(format!("{stem}.key"), pair.key);
         self.add(format!("{stem}.crt"), pair.certificate);
     }
 }
 
 /// The CAs of one port.
-pub(super) struct CertificateAuthorities {
-    pub(super) all: Vec<Certificate>,
-    pub(super) signer: Signer,
+pub(crate) struct CertificateAuthorities {
+    pub(crate) all: Vec<Certificate>,
+    pub(crate) signer: Signer,
 }
 
 impl CertificateAuthorities {
-    pub(super) fn of_new(pair: &Pair) -> anyhow::Result<Self> {
+    pub(crate) fn of_new(pair: &Pair) -> anyhow::Result<Self> {
         let all = Certificate::read_all(&pair.certificate)?;
         Ok(Self { signer: Signer::new(&all[0], &pair.key)?, all })
     }
 
-    pub(super) fn pem(&self) -> String {
+    pub(crate) fn pem(&self) -> String {
         self.all.iter().map(Certificate::pem).collect()
     }
 }
 
 /// A cluster's directory, locked.
-pub(super) struct Directory {
+pub(crate) struct Directory {
     path: PathBuf,
     lock: File,
 }
 
 impl Directory {
-    pub(super) fn open(path: PathBuf) -> anyhow::Result<Self> {
+    pub(crate) fn open(path: PathBuf) -> anyhow::Result<Self> {
         ensure!(path.is_dir(), "{} is not a directory: name the one that `quorate init` wrote", path.display());
         let lock = File::open(&path).and_then(|lock| lock.lock().map(|()| lock));
         Ok(Self { lock: lock.map_err(failed("open", &path))?, path })
     }
 
-    pub(super) fn create(path: PathBuf) -> anyhow::Result<Self> {
+    pub(crate) fn create(path: PathBuf) -> anyhow::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(&path).map_err(failed("create", &path))?;
         Self::open(path)
     }
 
     /// The path of a file, as the operator would type it.
-    pub(super) fn show(&self, file: &str) -> String {
+    pub(crate) fn show(&self, file: &str) -> String {
         self.path.join(file).display().to_string()
     }
 
-    pub(super) fn has(&self, file: &str) -> bool {
+    pub(crate) fn has(&self, file: &str) -> bool {
         self.path.join(file).symlink_metadata().is_ok()
     }
 
-    pub(super) fn has_file(&self, file: &str) -> bool {
+    pub(crate) fn has_file(&self, file: &str) -> bool {
         self.path.join(file).is_file()
     }
 
-    pub(super) fn bytes(&self, file: &str) -> anyhow::Result<Vec<u8>> {
+    pub(crate) fn bytes(&self, file: &str) -> anyhow::Result<Vec<u8>> {
         let path = self.path.join(file);
         fs::read(&path).map_err(failed("read", &path))
     }
 
-    pub(super) fn read(&self, file: &str) -> anyhow::Result<String> {
+    pub(crate) fn read(&self, file: &str) -> anyhow::Result<String> {
         saved::text(&self.bytes(file)?).map_err(|error| anyhow!("cannot read {}: {error}", self.show(file)))
     }
 
-    pub(super) fn read_if_present(&self, file: &str) -> anyhow::Result<Option<String>> {
+    pub(crate) fn read_if_present(&self, file: &str) -> anyhow::Result<Option<String>> {
         self.has(file).then(|| self.read(file)).transpose()
     }
 
-    pub(super) fn certificates(&self, file: &str) -> anyhow::Result<Vec<Certificate>> {
+    pub(crate) fn certificates(&self, file: &str) -> anyhow::Result<Vec<Certificate>> {
         Certificate::read_all(&self.read(file)?).with_context(|| self.show(file))
     }
 
     /// Reads a certificate that is to be reissued. A stray certificate of another cluster must not become valid in this one.
-    pub(super) fn leaf(&self, file: &str, authorities: &CertificateAuthorities) -> anyhow::Result<Certificate> {
+    pub(crate) fn leaf(&self, file: &str, authorities: &CertificateAuthorities) -> anyhow::Result<Certificate> {
         let leaf = self.certificates(file)?.remove(0);
         let is_own = authorities.all.iter().any(|authority| leaf.is_signed_by(authority));
         ensure!(is_own, "{} is not signed by a CA of this directory: move it away", self.show(file));
@@ -160,7 +160,7 @@ impl Directory {
     }
 
     /// The names in a subdirectory, or in the directory itself for "", in their order.
-    pub(super) fn names(&self, subdirectory: &str) -> anyhow::Result<Vec<String>> {
+    pub(crate) fn names(&self, subdirectory: &str) -> anyhow::Result<Vec<String>> {
         let path = self.path.join(subdirectory);
         let entries = fs::read_dir(&path).and_then(Iterator::collect::<io::Result<Vec<_>>>);
         let names = entries.map_err(failed("read", &path))?.into_iter().map(|entry| entry.file_name().into_string());
@@ -168,7 +168,7 @@ impl Directory {
     }
 
     /// The subdirectories of members and users.
-    pub(super) fn holders(&self) -> anyhow::Result<Vec<String>> {
+    pub(crate) fn holders(&self) -> anyhow::Result<Vec<String>> {
         let mut names = self.names("")?;
         names.retain(|name| {
             !name.starts_with('.') && LEAVES.iter().any(|(leaf, _)| self.has(&format!("{name}/{leaf}.crt")))
@@ -178,17 +178,17 @@ impl Directory {
 
     /// Whether the peer port has its own CA. A member's copy counts, so that a lost file is reported as
     /// missing.
-    pub(super) fn has_peer_authority(&self) -> bool {
+    pub(crate) fn has_peer_authority(&self) -> bool {
         let file = Port::Peer.authorities_file();
         self.has(file) || self.holders().unwrap_or_default().iter().any(|holder| self.has(&format!("{holder}/{file}")))
     }
 
     /// The port whose CA signs for `port`.
-    pub(super) fn signing_port(&self, port: Port) -> Port {
+    pub(crate) fn signing_port(&self, port: Port) -> Port {
         if self.has_peer_authority() { port } else { Port::Client }
     }
 
-    pub(super) fn authorities(&self, port: Port) -> anyhow::Result<CertificateAuthorities> {
+    pub(crate) fn authorities(&self, port: Port) -> anyhow::Result<CertificateAuthorities> {
         let port = self.signing_port(port);
         ensure!(
             self.has(port.key_file()),
@@ -202,7 +202,7 @@ impl Directory {
     }
 
     /// Fails if a file or a subdirectory exists.
-    pub(super) fn ensure_new(&self, files: &Files) -> anyhow::Result<()> {
+    pub(crate) fn ensure_new(&self, files: &Files) -> anyhow::Result<()> {
         match files.tops().into_iter().find(|top| self.has(top)) {
             Some(taken) => bail!("{} exists, and nothing is overwritten", self.show(taken)),
             None => Ok(()),
@@ -210,7 +210,7 @@ impl Directory {
     }
 
     /// Writes new files and subdirectories: all of them, or none.
-    pub(super) fn write_new(&self, files: &Files) -> anyhow::Result<()> {
+    pub(crate) fn write_new(&self, files: &Files) -> anyhow::Result<()> {
         self.ensure_new(files)?;
         let written = self.replace(files);
         if written.is_err() {
@@ -222,7 +222,7 @@ impl Directory {
     }
 
     /// Writes files in their order. Each one is replaced atomically, so a member may read it at any time.
-    pub(super) fn replace(&self, files: &Files) -> anyhow::Result<()> {
+    pub(crate) fn replace(&self, files: &Files) -> anyhow::Result<()> {
         self.extend_histories(files)?;
         for (file, contents) in &files.0 {
             let path = self.path.join(file);
@@ -232,7 +232,7 @@ impl Directory {
     }
 
     /// Returns whether a file of this member has ever had these contents.
-    pub(super) fn has_held(&self, member: &str, contents: &[u8]) -> anyhow::Result<bool> {
+    pub(crate) fn has_held(&self, member: &str, contents: &[u8]) -> anyhow::Result<bool> {
         Ok(self.history(member)?.contains(&history_line(contents)))
     }
 

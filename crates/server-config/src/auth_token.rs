@@ -1,4 +1,4 @@
-//! Parses `--auth-token`: the kind of tokens, and the settings of a JWT. `super::jwt_key` reads the key files.
+//! Parses `--auth-token`: the kind of tokens, and the settings of a JWT. `api-core/auth/jwt_key.rs` reads the key files.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,7 +10,7 @@ const TTL_DEFAULT: Duration = Duration::from_secs(300);
 /// `--auth-token`, with `--auth-token-ttl`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenOptions {
-    /// Tokens of this cluster's own make; see `super::simple`.
+    /// Opaque tokens that only this cluster can verify; see `api-core/auth/simple.rs`.
     Simple {
         /// How long a token lives after it was issued or used.
         ttl: Duration,

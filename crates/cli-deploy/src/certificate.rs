@@ -15,40 +15,40 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 const AUTHORITY_DAYS: u32 = 3_650;
 /// A certificate's validity begins this far in the past, so that a machine whose clock is behind accepts it.
 const BACKDATING: Duration = DAY;
 
 /// The name, hosts and usages in a certificate. A renewal keeps them all.
-pub(super) struct Holder {
+pub(crate) struct Holder {
     /// At the client port this is the user. It is empty for a client that logs in with a password.
-    pub(super) name: String,
-    pub(super) hosts: Vec<String>,
-    pub(super) usages: Vec<ExtendedKeyUsagePurpose>,
+    pub(crate) name: String,
+    pub(crate) hosts: Vec<String>,
+    pub(crate) usages: Vec<ExtendedKeyUsagePurpose>,
 }
 
 /// A certificate and its key, as PEM.
-pub(super) struct Pair {
-    pub(super) certificate: String,
-    pub(super) key: String,
+pub(crate) struct Pair {
+    pub(crate) certificate: String,
+    pub(crate) key: String,
 }
 
 /// A certificate that was read.
-pub(super) struct Certificate {
+pub(crate) struct Certificate {
     der: CertificateDer<'static>,
-    pub(super) names: CertificateNames,
+    pub(crate) names: CertificateNames,
 }
 
 /// A CA with its key.
-pub(super) struct Signer {
+pub(crate) struct Signer {
     issuer: Issuer<'static, KeyPair>,
     not_after: SystemTime,
 }
 
 impl Certificate {
     /// Reads the certificates of a PEM text. There must be at least one.
-    pub(super) fn read_all(pem: &str) -> anyhow::Result<Vec<Self>> {
+    pub(crate) fn read_all(pem: &str) -> anyhow::Result<Vec<Self>> {
         let read = |der: Result<CertificateDer<'static>, _>| {
             let der = der.ok()?;
             Some(Self { names: CertificateNames::read(&der)?, der })
@@ -61,22 +61,22 @@ impl Certificate {
         X509Certificate::from_der(&self.der).expect("its names were read").1
     }
 
-    pub(super) fn pem(&self) -> String {
+    pub(crate) fn pem(&self) -> String {
         pem::encode_config(
             &pem::Pem::new("CERTIFICATE", self.der.to_vec()),
             pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF),
         )
     }
 
-    pub(super) fn is_signed_by(&self, authority: &Self) -> bool {
+    pub(crate) fn is_signed_by(&self, authority: &Self) -> bool {
         self.parsed().verify_signature(Some(authority.parsed().public_key())).is_ok()
     }
 
-    pub(super) fn not_after(&self) -> SystemTime {
+    pub(crate) fn not_after(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_secs(self.names.not_after.try_into().unwrap_or(0))
     }
 
-    pub(super) fn holder(&self) -> Holder {
+    pub(crate) fn holder(&self) -> Holder {
         let addresses = self.names.ip_addresses.iter().map(ToString::to_string);
         let hosts = self.names.dns_names.iter().cloned().chain(addresses).collect();
 
@@ -90,7 +90,7 @@ impl Certificate {
 }
 
 /// Creates a CA. Its name ends in a random number, because clients choose a certificate by the name of its CA.
-pub(super) fn new_authority(purpose: &str) -> anyhow::Result<Pair> {
+pub(crate) fn new_authority(purpose: &str) -> anyhow::Result<Pair> {
     let name = format!("Quorate {purpose} {:08x}", rand::random::<u32>());
     let mut parameters = parameters(&name, Vec::new(), SystemTime::now() + DAY * AUTHORITY_DAYS)?;
     parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -102,7 +102,7 @@ pub(super) fn new_authority(purpose: &str) -> anyhow::Result<Pair> {
 
 impl Signer {
     /// Finds the key of `authority` among those of a PEM text.
-    pub(super) fn new(authority: &Certificate, keys: &str) -> anyhow::Result<Self> {
+    pub(crate) fn new(authority: &Certificate, keys: &str) -> anyhow::Result<Self> {
         let public = authority.parsed().public_key().subject_public_key.data.to_vec();
         let mut keys = PrivateKeyDer::pem_slice_iter(keys.as_bytes()).filter_map(|der| key_pair(&der.ok()?));
         let key = keys.find(|key| key.public_key_raw() == public).ok_or_else(|| {
@@ -111,12 +111,12 @@ impl Signer {
         Ok(Self { issuer: Issuer::from_ca_cert_der(&authority.der, key)?, not_after: authority.not_after() })
     }
 
-    pub(super) fn key(&self) -> String {
+    pub(crate) fn key(&self) -> String {
         self.issuer.key().serialize_pem()
     }
 
     /// Signs a certificate with a new key. It expires with the CA at the latest, since nobody would accept it afterwards.
-    pub(super) fn issue(&self, holder: &Holder, not_after: SystemTime) -> anyhow::Result<Pair> {
+    pub(crate) fn issue(&self, holder: &Holder, not_after: SystemTime) -> anyhow::Result<Pair> {
         let now = SystemTime::now();
         ensure!(now < self.not_after, "the CA has expired: rotate it with `quorate cert authority add`");
 

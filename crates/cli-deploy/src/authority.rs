@@ -18,7 +18,7 @@ fn chosen(values: &Values) -> Result<(Directory, Port), Failure> {
 }
 
 /// `cert authority add`
-pub(super) fn add(values: &Values) -> Result<(), Failure> {
+pub(crate) fn add(values: &Values) -> Result<(), Failure> {
     let (directory, port) = chosen(values)?;
     let old = directory.authorities(port)?;
     let is_first = directory.signing_port(port) != port;
@@ -80,7 +80,7 @@ fn outdated(
 }
 
 /// `cert authority renew`. The certificates keep their expiry dates, and those of the other port do not change.
-pub(super) fn renew(values: &Values) -> Result<(), Failure> {
+pub(crate) fn renew(values: &Values) -> Result<(), Failure> {
     let (directory, port) = chosen(values)?;
     let authorities = under_way(&directory, port)?;
 
@@ -96,7 +96,7 @@ pub(super) fn renew(values: &Values) -> Result<(), Failure> {
 }
 
 /// `cert authority retire`
-pub(super) fn retire(values: &Values) -> Result<(), Failure> {
+pub(crate) fn retire(values: &Values) -> Result<(), Failure> {
     let (directory, port) = chosen(values)?;
     let authorities = under_way(&directory, port)?;
     if let Some((stem, _)) = outdated(&directory, port, &authorities)?.first() {

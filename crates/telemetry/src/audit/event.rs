@@ -54,7 +54,7 @@ pub struct KeyUse {
 }
 
 impl KeyUse {
-    pub(crate) fn new(operation: &'static str, key: Bytes, range_end: Bytes) -> Self {
+    pub fn new(operation: &'static str, key: Bytes, range_end: Bytes) -> Self {
         Self { operation, key, range_end, lease: 0, deleted: None }
     }
 
@@ -62,7 +62,7 @@ impl KeyUse {
         KeyRange::new(self.key.clone(), self.range_end.clone())
     }
 
-    pub(crate) fn is_read(&self) -> bool {
+    pub fn is_read(&self) -> bool {
         matches!(self.operation, "get" | "compare")
     }
 }
@@ -80,7 +80,7 @@ pub struct Event<'a> {
     pub ip: Option<IpAddr>,
     pub user: Option<&'a str>,
     /// Whether the call has sent a command to the cluster.
-    pub(crate) has_proposed: bool,
+    pub has_proposed: bool,
     pub keys: Vec<KeyUse>,
     /// What the call names besides keys, such as a lease or a role.
     pub subjects: Vec<(&'static str, String)>,

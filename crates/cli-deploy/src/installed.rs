@@ -13,7 +13,7 @@ use std::path::Path;
 const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
 /// Fails with every reason not to replace the configuration on standard input, because one flag overrides them all.
-pub(super) fn compare(directory: &Directory, name: &str) -> anyhow::Result<()> {
+pub(crate) fn compare(directory: &Directory, name: &str) -> anyhow::Result<()> {
     let mut bytes = Vec::new();
     std::io::stdin().take(CONFIG_BYTES_MAX).read_to_end(&mut bytes)?;
     let text = saved::text(&bytes).map_err(|error| anyhow!("the file on the machine of {name}: {error}"))?;

@@ -13,7 +13,7 @@ use quorate_go_compat::flags::Values;
 use quorate_go_compat::{hex, io_text};
 use std::collections::BTreeMap;
 
-pub(super) const KEY_FILE: &str = "backup.key";
+pub(crate) const KEY_FILE: &str = "backup.key";
 /// The variables of the packaged service, such as the credentials for an object store.
 const CREDENTIALS_FILE: &str = "environment";
 const URL_SETTING: &str = "quorate-backup-to";
@@ -21,13 +21,13 @@ const KEY_SETTING: &str = "quorate-backup-key-file";
 
 /// The flags `--backup-to` and `--backup-key`.
 #[derive(Default)]
-pub(super) struct Wanted {
+pub(crate) struct Wanted {
     url: Option<String>,
     key: Option<Vec<u8>>,
 }
 
 impl Wanted {
-    pub(super) fn read(values: &Values) -> Result<Self, Failure> {
+    pub(crate) fn read(values: &Values) -> Result<Self, Failure> {
         let url = values.given("backup-to");
         let is_url = |url: &str| ["/", "s3://", "gs://", "az://"].iter().any(|start| url.starts_with(start));
         if url.is_some_and(|url| !is_url(url)) {
@@ -45,7 +45,7 @@ impl Wanted {
 }
 
 /// Enters the wanted backup in the sources, and gives each member's subdirectory a copy of the keys and the credentials.
-pub(super) fn set_up(
+pub(crate) fn set_up(
     directory: &Directory,
     sources: &mut Sources,
     wanted: Wanted,

@@ -7,16 +7,15 @@ mod allowance;
 mod event;
 mod rules;
 
-pub use event::{Event, Kind};
-pub(crate) use event::{KeyUse, Outcome};
+pub use event::{Event, KeyUse, Kind, Outcome};
 pub use rules::Rules;
 
+use crate::logging::{LogRotation, RotatingFile};
+use crate::metrics::Metrics;
 use allowance::Allowance;
 use anyhow::Context;
 use parking_lot::{Condvar, Mutex};
 use quorate_go_compat::Timestamp;
-use quorate_telemetry::logging::{LogRotation, RotatingFile};
-use quorate_telemetry::metrics::Metrics;
 use std::fs::OpenOptions;
 use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -114,7 +113,7 @@ impl AuditLog {
     }
 
     /// Returns whether a read that succeeded could be recorded. If not, the caller need not describe it.
-    pub(crate) fn may_record_reads(&self) -> bool {
+    pub fn may_record_reads(&self) -> bool {
         self.settings.rules.may_record_reads()
     }
 

@@ -1,7 +1,7 @@
 //! The commands `quorate init` and `quorate cert`, with their flags and texts.
 
 use super::{authority, init, issue, list};
-use crate::action::{Action, run};
+use quorate_cli_common::command_line::execute::{Action, run};
 use quorate_cli_common::command_line::tree::Command;
 use quorate_go_compat::flags::{Flag, Hint, Kind};
 

@@ -7,9 +7,9 @@ use serde_yaml_ng::{Mapping, Value};
 
 /// One top-level key.
 #[derive(Clone)]
-pub(super) struct Entry {
-    pub(super) key: String,
-    pub(super) value: Value,
+pub(crate) struct Entry {
+    pub(crate) key: String,
+    pub(crate) value: Value,
     /// The comments and blank lines above the key.
     above: String,
     /// The key and its value, as they were written.
@@ -17,16 +17,16 @@ pub(super) struct Entry {
 }
 
 #[derive(Clone, Default)]
-pub(super) struct Document {
+pub(crate) struct Document {
     entries: Vec<Entry>,
     /// The comments below the last key.
     end: String,
     /// The keys that the file had more than once. The last value counts, as in etcd.
-    pub(super) repeated: Vec<String>,
+    pub(crate) repeated: Vec<String>,
 }
 
 impl Entry {
-    pub(super) fn new(key: &str, value: impl Into<Value>) -> Self {
+    pub(crate) fn new(key: &str, value: impl Into<Value>) -> Self {
         let value = value.into();
         let lines = match &value {
             Value::Null => format!("{key}:\n"),
@@ -48,7 +48,7 @@ impl Entry {
 }
 
 impl Document {
-    pub(super) fn read(text: &str) -> anyhow::Result<Self> {
+    pub(crate) fn read(text: &str) -> anyhow::Result<Self> {
         let document = match Self::split(text) {
             Some(document) => document,
             None => {
@@ -88,38 +88,38 @@ impl Document {
     }
 
     /// Returns the file with its comments.
-    pub(super) fn text(&self) -> String {
+    pub(crate) fn text(&self) -> String {
         self.entries.iter().flat_map(|entry| [&entry.above, &entry.lines]).chain([&self.end]).cloned().collect()
     }
 
     /// Returns the keys that have a value, without the comments between them.
-    pub(super) fn bare_text(&self) -> String {
+    pub(crate) fn bare_text(&self) -> String {
         self.entries.iter().filter(|entry| entry.is_given()).map(|entry| entry.lines.as_str()).collect()
     }
 
-    pub(super) fn keys(&self) -> impl Iterator<Item = &str> {
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &str> {
         self.entries.iter().map(|entry| entry.key.as_str())
     }
 
     /// Returns whether the file names the key, even without a value.
-    pub(super) fn has(&self, key: &str) -> bool {
+    pub(crate) fn has(&self, key: &str) -> bool {
         self.keys().any(|known| known == key)
     }
 
-    pub(super) fn entry(&self, key: &str) -> Option<&Entry> {
+    pub(crate) fn entry(&self, key: &str) -> Option<&Entry> {
         self.entries.iter().find(|entry| entry.key == key && entry.is_given())
     }
 
-    pub(super) fn get(&self, key: &str) -> Option<&Value> {
+    pub(crate) fn get(&self, key: &str) -> Option<&Value> {
         self.entry(key).map(|entry| &entry.value)
     }
 
-    pub(super) fn string(&self, key: &str) -> Option<&str> {
+    pub(crate) fn string(&self, key: &str) -> Option<&str> {
         self.get(key)?.as_str()
     }
 
     /// Replaces a key in its place, or adds it at the end.
-    pub(super) fn set(&mut self, entry: Entry) {
+    pub(crate) fn set(&mut self, entry: Entry) {
         match self.entries.iter_mut().find(|known| known.key == entry.key) {
             Some(known) if known.value == entry.value => {}
             Some(known) => *known = Entry { above: known.above.clone() + &entry.above, ..entry },
@@ -132,14 +132,14 @@ impl Document {
     }
 
     /// Removes a key, and keeps the comments above it.
-    pub(super) fn remove(&mut self, key: &str) {
+    pub(crate) fn remove(&mut self, key: &str) {
         let Some(place) = self.keys().position(|known| known == key) else { return };
         let above = self.entries.remove(place).above;
         self.entries.get_mut(place).map_or(&mut self.end, |next| &mut next.above).insert_str(0, &above);
     }
 
     /// Returns this document's keys, followed by those of `shared` that it does not name.
-    pub(super) fn over(&self, shared: &Self) -> Self {
+    pub(crate) fn over(&self, shared: &Self) -> Self {
         let inherited = shared.entries.iter().filter(|entry| !self.has(&entry.key));
         Self { entries: self.entries.iter().chain(inherited).cloned().collect(), ..Self::default() }
     }

@@ -18,7 +18,7 @@ const USERS_FILE: &str = "users.json";
 const PASSWORD_FILE: &str = "root/password";
 const USAGE: &str = "name a directory and the members: quorate init DIRECTORY m1=HOST m2=HOST m3=HOST";
 
-pub(super) fn init(values: &Values) -> Result<(), Failure> {
+pub(crate) fn init(values: &Values) -> Result<(), Failure> {
     let (directory, members) = match &values.words[..] {
         [directory, members @ ..] if path(directory).is_dir() || !members.is_empty() && !directory.contains('=') => {
             (path(directory), members)

@@ -6,14 +6,14 @@ use super::member::Listed;
 use super::sources::Sources;
 use quorate_go_compat::shell_word;
 
-pub(super) const ENVIRONMENT_FILE: &str = "env";
-pub(super) const SCRIPT_FILE: &str = "machines.sh";
+pub(crate) const ENVIRONMENT_FILE: &str = "env";
+pub(crate) const SCRIPT_FILE: &str = "machines.sh";
 /// A line for each member with its name, its host and a client URL, which the script reads.
-pub(super) const MEMBERS_FILE: &str = "members.txt";
+pub(crate) const MEMBERS_FILE: &str = "members.txt";
 const ENDPOINTS_EXPORT: &str = "export ETCDCTL_ENDPOINTS=";
 
 /// Adds the files that are missing or outdated.
-pub(super) fn plan(
+pub(crate) fn plan(
     directory: &Directory,
     sources: &mut Sources,
     backup: Wanted,
@@ -49,7 +49,7 @@ pub(super) fn plan(
 }
 
 /// Writes the planned files into a directory that exists, and tells the operator.
-pub(super) fn write(directory: &Directory, sources: &Sources, files: &Files) -> anyhow::Result<()> {
+pub(crate) fn write(directory: &Directory, sources: &Sources, files: &Files) -> anyhow::Result<()> {
     directory.replace(files)?;
     for warning in &sources.warnings {
         eprintln!("Warning: {warning}.");
@@ -69,7 +69,7 @@ pub(super) fn write(directory: &Directory, sources: &Sources, files: &Files) -> 
 }
 
 /// Returns the line of the shell script `env` that names the members.
-pub(super) fn endpoints_line(cluster: &[Listed]) -> String {
+pub(crate) fn endpoints_line(cluster: &[Listed]) -> String {
     let urls: Vec<&str> = cluster.iter().map(|member| member.client_urls.as_str()).collect();
     format!("{ENDPOINTS_EXPORT}'{}'", urls.join(",").replace('\'', r"'\''"))
 }

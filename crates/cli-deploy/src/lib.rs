@@ -15,6 +15,10 @@
 //! `deploy/certificates/make.sh` writes a part of this layout, so `cert` works on its directories, too. Invariants: no key
 //! of a CA is copied into a subdirectory, and only `renew` and `authority` replace a certificate or a key.
 
+// Its `print!` and `println!` replace those of the standard library, which panic on a closed pipe.
+#[macro_use]
+extern crate quorate_cli_common;
+
 mod authority;
 mod backup;
 mod certificate;
@@ -29,4 +33,20 @@ mod sources;
 mod tree;
 mod update;
 
-pub(super) use tree::{CERT, CERT_PROGRAM, INIT, INIT_PROGRAM};
+use quorate_cli_common::command_line::execute::execute;
+use quorate_cli_common::command_line::manual;
+use tree::{CERT, CERT_PROGRAM, INIT, INIT_PROGRAM};
+
+/// Runs `quorate init` with the words after its name, and returns the exit code.
+pub fn init_main(arguments: &[String]) -> i32 {
+    execute(&INIT, INIT_PROGRAM, arguments)
+}
+
+/// Runs `quorate cert` with the words after its name, and returns the exit code.
+pub fn cert_main(arguments: &[String]) -> i32 {
+    execute(&CERT, CERT_PROGRAM, arguments)
+}
+
+pub fn manual_pages() -> Vec<manual::Page> {
+    [manual::pages(&INIT, INIT_PROGRAM), manual::pages(&CERT, CERT_PROGRAM)].concat()
+}

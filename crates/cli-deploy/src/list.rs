@@ -8,7 +8,7 @@ use quorate_go_compat::flags::Values;
 use quorate_go_compat::{counted, time_text};
 use std::time::SystemTime;
 
-pub(super) fn list(values: &Values) -> Result<(), Failure> {
+pub(crate) fn list(values: &Values) -> Result<(), Failure> {
     let [directory] = &values.words[..] else { return Err(Failure::arguments("name one directory")) };
     let directory = Directory::open(path(directory))?;
 

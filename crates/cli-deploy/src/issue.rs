@@ -17,14 +17,14 @@ const DAYS_MAX: u32 = 3_650;
 const REPLICA_SETTING: &str = "quorate-replica";
 
 /// Returns the expiry time that `--days` gives.
-pub(super) fn end_of_validity(values: &Values) -> Result<SystemTime, Failure> {
+pub(crate) fn end_of_validity(values: &Values) -> Result<SystemTime, Failure> {
     let days = u32::try_from(values.int("days")).ok().filter(|days| (1..=DAYS_MAX).contains(days));
     days.map(|days| SystemTime::now() + DAY * days)
         .ok_or_else(|| Failure::arguments(format!("--days must be 1 to {DAYS_MAX}")))
 }
 
 /// Adds the subdirectory of a client. `user` is the name in its certificate.
-pub(super) fn add_user(
+pub(crate) fn add_user(
     files: &mut Files,
     subdirectory: &str,
     user: &str,
@@ -38,7 +38,7 @@ pub(super) fn add_user(
 }
 
 /// Adds the certificates of a member. Without `peers`, the clients' CA signs both.
-pub(super) fn add_member(
+pub(crate) fn add_member(
     files: &mut Files,
     member: &Member,
     clients: &CertificateAuthorities,
@@ -66,7 +66,7 @@ pub(super) fn add_member(
 }
 
 /// `cert user`
-pub(super) fn user(values: &Values) -> Result<(), Failure> {
+pub(crate) fn user(values: &Values) -> Result<(), Failure> {
     let [directory, name] = &values.words[..] else {
         return Err(Failure::arguments("name the directory and the user"));
     };
@@ -100,13 +100,13 @@ pub(super) fn user(values: &Values) -> Result<(), Failure> {
 }
 
 /// Returns whether the directory has certificates for this member's name and all of its hosts.
-pub(super) fn is_issued(directory: &Directory, member: &Member) -> bool {
+pub(crate) fn is_issued(directory: &Directory, member: &Member) -> bool {
     let hosts = directory.certificates(&format!("{}/peer.crt", member.name)).map(|found| found[0].holder().hosts);
     hosts.is_ok_and(|hosts| member.hosts.iter().all(|host| hosts.contains(host)))
 }
 
 /// `cert member`: adds a member, or sets the role and the priority of one that the directory has.
-pub(super) fn member(values: &Values) -> Result<(), Failure> {
+pub(crate) fn member(values: &Values) -> Result<(), Failure> {
     let [directory, word] = &values.words[..] else {
         return Err(Failure::arguments("name the directory and one member, such as m4=10.0.0.4"));
     };
@@ -205,7 +205,7 @@ fn is_replica(config: &Document) -> bool {
 }
 
 /// `cert renew`
-pub(super) fn renew(values: &Values) -> Result<(), Failure> {
+pub(crate) fn renew(values: &Values) -> Result<(), Failure> {
     let [directory, chosen @ ..] = &values.words[..] else { return Err(Failure::arguments("name the directory")) };
     let (directory, not_after) = (Directory::open(path(directory))?, end_of_validity(values)?);
     let (clients, peers) = (directory.authorities(Port::Client)?, directory.authorities(Port::Peer)?);

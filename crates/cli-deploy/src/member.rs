@@ -9,26 +9,26 @@ use std::net::IpAddr;
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 /// The longest common name that X.509 allows.
-pub(super) const NAME_CHARS_MAX: usize = 64;
+pub(crate) const NAME_CHARS_MAX: usize = 64;
 
 /// A member that is to be set up.
-pub(super) struct Member {
-    pub(super) name: String,
+pub(crate) struct Member {
+    pub(crate) name: String,
     /// The first host is used in the member's URLs. Its certificates are valid for all of them.
-    pub(super) hosts: Vec<String>,
+    pub(crate) hosts: Vec<String>,
 }
 
 /// A member as the configuration files of all members name it.
-pub(super) struct Listed {
-    pub(super) name: String,
-    pub(super) peer_urls: String,
-    pub(super) client_urls: String,
+pub(crate) struct Listed {
+    pub(crate) name: String,
+    pub(crate) peer_urls: String,
+    pub(crate) client_urls: String,
     /// The host of its first peer URL.
-    pub(super) host: String,
+    pub(crate) host: String,
 }
 
 impl Member {
-    pub(super) fn parse(word: &str) -> Result<Self, String> {
+    pub(crate) fn parse(word: &str) -> Result<Self, String> {
         let (name, hosts) =
             word.split_once('=').ok_or_else(|| format!("{word:?} is not NAME=HOST, such as m1=10.0.0.1"))?;
 
@@ -45,11 +45,11 @@ impl Member {
         Ok(Self { name: name.to_owned(), hosts })
     }
 
-    pub(super) fn is_on_loopback(&self) -> bool {
+    pub(crate) fn is_on_loopback(&self) -> bool {
         self.hosts[0] == "localhost" || self.hosts[0].parse().is_ok_and(|address: IpAddr| address.is_loopback())
     }
 
-    pub(super) fn listed(&self) -> Listed {
+    pub(crate) fn listed(&self) -> Listed {
         let host = &self.hosts[0];
         Listed {
             name: self.name.clone(),
@@ -60,7 +60,7 @@ impl Member {
     }
 
     /// Returns the first version of this member's `member.yaml`.
-    pub(super) fn own_settings(&self) -> Document {
+    pub(crate) fn own_settings(&self) -> Document {
         // A member listens on addresses only, and cannot know the one that a name will have.
         let host = &self.hosts[0];
         let listening = if host == "localhost" || host.parse::<IpAddr>().is_ok() { host } else { "0.0.0.0" };
@@ -85,7 +85,7 @@ impl Member {
 ///
 /// A machine that loses its disk gets its file again, and with an outdated list it could bootstrap a second cluster.
 /// Origins that the operator has added to `cors` stay.
-pub(super) fn relist(config: &mut Document, cluster: &[Listed]) -> Vec<String> {
+pub(crate) fn relist(config: &mut Document, cluster: &[Listed]) -> Vec<String> {
     if let Some(given) = config.string("cors").filter(|origins| *origins != "*") {
         let mut origins: Vec<&str> = given.split(',').collect();
         for url in cluster.iter().flat_map(|member| member.client_urls.split(',')) {
@@ -134,7 +134,7 @@ fn quoted(text: &str) -> String {
 }
 
 /// Refuses a cluster in which two members have one name or one address.
-pub(super) fn ensure_distinct(cluster: &[Listed]) -> anyhow::Result<()> {
+pub(crate) fn ensure_distinct(cluster: &[Listed]) -> anyhow::Result<()> {
     for (place, one) in cluster.iter().enumerate() {
         for other in &cluster[..place] {
             ensure!(one.name != other.name, "two members have the name {}", one.name);
@@ -150,7 +150,7 @@ pub(super) fn ensure_distinct(cluster: &[Listed]) -> anyhow::Result<()> {
 }
 
 impl Listed {
-    pub(super) fn read(name: &str, config: &Document) -> anyhow::Result<Self> {
+    pub(crate) fn read(name: &str, config: &Document) -> anyhow::Result<Self> {
         let urls = |key: &str| {
             let urls = config.string(key).with_context(|| format!("it lacks {key}"))?;
             let urls: Vec<&str> = urls.split(',').map(str::trim).collect();
@@ -165,7 +165,7 @@ impl Listed {
 }
 
 /// Returns the first version of `cluster.yaml`.
-pub(super) fn shared_settings(
+pub(crate) fn shared_settings(
     cluster: &[Listed],
     token: &str,
     config_dir: &str,

@@ -1,0 +1,33 @@
+//! Gives the request handlers access to the member's uploader.
+
+use futures::future::BoxFuture;
+use quorate_api_core::BackupControl;
+use quorate_backup_uploader::{Backup, Refusal, start, stop};
+use quorate_net::grpc::status::{Code, Status};
+use quorate_proto::quoratepb::backup_request::Action;
+use quorate_proto::quoratepb::{BackupRequest, BackupSeries};
+use std::sync::Arc;
+
+pub(crate) struct UploaderControl(pub(crate) Arc<Backup>);
+
+impl BackupControl for UploaderControl {
+    fn prepare(&self, request: BackupRequest) -> BoxFuture<'_, Result<(BackupSeries, Option<String>), Status>> {
+        Box::pin(async move {
+            let prepared =
+                if request.action() == Action::Stop { stop(&self.0).await } else { start(&self.0, request).await };
+            prepared.map_err(|refusal| match refusal {
+                Refusal::Invalid(text) => Status::new(Code::InvalidArgument, format!("quorate: {text}")),
+                Refusal::Impossible(text) => Status::new(Code::FailedPrecondition, format!("quorate: {text}")),
+                Refusal::Call(error) => error.into(),
+            })
+        })
+    }
+
+    fn wake(&self) {
+        self.0.wake();
+    }
+
+    fn recovery_warnings(&self) -> Vec<String> {
+        self.0.recovery_warnings()
+    }
+}
