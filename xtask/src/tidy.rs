@@ -211,6 +211,7 @@ const EDGES: [(&str, &[&str]); 36] = [
             "quorate-backup-storage",
             "quorate-datadir",
             "quorate-net",
+            "quorate-dns",
         ],
     ),
     (
@@ -226,28 +227,13 @@ const EDGES: [(&str, &[&str]); 36] = [
             "quorate-cli-common",
         ],
     ),
-    // It connects as `ctl` does, and so does `bench`.
     (
         "quorate-cli-ctl-v2",
-        &[
-            "quorate-go-compat",
-            "quorate-store",
-            "quorate-datadir",
-            "quorate-net",
-            "quorate-cli-common",
-            "quorate-cli-ctl",
-        ],
+        &["quorate-go-compat", "quorate-store", "quorate-datadir", "quorate-net", "quorate-cli-common", "quorate-dns"],
     ),
     (
         "quorate-cli-bench",
-        &[
-            "quorate-go-compat",
-            "quorate-proto",
-            "quorate-store",
-            "quorate-net",
-            "quorate-cli-common",
-            "quorate-cli-ctl",
-        ],
+        &["quorate-go-compat", "quorate-proto", "quorate-store", "quorate-net", "quorate-cli-common"],
     ),
     (
         "quorate-cli-utl",

@@ -6,7 +6,8 @@
 use super::connect::Connection;
 use futures::TryFutureExt;
 use futures::channel::mpsc;
-use quorate_cli_ctl::client::{Replies, stream_body};
+use quorate_net::client::http2::stream_body;
+use quorate_net::client::replies::Replies;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::Message;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;

@@ -10,7 +10,7 @@ use super::schedule::{Limit, Pace};
 use clap::builder::RangedU64ValueParser;
 use clap::{Args, Subcommand, ValueEnum};
 use kubernetes::KubernetesArguments;
-use quorate_cli_ctl::transport::{TlsFiles, Verification};
+use quorate_net::client::tls::{TlsFiles, Verification};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

@@ -10,7 +10,7 @@ use super::payload::{Payload, read_stamp};
 use super::schedule::{Schedule, Slot};
 use super::tally::Tally;
 use bytes::Bytes;
-use quorate_cli_ctl::client::stream_body;
+use quorate_net::client::http2::stream_body;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::{

@@ -7,9 +7,12 @@ use super::arguments::Access;
 use anyhow::{Context as _, anyhow};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
-use quorate_cli_ctl::client::{AUTH_IS_OFF, Call, Channel, Replies, Route, TOKEN_KEY, connect as connect_to, decode};
-use quorate_cli_ctl::transport::Tls;
+use quorate_net::client::call::{AUTH_IS_OFF, Call, TOKEN_KEY};
+use quorate_net::client::channel::{Channel, ChannelSettings};
 use quorate_net::client::http2::RequestBody;
+use quorate_net::client::replies::{Replies, decode};
+use quorate_net::client::target::Endpoints;
+use quorate_net::client::tls::Tls;
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::Status;
 use quorate_proto::etcdserverpb::AuthenticateRequest;
@@ -51,9 +54,9 @@ impl Connection {
 }
 
 /// Parses the endpoints, and loads the TLS settings for them.
-pub(crate) fn route(endpoints: &[String], access: &Access) -> anyhow::Result<Route> {
+pub(crate) fn route(endpoints: &[String], access: &Access) -> anyhow::Result<Endpoints> {
     let tls = access.files.are_given().then(|| Tls::read(&access.files)).transpose();
-    tls.and_then(|tls| Route::read(endpoints, tls.as_ref())).map_err(|reason| anyhow!("{reason}"))
+    tls.and_then(|tls| Endpoints::read(endpoints, tls.as_ref())).map_err(|reason| anyhow!("{reason}"))
 }
 
 /// Opens `number` connections, spread over the endpoints in turn.
@@ -66,8 +69,9 @@ pub(crate) async fn connect(
     let route = route(endpoints, access)?;
     let mut connections = Vec::with_capacity(number);
     for (target, url) in route.targets.iter().zip(endpoints).cycle().take(number) {
-        let channel = connect_to(target, route.tls.as_ref(), None, timeout).await;
-        let channel = channel.with_context(|| format!("connecting to {url}"))?;
+        let settings = ChannelSettings::for_tool(route.tls.clone(), timeout, None);
+        let channel = Channel::new(target.clone(), url.clone(), settings);
+        channel.connect().await.with_context(|| format!("connecting to {url}"))?;
         connections.push(Connection { channel, token: None });
     }
     if let (Some((name, password)), Some(first)) = (&access.user, connections.first()) {

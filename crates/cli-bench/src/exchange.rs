@@ -7,7 +7,7 @@
 //! processors with the server then measures itself.
 
 use bytes::{Buf, BytesMut};
-use quorate_cli_ctl::transport::Stream;
+use quorate_net::tls::Stream;
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

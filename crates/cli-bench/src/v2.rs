@@ -13,8 +13,10 @@ use super::tally::Tally;
 use anyhow::{Context as _, anyhow};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use quorate_cli_ctl::transport::{Target, Tls, dial_for_http1};
 use quorate_go_compat::percent::escaped;
+use quorate_net::client::dial::dial_for_http1;
+use quorate_net::client::target::Target;
+use quorate_net::client::tls::Tls;
 use quorate_net::grpc::status::{Code, Status};
 use std::sync::Arc;
 
@@ -80,7 +82,6 @@ pub(crate) async fn v2_callers(
 
 fn lines(endpoints: &[String], access: &Access) -> anyhow::Result<Vec<Arc<Line>>> {
     let route = route(endpoints, access)?;
-    let tls = route.tls.as_ref().map(Tls::for_http1);
     let authorization = match &access.user {
         Some((name, password)) => {
             format!("Authorization: Basic {}\r\n", STANDARD.encode(format!("{name}:{password}")))
@@ -89,7 +90,7 @@ fn lines(endpoints: &[String], access: &Access) -> anyhow::Result<Vec<Arc<Line>>
     };
     let line = |target: Target| {
         let headers = format!("Host: {}\r\n{authorization}", target.name);
-        Arc::new(Line { target, tls: tls.clone(), headers })
+        Arc::new(Line { target, tls: route.tls.clone(), headers })
     };
     Ok(route.targets.into_iter().map(line).collect())
 }

@@ -130,7 +130,7 @@ impl Member {
     /// Whether it serves clients.
     async fn is_ready(&self) -> bool {
         let answer = timeout(START_LIMIT, self.seat.get("/readyz")).await;
-        matches!(answer, Ok(Ok(answer)) if answer.starts_with(b"HTTP/1.1 200"))
+        matches!(answer, Ok(Ok(answer)) if answer.status.is_success())
     }
 
     async fn await_ready(&mut self) -> anyhow::Result<()> {

@@ -5,6 +5,7 @@
 use std::fmt;
 
 use quorate_etcd_files::bbolt::FileError;
+use quorate_net::client::channel_error::ChannelError;
 use quorate_net::grpc::status::{Code, Status};
 
 /// The server refused, could not be asked in time, or the work on files failed.
@@ -107,6 +108,12 @@ pub fn code_name(code: Code) -> &'static str {
 impl From<Status> for CallError {
     fn from(status: Status) -> Self {
         Self { code: status.code, message: status.message.into_owned() }
+    }
+}
+
+impl From<ChannelError> for CallError {
+    fn from(error: ChannelError) -> Self {
+        error.into_retryable_status().into()
     }
 }
 

@@ -2,15 +2,14 @@
 //!
 //! This file chooses distinct ports and builds the members' flags. The caller starts the processes.
 
+use quorate_net::client::http1::{FetchError, Fetched, exchange};
+use quorate_net::socket::Socket;
+use quorate_net::tls::Stream;
 use std::ffi::OsString;
 use std::io;
 use std::net::TcpListener;
 use std::path::Path;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-
-/// The longest answer to [`Seat::get`] that is read.
-const ANSWER_BYTES_MAX: u64 = 16 << 10;
 
 /// The name and the ports of one member, which stay when its process is started again.
 #[derive(Clone, Debug)]
@@ -61,13 +60,10 @@ impl Seat {
         flags.into_iter().flat_map(|(name, value)| [name.into(), value]).collect()
     }
 
-    /// Sends an HTTP GET to the member, and returns the raw response with its headers.
-    pub async fn get(&self, path: &str) -> io::Result<Vec<u8>> {
-        let mut stream = TcpStream::connect(self.address()).await?;
-        let request = format!("GET {path} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", self.address());
-        stream.write_all(request.as_bytes()).await?;
-        let mut answer = Vec::new();
-        stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await?;
-        Ok(answer)
+    /// Sends an HTTP GET to the member. `path` must be a valid URI path.
+    pub async fn get(&self, path: &str) -> Result<Fetched, FetchError> {
+        let stream = TcpStream::connect(self.address()).await.map_err(|error| FetchError::Connect(error.into()))?;
+        let request = http::Request::get(path).header(http::header::HOST, self.address()).body(Default::default());
+        exchange(Stream::Plain(Socket::Tcp(stream)), request.expect("the path is valid")).await
     }
 }

@@ -5,8 +5,8 @@ use super::flags::Given;
 use super::http::{Client, Fault};
 use super::listing::{listed, urls};
 use super::{CONNECTION, Exit, SERVER};
-use quorate_cli_ctl::password;
-use quorate_cli_ctl::transport::{Tls, TlsFiles};
+use quorate_cli_common::password;
+use quorate_net::client::tls::{Tls, TlsFiles};
 use tokio::time::Instant;
 
 /// One run of a command.

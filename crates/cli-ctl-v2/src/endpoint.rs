@@ -2,7 +2,8 @@
 
 use super::Exit;
 use super::flags::Given;
-use quorate_cli_ctl::transport::{Discovery, ignore_plain, look_up};
+use quorate_cli_common::discovery::{Discovery, ignore_plain};
+use quorate_dns::look_up;
 use quorate_go_compat::quote;
 
 /// Where etcdctl looks when nobody says anything.

@@ -8,10 +8,11 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, LOCATION};
 use hyper::{Request, StatusCode};
-use quorate_cli_ctl::client::Route;
-use quorate_cli_ctl::transport::{Tls, dial_for_http1};
 use quorate_go_compat::alert_text;
+use quorate_net::client::dial::{DialError, dial_for_http1};
 use quorate_net::client::http1;
+use quorate_net::client::target::Endpoints;
+use quorate_net::client::tls::Tls;
 use rand::seq::SliceRandom;
 use serde_json::Value;
 use std::error::Error;
@@ -24,13 +25,8 @@ const ANSWER_BYTES_MAX: usize = 1 << 30;
 /// Redirections at the most.
 const REDIRECTS_MAX: usize = 10;
 
-/// What gRPC and later releases of Go put before a reason, one after the other.
-const NOT_SAID: [&str; 4] = [
-    "transport: ",
-    "Error while dialing: ",
-    "authentication handshake failed: ",
-    "tls: failed to verify certificate: ",
-];
+/// Later releases of Go put this before the reason why a certificate is refused. The v2 client is older.
+const VERIFICATION_PREFIX: &str = "tls: failed to verify certificate: ";
 
 /// Why an endpoint did not answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -251,13 +247,13 @@ impl Client {
             let scheme = endpoint.split(':').next().unwrap_or_default();
             return Err(other(format!("unsupported protocol scheme {scheme:?}")));
         }
-        let route = Route::read(&[with_port(endpoint)], self.tls.as_ref()).map_err(other)?;
+        let route = Endpoints::read(&[with_port(endpoint)], self.tls.as_ref()).map_err(other)?;
         let target = route.targets.first().expect("one endpoint was read");
-        let tls = route.tls.as_ref().map(Tls::for_http1);
-        let stream = dial_for_http1(target, tls.as_ref()).await.map_err(|error| {
-            let text = error.to_string();
-            let text = NOT_SAID.iter().fold(&*text, |text, words| text.strip_prefix(words).unwrap_or(text));
-            Miss { text: text.to_owned(), is_connection: text.starts_with("dial ") }
+        let stream = dial_for_http1(target, route.tls.as_ref()).await.map_err(|error| match &error {
+            DialError::Socket { address, reason, .. } => {
+                Miss { text: format!("dial {address}: {reason}"), is_connection: true }
+            }
+            _ => other(error.reason().trim_start_matches(VERIFICATION_PREFIX).to_owned()),
         })?;
         let read = |error: hyper::Error| {
             if let Some(text) = broken_off(&error) {

@@ -6,12 +6,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::client::{Call, Client, check_names};
-use super::password;
 use super::settings::{self, Settings, World};
-use super::transport::look_up;
 use quorate_cli_common::command_line::tree::{AsyncAction, Command};
 use quorate_cli_common::failure::Failure;
+use quorate_cli_common::password;
 use quorate_cli_common::print::Printer;
+use quorate_dns::look_up;
 use quorate_go_compat::flags::Values;
 
 /// The command path under this program's own name.

@@ -10,13 +10,11 @@ extern crate quorate_cli_common;
 
 mod action;
 mod advice;
-pub mod client;
+mod client;
 mod entry;
 mod invocation;
 mod lookup;
-pub mod password;
 mod settings;
-pub mod transport;
 mod tree;
 
 pub use entry::{knows, main, manual_pages};

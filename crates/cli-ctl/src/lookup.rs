@@ -13,9 +13,10 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_store::kv::range::prefix_end;
 
 use crate::action::pages::range_of;
-use crate::client::{Client, Route, connect_any};
+use crate::client::{Client, connect_any};
 use crate::settings::{Settings, World};
-use crate::transport::look_up;
+use quorate_dns::look_up;
+use quorate_net::client::target::Endpoints;
 
 /// How long a shell waits for the cluster, unless `--command-timeout` is given.
 const TIME_LIMIT: Duration = Duration::from_secs(2);
@@ -55,7 +56,7 @@ pub(crate) fn words(Inquiry { lookup, mut values, typed }: Inquiry<'_>) -> Vec<S
 
 /// Makes a client if an endpoint answers at the first attempt. A client by itself would wait for a member that starts.
 async fn client(settings: &Arc<Settings>) -> Option<Client> {
-    let route = Route::read(&settings.endpoints, settings.tls.as_ref()).ok()?;
+    let route = Endpoints::read(&settings.endpoints, settings.tls.as_ref()).ok()?;
     connect_any(settings, &route, 0, |_| false).await?;
     Client::new(settings).await.ok()
 }

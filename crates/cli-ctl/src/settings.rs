@@ -5,11 +5,12 @@
 
 use std::time::Duration;
 
-use super::transport::{Discovery, Tls, TlsFiles, Verification, ignore_plain};
+use quorate_cli_common::discovery::{Discovery, ignore_plain};
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::print::Format;
 use quorate_go_compat::flags::{Flag, Hint, Kind, Values};
 use quorate_go_compat::{duration_text, parse_duration};
+use quorate_net::client::tls::{Tls, TlsFiles, Verification};
 
 /// The variables' prefix.
 const VARIABLE_PREFIX: &str = "ETCDCTL_";
@@ -81,7 +82,7 @@ pub(crate) enum Identity {
 
 /// The global flags, read and checked.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub(crate) struct Settings {
     pub endpoints: Vec<String>,
     pub format: Format,
     pub(crate) hex: bool,

@@ -4,7 +4,7 @@ use super::*;
 use crate::arguments::{Consistency, Extent, Kubernetes, Preparation, RangeContent, V2Call, parse_duration};
 use crate::compare::{Pair, Side};
 use crate::schedule::{Limit, Pace};
-use quorate_cli_ctl::transport::Verification;
+use quorate_net::client::tls::Verification;
 use std::time::Duration;
 
 fn request(line: &str) -> Result<Request, String> {

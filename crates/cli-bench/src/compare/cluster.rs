@@ -7,6 +7,7 @@ use crate::arguments::StartArguments;
 use anyhow::{Context, bail};
 use quorate_cli_common::child::terminate;
 use quorate_cli_common::loopback::{Seat, seats};
+use quorate_net::client::http1::Fetched;
 use std::ffi::OsString;
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -234,12 +235,9 @@ fn free_seats(members: usize) -> anyhow::Result<Vec<Seat>> {
     seats((0..members).map(|place| (place, 0, 0))).context("looking for free ports on loopback")
 }
 
-fn says_healthy(answer: &[u8]) -> bool {
-    let answer = String::from_utf8_lossy(answer);
-    let Some((head, body)) = answer.split_once("\r\n\r\n") else { return false };
-    let status = head.split(' ').nth(1);
-    let body: String = body.split_ascii_whitespace().collect();
-    status == Some("200") && body.contains(r#""health":"true""#)
+fn says_healthy(response: &Fetched) -> bool {
+    let body: String = String::from_utf8_lossy(&response.body).split_ascii_whitespace().collect();
+    response.status.is_success() && body.contains(r#""health":"true""#)
 }
 
 #[cfg(test)]

@@ -16,13 +16,13 @@ use super::pages::{Pages, range_of};
 use super::same_cluster::is_same_cluster;
 use crate::client::{Call, Client, Watch};
 use crate::invocation::Invocation;
-use crate::password;
 use crate::settings::{identity, tls};
-use crate::transport::TlsFiles;
 use quorate_cli_common::failure::{self, CallError, Failure};
+use quorate_cli_common::password;
 use quorate_cli_common::print::write_out;
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::word;
+use quorate_net::client::tls::TlsFiles;
 
 /// How often the number of copied changes is shown.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);

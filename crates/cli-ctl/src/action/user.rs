@@ -7,8 +7,8 @@ use quorate_proto::etcdserverpb as pb;
 
 use crate::client::check_names;
 use crate::invocation::Invocation;
-use crate::password;
 use quorate_cli_common::failure::Failure;
+use quorate_cli_common::password;
 use quorate_cli_common::print::{Printable, write_out};
 
 /// `user add`

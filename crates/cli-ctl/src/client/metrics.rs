@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use http_body_util::Full;
 use hyper::{HeaderMap, Request, StatusCode, header};
+use quorate_net::client::call::TOKEN_KEY;
+use quorate_net::client::dial::dial_for_http1;
 use quorate_net::client::http1;
+use quorate_net::client::target::Endpoints;
 
-use super::connect::Route;
-use super::{Client, Deadline, TOKEN_KEY, before};
+use super::{Client, Deadline, before};
 use crate::settings::Settings;
-use crate::transport::dial_for_http1;
 
 /// The largest page of metrics that is read.
 const PAGE_BYTES_MAX: usize = 64 << 20;
@@ -50,10 +51,9 @@ async fn page(
     path: &str,
     headers: HeaderMap,
 ) -> Result<(StatusCode, String), String> {
-    let route = Route::read(&[endpoint.to_owned()], settings.tls.as_ref())?;
+    let route = Endpoints::read(&[endpoint.to_owned()], settings.tls.as_ref())?;
     let target = route.targets.first().expect("one endpoint was read");
-    let tls = route.tls.as_ref().map(|tls| tls.for_http1());
-    let stream = dial_for_http1(target, tls.as_ref()).await.map_err(|error| error.to_string())?;
+    let stream = dial_for_http1(target, route.tls.as_ref()).await.map_err(|error| error.to_string())?;
     let request = Request::get(path).header(header::HOST, &target.name).body(Full::default());
     let mut request = request.map_err(|error| error.to_string())?;
     request.headers_mut().extend(headers);

@@ -3,13 +3,9 @@
 //! Invariant: a call that may have changed something is not sent twice, unless that is harmless. A read is retried at
 //! the next endpoint until its deadline.
 
-mod call;
-mod channel;
 mod connect;
-mod fault;
 mod metrics;
 mod recovery;
-mod replies;
 mod session;
 mod watch;
 
@@ -19,7 +15,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue};
+use quorate_net::client::call::{Leader, Retry, TOKEN_KEY};
+use quorate_net::client::channel::Channel;
+use quorate_net::client::channel_error::ChannelError;
+use quorate_net::client::dial::DialError;
 use quorate_net::client::http2::{RequestBody, message_body};
+use quorate_net::client::replies::{Replies, decode};
+use quorate_net::client::target::{Endpoints, Target};
 use quorate_net::grpc::head::timeout_value;
 use quorate_net::grpc::request::framed;
 use quorate_proto::Message;
@@ -28,20 +30,14 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::method::Method;
 use tokio::time::Instant;
 
-pub use call::Call;
-pub use channel::{Channel, stream_body};
 pub(crate) use connect::connect_any;
-pub use connect::{Route, connect};
 pub(crate) use metrics::{metric, metrics_page};
-pub use replies::{Replies, decode};
+pub(crate) use quorate_net::client::call::{AUTH_IS_OFF, Call};
 pub(crate) use session::{KeepAlive, NO_LEASE, Session};
-pub use watch::Watch;
+pub(crate) use watch::Watch;
 
-use self::call::{Leader, Repeat};
-use self::fault::Fault;
 use self::recovery::{Remedy, Setbacks, is_turned_away};
 use super::settings::{Identity, Settings};
-use super::transport::{DialError, Target};
 use quorate_cli_common::API_VERSION;
 use quorate_cli_common::failure::{self, CallError, Failure, NO_ANSWER};
 use quorate_cli_common::notice;
@@ -51,25 +47,21 @@ use quorate_go_compat::word;
 /// How long a command that may give up early tries to reach endpoints where nobody listens: a server may just be
 /// starting.
 const REFUSED_TIMEOUT: Duration = Duration::from_secs(1);
-/// The metadata key under which etcd looks for a token.
-pub const TOKEN_KEY: &str = "token";
 /// The metadata that members count their clients' versions by.
 const API_VERSION_KEY: &str = "client-api-version";
 /// The metadata by which a request asks to be refused, and a stream to be ended, if its member has no leader.
 const LEADER_KEY: &str = "hasleader";
-/// The server's error for a login while authentication is off.
-pub const AUTH_IS_OFF: &str = "etcdserver: authentication is not enabled";
 /// The start of the errors that etcd does not have, such as the one for a client that is blocked.
 pub(crate) const OWN_ERROR: &str = "quorate: ";
 
 /// The time at which a call gives up; None is never.
-pub type Deadline = Option<Instant>;
+pub(crate) type Deadline = Option<Instant>;
 
 /// An encoded request with one reply. Calls are made and repeated in this form, so that their code is compiled once
 /// for all types of requests.
 struct Unary {
     method: Method,
-    repeat: Repeat,
+    repeat: Retry,
     leader: Leader,
     framed: Bytes,
     /// For a call without a deadline: how long it tries to connect, and how long it is repeated after its first error.
@@ -78,16 +70,16 @@ struct Unary {
 
 impl Unary {
     fn of<Request: Call>(request: &Request) -> Self {
-        let (method, repeat) = (Request::METHOD, Request::REPEAT);
+        let (method, repeat) = (Request::METHOD, Request::RETRY);
         Self { method, repeat, leader: request.leader(), framed: framed(request), patience: None }
     }
 }
 
 /// A connection to the cluster. Clones share nothing but the settings: each makes its own connection when it must.
 #[derive(Clone)]
-pub struct Client {
+pub(crate) struct Client {
     settings: Arc<Settings>,
-    route: Arc<Route>,
+    route: Arc<Endpoints>,
     /// The endpoint to try first.
     preferred: usize,
     channel: Option<Channel>,
@@ -103,7 +95,7 @@ impl Client {
     ///
     /// # Errors
     /// No endpoint, one that cannot be reached whatever runs there, or a login that failed.
-    pub async fn new(settings: &Arc<Settings>) -> Result<Self, Failure> {
+    pub(crate) async fn new(settings: &Arc<Settings>) -> Result<Self, Failure> {
         Self::of_endpoints(settings, settings.endpoints.clone()).await
     }
 
@@ -111,7 +103,7 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::new`].
-    pub async fn waiting(settings: &Arc<Settings>, deadline: Deadline) -> Result<Self, Failure> {
+    pub(crate) async fn waiting(settings: &Arc<Settings>, deadline: Deadline) -> Result<Self, Failure> {
         Self::logged_in(settings, &settings.endpoints, deadline).await
     }
 
@@ -128,7 +120,7 @@ impl Client {
         if endpoints.is_empty() {
             return Err(Failure::new(failure::CONNECTION, "etcdclient: no available endpoints"));
         }
-        let route = Route::read(endpoints, settings.tls.as_ref());
+        let route = Endpoints::read(endpoints, settings.tls.as_ref());
         let route = route.map_err(Failure::failed)?;
         let mut client = Self {
             settings: Arc::clone(settings),
@@ -152,17 +144,17 @@ impl Client {
     }
 
     /// Works like [`Self::call`], with the command timeout as its deadline.
-    pub async fn ask<Request: Call>(&mut self, request: Request) -> Result<Request::Reply, CallError> {
+    pub(crate) async fn ask<Request: Call>(&mut self, request: Request) -> Result<Request::Reply, CallError> {
         self.call(request, self.command_deadline()).await
     }
 
     /// The settings that the client was made with.
-    pub fn settings(&self) -> &Arc<Settings> {
+    pub(crate) fn settings(&self) -> &Arc<Settings> {
         &self.settings
     }
 
     /// The endpoint that calls go to, for a client of the settings' own endpoints.
-    pub fn endpoint(&self) -> &str {
+    pub(crate) fn endpoint(&self) -> &str {
         &self.settings.endpoints[self.preferred]
     }
 
@@ -170,7 +162,7 @@ impl Client {
     ///
     /// # Errors
     /// The request is refused, with the message of gRPC for Go.
-    pub fn measure(&self, request: &impl Message) -> Result<(), CallError> {
+    pub(crate) fn measure(&self, request: &impl Message) -> Result<(), CallError> {
         let (length, limit) = (request.encoded_len(), self.settings.request_bytes_max);
         if length <= limit {
             return Ok(());
@@ -183,12 +175,12 @@ impl Client {
     ///
     /// # Errors
     /// The server returns an error, or the deadline passes.
-    pub async fn call<Request: Call>(
+    pub(crate) async fn call<Request: Call>(
         &mut self,
         request: Request,
         deadline: Deadline,
     ) -> Result<Request::Reply, CallError> {
-        self.call_as(Request::REPEAT, request, deadline).await
+        self.call_as(Request::RETRY, request, deadline).await
     }
 
     /// Works like [`Client::call`], for a write that does no harm if it is carried out twice.
@@ -200,12 +192,12 @@ impl Client {
         request: Request,
         deadline: Deadline,
     ) -> Result<Request::Reply, CallError> {
-        self.call_as(Repeat::UntilDeadline, request, deadline).await
+        self.call_as(Retry::UntilDeadline, request, deadline).await
     }
 
     async fn call_as<Request: Call>(
         &mut self,
-        repeat: Repeat,
+        repeat: Retry,
         request: Request,
         deadline: Deadline,
     ) -> Result<Request::Reply, CallError> {
@@ -283,7 +275,7 @@ impl Client {
                 Some(Remedy::LogIn) => call.method != Method::Authenticate,
                 Some(Remedy::NextMember) => {
                     *refusal = Some(error.clone());
-                    call.repeat == Repeat::UntilDeadline || endpoints > 1 && is_turned_away(&error)
+                    call.repeat == Retry::UntilDeadline || endpoints > 1 && is_turned_away(&error)
                 }
                 None => false,
             };
@@ -310,7 +302,7 @@ impl Client {
     }
 
     /// The connection, made if there is none.
-    pub async fn connection(&mut self, deadline: Deadline) -> Result<Channel, CallError> {
+    pub(crate) async fn connection(&mut self, deadline: Deadline) -> Result<Channel, CallError> {
         if let Some(channel) = &self.channel {
             return Ok(channel.clone());
         }
@@ -328,7 +320,7 @@ impl Client {
                 is_told = true;
             }
             // Somebody looks at a command that says nothing.
-            let is_over = gives_up_early && error.is_refusal() && asked.elapsed() >= REFUSED_TIMEOUT;
+            let is_over = gives_up_early && error.is_connection_refused() && asked.elapsed() >= REFUSED_TIMEOUT;
             *unreachable = Some(error);
             !is_over
         };
@@ -387,8 +379,8 @@ impl Client {
 
     /// Reads the fault of a call that had until `deadline`; a connection that broke is given up, so that the next call
     /// makes another.
-    pub(crate) fn classify(&mut self, fault: Fault, deadline: Deadline) -> CallError {
-        if !fault.is_of_transport() {
+    pub(crate) fn classify(&mut self, fault: ChannelError, deadline: Deadline) -> CallError {
+        if !fault.is_transport_error() {
             return fault.into();
         }
         self.leave_endpoint();
@@ -400,7 +392,7 @@ impl Client {
     /// Returns whether a client of these endpoints would send a password or a token without TLS, although this one uses
     /// TLS.
     pub(crate) fn would_expose_login(&self, endpoints: &[String]) -> bool {
-        let is_plain = Route::read(endpoints, self.settings.tls.as_ref()).is_ok_and(|route| route.tls.is_none());
+        let is_plain = Endpoints::read(endpoints, self.settings.tls.as_ref()).is_ok_and(|route| route.tls.is_none());
         is_plain && self.route.tls.is_some() && self.settings.identity != Identity::Nobody
     }
 
@@ -408,7 +400,7 @@ impl Client {
     pub(crate) fn reach_also<'url>(&mut self, endpoints: impl Iterator<Item = &'url String>) {
         // What members advertise need not be anything that can be reached.
         for target in endpoints.filter_map(|endpoint| Target::read(endpoint).ok()) {
-            if self.route.targets.iter().all(|known| known.socket != target.socket) {
+            if self.route.targets.iter().all(|known| known.location != target.location) {
                 Arc::make_mut(&mut self.route).targets.push(target);
             }
         }
@@ -424,7 +416,7 @@ impl Client {
     ///
     /// # Errors
     /// The login fails.
-    pub async fn log_in(&mut self, deadline: Deadline) -> Result<(), CallError> {
+    pub(crate) async fn log_in(&mut self, deadline: Deadline) -> Result<(), CallError> {
         let settings = Arc::clone(&self.settings);
         let Identity::Login { name, password } = &settings.identity else { return Ok(()) };
         self.token = None;
@@ -458,12 +450,13 @@ pub(crate) fn check_names(names: &[impl AsRef<str>]) -> Result<(), CallError> {
 
 /// Says why nothing could be reached, in the form of the log lines of etcd's client: the error that may follow says
 /// only that the time is over.
-fn log_unreachable(route: &Route, DialError(reason): &DialError) {
+fn log_unreachable(route: &Endpoints, error: &DialError) {
+    let reason = error.to_string();
     log_as_etcd(route, "no endpoint can be reached", &format!("connection error: desc = {}", quote(reason.as_bytes())));
 }
 
 /// Writes a line as etcd's client does.
-fn log_as_etcd(route: &Route, what: &str, error: &str) {
+fn log_as_etcd(route: &Endpoints, what: &str, error: &str) {
     let text = |text: &str| serde_json::Value::from(text).to_string();
     let endpoints: Vec<String> = route.targets.iter().map(|target| text(&target.name)).collect();
     eprintln!(
@@ -475,9 +468,9 @@ fn log_as_etcd(route: &Route, what: &str, error: &str) {
 }
 
 /// No endpoint answered, in words for people.
-fn no_answer(route: &Route, DialError(reason): &DialError) -> CallError {
+fn no_answer(route: &Endpoints, error: &DialError) -> CallError {
     let endpoints = route.targets.iter().map(|target| target.name.as_str()).collect::<Vec<_>>().join(", ");
-    let reason = reason.rsplit(": ").next().unwrap_or_default();
+    let reason = error.reason().rsplit(": ").next().unwrap_or_default();
     CallError { code: Code::DeadlineExceeded, message: format!("{NO_ANSWER} {endpoints}: {reason}") }
 }
 
@@ -491,7 +484,10 @@ fn deadline_after(duration: Duration) -> Deadline {
 }
 
 /// Waits for something until a deadline.
-pub async fn before<Output>(deadline: Deadline, future: impl Future<Output = Output>) -> Result<Output, CallError> {
+pub(crate) async fn before<Output>(
+    deadline: Deadline,
+    future: impl Future<Output = Output>,
+) -> Result<Output, CallError> {
     match deadline {
         None => Ok(future.await),
         Some(deadline) => tokio::time::timeout_at(deadline, future).await.map_err(|_| CallError::deadline()),

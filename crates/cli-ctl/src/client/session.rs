@@ -16,8 +16,10 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::recovery::Setbacks;
-use super::{Client, Deadline, Replies, before, stream_body};
+use super::{Client, Deadline, before};
 use quorate_cli_common::failure::CallError;
+use quorate_net::client::http2::stream_body;
+use quorate_net::client::replies::Replies;
 
 /// The server's error for a lease that does not exist.
 pub(crate) const NO_LEASE: &str = "etcdserver: requested lease not found";

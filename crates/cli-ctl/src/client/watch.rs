@@ -12,10 +12,13 @@ use quorate_proto::method::Method;
 use tokio::sync::broadcast;
 use tokio::time::sleep;
 
+use super::Client;
 use super::recovery::Setbacks;
-use super::{Client, Replies, stream_body};
 use quorate_cli_common::failure::CallError;
 use quorate_cli_common::watch_reply::WatchReply;
+use quorate_net::client::http2::stream_body;
+use quorate_net::client::replies::Replies;
+use quorate_net::client::watch_cursor::WatchCursor;
 
 /// How many requests of one watch may wait to be sent.
 const REQUESTS_WAITING_MAX: usize = 4;
@@ -31,10 +34,11 @@ const UNEXPLAINED: &str = "etcdserver: mvcc: required revision is a future revis
 type Stream = (mpsc::Sender<pb::WatchRequest>, Replies);
 
 /// A watch of one range.
-pub struct Watch {
+pub(crate) struct Watch {
     client: Client,
-    /// The request that would create the watch now. It starts after the last event that was delivered.
+    /// The request that creates the watch. Its start revision is replaced by that of the cursor.
     create: pb::WatchCreateRequest,
+    cursor: WatchCursor,
     stream: Option<Stream>,
     /// Each message asks how far the watch is.
     questions: Option<broadcast::Receiver<()>>,
@@ -52,9 +56,10 @@ pub struct Watch {
 
 impl Watch {
     /// Prepares a watch. The stream is opened when the first reply is awaited.
-    pub fn new(client: Client, create: pb::WatchCreateRequest) -> Self {
+    pub(crate) fn new(client: Client, create: pb::WatchCreateRequest) -> Self {
         Self {
             client,
+            cursor: WatchCursor::at(create.start_revision),
             create,
             stream: None,
             questions: None,
@@ -92,14 +97,14 @@ impl Watch {
     }
 
     /// Returns a client of the member that serves the watch.
-    pub fn client(&self) -> Client {
+    pub(crate) fn client(&self) -> Client {
         self.client.clone()
     }
 
     /// Waits for the next reply. The one in which [`WatchReply::ended`] is set is the last.
     ///
     /// This may be dropped at any time: no reply is lost by it.
-    pub async fn next(&mut self) -> WatchReply {
+    pub(crate) async fn next(&mut self) -> WatchReply {
         loop {
             if let Some(error) = self.error.clone() {
                 self.stream = None;
@@ -149,7 +154,8 @@ impl Watch {
 
     async fn open(&mut self) -> Result<Stream, CallError> {
         let (mut requests, outgoing) = mpsc::channel(REQUESTS_WAITING_MAX);
-        let request_union = Some(RequestUnion::CreateRequest(self.create.clone()));
+        let create = pb::WatchCreateRequest { start_revision: self.cursor.start_revision(), ..self.create.clone() };
+        let request_union = Some(RequestUnion::CreateRequest(create));
         let request = pb::WatchRequest { request_union };
         self.client.measure(&request)?;
         requests.send(request).await.expect("the receiver is held here");
@@ -157,7 +163,12 @@ impl Watch {
     }
 
     fn read(&mut self, reply: pb::WatchResponse) -> Option<WatchReply> {
-        let revision = reply.header.as_ref().map_or(0, |header| header.revision);
+        match reply.events.last().and_then(|event| event.kv.as_ref()) {
+            Some(last) if self.repeats_last => self.cursor = WatchCursor::at(last.mod_revision),
+            None if self.repeats_last && !reply.created => {}
+            _ => self.cursor.record(&reply),
+        }
+
         if reply.canceled {
             let ended = match (reply.compact_revision, reply.cancel_reason.as_str()) {
                 (0, "") => UNEXPLAINED.to_owned(),
@@ -171,16 +182,8 @@ impl Watch {
         }
         if reply.created {
             self.setbacks.end();
-            if self.create.start_revision == 0 {
-                self.create.start_revision = revision + 1;
-            }
             let is_reported = std::mem::replace(&mut self.was_created, true) && self.reports_resumption;
             return is_reported.then(|| WatchReply { header: reply.header, ..WatchReply::default() });
-        }
-        if let Some(last) = reply.events.last().and_then(|event| event.kv.as_ref()) {
-            self.create.start_revision = last.mod_revision + i64::from(!self.repeats_last);
-        } else if !self.repeats_last {
-            self.create.start_revision = self.create.start_revision.max(revision + 1);
         }
         if reply.watch_id == ALL_WATCHES && self.keeps_up {
             // The reader gets only as many answers as it has asked for.

@@ -1,4 +1,4 @@
-//! Opens a connection to a server: TCP or a Unix socket, the socket's options, and the TLS handshake.
+//! Opens a connection to a member's URL: TCP or a Unix socket, the socket's options, and the TLS handshake.
 
 use crate::socket::Socket;
 use crate::tls::{Stream, TlsDialer, handshake_text};
@@ -11,7 +11,7 @@ use tokio::net::UnixStream;
 use tokio::time::timeout;
 
 /// Longest wait for a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest wait for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes that are sent but not confirmed for this long end the connection.
@@ -72,17 +72,6 @@ pub async fn open<'a>(addresses: &'a [Address], dialer: &TlsDialer) -> Result<(S
     Ok((protect(socket, address, dialer).await?, address))
 }
 
-/// Connects to a server outside this cluster, through the proxy that the environment names, if any.
-pub async fn open_outside(address: &Address, dialer: &TlsDialer) -> Result<Stream, ConnectError> {
-    if address.is_unix() {
-        return open(std::slice::from_ref(address), dialer).await.map(|(stream, _)| stream);
-    }
-    let connecting = quorate_dns::connect_by_environment(&address.host, address.port);
-    let socket = Socket::Tcp(reach(address, connecting).await?);
-    settle(&socket)?;
-    protect(socket, address, dialer).await
-}
-
 async fn protect(socket: Socket, address: &Address, dialer: &TlsDialer) -> Result<Stream, ConnectError> {
     if !address.is_encrypted() {
         return Ok(Stream::Plain(socket));
@@ -122,8 +111,10 @@ fn timed_out() -> ConnectError {
 
 /// Separates TLS errors from other I/O errors.
 pub fn classify(error: io::Error) -> ConnectError {
-    match error.kind() {
-        io::ErrorKind::InvalidData | io::ErrorKind::Other => ConnectError::Handshake(handshake_text(&error)),
-        _ => error.into(),
-    }
+    if is_tls_error(&error) { ConnectError::Handshake(handshake_text(&error)) } else { error.into() }
+}
+
+/// Returns whether a handshake failed because one side refused the other, and not because the connection broke.
+pub(super) fn is_tls_error(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::Other)
 }

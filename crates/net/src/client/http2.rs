@@ -2,14 +2,19 @@
 
 use super::prompt_writes::PromptWrites;
 use crate::grpc::body::Duplex;
+use crate::grpc::request::framed;
 use bytes::Bytes;
+use futures::channel::mpsc;
 use futures::future::BoxFuture;
+use futures::{Stream, StreamExt};
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue, TE};
 use http::{Method, Request, Uri, Version};
+use http_body::Frame;
 use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Full, StreamBody};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use quorate_proto::Message;
 use std::convert::Infallible;
 use std::error::Error;
 use std::time::Duration;
@@ -24,6 +29,8 @@ const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
 const SEND_BUFFER_BYTES_MAX: usize = 1 << 20;
 /// Streams ended early whose last frames may still arrive.
 const RESET_STREAMS_MAX: usize = 4_096;
+/// How many waiting requests of a stream are sent together.
+const BATCH_REQUESTS_MAX: usize = 256;
 
 /// The body of a request.
 pub type RequestBody = UnsyncBoxBody<Bytes, Box<dyn Error + Send + Sync>>;
@@ -34,6 +41,17 @@ pub type Sender = SendRequest<RequestBody>;
 /// Returns the request body for a call with one framed message.
 pub fn message_body(framed: Bytes) -> RequestBody {
     Full::new(framed).map_err(|never: Infallible| match never {}).boxed_unsync()
+}
+
+/// Returns the request body for a call with a stream of framed messages. The body ends when the stream does.
+pub fn framed_stream_body(framed: impl Stream<Item = Bytes> + Send + 'static) -> RequestBody {
+    StreamBody::new(framed.map(|bytes| Ok(Frame::data(bytes)))).boxed_unsync()
+}
+
+/// Works like [`framed_stream_body`] for messages that are not encoded yet. Messages that wait are sent together.
+pub fn stream_body(requests: mpsc::Receiver<impl Message + 'static>) -> RequestBody {
+    let batches = requests.map(|request| framed(&request)).ready_chunks(BATCH_REQUESTS_MAX);
+    framed_stream_body(batches.map(|batch| Bytes::from(batch.concat())))
 }
 
 /// Builds the request of a call. Adds the headers that gRPC requires to `metadata`.
@@ -57,6 +75,13 @@ pub struct Windows {
     pub connection_bytes: u32,
 }
 
+impl Windows {
+    /// Returns windows with which a stream that is not read never holds up another stream.
+    pub fn per_stream(stream_bytes: u32) -> Self {
+        Self { stream_bytes, connection_bytes: CONNECTION_WINDOW_BYTES }
+    }
+}
+
 /// The settings of keepalive pings.
 #[derive(Clone, Copy, Debug)]
 pub struct Pings {
@@ -75,8 +100,7 @@ pub async fn start(
     stream_window_bytes: u32,
     pings: Option<Pings>,
 ) -> hyper::Result<Sender> {
-    let windows = Windows { stream_bytes: stream_window_bytes, connection_bytes: CONNECTION_WINDOW_BYTES };
-    start_with(Box::new(stream), endpoint, windows, pings).await
+    start_with(Box::new(stream), endpoint, Windows::per_stream(stream_window_bytes), pings).await
 }
 
 /// Works like [`start`], with both windows given. The stream and the future are boxed, so that hyper's client is

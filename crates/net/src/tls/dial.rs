@@ -53,11 +53,8 @@ impl TlsDialer {
     /// Performs the handshake with the server `host`. [`super::handshake_text`] formats the error.
     pub async fn connect(&self, socket: Socket, host: &str) -> io::Result<Stream> {
         let host = self.settings.server_name.as_deref().unwrap_or(host);
-        let name = ServerName::try_from(host.to_owned())
-            .map_err(|_| io::Error::other(format!("{host} is no name that a certificate could be valid for")))?;
         let config = self.made().map_err(|error| io::Error::other(error.clone()))?.config();
-        let stream = TlsConnector::from(config).connect(name, socket).await?;
-        Ok(Stream::Tls(Box::new(TlsStream::Client(stream))))
+        client_handshake(config, socket, host).await
     }
 
     /// Returns the certificate with which this side connects, unless that is the certificate of its listener.
@@ -81,6 +78,14 @@ impl TlsDialer {
             CertificateNames::read(certificate).is_none_or(|names| revoked.contains(&names.serial))
         })
     }
+}
+
+/// Performs the client's handshake, and verifies that the server's certificate is valid for `host`.
+pub(crate) async fn client_handshake(config: Arc<ClientConfig>, socket: Socket, host: &str) -> io::Result<Stream> {
+    let name = ServerName::try_from(host.to_owned())
+        .map_err(|_| io::Error::other(format!("tls: {host:?} is not a valid server name")))?;
+    let stream = TlsConnector::from(config).connect(name, socket).await?;
+    Ok(Stream::Tls(Box::new(TlsStream::Client(stream))))
 }
 
 fn load(settings: &TlsSettings, protocol: Protocol) -> Result<Sources<ClientConfig>, TlsError> {
@@ -107,11 +112,11 @@ fn verifies(settings: &TlsSettings) -> bool {
 }
 
 /// The configuration of a tool's connections. It follows the files, so that a command that runs for long uses a renewed certificate.
-pub struct ToolConfig(Reloading<ClientConfig>);
+pub(crate) struct ToolConfig(Reloading<ClientConfig>);
 
 impl ToolConfig {
     /// Reads the files.
-    pub fn read(settings: TlsSettings, protocol: Protocol) -> Result<Self, TlsError> {
+    pub(crate) fn read(settings: TlsSettings, protocol: Protocol) -> Result<Self, TlsError> {
         let files = [&settings.cert_file, &settings.key_file, &settings.trusted_ca_file];
         let mut files: Vec<PathBuf> = files.into_iter().flatten().cloned().collect();
         // A pipe, such as `<(command)`, can be read only once.
@@ -129,14 +134,8 @@ impl ToolConfig {
     }
 
     /// Returns the configuration of the newest good files.
-    pub fn current(&self) -> Arc<ClientConfig> {
+    pub(crate) fn current(&self) -> Arc<ClientConfig> {
         self.0.current(Instant::now())
-    }
-}
-
-impl std::fmt::Debug for ToolConfig {
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("ToolConfig").finish_non_exhaustive()
     }
 }
 

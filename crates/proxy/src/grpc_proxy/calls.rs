@@ -179,7 +179,7 @@ async fn range(call: Passing<'_>) -> Result<Reply, Status> {
 /// A serializable range that is no older than anything that was answered before: members that lag behind are passed over.
 async fn in_order(call: Passing<'_>) -> Result<Reply, Status> {
     let newest = call.proxy.newest_revision.as_ref().expect("asked for in this order only");
-    for _ in 0..=call.proxy.remote.endpoints().len() {
+    for _ in 0..=call.proxy.balancer.endpoints().len() {
         let wanted = newest.load(Relaxed);
         let answer =
             whole(call.proxy, call.connection, call.method, call.metadata.clone(), call.message.clone()).await?;

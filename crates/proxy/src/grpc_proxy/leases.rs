@@ -7,7 +7,7 @@ use super::{Proxy, Stopping, passes};
 use bytes::Bytes;
 use http::HeaderMap;
 use hyper::body::Incoming;
-use quorate_net::client::remote::Conversation;
+use quorate_net::client::balancer::StreamingCall;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::request::{MessageReader, decode, framed, framed_bytes};
 use quorate_net::grpc::status::{Code, Status};
@@ -72,7 +72,7 @@ impl Renewals {
                 self.read(poll_fn(|cx| reader.poll_message(cx)).await)?;
             }
             let first = self.unanswered[0].clone();
-            let connecting = self.proxy.remote.converse(Method::LeaseKeepAlive, &self.metadata, first);
+            let connecting = self.proxy.balancer.open_stream(Method::LeaseKeepAlive, &self.metadata, first);
             let lost = match connecting.await {
                 Ok(connection) => self.serve(connection, reader).await,
                 Err(status) => Err(status),
@@ -86,7 +86,7 @@ impl Renewals {
     }
 
     /// Over one connection, which was told the first renewal; the error is how it ended.
-    async fn serve(&mut self, mut member: Conversation, reader: &mut MessageReader<Incoming>) -> Result<(), Status> {
+    async fn serve(&mut self, mut member: StreamingCall, reader: &mut MessageReader<Incoming>) -> Result<(), Status> {
         // How many of the renewals without an answer the member was told.
         let mut asked = 1;
         loop {

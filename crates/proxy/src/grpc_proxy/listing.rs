@@ -6,7 +6,8 @@
 use super::Proxy;
 use super::upstream::{placed, whole};
 use http::HeaderMap;
-use quorate_net::client::remote::{Repeat, message_body};
+use quorate_net::client::balancer::Resend;
+use quorate_net::client::http2::message_body;
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::Message;
@@ -107,9 +108,9 @@ async fn renew(proxy: &Proxy, lease: i64) {
         tokio::time::sleep(lifetime / 3).await;
         let request = framed(&LeaseKeepAliveRequest { id: lease });
         let asking = async {
-            let repeat = Repeat::Harmless(request.clone());
+            let repeat = Resend::Harmless(request.clone());
             let answer =
-                proxy.remote.send(Method::LeaseKeepAlive, &HeaderMap::new(), message_body(request), repeat).await?;
+                proxy.balancer.send(Method::LeaseKeepAlive, &HeaderMap::new(), message_body(request), repeat).await?;
             let answer = answer.messages(proxy.settings.answer_bytes_max).next().await?;
             let answer = answer.and_then(|bytes| LeaseKeepAliveResponse::decode(bytes).ok());
             Ok::<i64, Status>(answer.map_or(0, |answer| answer.ttl))

@@ -24,7 +24,7 @@ use quorate_daemon::StopSignals;
 use quorate_daemon::notify_ready;
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::urls::{Address, parse_endpoint};
-use quorate_net::client::remote::{Remote, RemoteSettings};
+use quorate_net::client::balancer::{Balancer, BalancerSettings};
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::connection::{self, ConnectionInfo, Traffic};
 use quorate_net::grpc::body::{ReplyBody, refused};
@@ -63,7 +63,7 @@ type Stopping = signal::Receiver<bool>;
 /// Shared by all connections.
 struct Proxy {
     settings: Settings,
-    remote: Remote,
+    balancer: Balancer,
     /// The memory that clients hold.
     loads: Arc<Loads>,
     /// Counts the answers that several clients share.
@@ -102,8 +102,8 @@ async fn run(flags: &Values) -> Result<(), String> {
         false => found.iter().map(super::discover::Discovered::address).collect(),
     };
     let dialer = |protocol| TlsDialer::new(&settings.member_tls, protocol).map_err(|error| error.to_string());
-    let remote = RemoteSettings {
-        dialer: dialer(Protocol::Http2)?,
+    let balancer = BalancerSettings {
+        tls: dialer(Protocol::Http2)?.into(),
         dial_timeout: DIAL_TIMEOUT,
         keep_alive: settings.keep_alive,
         pings_idle: settings.pings_idle,
@@ -112,7 +112,7 @@ async fn run(flags: &Values) -> Result<(), String> {
     let proxy = Arc::new(Proxy {
         unattributed: loads.unattributed(),
         loads,
-        remote: Remote::new(remote, endpoints, settings.answer_bytes_max),
+        balancer: Balancer::new(balancer, endpoints, settings.answer_bytes_max),
         cache: Arc::default(),
         shares: watch::Shares::default(),
         newest_revision: settings.orders_reads.then(AtomicI64::default),
@@ -182,7 +182,7 @@ async fn serve(proxy: Arc<Proxy>) -> Result<(), String> {
     if let Some(interval) = settings.sync_interval {
         tokio::spawn(follow_members(proxy.clone(), interval));
     }
-    tracing::info!(address, endpoints = proxy.remote.endpoints().join(","), "started gRPC proxy");
+    tracing::info!(address, endpoints = proxy.balancer.endpoints().join(","), "started gRPC proxy");
     notify_ready();
     let signal = signals.next().await;
     tracing::info!(signal, "stop listening gRPC proxy client requests");
@@ -246,7 +246,7 @@ async fn follow_members(proxy: Arc<Proxy>, interval: Duration) {
     loop {
         tokio::time::sleep(interval).await;
         let request = MemberListRequest { linearizable: true };
-        let answer = proxy.remote.call(Method::MemberList, &HeaderMap::new(), &request, SYNC_TIMEOUT).await;
+        let answer = proxy.balancer.call(Method::MemberList, &HeaderMap::new(), &request, SYNC_TIMEOUT).await;
         let endpoints = match answer {
             Ok(MemberListResponse { members, .. }) => {
                 let addresses = |is_wanted: fn(&Member) -> bool| -> Vec<Address> {
@@ -264,8 +264,8 @@ async fn follow_members(proxy: Arc<Proxy>, interval: Duration) {
         };
 
         // Better old endpoints than none.
-        if !endpoints.is_empty() && proxy.remote.set_endpoints(endpoints) {
-            tracing::info!(endpoints = proxy.remote.endpoints().join(","), "set etcd endpoints by autoSync");
+        if !endpoints.is_empty() && proxy.balancer.set_endpoints(endpoints) {
+            tracing::info!(endpoints = proxy.balancer.endpoints().join(","), "set etcd endpoints by autoSync");
         }
     }
 }

@@ -79,7 +79,7 @@ async fn proxy_health(proxy: &Arc<Proxy>) -> Result<(), String> {
     let create = WatchCreateRequest { key: HEALTH_KEY.into(), ..WatchCreateRequest::default() };
     let request = framed(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
     let asking = async {
-        let mut watch = proxy.remote.converse(Method::Watch, &HeaderMap::new(), request).await?;
+        let mut watch = proxy.balancer.open_stream(Method::Watch, &HeaderMap::new(), request).await?;
         watch.answers.next().await
     };
     match timeout(WATCH_TIMEOUT, asking).await {
@@ -94,7 +94,7 @@ async fn member_metrics(proxy: &Proxy) -> Response<ReplyBody> {
     let Ok(_permit) = FETCHES.try_acquire() else {
         return refusal(StatusCode::TOO_MANY_REQUESTS, "too many requests\n");
     };
-    for endpoint in proxy.remote.endpoints() {
+    for endpoint in proxy.balancer.endpoints() {
         let Ok(address) = parse_url(&endpoint) else { continue };
         match fetch(&address, "/metrics", &proxy.pages_dialer, PAGE_TIMEOUT).await {
             Ok(answer) if answer.status == StatusCode::OK => return content(TEXT, answer.body),

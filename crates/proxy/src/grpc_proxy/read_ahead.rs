@@ -5,7 +5,7 @@
 
 use futures::StreamExt;
 use futures::stream::poll_fn;
-use quorate_net::client::remote::STREAM_WINDOW_BYTES;
+use quorate_net::client::http2::STREAM_WINDOW_BYTES;
 use quorate_net::grpc::body::ChunkStream;
 use quorate_net::load::Opened;
 use std::pin::pin;

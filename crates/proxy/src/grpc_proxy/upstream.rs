@@ -4,7 +4,8 @@ use super::Proxy;
 use bytes::Bytes;
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use http::HeaderMap;
-use quorate_net::client::remote::{Repeat, STREAM_WINDOW_BYTES, message_body};
+use quorate_net::client::balancer::Resend;
+use quorate_net::client::http2::{STREAM_WINDOW_BYTES, message_body};
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, announced, framed_bytes};
 use quorate_net::grpc::response::{CallResponse, Messages};
@@ -47,8 +48,8 @@ pub(super) async fn send(
     message: &Bytes,
 ) -> Result<CallResponse, Status> {
     let message = framed_bytes(message);
-    let repeat = if method.has(Property::ReadOnly) { Repeat::Harmless(message.clone()) } else { Repeat::Never };
-    proxy.remote.send(method, metadata, message_body(message), repeat).await
+    let repeat = if method.has(Property::ReadOnly) { Resend::Harmless(message.clone()) } else { Resend::Never };
+    proxy.balancer.send(method, metadata, message_body(message), repeat).await
 }
 
 /// The messages of an answer that the proxy must hold whole. They count for `connection`.

@@ -8,7 +8,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
-use quorate_net::client::remote::{Remote, RemoteSettings};
+use quorate_net::client::balancer::{Balancer, BalancerSettings};
 use quorate_net::grpc::request::framed;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_net::tls::{Protocol, TlsDialer};
@@ -35,14 +35,14 @@ pub(super) async fn join(
     settings: &RegistrySettings,
 ) -> anyhow::Result<BTreeMap<String, Vec<String>>> {
     let dialer = TlsDialer::new(&settings.tls, Protocol::Http2).context("TLS of the discovery service")?;
-    let remote = RemoteSettings {
-        dialer,
+    let balancer = BalancerSettings {
+        tls: dialer.into(),
         dial_timeout: settings.dial_timeout,
         keep_alive: settings.keep_alive,
         pings_idle: false,
     };
     let registry = Registry {
-        remote: Remote::new(remote, settings.endpoints.clone(), ANSWER_BYTES_MAX),
+        balancer: Balancer::new(balancer, settings.endpoints.clone(), ANSWER_BYTES_MAX),
         settings,
         metadata: Mutex::default(),
         place: format!("{REGISTRY}/{}", settings.token),
@@ -51,7 +51,7 @@ pub(super) async fn join(
 }
 
 struct Registry<'a> {
-    remote: Remote,
+    balancer: Balancer,
     settings: &'a RegistrySettings,
     /// Says who asks, once that is known.
     metadata: Mutex<HeaderMap>,
@@ -90,7 +90,7 @@ impl Registry<'_> {
     /// Waits for the service, which may start later than its members; ends where waiting does not help.
     async fn reach(&self) -> anyhow::Result<()> {
         let mut pauses = Pauses::default();
-        while let Err(unreachable) = self.remote.reach().await {
+        while let Err(unreachable) = self.balancer.connect().await {
             ensure!(!unreachable.is_refusal, "no connection to the discovery service: {}", unreachable.reason);
             pauses.pause(&unreachable.reason).await;
         }
@@ -158,7 +158,7 @@ impl Registry<'_> {
         let request = framed(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
         let metadata = self.metadata.lock().clone();
         let waiting = async {
-            let mut watch = self.remote.converse(Method::Watch, &metadata, request).await?;
+            let mut watch = self.balancer.open_stream(Method::Watch, &metadata, request).await?;
             while let Some(message) = watch.answers.next().await? {
                 match WatchResponse::decode(message) {
                     Ok(response) if response.events.is_empty() && !response.canceled => {}
@@ -191,7 +191,7 @@ impl Registry<'_> {
 
     async fn once<Q: Message, A: Message + Default>(&self, method: Method, request: &Q) -> Result<A, Status> {
         let metadata = self.metadata.lock().clone();
-        self.remote.call(method, &metadata, request, self.settings.request_timeout).await
+        self.balancer.call(method, &metadata, request, self.settings.request_timeout).await
     }
 }
 

@@ -64,13 +64,12 @@ fn ports_are_different() {
 
 #[test]
 fn health_is_what_the_answer_says() {
-    let answer = |status: &str, body: &str| format!("HTTP/1.1 {status}\r\nA: b\r\n\r\n{body}").into_bytes();
-    assert!(says_healthy(&answer("200 OK", r#"{"health":"true","reason":""}"#)));
-    assert!(says_healthy(&answer("200 OK", r#"{"health": "true"}"#)));
-    assert!(!says_healthy(&answer("503 Service Unavailable", r#"{"health":"true"}"#)));
-    assert!(!says_healthy(&answer("200 OK", r#"{"health":"false","reason":"RAFT NO LEADER"}"#)));
-    assert!(!says_healthy(b"HTTP/1.1 200 OK\r\n"));
-    assert!(!says_healthy(b""));
+    let answer = |status, body: &'static str| Fetched { status, headers: Default::default(), body: body.into() };
+    assert!(says_healthy(&answer(http::StatusCode::OK, r#"{"health":"true","reason":""}"#)));
+    assert!(says_healthy(&answer(http::StatusCode::OK, r#"{"health": "true"}"#)));
+    assert!(!says_healthy(&answer(http::StatusCode::SERVICE_UNAVAILABLE, r#"{"health":"true"}"#)));
+    assert!(!says_healthy(&answer(http::StatusCode::OK, r#"{"health":"false","reason":"RAFT NO LEADER"}"#)));
+    assert!(!says_healthy(&answer(http::StatusCode::OK, "")));
 }
 
 #[tokio::test]

@@ -9,9 +9,11 @@ use quorate_dns::instance::parse_address;
 use quorate_go_compat::{duration_text, io_text};
 use quorate_net::client::http1;
 
-use crate::transport::{Stream, Tls, TlsFiles};
 use quorate_cli_common::child::{self, LastLine};
 use quorate_cli_common::failure::Failure;
+use quorate_net::client::tls::{Tls, TlsFiles};
+use quorate_net::socket::Socket;
+use quorate_net::tls::{Stream, handshake_text};
 
 /// A way to find out whether an instance works.
 pub(super) enum Check {
@@ -100,16 +102,17 @@ async fn within(
     }
 }
 
-async fn connect(host: &str, port: u16) -> Result<Stream, String> {
-    let stream = quorate_dns::connect((host, port)).await.map_err(|error| io_text::reason(&error))?;
-    Ok(Box::new(stream))
+async fn connect(host: &str, port: u16) -> Result<Socket, String> {
+    quorate_dns::connect((host, port)).await.map(Socket::Tcp).map_err(|error| io_text::reason(&error))
 }
 
 async fn get(url: &Uri, host: &str, port: u16, tls: Option<&Tls>) -> Result<(), String> {
-    let mut stream = connect(host, port).await?;
-    if let Some(tls) = tls {
-        stream = tls.protect(stream, host).await?;
-    }
+    let socket = connect(host, port).await?;
+    let refused = |error| format!("authentication handshake failed: {}", handshake_text(&error));
+    let stream = match tls {
+        Some(tls) => tls.handshake(socket, host).await.map_err(refused)?,
+        None => Stream::Plain(socket),
+    };
 
     let request =
         Request::get(url.query().map_or_else(|| url.path().to_owned(), |query| format!("{}?{query}", url.path())))

@@ -11,7 +11,9 @@ use crate::grpc_proxy::{Proxy, passes};
 use bytes::{Buf, Bytes, BytesMut};
 use futures::StreamExt;
 use http::{HeaderMap, HeaderValue};
-use quorate_net::client::remote::{Conversation, WATCH_WINDOW_BYTES};
+use quorate_net::client::balancer::StreamingCall;
+use quorate_net::client::http2::WATCH_WINDOW_BYTES;
+use quorate_net::client::watch_cursor::WatchCursor;
 use quorate_net::grpc::body::{Chunk, ChunkStream};
 use quorate_net::grpc::failure::{INVALID_AUTH_TOKEN, TOO_MANY_REQUESTS};
 use quorate_net::grpc::request::{FRAME_HEAD_BYTES, announced, framed};
@@ -111,7 +113,7 @@ pub(super) enum Heard {
 
 /// The call at a member, and what has arrived of its responses.
 struct Upstream {
-    call: Conversation<ChunkStream>,
+    call: StreamingCall<ChunkStream>,
     arrived: BytesMut,
     failure: Option<Status>,
     held: Option<MemoryPermit>,
@@ -195,8 +197,7 @@ fn no_watch() -> Status {
 pub(super) struct Source {
     proxy: Arc<Proxy>,
     pub(super) terms: Arc<Terms>,
-    /// The next revision to hear of; 0: whatever comes next.
-    next: i64,
+    cursor: WatchCursor,
     is_created: bool,
     /// Whether everything that had happened when the last response was made has been heard.
     pub(super) is_in_sync: bool,
@@ -234,7 +235,7 @@ impl Source {
         Self {
             proxy,
             terms,
-            next: start_revision,
+            cursor: WatchCursor::at(start_revision),
             is_created: false,
             is_in_sync: false,
             connection: None,
@@ -246,7 +247,7 @@ impl Source {
 
     /// The revision up to which everything was heard.
     pub(super) fn position(&self) -> i64 {
-        self.next - 1
+        self.cursor.start_revision() - 1
     }
 
     /// Asks how far the watch is; the answer comes once it has told everything.
@@ -318,7 +319,7 @@ impl Source {
             }
 
             if !passage.is_fragment {
-                self.next = self.next.max(passage.last_event_revision + 1);
+                self.cursor.record_delivered(passage.last_event_revision);
                 self.is_in_sync = passage.last_event_revision == passage.header_revision;
                 return Ok(());
             }
@@ -327,7 +328,7 @@ impl Source {
 
     /// Ends the call at the member. The next one begins with the revision of the [`Heard::Large`] that was not relayed.
     pub(super) fn hang_up_before(&mut self, first: i64) {
-        (self.connection, self.next, self.is_in_sync) = (None, first, false);
+        (self.connection, self.cursor, self.is_in_sync) = (None, WatchCursor::at(first), false);
     }
 
     /// Makes `client` pay for what this watch holds from now on.
@@ -349,10 +350,13 @@ impl Source {
     }
 
     async fn connect(&mut self) -> Result<(), Status> {
-        let create = WatchCreateRequest { start_revision: self.next, ..self.terms.request.clone() };
+        let create = WatchCreateRequest { start_revision: self.cursor.start_revision(), ..self.terms.request.clone() };
         let request = framed(&WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
-        let call =
-            self.proxy.remote.converse_with(Method::Watch, &self.terms.metadata, request, CallResponse::chunks).await?;
+        let call = self
+            .proxy
+            .balancer
+            .open_stream_with(Method::Watch, &self.terms.metadata, request, CallResponse::chunks)
+            .await?;
         self.connection = Some(Upstream { call, arrived: BytesMut::new(), failure: None, held: None });
         Ok(())
     }
@@ -388,26 +392,23 @@ impl Source {
         };
         let part = Part { body, response };
         let response = &part.response;
+        self.cursor.record(response);
+
         if response.canceled {
             return Heard::Over(part);
         }
         if response.created {
             // Where nothing is left to catch up with, the store's revision is where the watch is.
-            self.is_in_sync = self.next == 0 || self.next == revision + 1;
-            if self.next == 0 {
-                self.next = revision + 1;
-            }
+            self.is_in_sync = self.position() == revision;
             return if std::mem::replace(&mut self.is_created, true) { Heard::Nothing } else { Heard::Created(part) };
         }
         if response.events.is_empty() {
-            self.next = self.next.max(revision + 1);
             self.is_in_sync = true;
             let was_asked_for = response.watch_id == ALL_WATCHERS;
             return Heard::Progress { part, was_asked_for };
         }
         let revisions = || response.events.iter().filter_map(event_revision);
         let (first, last) = (revisions().min().unwrap_or(0), revisions().max().unwrap_or(0));
-        self.next = self.next.max(last + 1);
         self.is_in_sync = last == revision;
         Heard::Events { part, first, last }
     }

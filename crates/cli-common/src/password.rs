@@ -5,8 +5,8 @@
 use std::io::{BufRead, IsTerminal, Read};
 use std::process::{Child, Command, Stdio};
 
-use quorate_cli_common::failure::Failure;
-use quorate_cli_common::print::write_out;
+use crate::failure::Failure;
+use crate::print::write_out;
 use quorate_go_compat::word;
 
 /// Shows a prompt and reads a line.
@@ -42,7 +42,7 @@ fn read_line() -> Result<Vec<u8>, Failure> {
 ///
 /// # Errors
 /// An empty line, two different answers, or as [`ask`].
-pub(crate) fn ask_new(user: &str) -> Result<String, Failure> {
+pub fn ask_new(user: &str) -> Result<String, Failure> {
     let password = ask(&format!("Password of {user}: "))?;
     if password.is_empty() {
         return Err(Failure::arguments("empty password"));

@@ -4,11 +4,10 @@
 
 use std::error::Error;
 
-use quorate_net::grpc::response::ResponseError;
-use quorate_net::grpc::status::{Code, Status};
+use crate::grpc::response::ResponseError;
+use crate::grpc::status::{Code, Status};
 
-use crate::transport::DialError;
-use quorate_cli_common::failure::CallError;
+use super::dial::DialError;
 
 /// The text for a call that got no response at all.
 const NO_RESPONSE: &str = "transport error";
@@ -17,7 +16,7 @@ const NO_STATUS: &str = "the stream ended without a status";
 
 /// Why a call failed.
 #[derive(Debug)]
-pub enum Fault {
+pub enum ChannelError {
     /// The server sent this status, or a response that cannot be read. The connection is still good.
     Status(Status),
     /// The connection was closed, and could not be opened again.
@@ -30,14 +29,25 @@ pub enum Fault {
     NoStatus,
 }
 
-impl Fault {
+impl ChannelError {
     /// Returns whether the error is the transport's, and not the server's.
-    pub(super) fn is_of_transport(&self) -> bool {
+    pub fn is_transport_error(&self) -> bool {
         !matches!(self, Self::Status(_))
+    }
+
+    /// Returns the status as `ctl` reports it. Every error of the transport is `Unavailable`, so that `ctl` tries the next member.
+    pub fn into_retryable_status(self) -> Status {
+        let reason = match self {
+            Self::Status(status) => return status,
+            Self::Dial(_) | Self::Request(_) => NO_RESPONSE.to_owned(),
+            Self::Response(error) => error.to_string(),
+            Self::NoStatus => NO_STATUS.to_owned(),
+        };
+        Status::new(Code::Unavailable, format!("error reading from server: {reason}"))
     }
 }
 
-impl From<ResponseError> for Fault {
+impl From<ResponseError> for ChannelError {
     fn from(error: ResponseError) -> Self {
         match error {
             ResponseError::Status(status) => Self::Status(status),
@@ -47,29 +57,16 @@ impl From<ResponseError> for Fault {
     }
 }
 
-/// For `ctl`, every fault of the transport is `Unavailable`, so that it asks the next member.
-impl From<Fault> for CallError {
-    fn from(fault: Fault) -> Self {
-        let reason = match fault {
-            Fault::Status(status) => return status.into(),
-            Fault::Dial(_) | Fault::Request(_) => NO_RESPONSE.to_owned(),
-            Fault::Response(error) => error.to_string(),
-            Fault::NoStatus => NO_STATUS.to_owned(),
-        };
-        Self { code: Code::Unavailable, message: format!("error reading from server: {reason}") }
-    }
-}
-
 /// `bench` counts failures by their texts, so these name the first cause. It pauses only after `Unavailable`.
-impl From<Fault> for Status {
-    fn from(fault: Fault) -> Self {
-        let (code, text, error) = match fault {
-            Fault::Status(status) => return status,
-            Fault::Dial(DialError(reason)) => return Self::new(Code::Unavailable, reason),
-            Fault::NoStatus => return Self::new(Code::Unavailable, NO_STATUS),
-            Fault::Request(error) if error.is_canceled() => (Code::Canceled, error.to_string(), error),
-            Fault::Request(error) => (Code::Unknown, NO_RESPONSE.to_owned(), error),
-            Fault::Response(error) => (Code::Unknown, error.to_string(), error),
+impl From<ChannelError> for Status {
+    fn from(error: ChannelError) -> Self {
+        let (code, text, error) = match error {
+            ChannelError::Status(status) => return status,
+            ChannelError::Dial(error) => return Self::new(Code::Unavailable, error.to_string()),
+            ChannelError::NoStatus => return Self::new(Code::Unavailable, NO_STATUS),
+            ChannelError::Request(error) if error.is_canceled() => (Code::Canceled, error.to_string(), error),
+            ChannelError::Request(error) => (Code::Unknown, NO_RESPONSE.to_owned(), error),
+            ChannelError::Response(error) => (Code::Unknown, error.to_string(), error),
         };
         let cause = first_cause(&error);
         Self::new(code, if text.contains(&cause) { text } else { format!("{text}: {cause}") })

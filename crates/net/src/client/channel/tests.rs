@@ -2,16 +2,19 @@
 
 use std::io;
 
+use crate::grpc::status::{Code, Status, ok_trailers};
+use futures::channel::mpsc;
 use http::header::CONTENT_TYPE;
+use http_body::Frame;
+use http_body_util::{BodyExt, StreamBody};
 use hyper::server::conn::http2::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use quorate_net::grpc::status::{Code, Status, ok_trailers};
 use tokio::net::TcpListener;
 use tokio::task::{JoinHandle, yield_now};
 
 use super::*;
-use quorate_cli_common::failure::CallError;
+use crate::client::http2::stream_body;
 
 const BYTES_MAX: usize = 8;
 const MESSAGE: &[u8] = b"\0\0\0\0\x02\x08\x07";
@@ -47,15 +50,17 @@ async fn serve(listener: &TcpListener, script: Script) -> JoinHandle<hyper::Resu
 async fn connected(script: Script) -> (Channel, TcpListener, JoinHandle<hyper::Result<()>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let target = Target::read(&listener.local_addr().unwrap().to_string()).unwrap();
-    let (channel, server) = tokio::join!(Channel::connect(&target, None, None), serve(&listener, script));
-    (channel.unwrap(), listener, server)
+    let channel = Channel::new(target, String::new(), ChannelSettings::for_tool(None, Duration::ZERO, None));
+    let (sender, server) = tokio::join!(channel.connect(), serve(&listener, script));
+    sender.unwrap();
+    (channel, listener, server)
 }
 
-async fn call(channel: &Channel) -> Result<Bytes, Fault> {
+async fn call(channel: &Channel) -> Result<Bytes, ChannelError> {
     channel.unary(Method::Put, HeaderMap::new(), framed(&()), BYTES_MAX).await
 }
 
-async fn fault_of(script: Script) -> Fault {
+async fn error_of(script: Script) -> ChannelError {
     call(&connected(script).await.0).await.unwrap_err()
 }
 
@@ -92,30 +97,30 @@ async fn a_bad_response_leaves_the_connection_in_use() {
         (|_| answer(502, b"<html>", None), Code::Unavailable, "HTTP status 502 Bad Gateway"),
     ];
     for (script, code, text) in cases {
-        let fault = fault_of(script).await;
-        assert!(!fault.is_of_transport(), "{fault:?}");
-        let error = CallError::from(fault);
+        let fault = error_of(script).await;
+        assert!(!fault.is_transport_error(), "{fault:?}");
+        let error = fault.into_retryable_status();
         assert!(error.code == code && error.message.contains(text), "{error:?} for {text}");
     }
 }
 
 /// etcd ends its streams so when it stops. A watch must then go on at another member.
 #[tokio::test]
-async fn an_end_without_a_status_is_a_fault_of_the_transport() {
-    let fault = fault_of(|_| answer(200, MESSAGE, None)).await;
-    assert!(fault.is_of_transport());
-    assert_eq!(CallError::from(fault).code, Code::Unavailable);
+async fn an_end_without_a_status_is_a_transport_error() {
+    let fault = error_of(|_| answer(200, MESSAGE, None)).await;
+    assert!(fault.is_transport_error());
+    assert_eq!(fault.into_retryable_status().code, Code::Unavailable);
 }
 
 #[tokio::test]
-async fn a_reset_is_a_fault_of_the_transport() {
+async fn a_reset_is_a_transport_error() {
     let reset: Script = |_| Err(io::Error::other("reset"));
-    let fault = fault_of(reset).await;
-    assert!(fault.is_of_transport());
-    let text = "rpc error: code = Unavailable desc = error reading from server: transport error";
-    assert_eq!(CallError::from(fault).to_string(), text);
+    let fault = error_of(reset).await;
+    assert!(fault.is_transport_error());
+    let text = "error reading from server: transport error";
+    assert_eq!(fault.into_retryable_status(), Status::new(Code::Unavailable, text));
 
-    let status = Status::from(fault_of(reset).await);
+    let status = Status::from(error_of(reset).await);
     assert_eq!(status.code, Code::Unknown);
     assert!(status.message.starts_with("transport error: stream error received"), "{status}");
 }
@@ -133,7 +138,7 @@ async fn a_stream_carries_its_messages_until_the_connection_breaks() {
     }
 
     server.abort();
-    let error = CallError::from(replies.next::<u64>().await.unwrap_err());
+    let error = replies.next::<u64>().await.unwrap_err().into_retryable_status();
     assert_eq!(error.code, Code::Unavailable);
     assert_eq!(error.message, "error reading from server: error reading a body from connection");
 }

@@ -1,6 +1,6 @@
 //! Maps each request to its gRPC method, and says whether it may be retried.
 //!
-//! Invariant: a request that is not idempotent is [`Repeat::Never`]. A lease grant is the exception, since a surplus
+//! Invariant: a request that is not idempotent is [`Retry::Never`]. A lease grant is the exception, since a surplus
 //! lease expires by itself.
 
 use quorate_proto::Message;
@@ -9,9 +9,14 @@ use quorate_proto::etcdserverpb::request_op::Request::RequestRange;
 use quorate_proto::method::Method;
 use quorate_proto::quoratepb::{self as own, BackupRequest, BackupResponse, RevisionAnswer, RevisionQuestion};
 
+/// The metadata key under which etcd looks for a token.
+pub const TOKEN_KEY: &str = "token";
+/// The server's error for a login while authentication is off.
+pub const AUTH_IS_OFF: &str = "etcdserver: authentication is not enabled";
+
 /// Whether a request may be sent again when the connection broke under it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Repeat {
+pub enum Retry {
     /// The request only reads, or repeating it does no harm. The list is that of etcd's client.
     UntilDeadline,
     /// The request is not repeated, because it may have taken effect.
@@ -35,18 +40,18 @@ pub trait Call: Message + Clone {
     /// The method that takes it.
     const METHOD: Method;
     /// Whether it may be sent again.
-    const REPEAT: Repeat;
+    const RETRY: Retry;
 
     /// Whether it is of use to ask a member without a leader.
     fn leader(&self) -> Leader;
 }
 
 macro_rules! calls {
-    ($($request:ty => $reply:ty: $method:ident, $repeat:ident $(, $leader:expr)?;)*) => {$(
+    ($($request:ty => $reply:ty: $method:ident, $retry:ident $(, $leader:expr)?;)*) => {$(
         impl Call for $request {
             type Reply = $reply;
             const METHOD: Method = Method::$method;
-            const REPEAT: Repeat = Repeat::$repeat;
+            const RETRY: Retry = Retry::$retry;
 
             fn leader(&self) -> Leader {
                 let of_request: &[fn(&Self) -> Leader] = &[$($leader)?];

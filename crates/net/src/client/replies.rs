@@ -2,16 +2,16 @@
 
 use std::fmt;
 
+use crate::grpc::head::is_grpc;
+use crate::grpc::response::{CallResponse, Messages, ResponseError};
+use crate::grpc::status::{Code, GRPC_STATUS, Status};
 use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{Response, StatusCode};
 use hyper::body::Incoming;
-use quorate_net::grpc::head::is_grpc;
-use quorate_net::grpc::response::{CallResponse, Messages, ResponseError};
-use quorate_net::grpc::status::{Code, GRPC_STATUS, Status};
 use quorate_proto::Message;
 
-use super::fault::Fault;
+use super::channel_error::ChannelError;
 
 /// gRPC's error for a stream that ends inside a message.
 const TRUNCATED: &str = "unexpected EOF";
@@ -21,27 +21,27 @@ pub struct Replies(Messages);
 
 impl Replies {
     /// Checks the headers of a response. Each reply may be `bytes_max` long.
-    pub(super) fn of(response: Response<Incoming>, bytes_max: usize) -> Result<Self, Fault> {
+    pub(super) fn of(response: Response<Incoming>, bytes_max: usize) -> Result<Self, ChannelError> {
         let is_page = response.status() != StatusCode::OK
             || response.headers().get(CONTENT_TYPE).is_some_and(|name| !is_grpc(name.as_bytes()));
         if is_page && !response.headers().contains_key(GRPC_STATUS) {
-            return Err(Fault::Status(status_of_page(response.status())));
+            return Err(ChannelError::Status(status_of_page(response.status())));
         }
-        Ok(Self(CallResponse::new(response).map_err(Fault::Status)?.messages(bytes_max)))
+        Ok(Self(CallResponse::new(response).map_err(ChannelError::Status)?.messages(bytes_max)))
     }
 
     /// Returns the next reply, or `None` if the call has ended in success. No reply is lost if the future is dropped.
-    pub async fn next<Reply: Message + Default>(&mut self) -> Result<Option<Reply>, Fault> {
+    pub async fn next<Reply: Message + Default>(&mut self) -> Result<Option<Reply>, ChannelError> {
         match self.0.read().await {
             // A proxy that loses its member inside a message may still send trailers. The stream broke all the same.
-            Err(ResponseError::Status(status)) if status.message == TRUNCATED => Err(Fault::NoStatus),
-            read => read?.map(decode).transpose().map_err(Fault::Status),
+            Err(ResponseError::Status(status)) if status.message == TRUNCATED => Err(ChannelError::NoStatus),
+            read => read?.map(decode).transpose().map_err(ChannelError::Status),
         }
     }
 
     /// Returns the encoded reply of a unary call, once the call has ended in success.
-    pub(super) async fn only(mut self) -> Result<Bytes, Fault> {
-        let missing = || Fault::Status(Status::new(Code::Internal, "Missing response message."));
+    pub(super) async fn only(mut self) -> Result<Bytes, ChannelError> {
+        let missing = || ChannelError::Status(Status::new(Code::Internal, "Missing response message."));
         let reply = self.0.read().await?.ok_or_else(missing)?;
         while self.0.read().await?.is_some() {}
         Ok(reply)

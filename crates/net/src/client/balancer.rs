@@ -1,0 +1,258 @@
+//! The gRPC client of a service, such as the proxy. It chooses the server for each call by round robin, and tries the next
+//! server after a failure.
+//!
+//! Invariant: a request that a server may have received is sent again only if its caller declares that harmless.
+
+use super::channel::{Channel, ChannelSettings};
+use super::failover::connect_first;
+use super::http2::{
+    Pings, RequestBody, STREAM_WINDOW_BYTES, WATCH_WINDOW_BYTES, Windows, framed_stream_body, message_body,
+};
+use super::target::Target;
+use super::tls::Tls;
+use crate::grpc::request::framed;
+use crate::grpc::response::{CallResponse, Messages};
+use crate::grpc::status::{Code, Status};
+use bytes::Bytes;
+use http::header::HeaderMap;
+use parking_lot::Mutex;
+use quorate_go_compat::urls::Address;
+use quorate_proto::Message;
+use quorate_proto::method::Method;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// For this long after a failure, a server is tried last.
+const BACKOFF: Duration = Duration::from_secs(1);
+const NO_ENDPOINT: &str = "there is no endpoint";
+
+/// How the connections to the servers are opened and kept.
+pub struct BalancerSettings {
+    /// It is used for the addresses whose scheme asks for TLS.
+    pub tls: Tls,
+    /// The limit for one attempt to connect.
+    pub dial_timeout: Duration,
+    /// The interval and the timeout of keepalive pings, or `None` for no pings.
+    pub keep_alive: Option<(Duration, Duration)>,
+    /// Whether a connection without calls is pinged, too.
+    pub pings_idle: bool,
+}
+
+/// Why no server could be reached.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Unreachable {
+    /// The message of the last failure.
+    pub reason: String,
+    /// Whether every TLS handshake was refused, so that a retry will not help.
+    pub is_refusal: bool,
+}
+
+/// A bidirectional streaming call. It stays open until it is dropped.
+pub struct StreamingCall<Answers = Messages> {
+    /// Sends framed messages to the server.
+    pub requests: mpsc::Sender<Bytes>,
+    pub answers: Answers,
+}
+
+/// How many messages of a streaming call may wait to be sent.
+const REQUESTS_MAX: usize = 16;
+
+/// Whether a request may be sent to another server although the first server may have received it.
+#[derive(Clone, Debug)]
+pub enum Resend {
+    Never,
+    /// The request changes nothing. Holds its framed message for the retry.
+    Harmless(Bytes),
+}
+
+/// The connections to one server.
+#[derive(Clone)]
+struct Server {
+    address: Address,
+    calls: Channel,
+    /// A member closes a connection on which too many responses wait. Watches resume after that, but writes and locks would fail.
+    streams: Channel,
+}
+
+impl Server {
+    fn new(address: Address, settings: &BalancerSettings) -> Self {
+        let pings = |(interval, timeout)| Pings { interval, timeout, while_idle: settings.pings_idle };
+        let channel = |stream_window_bytes| {
+            let settings = ChannelSettings {
+                tls: address.is_encrypted().then(|| settings.tls.clone()),
+                dial_timeout: settings.dial_timeout,
+                pings: settings.keep_alive.map(pings),
+                windows: Windows::per_stream(stream_window_bytes),
+                detects_dead_server: true,
+            };
+            Channel::new(Target::from(&address), address.to_string(), settings)
+        };
+        Self { calls: channel(STREAM_WINDOW_BYTES), streams: channel(WATCH_WINDOW_BYTES), address }
+    }
+}
+
+/// A cluster, reached through any of its endpoints.
+pub struct Balancer {
+    settings: BalancerSettings,
+    endpoints: Mutex<Vec<Server>>,
+    /// Counts the calls, to choose the server that is tried first.
+    turn: AtomicUsize,
+    /// The largest response message that [`Self::call`] and [`Self::open_stream`] accept.
+    answer_bytes_max: usize,
+}
+
+impl Balancer {
+    /// Creates the client without connecting. `answer_bytes_max` limits the size of each response message.
+    pub fn new(settings: BalancerSettings, endpoints: Vec<Address>, answer_bytes_max: usize) -> Self {
+        let endpoints = endpoints.into_iter().map(|address| Server::new(address, &settings)).collect();
+        Self { settings, endpoints: Mutex::new(endpoints), turn: AtomicUsize::new(0), answer_bytes_max }
+    }
+
+    /// The endpoints, as URLs.
+    pub fn endpoints(&self) -> Vec<String> {
+        self.endpoints.lock().iter().map(|server| server.address.to_string()).collect()
+    }
+
+    /// Replaces the list of endpoints, and keeps the connections to those that remain. Returns whether the list
+    /// changed.
+    pub fn set_endpoints(&self, addresses: Vec<Address>) -> bool {
+        let mut endpoints = self.endpoints.lock();
+        let is_known = |address: &Address| endpoints.iter().any(|server| server.address == *address);
+        if addresses.len() == endpoints.len() && addresses.iter().all(is_known) {
+            return false;
+        }
+        let kept = |address: Address| {
+            let known = endpoints.iter().find(|server| server.address == address).cloned();
+            known.unwrap_or_else(|| Server::new(address, &self.settings))
+        };
+        let new = addresses.into_iter().map(kept).collect();
+        *endpoints = new;
+        true
+    }
+
+    /// Returns the channels in the order in which to try them: connected ones first, and recently failed ones last.
+    /// Opens missing connections in the background.
+    fn ordered_channels(&self, is_stream: bool) -> Vec<Channel> {
+        let chosen = |server: &Server| if is_stream { server.streams.clone() } else { server.calls.clone() };
+        let mut channels: Vec<Channel> = self.endpoints.lock().iter().map(chosen).collect();
+        if channels.len() > 1 {
+            let first = self.turn.fetch_add(1, Ordering::Relaxed) % channels.len();
+            channels.rotate_left(first);
+
+            let is_due = |channel: &&Channel| channel.connected().is_none() && !channel.has_failed_within(BACKOFF);
+            for channel in channels.iter().filter(is_due).cloned() {
+                // The channel logs a failure, and a later call tries again.
+                tokio::spawn(async move { channel.connect().await.map(drop) });
+            }
+            channels.sort_by_key(|channel| (channel.has_failed_within(BACKOFF), channel.connected().is_none()));
+        }
+        channels
+    }
+
+    /// Connects to any server.
+    pub async fn connect(&self) -> Result<(), Unreachable> {
+        connect_any(&self.ordered_channels(false)).await
+    }
+
+    /// Sends a request to the first endpoint that accepts it. Adds the headers that gRPC requires to `metadata`.
+    pub async fn send(
+        &self,
+        method: Method,
+        metadata: &HeaderMap,
+        mut body: RequestBody,
+        resend: Resend,
+    ) -> Result<CallResponse, Status> {
+        let unavailable = |reason| Status::new(Code::Unavailable, format!("no endpoint can be reached: {reason}"));
+        let mut channels = self.ordered_channels(matches!(method, Method::Watch | Method::Observe));
+        if channels.len() > 1 && channels[0].connected().is_none() {
+            connect_any(&channels).await.map_err(|unreachable| unavailable(unreachable.reason))?;
+            channels.sort_by_key(|channel| channel.connected().is_none());
+        }
+
+        let mut last = NO_ENDPOINT.to_owned();
+        for channel in channels {
+            let mut sender = match channel.connect().await {
+                Ok(sender) => sender,
+                Err(error) => {
+                    last = channel.describe(&error);
+                    continue;
+                }
+            };
+
+            let request = channel.request(method, metadata.clone(), body);
+            let mut failure = match sender.try_send_request(request).await {
+                Ok(response) => {
+                    let answer = CallResponse::new(response);
+                    if let Err(status) = &answer
+                        && status.code == Code::Unavailable
+                    {
+                        channel.record_failure(&status.message);
+                    }
+                    return answer;
+                }
+                Err(failure) => failure,
+            };
+            last = failure.error().to_string();
+            channel.record_failure(&last);
+            body = match (failure.take_message(), &resend) {
+                (Some(unsent), _) => unsent.into_body(),
+                (None, Resend::Harmless(message)) => message_body(message.clone()),
+                (None, Resend::Never) => {
+                    let text = format!("the connection to {} was lost: {last}", channel.label());
+                    return Err(Status::new(Code::Unavailable, text));
+                }
+            };
+        }
+        Err(unavailable(last))
+    }
+
+    /// Starts a bidirectional streaming call, and sends the framed message `first`.
+    pub async fn open_stream(
+        &self,
+        method: Method,
+        metadata: &HeaderMap,
+        first: Bytes,
+    ) -> Result<StreamingCall, Status> {
+        self.open_stream_with(method, metadata, first, CallResponse::messages).await
+    }
+
+    /// Works like [`Self::open_stream`]. `read` gets the response and the size of the largest message.
+    pub async fn open_stream_with<Answers>(
+        &self,
+        method: Method,
+        metadata: &HeaderMap,
+        first: Bytes,
+        read: fn(CallResponse, usize) -> Answers,
+    ) -> Result<StreamingCall<Answers>, Status> {
+        let (requests, mut sent) = mpsc::channel(REQUESTS_MAX);
+        requests.try_send(first).expect("there is room for one");
+        let body = framed_stream_body(futures::stream::poll_fn(move |cx| sent.poll_recv(cx)));
+        let answer = self.send(method, metadata, body, Resend::Never).await?;
+        Ok(StreamingCall { requests, answers: read(answer, self.answer_bytes_max) })
+    }
+
+    /// Makes a unary call and decodes its response. Fails after `timeout`.
+    pub async fn call<Q: Message, A: Message + Default>(
+        &self,
+        method: Method,
+        metadata: &HeaderMap,
+        request: &Q,
+        timeout: Duration,
+    ) -> Result<A, Status> {
+        let asking = async {
+            let answer = self.send(method, metadata, message_body(framed(request)), Resend::Never).await?;
+            answer.only(self.answer_bytes_max).await
+        };
+        let late = |_| Status::new(Code::DeadlineExceeded, "no answer in time");
+        let answer = tokio::time::timeout(timeout, asking).await.map_err(late)??;
+        A::decode(answer).map_err(|error| Status::new(Code::Internal, format!("the answer is no message: {error}")))
+    }
+}
+
+/// Tries all channels at once, until one has connected.
+async fn connect_any(channels: &[Channel]) -> Result<(), Unreachable> {
+    let Err(errors) = connect_first(channels, Duration::ZERO).await else { return Ok(()) };
+    let reason = errors.last().map_or_else(|| NO_ENDPOINT.to_owned(), |(at, error)| channels[*at].describe(error));
+    Err(Unreachable { reason, is_refusal: errors.iter().all(|(_, error)| error.is_tls_refusal()) })
+}

@@ -1,0 +1,227 @@
+//! A gRPC connection to one server. It is opened on first use, and again when a call finds it closed.
+//!
+//! Invariant: a channel sends each request at most once. Its callers decide what is retried.
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use http::header::{HeaderMap, HeaderValue, USER_AGENT};
+use http::uri::PathAndQuery;
+use http::{Request, Response, Uri};
+use hyper::body::Incoming;
+use parking_lot::Mutex;
+use quorate_proto::method::Method;
+use tokio::time::timeout;
+
+use super::channel_error::{ChannelError, first_cause};
+use super::connect::{CONNECT_TIMEOUT, settle};
+use super::dial::{DialError, Proxy, open_socket, socket_error, start_tls};
+use super::greeting::Greeted;
+use super::http2::{self, Pings, RequestBody, Sender, Windows, call_request, message_body};
+use super::replies::Replies;
+use super::target::{NO_HOST, Target};
+use super::tls::Tls;
+use crate::grpc::request::framed;
+
+/// With smaller windows, a server that answers many small calls closes a tool's connection.
+const TOOL_WINDOWS: Windows = Windows { stream_bytes: 16 << 20, connection_bytes: 16 << 20 };
+
+/// How a channel opens and keeps its connection.
+#[derive(Clone, Debug)]
+pub struct ChannelSettings {
+    pub tls: Option<Tls>,
+    /// The limit for one attempt to connect.
+    pub dial_timeout: Duration,
+    pub pings: Option<Pings>,
+    pub windows: Windows,
+    /// Whether the channel detects a dead server by itself, with TCP's timeouts and with a first call. A service needs this,
+    /// since its calls may have no deadline. A tool leaves the limits to its user's flags.
+    pub detects_dead_server: bool,
+}
+
+impl ChannelSettings {
+    /// Returns the settings of a command-line tool. A `dial_timeout` of zero means no limit, as in etcdctl.
+    pub fn for_tool(tls: Option<Tls>, dial_timeout: Duration, pings: Option<Pings>) -> Self {
+        let dial_timeout = if dial_timeout.is_zero() { Duration::MAX } else { dial_timeout };
+        Self { tls, dial_timeout, pings, windows: TOOL_WINDOWS, detects_dead_server: false }
+    }
+}
+
+/// A connection to one server. Clones share it.
+#[derive(Clone, Debug)]
+pub struct Channel(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    target: Target,
+    /// The server's name in the log.
+    label: String,
+    settings: ChannelSettings,
+    origin: Uri,
+    state: Mutex<State>,
+    /// Held by the caller that connects, so that the others wait and share its result.
+    connecting: tokio::sync::Mutex<()>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    sender: Option<Sender>,
+    /// The time and the error of the latest failure. A new connection clears it.
+    failure: Option<(Instant, DialError)>,
+}
+
+impl Channel {
+    /// Creates the channel without connecting. `label` names the server in the log.
+    pub fn new(target: Target, label: String, settings: ChannelSettings) -> Self {
+        let origin = origin(&target, if settings.tls.is_some() { "https" } else { "http" });
+        let (state, connecting) = (Mutex::default(), tokio::sync::Mutex::default());
+        Self(Arc::new(Shared { target, label, settings, origin, state, connecting }))
+    }
+
+    /// Sends one framed request, and returns its encoded reply of at most `bytes_max`.
+    pub async fn unary(
+        &self,
+        method: Method,
+        metadata: HeaderMap,
+        framed: Bytes,
+        bytes_max: usize,
+    ) -> Result<Bytes, ChannelError> {
+        self.open(method, metadata, message_body(framed), bytes_max).await?.only().await
+    }
+
+    /// Starts a call, and waits for the headers of its response. Each reply may be `bytes_max` long.
+    pub async fn open(
+        &self,
+        method: Method,
+        metadata: HeaderMap,
+        body: RequestBody,
+        bytes_max: usize,
+    ) -> Result<Replies, ChannelError> {
+        let response = self.send(self.request(method, metadata, body)).await?;
+        Replies::of(response, bytes_max)
+    }
+
+    /// Requests a page over the connection of the calls.
+    pub async fn get(&self, path: &'static str) -> Result<Response<Incoming>, ChannelError> {
+        let mut request = Request::new(message_body(Bytes::new()));
+        *request.uri_mut() = self.uri(path);
+        self.send(request).await
+    }
+
+    /// Builds the request of a call. Adds the headers that gRPC requires to `metadata`.
+    pub(super) fn request(&self, method: Method, metadata: HeaderMap, body: RequestBody) -> Request<RequestBody> {
+        call_request(self.uri(method.path()), metadata, body)
+    }
+
+    fn uri(&self, path: &'static str) -> Uri {
+        let mut parts = self.0.origin.clone().into_parts();
+        parts.path_and_query = Some(PathAndQuery::from_static(path));
+        Uri::from_parts(parts).expect("only the path has changed")
+    }
+
+    async fn send(&self, mut request: Request<RequestBody>) -> Result<Response<Incoming>, ChannelError> {
+        let user_agent = HeaderValue::from_static(concat!("quorate/", env!("CARGO_PKG_VERSION")));
+        request.headers_mut().insert(USER_AGENT, user_agent);
+        let mut sender = self.connect().await.map_err(ChannelError::Dial)?;
+        sender.send_request(request).await.map_err(ChannelError::Request)
+    }
+
+    /// Returns the open connection, or opens one.
+    pub async fn connect(&self) -> Result<Sender, DialError> {
+        match self.connected() {
+            Some(sender) => Ok(sender),
+            // Dialing has a large future, which would otherwise be a part of every call's.
+            None => Box::pin(self.reconnect()).await,
+        }
+    }
+
+    async fn reconnect(&self) -> Result<Sender, DialError> {
+        let Shared { target, label, settings, state, connecting, .. } = &*self.0;
+        let started = Instant::now();
+        let _connecting = connecting.lock().await;
+
+        // Another caller may have finished an attempt while this one waited.
+        if let Some(sender) = self.connected() {
+            return Ok(sender);
+        }
+        if let Some((_, error)) = state.lock().failure.as_ref().filter(|(at, _)| *at >= started) {
+            return Err(error.clone());
+        }
+
+        let result =
+            timeout(settings.dial_timeout, self.dial()).await.unwrap_or_else(|_| Err(DialError::timeout(target)));
+
+        // Only changes are logged, so that a server that stays down does not fill the log.
+        let mut state = state.lock();
+        match &result {
+            Ok(sender) => {
+                if state.failure.take().is_some() {
+                    tracing::info!(endpoint = label, "connected to an endpoint again");
+                }
+                state.sender = Some(sender.clone());
+            }
+            Err(error) => {
+                if state.failure.as_ref().is_none_or(|(_, known)| known != error) {
+                    tracing::warn!(endpoint = label, error = self.describe(error), "cannot connect to an endpoint");
+                }
+                state.failure = Some((Instant::now(), error.clone()));
+            }
+        }
+        result
+    }
+
+    async fn dial(&self) -> Result<Sender, DialError> {
+        let Shared { target, label, settings, .. } = &*self.0;
+        let limit = if settings.detects_dead_server { CONNECT_TIMEOUT } else { Duration::MAX };
+        let socket = timeout(limit, open_socket(target, Proxy::FromEnvironment)).await;
+        let socket = socket.map_err(|_| DialError::timeout(target))??;
+        if settings.detects_dead_server {
+            settle(&socket).map_err(|error| socket_error(target, &error))?;
+        }
+
+        let (stream, greeted) = Greeted::new(start_tls(socket, target, settings.tls.as_ref()).await?);
+        let sender = http2::start_with(Box::new(stream), label.clone(), settings.windows, settings.pings).await;
+        let mut sender = sender.map_err(|error| DialError::Http2(first_cause(&error)))?;
+        greeted.await.unwrap_or_else(|_| Err(DialError::Preface("EOF".to_owned())))?;
+
+        // A load balancer without a backend also greets. Only a response proves that there is a server.
+        if settings.detects_dead_server {
+            let probe = self.request(Method::HealthCheck, HeaderMap::new(), message_body(framed(&())));
+            sender.send_request(probe).await.map_err(|error| DialError::Http2(format!("no answer: {error}")))?;
+        }
+        Ok(sender)
+    }
+
+    /// Returns the connection if it is open.
+    pub(super) fn connected(&self) -> Option<Sender> {
+        self.0.state.lock().sender.as_ref().filter(|sender| !sender.is_closed()).cloned()
+    }
+
+    /// Records that a call failed for a reason that another server may not have.
+    pub(super) fn record_failure(&self, reason: &str) {
+        self.0.state.lock().failure = Some((Instant::now(), DialError::Http2(reason.to_owned())));
+    }
+
+    pub(super) fn has_failed_within(&self, period: Duration) -> bool {
+        self.0.state.lock().failure.as_ref().is_some_and(|(at, _)| at.elapsed() < period)
+    }
+
+    pub(super) fn label(&self) -> &str {
+        &self.0.label
+    }
+
+    /// Returns a service's message for an error of this channel.
+    pub(super) fn describe(&self, error: &DialError) -> String {
+        format!("dial {}: {}", self.0.label, error.reason())
+    }
+}
+
+/// Returns the scheme and authority of the requests to a target.
+fn origin(target: &Target, scheme: &'static str) -> Uri {
+    let uri = |name: &str| Uri::builder().scheme(scheme).authority(name).path_and_query("/").build();
+    uri(&target.name).or_else(|_| uri(NO_HOST)).expect("a scheme, a host and a path make a URI")
+}
