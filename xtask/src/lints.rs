@@ -81,7 +81,11 @@ fn clients() -> Result<Total> {
     build_protoc()?;
     Ok(check("clippy of the rust client", rust_client("clippy").args(CLIPPY))?
         .and(check("clippy of the recipes", recipes_of_rust("clippy").arg("--locked").args(CLIPPY))?)
-        .and(check("doc of the recipes", recipes_of_rust("doc").args(DOC).envs(STRICT_DOC))?))
+        .and(check("doc of the recipes", recipes_of_rust("doc").args(DOC).envs(STRICT_DOC))?)
+        .and(check(
+            "package of the recipes",
+            recipes_of_rust("package").args(["--locked", "--allow-dirty", "--quiet"]),
+        )?))
 }
 
 fn others(left_out: &mut LeftOut) -> Result<Total> {

@@ -15,9 +15,14 @@
 //!
 //! Begin with a [`Namespace`], which combines a client of [`etcd_client`] with a key prefix. Locks and other claims
 //! belong to a [`Session`], which reports its loss before the store can give them to another client.
-//! `docs/rust-library.md` says what each recipe guarantees, and when to use which.
+//! `docs/rust-library.md` in Quorate's repository says what each recipe guarantees.
 
 #![warn(clippy::unwrap_used)]
+
+/// Compiles the example in the README as a test.
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;
 
 mod barrier;
 mod batch;
