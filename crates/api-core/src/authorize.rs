@@ -5,7 +5,7 @@
 
 use super::Request;
 use super::authorized::{Authorized, Principal, V2_USER_PREFIX};
-use crate::auth::{ClockReading, Credentials, Identity, Standing, Unidentified, fingerprint};
+use crate::auth::{ClockReading, Credentials, Identity, RevisionPolicy, Unidentified, fingerprint};
 use quorate_member::CallError;
 use quorate_net::grpc::failure::INVALID_AUTH_TOKEN;
 use quorate_net::grpc::status::Status;
@@ -131,7 +131,8 @@ impl Request {
     pub fn keep_identity(&self) {
         if self.proven.get().is_none()
             && self.gate.handle.reader().access().auth_enabled()
-            && let Ok(Principal::User(identity @ Identity { standing: Standing::Follows, .. })) = self.identify()
+            && let Ok(Principal::User(identity @ Identity { revision_policy: RevisionPolicy::Follows, .. })) =
+                self.identify()
         {
             let _ = self.proven.set(Box::new(identity));
         }
@@ -169,9 +170,11 @@ impl Request {
             return identity.or_else(|reason| proven().ok_or(reason)).map(Principal::User);
         }
         Ok(match credentials.common_name() {
-            Some(name) => {
-                Principal::User(Identity { name: name.clone(), proven: view.revision(), standing: Standing::Follows })
-            }
+            Some(name) => Principal::User(Identity {
+                name: name.clone(),
+                proven: view.revision(),
+                revision_policy: RevisionPolicy::Follows,
+            }),
             None => Principal::Anonymous,
         })
     }

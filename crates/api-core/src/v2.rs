@@ -6,7 +6,7 @@
 use super::authorized::{Principal, V2_USER_PREFIX};
 use super::v2_record::V2Record;
 use super::{Authorized, Gate, Origin, Request};
-use crate::auth::{Identity, Standing};
+use crate::auth::{Identity, RevisionPolicy};
 use crate::v2_accounts::documents::{GUEST, ROOT, User};
 use crate::v2_accounts::{Lookup, now_ns};
 use base64::Engine;
@@ -203,7 +203,7 @@ impl V2Request {
                 self.verify(name, hash, password).await.then_some(name.as_str())?
             }
         };
-        Some(Identity { name: name.into(), proven: view.revision(), standing: Standing::Pinned })
+        Some(Identity { name: name.into(), proven: view.revision(), revision_policy: RevisionPolicy::Pinned })
     }
 }
 

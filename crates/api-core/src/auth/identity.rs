@@ -11,16 +11,17 @@ pub struct Identity {
     pub name: Arc<str>,
     /// The auth revision at which it was proven.
     pub(crate) proven: u64,
-    /// Whether it follows the user's grants by itself.
-    pub standing: Standing,
+    /// Whether the identity stays valid when the user's permissions change.
+    pub revision_policy: RevisionPolicy,
 }
 
-/// What a change of the user's grants does to an identity.
+/// The auth revision with which an identity's requests are checked after the user's permissions have changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
-    /// Nothing: the next call is judged by the new grants. So it is with simple tokens and certificates, as in etcd.
+pub enum RevisionPolicy {
+    /// The current revision, so the new permissions apply. Simple tokens and certificates work this way, as in etcd.
     Follows,
-    /// The token is old, and a new one is to be fetched. So it is with JSON Web Tokens, as in etcd.
+    /// The revision at which the token was issued, so the client must fetch a new one. JSON Web Tokens work this way, as in
+    /// etcd.
     Pinned,
 }
 
@@ -33,9 +34,9 @@ impl Identity {
     /// Whom the store is to judge, as of a view. Another password, or another user of the same name, ends it.
     pub fn caller(&self, view: &AuthView) -> Caller {
         let holds = || view.user(&self.name).is_none_or(|user| user.identity_revision() <= self.proven);
-        let auth_revision = match self.standing {
-            Standing::Follows if holds() => view.revision().max(self.proven),
-            Standing::Follows | Standing::Pinned => self.proven,
+        let auth_revision = match self.revision_policy {
+            RevisionPolicy::Follows if holds() => view.revision().max(self.proven),
+            RevisionPolicy::Follows | RevisionPolicy::Pinned => self.proven,
         };
         Caller { user: self.name.as_ref().to_owned(), auth_revision, cluster: false }
     }

@@ -21,7 +21,7 @@ mod tokens;
 
 pub use clock::ClockReading;
 pub(crate) use credentials::Credentials;
-pub use identity::{Identity, Standing};
+pub use identity::{Identity, RevisionPolicy};
 pub use jwt_key::IssueError;
 pub use passwords::{PasswordError, Passwords};
 pub use sessions::Session;

@@ -1,7 +1,7 @@
 //! Issues tokens of the configured kind, and finds the user of a token.
 
 use crate::auth::clock::ClockReading;
-use crate::auth::identity::{Identity, Standing};
+use crate::auth::identity::{Identity, RevisionPolicy};
 use crate::auth::jwt::JwtTokens;
 use crate::auth::jwt_key::IssueError;
 use crate::auth::jwt_key::JwtKey;
@@ -64,12 +64,13 @@ impl Tokens {
                     return Err(Unidentified::Ahead);
                 }
                 let session = checked.ok_or(Unidentified::Invalid)?;
-                let identity = Identity { name: session.name, proven: session.revision, standing: Standing::Follows };
+                let identity =
+                    Identity { name: session.name, proven: session.revision, revision_policy: RevisionPolicy::Follows };
                 if identity.is_current(view) { Ok(identity) } else { Err(Unidentified::Invalid) }
             }
             Self::Jwt(tokens) => {
                 let session = tokens.check(token, now).ok_or(Unidentified::Invalid)?;
-                Ok(Identity { name: session.name, proven: session.revision, standing: Standing::Pinned })
+                Ok(Identity { name: session.name, proven: session.revision, revision_policy: RevisionPolicy::Pinned })
             }
             Self::None => Err(Unidentified::Invalid),
         }
