@@ -110,7 +110,7 @@ fn no_such_member(name: &str) -> Refusal {
 
 async fn add(call: &Authorized, request: Request<Sent>) -> Result<Response<ReplyBody>, Refusal> {
     let urls = peer_urls(call, request).await?;
-    let added = cluster::add(call, urls, cluster::Standing::Voter).await;
+    let added = cluster::add(call, urls, cluster::InitialRole::Voter).await;
     let (member, _) = added.map_err(|status| refused(0, &status))?;
     Ok(line(StatusCode::CREATED, &Shown::from(member)))
 }

@@ -52,26 +52,26 @@ fn change_of(action: Action, member: Member) -> MemberChange {
 
 pub(super) async fn member_add(call: &Authorized, request: MemberAddRequest) -> Result<Bytes, Status> {
     let peer_urls = checked_urls(&request.peer_ur_ls).ok_or(MEMBER_BAD_URLS)?;
-    let standing = match (request.replaces, request.auto_promote, request.is_learner) {
-        (0, false, false) => Standing::Voter,
-        (0, false, true) => Standing::Learner,
-        (0, true, _) => Standing::Candidate,
-        (voter, ..) => Standing::Replaces(voter),
+    let role = match (request.replaces, request.auto_promote, request.is_learner) {
+        (0, false, false) => InitialRole::Voter,
+        (0, false, true) => InitialRole::Learner,
+        (0, true, _) => InitialRole::Candidate,
+        (voter, ..) => InitialRole::Replaces(voter),
     };
-    let (member, members) = add(call, peer_urls, standing).await?;
+    let (member, members) = add(call, peer_urls, role).await?;
     Ok(framed(&MemberAddResponse { header: header(call), member: Some(member), members }))
 }
 
 /// The initial role of a new member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
-    /// It has a vote at once.
+pub enum InitialRole {
+    /// A voter.
     Voter,
-    /// It learns until somebody promotes it.
+    /// A learner, until an operator promotes it.
     Learner,
-    /// It learns until it has caught up.
+    /// A learner that is promoted when it has caught up.
     Candidate,
-    /// The same, and then this voter goes.
+    /// Like `Candidate`, and this voter is removed at the promotion.
     Replaces(u64),
 }
 
@@ -79,16 +79,16 @@ pub enum Standing {
 pub async fn add(
     call: &Authorized,
     peer_urls: Vec<String>,
-    standing: Standing,
+    role: InitialRole,
 ) -> Result<(Member, Vec<Member>), Status> {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let member = Member {
         id: added_member_id(&peer_urls, since_epoch.as_secs()),
         peer_ur_ls: peer_urls,
-        is_learner: standing != Standing::Voter,
+        is_learner: role != InitialRole::Voter,
         ..Member::default()
     };
-    let replaces = if let Standing::Replaces(voter) = standing { voter } else { 0 };
+    let replaces = if let InitialRole::Replaces(voter) = role { voter } else { 0 };
     if call.gate().settings.strict_reconfig {
         Quorum(call).has_source(member.id)?;
         match replaces {
@@ -103,9 +103,9 @@ pub async fn add(
             learners_max: if replaces == 0 {
                 learners_max
             } else {
-                call.reader().cluster().membership().room_for_candidate(learners_max)
+                call.reader().cluster().membership().learners_max_for_candidate(learners_max)
             },
-            auto_promote: matches!(standing, Standing::Candidate | Standing::Replaces(_)),
+            auto_promote: matches!(role, InitialRole::Candidate | InitialRole::Replaces(_)),
             replaces,
             ..change_of(Action::Add, member.clone())
         },

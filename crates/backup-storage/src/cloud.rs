@@ -1,7 +1,7 @@
 //! Builds the client of a cloud object store from a URL and the environment.
 
-use crate::line::{CONNECT_TIMEOUT, Connector};
-use crate::{Purpose, failure};
+use crate::http_client::{CONNECT_TIMEOUT, Connector};
+use crate::{Purpose, errors};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
@@ -13,7 +13,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Returns the client of the bucket in `SCHEME://REST`, and the directory there. It reaches nobody yet.
+/// Returns the client of the bucket in `SCHEME://REST`, and the directory in that bucket. It sends no request yet.
 pub(crate) fn open(scheme: &str, rest: &str, purpose: Purpose) -> Result<(Arc<dyn ObjectStore>, Path), StorageError> {
     let refused = |reason: &str| {
         Err(StorageError::Refused(format!("{}: {reason}", quote(format!("{scheme}://{rest}").as_bytes()))))
@@ -25,7 +25,7 @@ pub(crate) fn open(scheme: &str, rest: &str, purpose: Purpose) -> Result<(Arc<dy
     if !bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:$".contains(&byte)) {
         return refused("the name of a bucket has only letters, digits, dots and hyphens");
     }
-    let root = Path::parse(directory.trim_matches('/')).map_err(|error| failure::refused("the URL", &error))?;
+    let root = Path::parse(directory.trim_matches('/')).map_err(|error| errors::refused("the URL", &error))?;
 
     // With one of two providers built in, the HTTP client does not choose by itself. An earlier caller has installed the same.
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -58,7 +58,7 @@ pub(crate) fn open(scheme: &str, rest: &str, purpose: Purpose) -> Result<(Arc<dy
         }
         _ => return refused("say s3://, gs://, az:// or file://"),
     };
-    Ok((built.map_err(|error| failure::refused(&format!("{scheme}://{bucket}"), &error))?, root))
+    Ok((built.map_err(|error| errors::refused(&format!("{scheme}://{bucket}"), &error))?, root))
 }
 
 fn amazon() -> Result<AmazonS3Builder, StorageError> {

@@ -1,11 +1,11 @@
 //! A backup destination that is a directory. `object_store` writes its files, but its listing would hide half-written ones and
 //! fail at `lost+found`.
 
-use crate::{Purpose, failure};
+use crate::{Purpose, errors};
 use bytes::Bytes;
 use object_store::local::LocalFileSystem;
-use quorate_backup::names::{NOTICES, run_of};
-use quorate_backup::storage::{Listed, SMALL_BYTES_MAX, StorageError};
+use quorate_backup::names::{NOTICES, series_id_of};
+use quorate_backup::storage::{ObjectInfo, SMALL_BYTES_MAX, StorageError};
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
@@ -25,15 +25,15 @@ impl Directory {
         if !path.starts_with('/') {
             return Err(StorageError::Refused(format!("{path}: a directory needs its whole path, from / on")));
         }
-        let names = names_in(Path::new(path)).map_err(|error| failure::of_directory(path, &error))?;
-        let is_ours = |name: &String| name == "lost+found" || name == NOTICES || run_of(name).is_some();
+        let names = names_in(Path::new(path)).map_err(|error| errors::from_io(path, &error))?;
+        let is_ours = |name: &String| name == "lost+found" || name == NOTICES || series_id_of(name).is_some();
         if purpose == Purpose::Upload && !names.is_empty() && !names.iter().any(is_ours) {
             return Err(StorageError::Refused(format!(
                 "{path}: this directory holds other things; make an empty one for backups"
             )));
         }
 
-        let store = LocalFileSystem::new_with_prefix(path).map_err(|error| failure::of_storage(path, &error))?;
+        let store = LocalFileSystem::new_with_prefix(path).map_err(|error| errors::from_object_store(path, &error))?;
         Ok((Self { root: path.into(), purpose }, store.with_fsync(true)))
     }
 
@@ -54,7 +54,7 @@ impl Directory {
     }
 
     /// The files below a directory (empty: below those of all series).
-    pub(crate) fn list(&self, directory: &str) -> Result<Vec<Listed>, StorageError> {
+    pub(crate) fn list(&self, directory: &str) -> Result<Vec<ObjectInfo>, StorageError> {
         // A destination that is gone is not an empty one.
         let all_series = names_in(&self.root).map_err(|error| self.failed("cannot list", "", &error))?;
         let mut listed = Vec::new();
@@ -62,7 +62,7 @@ impl Directory {
             self.list_into(directory, &mut listed).map_err(|error| self.failed("cannot list", directory, &error))?;
         }
 
-        for series in all_series.iter().filter(|name| directory.is_empty() && run_of(name).is_some()) {
+        for series in all_series.iter().filter(|name| directory.is_empty() && series_id_of(name).is_some()) {
             match self.list_into(series, &mut listed) {
                 // A member needs only its own cluster's series.
                 Err(error) if error.kind() == ErrorKind::PermissionDenied && self.purpose == Purpose::Upload => {}
@@ -73,13 +73,13 @@ impl Directory {
         Ok(listed)
     }
 
-    fn list_into(&self, directory: &str, listed: &mut Vec<Listed>) -> io::Result<()> {
+    fn list_into(&self, directory: &str, listed: &mut Vec<ObjectInfo>) -> io::Result<()> {
         for entry in unless_absent(names_in(&self.root.join(directory)))?.unwrap_or_default() {
             let name = format!("{directory}/{entry}");
             let Some(file) = unless_absent(fs::metadata(self.root.join(&name)))? else { continue };
             if file.is_file() {
                 let version = format!("{} {}.{}", file.ino(), file.ctime(), file.ctime_nsec());
-                listed.push(Listed { name, bytes: file.len(), version });
+                listed.push(ObjectInfo { name, bytes: file.len(), version });
             } else if KINDS.contains(&entry.as_str()) && !directory.contains('/') {
                 self.list_into(&name, listed)?;
             }
@@ -101,7 +101,7 @@ impl Directory {
     }
 
     fn failed(&self, what: &str, name: &str, error: &io::Error) -> StorageError {
-        failure::of_directory(&format!("{what} {}", self.root.join(name).display()), error)
+        errors::from_io(&format!("{what} {}", self.root.join(name).display()), error)
     }
 }
 

@@ -6,8 +6,8 @@
 
 mod cloud;
 mod directory;
-mod failure;
-mod line;
+mod errors;
+mod http_client;
 mod listing;
 
 use bytes::Bytes;
@@ -15,7 +15,7 @@ use directory::Directory;
 use futures::{StreamExt, stream};
 use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt};
-use quorate_backup::storage::{Listed, ObjectStorage, Part, SMALL_BYTES_MAX, StorageError, Upload};
+use quorate_backup::storage::{ObjectInfo, ObjectRange, ObjectStorage, SMALL_BYTES_MAX, StorageError, Upload};
 use quorate_net::thread::CONTAINED;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -23,14 +23,14 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// Objects that are fetched at the same time.
+/// The maximum number of parts that are fetched at the same time.
 const FETCHES_MAX: usize = 8;
-/// Of a large object, one request carries so much, bytes. S3 takes 10,000 parts and none below 5 MiB.
+/// The size of one part of a multipart upload. S3 takes at most 10,000 parts, and none below 5 MiB.
 const PART_BYTES: usize = 16 << 20;
 /// A listing that claims a longer object is wrong, bytes. Readers make a list of an object's parts.
 const OBJECT_BYTES_MAX: u64 = 10_000 * PART_BYTES as u64;
 /// A listing that brings no further object for so long has stalled. The retries of one page take less.
-const LISTING_STALL: Duration = Duration::from_secs(300);
+const LISTING_STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// The most memory that a listing may take, bytes. That is room for a million objects.
 const LISTING_BYTES_MAX: usize = 256 << 20;
 
@@ -39,12 +39,12 @@ const LISTING_BYTES_MAX: usize = 256 << 20;
 pub enum Purpose {
     /// A member uploads: it tries again by itself, and wants to know soon what is wrong.
     Upload,
-    /// Somebody reads, and waits until it works.
+    /// A restore or a tool reads, and retries for longer.
     Read,
 }
 
-/// The objects below a URL.
-pub struct Objects {
+/// A client for the backup destination at one URL.
+pub struct DestinationClient {
     url: String,
     purpose: Purpose,
     /// `None` after a failure. The next call opens the storage again, and so reads credentials that were replaced.
@@ -61,31 +61,32 @@ struct Session {
 struct Destination {
     store: Arc<dyn ObjectStore>,
     root: Path,
-    /// Where the objects are files.
+    /// Set if the destination is a directory.
     directory: Option<Directory>,
 }
 
-/// Opens an object store. Reaches nobody yet; of a directory it looks whether it is there.
-pub fn open(url: &str, purpose: Purpose) -> Result<Objects, StorageError> {
-    let objects = Objects::new(url, purpose);
+/// Opens a destination. It sends no request yet, but checks that a directory exists.
+pub fn open(url: &str, purpose: Purpose) -> Result<DestinationClient, StorageError> {
+    let objects = DestinationClient::new(url, purpose);
     objects.session()?;
     Ok(objects)
 }
 
-/// Runs the library's code where a panic is an error. It unwraps what it makes of settings and answers, such as a token with a newline.
-async fn contained<T: Send + 'static>(
+/// Runs the library's code, and turns a panic into an error. The library panics on some settings and responses, such as a token
+/// with a newline.
+async fn catch_panics<T: Send + 'static>(
     work: impl Future<Output = Result<T, StorageError>> + Send + 'static,
 ) -> Result<T, StorageError> {
-    // A set ends its task when it is dropped.
+    // A `JoinSet` aborts its task when it is dropped.
     let mut task: JoinSet<_> = std::iter::once(work).collect();
     let ended = task.join_next().await.expect("the set has a task");
     ended.map_err(|error| {
-        failure::refused("check the URL, the endpoint and the credentials, which the client cannot use", &error)
+        errors::refused("check the URL, the endpoint and the credentials, which the client cannot use", &error)
     })?
 }
 
-impl Objects {
-    /// An object store that each call opens if it is not open.
+impl DestinationClient {
+    /// Creates a client that opens the destination at its first call.
     pub fn new(url: &str, purpose: Purpose) -> Self {
         Self { url: url.to_owned(), purpose, session: Mutex::default() }
     }
@@ -100,9 +101,9 @@ impl Objects {
         }
 
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name(CONTAINED).enable_all().build();
-        let runtime = runtime.map_err(|error| failure::of_directory("cannot start a thread", &error))?;
+        let runtime = runtime.map_err(|error| errors::from_io("cannot start a thread", &error))?;
         let (url, purpose) = (self.url.clone(), self.purpose);
-        let destination = runtime.block_on(contained(async move { Destination::open(&url, purpose) }))?;
+        let destination = runtime.block_on(catch_panics(async move { Destination::open(&url, purpose) }))?;
         Ok(self.lock().insert(Session { runtime: Arc::new(runtime), destination: Arc::new(destination) }).clone())
     }
 
@@ -111,25 +112,25 @@ impl Objects {
         Work: Future<Output = Result<T, StorageError>> + Send + 'static,
     {
         let Session { runtime, destination } = self.session()?;
-        self.noted(runtime.block_on(contained(work(destination))))
+        self.close_on_error(runtime.block_on(catch_panics(work(destination))))
     }
 
-    fn noted<T>(&self, outcome: Result<T, StorageError>) -> Result<T, StorageError> {
+    fn close_on_error<T>(&self, outcome: Result<T, StorageError>) -> Result<T, StorageError> {
         outcome.inspect_err(|_| *self.lock() = None)
     }
 }
 
-impl ObjectStorage for Objects {
+impl ObjectStorage for DestinationClient {
     fn put(&self, name: &str, bytes: Bytes) -> Result<(), StorageError> {
         let name = name.to_owned();
         self.call(|destination| async move {
-            destination.store.put(&destination.new_path(&name)?, bytes.into()).await.map(drop).map_err(unwritten)
+            destination.store.put(&destination.new_path(&name)?, bytes.into()).await.map(drop).map_err(write_error)
         })
     }
 
     fn begin(&self, name: &str) -> Result<Box<dyn Upload + '_>, StorageError> {
         let (session, name) = (self.session()?, name.to_owned());
-        Ok(Box::new(Large { objects: self, session, name, parts: None, pending: Vec::new() }))
+        Ok(Box::new(MultipartWriter { objects: self, session, name, parts: None, pending: Vec::new() }))
     }
 
     fn get(&self, name: &str) -> Result<Option<Bytes>, StorageError> {
@@ -137,24 +138,24 @@ impl ObjectStorage for Objects {
         self.call(|destination| async move { destination.get(&name).await })
     }
 
-    fn list(&self, directory: &str) -> Result<Vec<Listed>, StorageError> {
+    fn list(&self, directory: &str) -> Result<Vec<ObjectInfo>, StorageError> {
         let directory = directory.to_owned();
         self.call(|destination| async move { destination.list(&directory).await })
     }
 
-    fn read<'a>(&'a self, parts: Vec<Part>) -> Box<dyn Iterator<Item = Result<Bytes, StorageError>> + 'a> {
+    fn read<'a>(&'a self, parts: Vec<ObjectRange>) -> Box<dyn Iterator<Item = Result<Bytes, StorageError>> + 'a> {
         let Session { runtime, destination } = match self.session() {
             Ok(session) => session,
             Err(error) => return Box::new(std::iter::once(Err(error))),
         };
-        let fetch = move |part: Part| {
+        let fetch = move |part: ObjectRange| {
             let destination = destination.clone();
-            contained(async move {
-                destination.store.get_range(&destination.path(&part.name)?, part.range).await.map_err(unread)
+            catch_panics(async move {
+                destination.store.get_range(&destination.path(&part.name)?, part.range).await.map_err(read_error)
             })
         };
         let mut fetched = Box::pin(stream::iter(parts).map(fetch).buffered(FETCHES_MAX));
-        Box::new(std::iter::from_fn(move || Some(self.noted(runtime.block_on(fetched.next())?))))
+        Box::new(std::iter::from_fn(move || Some(self.close_on_error(runtime.block_on(fetched.next())?))))
     }
 
     fn remove(&self, names: &[String]) -> Result<(), StorageError> {
@@ -163,12 +164,12 @@ impl ObjectStorage for Objects {
     }
 }
 
-fn unread(error: object_store::Error) -> StorageError {
-    failure::of_storage("cannot read", &error)
+fn read_error(error: object_store::Error) -> StorageError {
+    errors::from_object_store("cannot read", &error)
 }
 
-fn unwritten(error: object_store::Error) -> StorageError {
-    failure::of_storage("cannot write", &error)
+fn write_error(error: object_store::Error) -> StorageError {
+    errors::from_object_store("cannot write", &error)
 }
 
 impl Destination {
@@ -183,7 +184,7 @@ impl Destination {
     }
 
     fn path(&self, name: &str) -> Result<Path, StorageError> {
-        Path::parse(format!("{}/{name}", self.root).trim_matches('/')).map_err(|error| failure::refused(name, &error))
+        Path::parse(format!("{}/{name}", self.root).trim_matches('/')).map_err(|error| errors::refused(name, &error))
     }
 
     /// The same for an object that is written.
@@ -201,11 +202,11 @@ impl Destination {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             // No range of an empty object can be read.
             Err(error) if error.to_string().contains("Range Not Satisfiable") => Ok(Some(Bytes::new())),
-            Err(error) => Err(unread(error)),
+            Err(error) => Err(read_error(error)),
         }
     }
 
-    async fn list(&self, directory: &str) -> Result<Vec<Listed>, StorageError> {
+    async fn list(&self, directory: &str) -> Result<Vec<ObjectInfo>, StorageError> {
         if let Some(files) = &self.directory {
             return files.list(directory);
         }
@@ -215,10 +216,10 @@ impl Destination {
         let (mut objects, mut bytes) = (Vec::new(), 0);
         // A storage may answer with empty pages for ever.
         let stalled = |_| StorageError::Unavailable("cannot list: the listing does not end".to_owned());
-        while let Some(object) = timeout(LISTING_STALL, listing.next()).await.map_err(stalled)? {
-            let object = object.map_err(|error| failure::of_storage("cannot list", &error))?;
+        while let Some(object) = timeout(LISTING_STALL_TIMEOUT, listing.next()).await.map_err(stalled)? {
+            let object = object.map_err(|error| errors::from_object_store("cannot list", &error))?;
             bytes +=
-                size_of::<Listed>() + object.location.as_ref().len() + object.e_tag.as_ref().map_or(0, String::len);
+                size_of::<ObjectInfo>() + object.location.as_ref().len() + object.e_tag.as_ref().map_or(0, String::len);
             if bytes > LISTING_BYTES_MAX {
                 return Err(StorageError::Refused(
                     "cannot list: the destination holds too many objects; give backups a directory of their own"
@@ -231,11 +232,11 @@ impl Destination {
         Ok(objects)
     }
 
-    fn listed(&self, object: ObjectMeta) -> Option<Listed> {
+    fn listed(&self, object: ObjectMeta) -> Option<ObjectInfo> {
         let parts: Vec<String> =
             object.location.prefix_match(&self.root)?.map(|part| part.as_ref().to_owned()).collect();
         let version = format!("{} {}", object.e_tag.unwrap_or_default(), object.last_modified);
-        Some(Listed { name: parts.join("/"), bytes: object.size.min(OBJECT_BYTES_MAX), version })
+        Some(ObjectInfo { name: parts.join("/"), bytes: object.size.min(OBJECT_BYTES_MAX), version })
     }
 
     async fn remove(&self, names: &[String]) -> Result<(), StorageError> {
@@ -246,13 +247,13 @@ impl Destination {
         let removed: Vec<_> = self.store.delete_stream(stream::iter(paths.into_iter().map(Ok)).boxed()).collect().await;
         let mut errors = removed.into_iter().filter_map(Result::err);
         let error = errors.find(|error| !matches!(error, object_store::Error::NotFound { .. }));
-        error.map_or(Ok(()), |error| Err(failure::of_storage("cannot remove", &error)))
+        error.map_or(Ok(()), |error| Err(errors::from_object_store("cannot remove", &error)))
     }
 }
 
-/// An object in parts.
-struct Large<'a> {
-    objects: &'a Objects,
+/// A multipart upload.
+struct MultipartWriter<'a> {
+    objects: &'a DestinationClient,
     session: Session,
     name: String,
     /// `None`: no part was sent yet, or the object is at its end.
@@ -260,12 +261,12 @@ struct Large<'a> {
     pending: Vec<u8>,
 }
 
-impl Large<'_> {
+impl MultipartWriter<'_> {
     fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = Result<T, StorageError>> + Send + 'static,
     ) -> Result<T, StorageError> {
-        self.objects.noted(self.session.runtime.block_on(contained(work)))
+        self.objects.close_on_error(self.session.runtime.block_on(catch_panics(work)))
     }
 
     fn send(&mut self) -> Result<(), StorageError> {
@@ -274,17 +275,17 @@ impl Large<'_> {
         let (parts, sent) = self.run(async move {
             let mut parts = match begun {
                 Some(parts) => parts,
-                None => destination.store.put_multipart(&destination.new_path(&name)?).await.map_err(unwritten)?,
+                None => destination.store.put_multipart(&destination.new_path(&name)?).await.map_err(write_error)?,
             };
-            let sent = parts.put_part(part.into()).await.map_err(unwritten);
+            let sent = parts.put_part(part.into()).await.map_err(write_error);
             Ok((parts, sent))
         })?;
         self.parts = Some(parts);
-        self.objects.noted(sent)
+        self.objects.close_on_error(sent)
     }
 }
 
-impl Upload for Large<'_> {
+impl Upload for MultipartWriter<'_> {
     fn write(&mut self, bytes: Bytes) -> Result<(), StorageError> {
         self.pending.extend_from_slice(&bytes);
         // Some storages want parts of one length.
@@ -305,15 +306,15 @@ impl Upload for Large<'_> {
             self.send()?;
         }
         let Some(mut parts) = self.parts.take() else { return Ok(()) };
-        self.run(async move { parts.complete().await.map(drop).map_err(unwritten) })
+        self.run(async move { parts.complete().await.map(drop).map_err(write_error) })
     }
 }
 
-impl Drop for Large<'_> {
+impl Drop for MultipartWriter<'_> {
     fn drop(&mut self) {
         if let Some(mut parts) = self.parts.take() {
-            // What cannot be taken back lies there unseen until the storage's own rules remove it.
-            let _ = self.run(async move { parts.abort().await.map_err(unwritten) });
+            // Parts that cannot be aborted stay invisible until the storage's lifecycle rules remove them.
+            let _ = self.run(async move { parts.abort().await.map_err(write_error) });
         }
     }
 }

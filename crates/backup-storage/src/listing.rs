@@ -1,7 +1,8 @@
 //! Prepares a storage's listings for `object_store`.
 //!
-//! It fails a whole listing for one name with `//`, `..` or a control character. Anybody who shares the bucket can make such a name,
-//! and none of them is ours. It also drops the tier of an object, although a move into an archive makes that unreadable.
+//! The library fails a whole listing if one name has `//`, `..` or a control character. Any other user of the bucket can create
+//! such a name, and none of them is ours. The library also drops an object's tier, although an archive tier makes the object
+//! unreadable.
 
 use object_store::path::Path;
 
@@ -13,36 +14,36 @@ const ELEMENTS: [[&str; 4]; 2] =
 const ARCHIVES: [&str; 3] = ["<StorageClass>GLACIER<", "<StorageClass>DEEP_ARCHIVE<", "<AccessTier>Archive<"];
 
 /// Whether a request with this query asks for a listing.
-pub(crate) fn is_asked_by(query: &str) -> bool {
+pub(crate) fn is_listing_query(query: &str) -> bool {
     query.contains("list-type=") || query.contains("comp=list")
 }
 
-/// The listing without odd names. An archived object gets another tag, so that the uploader reads it again at once.
-pub(crate) fn cleaned(listing: String) -> String {
+/// Removes invalid names from a listing. An archived object gets another ETag, so that the uploader reads it again at once.
+pub(crate) fn sanitize(listing: String) -> String {
     ELEMENTS.into_iter().fold(listing, filtered)
 }
 
-/// The listing without the objects whose names are odd. Text in XML has no `<`, so no name can pass for an element.
+/// Filters one provider's elements. Text in XML has no `<`, so no name can be mistaken for an element.
 fn filtered(listing: String, [object, object_end, name, name_end]: [&str; 4]) -> String {
-    let mut pieces = listing.split(object);
-    let mut kept = pieces.next().unwrap_or_default().to_owned();
-    for piece in pieces {
-        let named = piece.split_once(name).and_then(|(_, rest)| rest.split_once(name_end));
-        match piece.split_once(object_end) {
-            Some((_, behind)) if named.is_none_or(|(name, _)| is_odd(name)) => kept.push_str(behind),
-            _ if ARCHIVES.iter().any(|archive| piece.contains(archive)) => {
+    let mut parts = listing.split(object);
+    let mut kept = parts.next().unwrap_or_default().to_owned();
+    for element in parts {
+        let named = element.split_once(name).and_then(|(_, rest)| rest.split_once(name_end));
+        match element.split_once(object_end) {
+            Some((_, behind)) if named.is_none_or(|(name, _)| is_invalid_name(name)) => kept.push_str(behind),
+            _ if ARCHIVES.iter().any(|archive| element.contains(archive)) => {
                 kept.extend([
                     object,
-                    &piece.replacen("<ETag>", "<ETag>archived ", 1).replacen("<Etag>", "<Etag>archived ", 1),
+                    &element.replacen("<ETag>", "<ETag>archived ", 1).replacen("<Etag>", "<Etag>archived ", 1),
                 ]);
             }
-            _ => kept.extend([object, piece]),
+            _ => kept.extend([object, element]),
         }
     }
     kept
 }
 
-fn is_odd(escaped: &str) -> bool {
+fn is_invalid_name(escaped: &str) -> bool {
     let is_control = |reference: &str| {
         let digits = reference.split(';').next().unwrap_or_default();
         let code = digits.strip_prefix('x').map_or_else(|| digits.parse(), |hex| u32::from_str_radix(hex, 16));
@@ -60,8 +61,8 @@ mod tests {
         let listing = |tag, tier| {
             format!("<Contents><Key>a</Key><ETag>{tag}</ETag><StorageClass>{tier}</StorageClass></Contents>")
         };
-        assert_eq!(cleaned(listing("1", "GLACIER")), listing("archived 1", "GLACIER"));
-        assert_eq!(cleaned(listing("1", "GLACIER_IR")), listing("1", "GLACIER_IR"));
+        assert_eq!(sanitize(listing("1", "GLACIER")), listing("archived 1", "GLACIER"));
+        assert_eq!(sanitize(listing("1", "GLACIER_IR")), listing("1", "GLACIER_IR"));
     }
 
     #[test]

@@ -2,10 +2,10 @@
 //!
 //! A request changes only what it names. Retention, encryption and lineage pass from each series to the next.
 
-use super::trial::{self, Outcome};
-use super::{Backup, LOOK_INTERVAL};
+use super::preflight::{self, PreflightReports};
+use super::{BackupService, POLL_INTERVAL};
 use quorate_backup::key::describe;
-use quorate_backup::ship::is_contested;
+use quorate_backup::upload::is_contested;
 use quorate_backup::{catalog, names, retention};
 use quorate_backup_storage::{Purpose, open};
 use quorate_member::CallError;
@@ -18,15 +18,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long `stop` waits for the last changes to be uploaded.
-const LAST_UPLOAD_WAIT: Duration = Duration::from_secs(20);
-/// Between two looks at that.
-const UPLOAD_LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const LAST_UPLOAD_TIMEOUT: Duration = Duration::from_secs(20);
+/// The interval at which `stop` polls the upload's progress.
+const UPLOAD_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Between two trials of a new destination in the flags that does not work.
+/// The pause after the destination of `--quorate-backup-to` has failed its preflight check.
 const MOVE_RETRY_PAUSE: Duration = Duration::from_secs(30);
 
-/// Why there is no series.
-pub enum Refusal {
+/// Why a request to start or stop the backup fails.
+pub enum SeriesError {
     /// The request lacks something.
     Invalid(&'static str),
     /// The cluster or the destination does not allow it.
@@ -34,11 +34,11 @@ pub enum Refusal {
     Call(CallError),
 }
 
-/// An order to propose, and what its caller must hear although it is carried out.
-pub(crate) type Wanted = (BackupSeries, Option<String>);
+/// The series to propose, and a problem that the caller must report although the change is made.
+pub(crate) type SeriesChange = (BackupSeries, Option<String>);
 
 /// The newest series and its mark. The series names its lineage, or none if that may be another cluster's.
-fn current(backup: &Backup) -> (BackupSeries, BackupMark) {
+fn current(backup: &BackupService) -> (BackupSeries, BackupMark) {
     let state = backup.handle.reader().backup().state;
     let (series, mark) = (state.series.unwrap_or_default(), state.mark.unwrap_or_default());
     (BackupSeries { lineage: if is_contested(&mark) { 0 } else { names::lineage(&series) }, ..series }, mark)
@@ -54,50 +54,51 @@ fn with_key(series: BackupSeries, key_id: u64) -> BackupSeries {
     BackupSeries { encrypted: key_id != 0, key_id, ..series }
 }
 
-async fn require_level(backup: &Backup) -> Result<(), CallError> {
+async fn require_level(backup: &BackupService) -> Result<(), CallError> {
     let needed = FeatureLevel::of(&Operation::BackupSeries(Box::default()));
     require_feature_level(&backup.handle, &backup.peers, needed).await
 }
 
 /// The series for `ctl backup start`. With the same destination and key, the running one goes on.
-pub async fn start(backup: &Backup, request: BackupRequest) -> Result<Wanted, Refusal> {
-    require_level(backup).await.map_err(Refusal::Call)?;
+pub async fn start(backup: &BackupService, request: BackupRequest) -> Result<SeriesChange, SeriesError> {
+    require_level(backup).await.map_err(SeriesError::Call)?;
     let (last, mark) = current(backup);
-    let names_place = !request.url.is_empty();
-    let url = if names_place { request.url } else { last.url.clone() };
+    let names_destination = !request.url.is_empty();
+    let url = if names_destination { request.url } else { last.url.clone() };
     if url.is_empty() {
-        return Err(Refusal::Invalid("say where to: s3://, gs://, az:// or a directory"));
+        return Err(SeriesError::Invalid("say where to: s3://, gs://, az:// or a directory"));
     }
 
     // The flag counts as followed, so that it does not take the backup back to its own destination.
     let flag_url = if last.flag_url.is_empty() { backup.settings.to.clone() } else { last.flag_url.clone() };
     let last = BackupSeries { retention: request.retention.or(last.retention), flag_url, ..last };
-    let may_go_on = last.run != 0 && last.lineage != 0 && last.url == url;
-    if may_go_on && !names_place && request.retention.is_some() && !request.unencrypted {
+    let may_continue = last.run != 0 && last.lineage != 0 && last.url == url;
+    if may_continue && !names_destination && request.retention.is_some() && !request.unencrypted {
         return Ok((last, None));
     }
 
     let next = successor(&last, &url, backup.handle.unix_s());
-    let outcome = trial::conduct(backup, &url, names::directory(if may_go_on { &last } else { &next })).await;
-    let outcome = outcome.map_err(|error| Refusal::Impossible(unusable("this member", &error.to_string())))?;
-    let key_id = common_key(&outcome).map_err(Refusal::Impossible)?;
+    let outcome =
+        preflight::run_on_all_members(backup, &url, names::directory(if may_continue { &last } else { &next })).await;
+    let outcome = outcome.map_err(|error| SeriesError::Impossible(unusable("this member", &error.to_string())))?;
+    let key_id = common_key(&outcome).map_err(SeriesError::Impossible)?;
     let is_shared = has_moved(&outcome, &mark) || is_overtaken(&last, &url).await;
-    let (may_go_on, next) =
-        (may_go_on && !is_shared, if is_shared { BackupSeries { lineage: next.run, ..next } } else { next });
+    let (may_continue, next) =
+        (may_continue && !is_shared, if is_shared { BackupSeries { lineage: next.run, ..next } } else { next });
 
     if key_id == 0 && last.encrypted && !request.unencrypted {
         let text = "the backup is encrypted, but the members have no key. Start them with --quorate-backup-key-file, or add \
             --unencrypted";
-        return Err(Refusal::Impossible(text.to_owned()));
+        return Err(SeriesError::Impossible(text.to_owned()));
     }
     if key_id != 0 && request.unencrypted {
-        return Err(Refusal::Impossible(
+        return Err(SeriesError::Impossible(
             "the members have a key: start them without --quorate-backup-key-file".to_owned(),
         ));
     }
 
     if last.run == 0 || last.url != url {
-        backup.withdraw_notice(&url).await.map_err(|error| Refusal::Impossible(unusable("this member", &error)))?;
+        backup.withdraw_notice(&url).await.map_err(|error| SeriesError::Impossible(unusable("this member", &error)))?;
     }
 
     // A series of release 0.2.0 names no key, but its uploader has one that fits unless it reports a problem.
@@ -109,27 +110,32 @@ pub async fn start(backup: &Backup, request: BackupRequest) -> Result<Wanted, Re
     };
     let silent: Vec<&str> =
         outcome.iter().filter(|(_, report)| report.is_none()).map(|(name, _)| name.as_str()).collect();
-    let doubt = (!silent.is_empty()).then(|| {
+    let shortfall = (!silent.is_empty()).then(|| {
         format!(
             "the backup runs, but {} did not prove that it can use the destination. Run this again when it is back",
             silent.join(", ")
         )
     });
-    Ok((with_key(if may_go_on && is_same_key { last } else { next }, key_id), doubt))
+    Ok((with_key(if may_continue && is_same_key { last } else { next }, key_id), shortfall))
 }
 
-/// Whether the last uploader runs in another place now. It may be a copy, whose original goes on with the lineage.
-fn has_moved(outcome: &Outcome, mark: &BackupMark) -> bool {
+/// Whether the last uploader has another data directory or other URLs now. It may be a clone, whose original continues the
+/// lineage.
+fn has_moved(outcome: &PreflightReports, mark: &BackupMark) -> bool {
     let mut reports = outcome.iter().filter_map(|(_, report)| report.as_ref());
     mark.home != 0 && reports.any(|report| report.member == mark.member && report.home != mark.home)
 }
 
-/// Whether the destination has a later series of the lineage than this cluster's last. A copy or its original has made it.
+/// Whether the destination has a later series of the lineage than this cluster's last. A clone or its original has made it.
 async fn is_overtaken(last: &BackupSeries, url: &str) -> bool {
     let (url, lineage) = (url.to_owned(), last.lineage);
     let latest_own = names::directory(&BackupSeries { run: u64::MAX, ..last.clone() });
-    let runs = tokio::task::spawn_blocking(move || catalog::survey(&open(&url, Purpose::Upload)?)).await;
-    runs.into_iter().flatten().flatten().any(|run| run.lineage() == lineage && run.directory > latest_own)
+    let all_series = tokio::task::spawn_blocking(move || catalog::list_all(&open(&url, Purpose::Upload)?)).await;
+    all_series
+        .into_iter()
+        .flatten()
+        .flatten()
+        .any(|stored| stored.lineage() == lineage && stored.directory > latest_own)
 }
 
 fn unusable(member: &str, problem: &str) -> String {
@@ -139,7 +145,7 @@ fn unusable(member: &str, problem: &str) -> String {
 }
 
 /// The key of the members that answered, if all can use the destination and have the same.
-fn common_key(outcome: &Outcome) -> Result<u64, String> {
+fn common_key(outcome: &PreflightReports) -> Result<u64, String> {
     let reports: Vec<_> = outcome.iter().filter_map(|(name, report)| Some((name, report.as_ref()?))).collect();
     if let Some((name, report)) = reports.iter().find(|(_, report)| !report.problem.is_empty()) {
         return Err(unusable(&format!("member {name}"), &report.problem));
@@ -155,21 +161,24 @@ fn common_key(outcome: &Outcome) -> Result<u64, String> {
 }
 
 /// The series for `ctl backup stop`, once the changes so far are uploaded.
-pub async fn stop(backup: &Backup) -> Result<Wanted, Refusal> {
-    require_level(backup).await.map_err(Refusal::Call)?;
-    let (reader, deadline) = (backup.handle.reader(), Instant::now() + LAST_UPLOAD_WAIT);
+pub async fn stop(backup: &BackupService) -> Result<SeriesChange, SeriesError> {
+    require_level(backup).await.map_err(SeriesError::Call)?;
+    let (reader, deadline) = (backup.handle.reader(), Instant::now() + LAST_UPLOAD_TIMEOUT);
     let index = reader.boundary().index;
-    let lack = loop {
+    let shortfall = loop {
         let view = reader.backup();
         let Some((series, mark)) = view.running() else {
-            return Err(Refusal::Impossible("no backup is running".to_owned()));
+            return Err(SeriesError::Impossible("no backup is running".to_owned()));
         };
         // The backup of another cluster lacks nothing of its own.
         if mark.is_taken_over {
             break None;
         }
         if mark.proven.is_some() && (mark.index >= index || view.is_covered_by(mark)) {
-            break find_end(series, mark.index).await.err().map(|cause| format!("the backup has stopped, but {cause}"));
+            break verify_end(series, mark.index)
+                .await
+                .err()
+                .map(|cause| format!("the backup has stopped, but {cause}"));
         }
         if !mark.problem.is_empty() || Instant::now() >= deadline {
             let lacks = if mark.proven.is_some() {
@@ -180,26 +189,27 @@ pub async fn stop(backup: &Backup) -> Result<Wanted, Refusal> {
             let cause = if mark.problem.is_empty() { "the upload took too long" } else { &mark.problem };
             break Some(format!("the backup has stopped, but it lacks {lacks}: {cause}"));
         }
-        tokio::time::sleep(UPLOAD_LOOK_INTERVAL).await;
+        tokio::time::sleep(UPLOAD_POLL_INTERVAL).await;
     };
-    Ok((BackupSeries { run: 0, ..current(backup).0 }, lack))
+    Ok((BackupSeries { run: 0, ..current(backup).0 }, shortfall))
 }
 
-/// Checks that the storage has a way to an entry. Nobody looks at a series after its end.
-async fn find_end(series: &BackupSeries, index: u64) -> Result<(), String> {
+/// Checks that the stored objects can restore the entry `index`. No member checks a series after its end.
+async fn verify_end(series: &BackupSeries, index: u64) -> Result<(), String> {
     let (url, directory) = (series.url.clone(), names::directory(series));
-    let listed = tokio::task::spawn_blocking(move || catalog::list(&open(&url, Purpose::Upload)?, &directory)).await;
-    let run =
+    let listed =
+        tokio::task::spawn_blocking(move || catalog::list_series(&open(&url, Purpose::Upload)?, &directory)).await;
+    let stored =
         listed.map_err(|error| error.to_string())?.map_err(|error| format!("this member cannot check it: {error}"))?;
-    let is_there = run.stretches().last().is_some_and(|stretch| stretch.last >= index);
+    let is_there = stored.restorable_ranges().last().is_some_and(|range| range.last >= index);
     is_there.then_some(()).ok_or_else(|| "objects of it are missing; `quorate backup list` shows the rest".to_owned())
 }
 
-/// Has the leader order what its flags say, once. A later change of the backup is not overruled.
+/// Makes the leader start the backup that `--quorate-backup-to` names, once. It does not overrule a later change of the backup.
 ///
-/// The flag is an order that was given when this process started. It is spent once the cluster has followed any flag since, or
-/// members with different flags would move the backup at each change of the leader.
-pub(super) async fn follow_settings(backup: Arc<Backup>) {
+/// The flag counts as a request that was made when this process started. It is spent once the cluster has followed any member's
+/// flag since then. Otherwise members with different flags would move the backup at each change of the leader.
+pub(super) async fn follow_flag(backup: Arc<BackupService>) {
     let (mut logged, mut followed_at_start, mut is_spent) = (String::new(), None, false);
     while !backup.settings.to.is_empty() {
         let is_due = followed_at_start.is_none() || backup.handle.is_leader();
@@ -215,7 +225,7 @@ pub(super) async fn follow_settings(backup: Arc<Backup>) {
                 return;
             }
 
-            match follow_once(&backup).await {
+            match follow_flag_once(&backup).await {
                 Ok(()) => backup.wake(),
                 Err(error) if error == logged => {}
                 Err(error) => {
@@ -224,11 +234,11 @@ pub(super) async fn follow_settings(backup: Arc<Backup>) {
                 }
             }
         }
-        beat::next(LOOK_INTERVAL).await;
+        beat::next(POLL_INTERVAL).await;
     }
 }
 
-async fn follow_once(backup: &Backup) -> Result<(), String> {
+async fn follow_flag_once(backup: &BackupService) -> Result<(), String> {
     let (last, url) = (current(backup).0, &backup.settings.to);
     let is_moving = *url != last.url;
     let is_due = backup.handle.is_leader() && *url != last.flag_url;
@@ -241,9 +251,9 @@ async fn follow_once(backup: &Backup) -> Result<(), String> {
     if is_moving {
         series = successor(&last, url, backup.handle.unix_s());
 
-        // A destination that does not work ends no backup that runs. Without one it gets its series, so that status and
-        // metrics show why.
-        let outcome = trial::conduct(backup, url, names::directory(&series)).await;
+        // A destination that does not work never replaces a running backup. If none runs, the series starts anyway, so that the
+        // status and the metrics show the problem.
+        let outcome = preflight::run_on_all_members(backup, url, names::directory(&series)).await;
         if last.run != 0
             && let Err(problem) = outcome.as_ref().map_err(String::clone).and_then(common_key)
         {
@@ -270,7 +280,7 @@ async fn follow_once(backup: &Backup) -> Result<(), String> {
     }
     series.flag_url.clone_from(url);
 
-    // A client's order that came meanwhile stands.
+    // A change that a client has made meanwhile takes precedence.
     if current(backup).0 == last {
         backup
             .handle

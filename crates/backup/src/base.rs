@@ -1,9 +1,9 @@
 //! Writes and reads a base: one object with a full copy of the store, that is its checkpoint and all its records.
 //!
-//! Invariant: a copy shows the store at a single log index, although the store keeps changing during the upload.
+//! Invariant: a base shows the store at a single log index, although the store keeps changing during the upload.
 
-use crate::names::{BaseName, Name, directory};
-use crate::piece::{PieceError, Press, kind_of, put_message, take_message};
+use crate::chunk::{ChunkEncoder, ChunkError, kind_of, put_message, take_message};
+use crate::names::{BaseName, ObjectName, directory};
 use crate::storage::{ObjectStorage, StorageError};
 use bytes::Bytes;
 use prost::Message;
@@ -14,13 +14,13 @@ use quorate_store::kv::revision::Revision;
 use quorate_store::storage::export::PointInTime;
 use thiserror::Error;
 
-/// About so many bytes go into a piece before it is compressed.
-const PIECE_BYTES: usize = 4 << 20;
+/// The approximate size of a chunk before compression.
+const CHUNK_BYTES: usize = 4 << 20;
 
-/// Why no copy was made.
+/// Why the upload of a base failed.
 #[derive(Debug, Error)]
 pub enum BaseError {
-    /// The object store failed to store the copy.
+    /// The object store failed to store the base.
     #[error(transparent)]
     ObjectStorage(#[from] StorageError),
     /// The store could not be read.
@@ -28,31 +28,30 @@ pub enum BaseError {
     Disk(#[from] DiskError),
 }
 
-/// Uploads a copy of the store, and returns the object's length. `point_in_time` must have been taken no later than the second
-/// `unix_s`.
+/// Uploads a base, and returns the object's length. `point_in_time` must have been taken no later than the second `unix_s`.
 pub fn write(
     storage: &dyn ObjectStorage,
     series: &BackupSeries,
     cluster_id: u64,
     point_in_time: &PointInTime,
     unix_s: i64,
-    press: &mut Press,
+    encoder: &mut ChunkEncoder,
 ) -> Result<u64, BaseError> {
     let checkpoint = point_in_time.checkpoint();
     let (index, revision, digest) = (checkpoint.applied_index, checkpoint.revision, checkpoint.digest);
-    let mut upload = storage.begin(&Name::Base(BaseName { index, revision, unix_s }).path(&directory(series)))?;
+    let mut upload = storage.begin(&ObjectName::Base(BaseName { index, revision, unix_s }).path(&directory(series)))?;
     let (run, first, last) = (series.run, index, index);
-    let head = BackupPiece { run, first, last, revision, digest, unix_s, cluster_id, ..BackupPiece::default() };
+    let header = BackupPiece { run, first, last, revision, digest, unix_s, cluster_id, ..BackupPiece::default() };
 
     let (mut number, mut bytes) = (0, 0);
     let mut put = |kind: Kind, raw: &[u8]| -> Result<(), StorageError> {
-        let piece = press.make(BackupPiece { kind: kind as i32, number, ..head.clone() }, raw);
+        let chunk = encoder.encode(BackupPiece { kind: kind as i32, number, ..header.clone() }, raw);
         number += 1;
-        bytes += piece.len() as u64;
-        upload.write(piece)
+        bytes += chunk.len() as u64;
+        upload.write(chunk)
     };
     let encoded = Checkpoint { segments: Vec::new(), ..checkpoint.clone() }.encode_to_vec();
-    encoded.chunks(PIECE_BYTES).try_for_each(|part| put(Kind::Checkpoint, part))?;
+    encoded.chunks(CHUNK_BYTES).try_for_each(|part| put(Kind::Checkpoint, part))?;
     let mut list = Vec::new();
     for record in point_in_time.records()? {
         let record = record?;
@@ -61,7 +60,7 @@ pub fn write(
             &mut list,
             &BackupRecord { main, sub, deletion: record.deletion, key_value: record.key_value, author: record.author },
         );
-        if list.len() >= PIECE_BYTES {
+        if list.len() >= CHUNK_BYTES {
             put(Kind::Records, &list)?;
             list.clear();
         }
@@ -72,17 +71,17 @@ pub fn write(
     Ok(bytes)
 }
 
-/// Takes a copy apart, piece by piece. [`crate::object`] checks that the pieces are complete and in order.
+/// Decodes a base, chunk by chunk. [`crate::object`] checks that the chunks are complete and in order.
 #[derive(Default)]
-pub(crate) struct Reading {
+pub(crate) struct BaseDecoder {
     encoded: Vec<u8>,
 }
 
-impl Reading {
-    /// Takes the next piece. Returns its records.
-    pub(crate) fn take(&mut self, head: &BackupPiece, mut body: Bytes) -> Result<Vec<BackupRecord>, PieceError> {
+impl BaseDecoder {
+    /// Decodes the next chunk, and returns its records.
+    pub(crate) fn decode(&mut self, header: &BackupPiece, mut body: Bytes) -> Result<Vec<BackupRecord>, ChunkError> {
         let mut records = Vec::new();
-        match kind_of(head)? {
+        match kind_of(header)? {
             Kind::Checkpoint => self.encoded.extend_from_slice(&body),
             Kind::Records => {
                 while !body.is_empty() {
@@ -95,7 +94,7 @@ impl Reading {
     }
 
     /// The checkpoint of the copied store.
-    pub(crate) fn finish(self) -> Result<Checkpoint, PieceError> {
-        Checkpoint::decode(&self.encoded[..]).map_err(|_| PieceError::Damaged("a copy has no checkpoint"))
+    pub(crate) fn finish(self) -> Result<Checkpoint, ChunkError> {
+        Checkpoint::decode(&self.encoded[..]).map_err(|_| ChunkError::Damaged("a copy has no checkpoint"))
     }
 }

@@ -1,20 +1,20 @@
 //! Derives the health of the backup from the replicated state, for both `ctl backup status` and the metrics.
 
-use crate::choice::time;
+use crate::restore_plan::format_time;
 
 use quorate_proto::quoratepb::{BackupMark, BackupReport, BackupSeries};
 use quorate_store::meta::backup::BackupView;
 use quorate_store::meta::times::SKEW_S_MAX;
 
-/// The storage must have been checked within this time, s. Members repeat their reports within it, too.
+/// The storage must have been checked within this time, s. A member's report of a problem expires after it, too.
 const CHECKED_S_MAX: i64 = 75;
 /// A change must be uploaded within this time, s.
 const WAITING_S_MAX: i64 = 60;
-/// A loss is mentioned for so long, s.
-const LOSS_TOLD_S: i64 = 24 * 3_600;
+/// For how long a loss of objects is reported as a warning, s.
+const LOSS_WARNING_S: i64 = 24 * 3_600;
 
-/// What `status` says while the first copy is on its way.
-const NO_COPY: &str = "nothing can be restored until a copy of the store is uploaded and read back; wait for that";
+/// The problem while the first base is being uploaded.
+const NO_BASE: &str = "nothing can be restored until a copy of the store is uploaded and read back; wait for that";
 const TAKEN_OVER: &str = "another cluster writes to this backup, so this one uploads nothing. One of the two runs on a copy of \
     the other's data directory. `quorate ctl backup start` begins a separate backup, and `stop` ends this one";
 
@@ -39,17 +39,17 @@ impl Health {
         let is_current = |report: &&BackupReport| {
             !report.problem.is_empty() && report.member != mark.member && now_s - report.unix_s <= CHECKED_S_MAX
         };
-        let told = |report: &BackupReport| {
+        let describe = |report: &BackupReport| {
             let text = format!("member {} could not take over: {}", name_of(report.member)?, report.problem);
             Some((report.is_apart, text))
         };
         let (apart, others): (Vec<_>, Vec<_>) =
-            view.state.reports.iter().filter(is_current).filter_map(told).partition(|(is_apart, _)| *is_apart);
+            view.state.reports.iter().filter(is_current).filter_map(describe).partition(|(is_apart, _)| *is_apart);
 
         let mut warnings: Vec<String> = others.into_iter().map(|(_, text)| text).collect();
         warnings.extend((!mark.warning.is_empty()).then(|| mark.warning.clone()));
-        if mark.lost_unix_s != 0 && now_s - mark.lost_unix_s <= LOSS_TOLD_S {
-            let when = time(mark.lost_unix_s);
+        if mark.lost_unix_s != 0 && now_s - mark.lost_unix_s <= LOSS_WARNING_S {
+            let when = format_time(mark.lost_unix_s);
             warnings.push(format!(
                 "at {when} parts of the backup were missing or damaged; `quorate backup list` shows the rest"
             ));
@@ -67,21 +67,21 @@ impl Health {
     }
 }
 
-/// The latest stamp that is not in the future, or now. A clock that was ahead once must not stop a timer until its
-/// date.
+/// Returns the latest timestamp that is not in the future, or else `now_s`. A clock that was ahead once must not suppress a
+/// timeout until that date.
 fn latest_past(stamps: impl IntoIterator<Item = i64>, now_s: i64) -> i64 {
     stamps.into_iter().filter(|stamp_s| (1..=now_s + SKEW_S_MAX).contains(stamp_s)).max().unwrap_or(now_s)
 }
 
-/// What is late, although no member reports a failure.
+/// Describes what is overdue, although no member reports a failure.
 fn delay(view: &BackupView, series: &BackupSeries, mark: &BackupMark, now_s: i64, waiting_s: i64) -> Option<String> {
     const ADVICE: &str = "check the members' logs, their connection to the storage, and that they have a leader";
     let checked_s = latest_past([mark.checked_unix_s, series.unix_s], now_s);
     // An uploader of release 0.2.0 checks nothing.
     if view.has_tokens && now_s - checked_s > CHECKED_S_MAX {
-        Some(format!("no member has checked the storage since {}: {ADVICE}", time(checked_s)))
+        Some(format!("no member has checked the storage since {}: {ADVICE}", format_time(checked_s)))
     } else if mark.base_index == 0 || view.has_tokens && mark.proven.is_none() {
-        Some(NO_COPY.to_owned())
+        Some(NO_BASE.to_owned())
     } else {
         (waiting_s > WAITING_S_MAX).then(|| format!("the changes of the last {waiting_s} s are not uploaded: {ADVICE}"))
     }
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_sees_another_place_is_a_problem_and_one_that_sees_none_a_warning() {
+    fn a_member_that_sees_another_destination_is_a_problem_and_one_that_sees_none_a_warning() {
         assert!(health(|_, reports| reports.push(report(990, true))).problem.unwrap().contains("member m2"));
         let cut_off = health(|_, reports| reports.push(report(990, false)));
         assert_eq!((cut_off.problem, cut_off.warnings.len()), (None, 1));

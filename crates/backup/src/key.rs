@@ -1,6 +1,6 @@
-//! Derives keys and encrypts pieces with AES-256-GCM. The storage provider never sees a key.
+//! Derives keys and encrypts chunks with AES-256-GCM. The storage provider never sees a key.
 //!
-//! Invariant: each piece has a key of its own, derived from a random salt. That makes a constant nonce safe.
+//! Invariant: each chunk has a key of its own, derived from a random salt. That makes a constant nonce safe.
 
 use quorate_go_compat::saved;
 use rand::Rng;
@@ -12,9 +12,9 @@ const CONTEXT: &str = "quorate backup, key of all pieces, version 1";
 const ID_CONTEXT: &str = "quorate backup, id of a key, version 1";
 /// A shorter secret could be guessed.
 const SECRET_BYTES_MIN: usize = 32;
-/// Length of the salt from which a piece's key is derived.
+/// Length of the salt from which a chunk's key is derived.
 pub(crate) const SALT_BYTES: usize = 32;
-/// Length of the authentication tag or checksum that ends each piece.
+/// Length of the authentication tag or checksum that ends each chunk.
 pub(crate) const TAG_BYTES: usize = 16;
 
 /// The key of a backup.
@@ -22,7 +22,7 @@ pub(crate) const TAG_BYTES: usize = 16;
 pub struct Key {
     /// The keys that a file can stand for. The first one encrypts. Releases up to 0.3.0 took a byte order mark for a
     /// part of the secret, and their backups need one of the others.
-    readings: [[u8; 32]; 3],
+    variants: [[u8; 32]; 3],
 }
 
 impl Key {
@@ -37,51 +37,51 @@ impl Key {
         let text = saved::text(contents);
         let secret = text.as_ref().map_or(raw, |text| text.as_bytes().trim_ascii());
         let marked = ["\u{feff}".as_bytes(), secret].concat();
-        Ok(Self { readings: [secret, raw, &marked].map(|secret| blake3::derive_key(CONTEXT, secret)) })
+        Ok(Self { variants: [secret, raw, &marked].map(|secret| blake3::derive_key(CONTEXT, secret)) })
     }
 
-    /// Names the key without revealing it; never 0.
+    /// Identifies the key without revealing it. The id is never 0.
     pub fn id(&self) -> u64 {
-        let derived = blake3::derive_key(ID_CONTEXT, &self.readings[0]);
+        let derived = blake3::derive_key(ID_CONTEXT, &self.variants[0]);
         u64::from_le_bytes(*derived.first_chunk().expect("it has thirty-two bytes")).max(1)
     }
 
-    /// Returns the interpretation of the key file that has this id. If none has it, returns the key unchanged.
+    /// Returns the variant of the key that has this id. If none has it, returns the key unchanged.
     pub fn for_id(&self, id: u64) -> Self {
-        self.each_reading().find(|key| key.id() == id).unwrap_or_else(|| self.clone())
+        self.each_variant().find(|key| key.id() == id).unwrap_or_else(|| self.clone())
     }
 
-    pub(crate) fn each_reading(&self) -> impl Iterator<Item = Self> {
-        (0..self.readings.len()).map(|index| {
+    pub(crate) fn each_variant(&self) -> impl Iterator<Item = Self> {
+        (0..self.variants.len()).map(|index| {
             let mut key = self.clone();
-            key.readings.swap(0, index);
+            key.variants.swap(0, index);
             key
         })
     }
 
-    pub(crate) fn draw_salt(random: &mut StdRng) -> [u8; SALT_BYTES] {
+    pub(crate) fn generate_salt(random: &mut StdRng) -> [u8; SALT_BYTES] {
         let mut salt = [0; SALT_BYTES];
         random.fill_bytes(&mut salt);
         salt
     }
 
-    fn of_piece(&self, salt: &[u8]) -> LessSafeKey {
-        let key = blake3::keyed_hash(&self.readings[0], salt);
+    fn for_chunk(&self, salt: &[u8]) -> LessSafeKey {
+        let key = blake3::keyed_hash(&self.variants[0], salt);
         LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key.as_bytes()).expect("the length is right"))
     }
 
-    /// Encrypts `body` in place, and returns the tag that authenticates `head` and `body`.
-    pub(crate) fn seal(&self, salt: &[u8], head: &[u8], body: &mut [u8]) -> [u8; TAG_BYTES] {
+    /// Encrypts `body` in place, and returns the tag that authenticates `header` and `body`.
+    pub(crate) fn seal(&self, salt: &[u8], header: &[u8], body: &mut [u8]) -> [u8; TAG_BYTES] {
         assert_eq!(salt.len(), SALT_BYTES, "the constant nonce is safe only with a salt for each piece");
         let nonce = Nonce::assume_unique_for_key([0; 12]);
-        let tag = self.of_piece(salt).seal_in_place_separate_tag(nonce, Aad::from(head), body);
+        let tag = self.for_chunk(salt).seal_in_place_separate_tag(nonce, Aad::from(header), body);
         tag.expect("a piece is not too long").as_ref().try_into().expect("a tag has sixteen bytes")
     }
 
     /// Decrypts a body with its tag in place. Returns `None` if the key is wrong or the bytes were changed.
-    pub(crate) fn open<'a>(&self, salt: &[u8], head: &[u8], sealed: &'a mut [u8]) -> Option<&'a [u8]> {
+    pub(crate) fn open<'a>(&self, salt: &[u8], header: &[u8], sealed: &'a mut [u8]) -> Option<&'a [u8]> {
         let nonce = Nonce::assume_unique_for_key([0; 12]);
-        self.of_piece(salt).open_in_place(nonce, Aad::from(head), sealed).ok().map(|body| &*body)
+        self.for_chunk(salt).open_in_place(nonce, Aad::from(header), sealed).ok().map(|body| &*body)
     }
 }
 
@@ -91,7 +91,7 @@ pub fn id_of(key: Option<&Key>) -> u64 {
 }
 
 /// Returns whether `key` has this id. The id 0 matches only the absence of a key.
-pub fn fits(key: Option<&Key>, id: u64) -> bool {
+pub fn has_id(key: Option<&Key>, id: u64) -> bool {
     key.map_or(0, |key| key.for_id(id).id()) == id
 }
 
@@ -100,17 +100,17 @@ pub fn describe(key_id: u64) -> String {
     if key_id == 0 { "no key".to_owned() } else { format!("key {key_id:016x}") }
 }
 
-/// Returns the checksum that an unencrypted piece has in place of a tag.
-pub(crate) fn checksum(head: &[u8], body: &[u8]) -> [u8; TAG_BYTES] {
+/// Returns the checksum that an unencrypted chunk has in place of a tag.
+pub(crate) fn checksum(header: &[u8], body: &[u8]) -> [u8; TAG_BYTES] {
     let mut hasher = blake3::Hasher::new();
-    hasher.update(head).update(body);
+    hasher.update(header).update(body);
     *hasher.finalize().as_bytes().first_chunk().expect("it has thirty-two bytes")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::piece::{Pieces, Press};
+    use crate::chunk::{ChunkDecoder, ChunkEncoder};
     use rand::SeedableRng;
 
     const SECRET: &str = "0123456789abcdef0123456789abcdef";
@@ -122,13 +122,13 @@ mod tests {
             let key = Key::of(&file).unwrap();
             assert_eq!(key.id(), Key::of(SECRET.as_bytes()).unwrap().id());
 
-            let of_bytes = Key { readings: [blake3::derive_key(CONTEXT, file.trim_ascii()); 3] };
-            assert!(fits(Some(&key), of_bytes.id()) && !fits(Some(&key), 0));
+            let of_bytes = Key { variants: [blake3::derive_key(CONTEXT, file.trim_ascii()); 3] };
+            assert!(has_id(Some(&key), of_bytes.id()) && !has_id(Some(&key), 0));
 
-            let mut press = Press { key: Some(of_bytes), random: StdRng::seed_from_u64(1) };
-            let mut pieces = Pieces::new(Some(key));
-            pieces.add(&press.make(Default::default(), b"body"));
-            assert_eq!(pieces.next_piece().unwrap().unwrap().1, "body");
+            let mut encoder = ChunkEncoder { key: Some(of_bytes), random: StdRng::seed_from_u64(1) };
+            let mut decoder = ChunkDecoder::new(Some(key));
+            decoder.add(&encoder.encode(Default::default(), b"body"));
+            assert_eq!(decoder.next_chunk().unwrap().unwrap().1, "body");
         }
     }
 }

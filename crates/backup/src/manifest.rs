@@ -2,8 +2,8 @@
 //!
 //! A listing alone cannot show that the newest objects are missing, or that an idle cluster was still backed up.
 
-use crate::names::{self, run_of};
-use crate::piece::{Pieces, Press};
+use crate::chunk::{ChunkDecoder, ChunkEncoder};
+use crate::names::{self, series_id_of};
 use crate::storage::{ObjectStorage, StorageError};
 use prost::Message;
 use quorate_proto::quoratepb::backup_piece::Kind;
@@ -19,19 +19,19 @@ pub const SILENCE_S_MAX: i64 = PAUSE_S_MAX + 60;
 /// Reads the manifest in a series' directory; `None`: it is missing or damaged.
 pub fn read(storage: &dyn ObjectStorage, directory: &str) -> Result<Option<BackupManifest>, StorageError> {
     let Some(bytes) = storage.get(&names::manifest(directory))? else { return Ok(None) };
-    let mut pieces = Pieces::new(None);
-    pieces.add(&bytes);
+    let mut decoder = ChunkDecoder::new(None);
+    decoder.add(&bytes);
 
-    let Ok(Some((head, body))) = pieces.next_piece() else { return Ok(None) };
-    let is_its_own = head.kind == Kind::Manifest as i32 && Some(head.run) == run_of(directory);
+    let Ok(Some((header, body))) = decoder.next_chunk() else { return Ok(None) };
+    let is_its_own = header.kind == Kind::Manifest as i32 && Some(header.run) == series_id_of(directory);
     Ok(BackupManifest::decode(body).ok().filter(|_| is_its_own))
 }
 
 /// Writes the manifest of a series.
 pub fn write(storage: &dyn ObjectStorage, directory: &str, manifest: &BackupManifest) -> Result<(), StorageError> {
-    let (kind, run) = (Kind::Manifest as i32, run_of(directory).unwrap_or(0));
-    let head = BackupPiece { kind, run, cluster_id: manifest.cluster_id, ..BackupPiece::default() };
-    // Without a key, nothing is drawn.
-    let mut press = Press { key: None, random: StdRng::seed_from_u64(0) };
-    storage.put(&names::manifest(directory), press.make(head, &manifest.encode_to_vec()))
+    let (kind, run) = (Kind::Manifest as i32, series_id_of(directory).unwrap_or(0));
+    let header = BackupPiece { kind, run, cluster_id: manifest.cluster_id, ..BackupPiece::default() };
+    // Without a key, the encoder uses no random numbers.
+    let mut encoder = ChunkEncoder { key: None, random: StdRng::seed_from_u64(0) };
+    storage.put(&names::manifest(directory), encoder.encode(header, &manifest.encode_to_vec()))
 }

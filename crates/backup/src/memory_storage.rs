@@ -1,6 +1,6 @@
 //! An object store in memory that fails as real ones do.
 
-use crate::storage::{Listed, ObjectStorage, Part, StorageError, Upload};
+use crate::storage::{ObjectInfo, ObjectRange, ObjectStorage, StorageError, Upload};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -41,8 +41,8 @@ impl MemoryStorage {
         self.state().fault = fault;
     }
 
-    /// Lets every read of an object fail, although it is listed. `None` ends that.
-    pub fn lock(&self, name: &str, error: Option<StorageError>) {
+    /// Makes every read of an object fail, although it is listed. `None` makes it readable again.
+    pub fn fail_reads(&self, name: &str, error: Option<StorageError>) {
         self.state().unreadable = error.map(|error| (name.to_owned(), error));
     }
 
@@ -95,12 +95,12 @@ impl ObjectStorage for MemoryStorage {
         Ok(self.contents(name))
     }
 
-    fn list(&self, directory: &str) -> Result<Vec<Listed>, StorageError> {
+    fn list(&self, directory: &str) -> Result<Vec<ObjectInfo>, StorageError> {
         let mut state = self.state();
         state.requests += 1;
         let listed = state.objects.iter().filter(|(name, _)| name.starts_with(directory));
         Ok(listed
-            .map(|(name, bytes)| Listed {
+            .map(|(name, bytes)| ObjectInfo {
                 name: name.clone(),
                 bytes: bytes.len() as u64,
                 version: blake3::hash(bytes).to_string(),
@@ -108,8 +108,8 @@ impl ObjectStorage for MemoryStorage {
             .collect())
     }
 
-    fn read<'a>(&'a self, parts: Vec<Part>) -> Box<dyn Iterator<Item = Result<Bytes, StorageError>> + 'a> {
-        Box::new(parts.into_iter().map(|Part { name, range }| {
+    fn read<'a>(&'a self, parts: Vec<ObjectRange>) -> Box<dyn Iterator<Item = Result<Bytes, StorageError>> + 'a> {
+        Box::new(parts.into_iter().map(|ObjectRange { name, range }| {
             self.state().requests += 1;
             if let Some((_, error)) = self.state().unreadable.clone().filter(|(locked, _)| *locked == name) {
                 return Err(error);

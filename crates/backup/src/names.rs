@@ -1,9 +1,9 @@
 //! The names of objects. A name describes the content, so a restore can be planned from a listing.
 //!
 //! ```text
-//! 2026-12-24T10-15-00.000-5eed5eed5eed5eed/             one series: when it began, and its run
+//! 2026-12-24T10-15-00.000-5eed5eed5eed5eed/             one series: when it began, and its id
 //!     manifest                                           whose series it is, and how far it goes
-//!     base/INDEX-REVISION-TIME                           a copy of the store behind an entry
+//!     base/INDEX-REVISION-TIME                           a full copy of the store after an entry
 //!     log/FIRST-LAST-REVISION-TIME                       entries; revision 0: not known
 //! replaced/TIMELINE                                      the notice that a recovery has replaced a timeline
 //! replaced/TIMELINE.*                                    the claim before it, the answer, and receipts
@@ -21,10 +21,10 @@ const BASE: &str = "base";
 const LOG: &str = "log";
 const DIGITS: usize = 20;
 
-/// The name of a copy of the store.
+/// The name of a base.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BaseName {
-    /// Index of the last log entry that this copy contains.
+    /// Index of the last log entry that this base contains.
     pub index: u64,
     /// The newest revision in it.
     pub revision: i64,
@@ -47,8 +47,8 @@ pub struct LogName {
 
 /// The kind of an object, as its name tells it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Name {
-    /// A copy of the store.
+pub enum ObjectName {
+    /// A base.
     Base(BaseName),
     /// A part of the log.
     Log(LogName),
@@ -69,8 +69,8 @@ pub fn manifest(directory: &str) -> String {
     format!("{directory}/manifest")
 }
 
-/// The name of the object that asks a series' uploader for a sign of life.
-pub(crate) fn knock(directory: &str) -> String {
+/// The name of the probe object, which asks a series' uploader for a sign of life.
+pub(crate) fn probe(directory: &str) -> String {
     format!("{directory}/trial/knock")
 }
 
@@ -79,14 +79,14 @@ pub fn notice(timeline: u64) -> String {
     format!("{NOTICES}/{timeline:016x}")
 }
 
-/// Parses the run out of a directory's name. Returns `None` if the directory is not that of a series.
-pub fn run_of(directory: &str) -> Option<u64> {
+/// Parses the series' id from a directory's name. Returns `None` if the directory is not that of a series.
+pub fn series_id_of(directory: &str) -> Option<u64> {
     let (begun, run) = directory.rsplit_once('-')?;
     let is_run = run.len() == 16 && Timestamp::is_for_file_name(begun);
     is_run.then(|| u64::from_str_radix(run, 16).ok())?
 }
 
-impl Name {
+impl ObjectName {
     /// The object's whole name in the directory of a series.
     pub fn path(self, directory: &str) -> String {
         match self {
@@ -100,10 +100,10 @@ impl Name {
     }
 
     /// Parses a path into the series' directory and the object's name. Returns `None` unless it names a base or a log object.
-    pub fn read(path: &str) -> Option<(&str, Self)> {
+    pub fn parse(path: &str) -> Option<(&str, Self)> {
         let mut parts = path.splitn(3, '/');
         let (directory, kind, name) = (parts.next()?, parts.next()?, parts.next()?);
-        run_of(directory)?;
+        series_id_of(directory)?;
         let numbers: Vec<u64> = name.split('-').map(number).collect::<Option<_>>()?;
         let signed = |number: u64| i64::try_from(number).ok();
         let name = match (kind, &numbers[..]) {
@@ -132,16 +132,19 @@ mod tests {
     fn names_are_read_as_they_were_written_and_others_are_left_alone() {
         let series = BackupSeries { run: 0xab, unix_s: 1_795_271_401, ..BackupSeries::default() };
         let directory = directory(&series);
-        assert_eq!((directory.as_str(), run_of(&directory)), ("2026-11-21T14-30-01.000-00000000000000ab", Some(0xab)));
-        let base = Name::Base(BaseName { index: 7, revision: 3, unix_s: 9 });
-        let log = Name::Log(LogName { first: 8, last: u64::MAX, revision: 0, unix_s: 10 });
+        assert_eq!(
+            (directory.as_str(), series_id_of(&directory)),
+            ("2026-11-21T14-30-01.000-00000000000000ab", Some(0xab))
+        );
+        let base = ObjectName::Base(BaseName { index: 7, revision: 3, unix_s: 9 });
+        let log = ObjectName::Log(LogName { first: 8, last: u64::MAX, revision: 0, unix_s: 10 });
         for name in [base, log] {
             let path = name.path(&directory);
-            assert_eq!(Name::read(&path), Some((directory.as_str(), name)), "{path}");
+            assert_eq!(ObjectName::parse(&path), Some((directory.as_str(), name)), "{path}");
         }
         let path = log.path(&directory);
         for other in ["", "a/b/c", "notes.txt", &path[1..], &path[..path.len() - 1], &path.replace("log", "LOG")] {
-            assert_eq!(Name::read(other), None, "{other}");
+            assert_eq!(ObjectName::parse(other), None, "{other}");
         }
     }
 }

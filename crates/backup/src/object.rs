@@ -2,10 +2,10 @@
 //!
 //! Restores and read-backs share this code, so they find the same damage.
 
+use crate::chunk::{ChunkDecoder, ChunkError, kind_of, take_message};
 use crate::key::Key;
-use crate::names::{Name, run_of};
-use crate::piece::{PieceError, Pieces, kind_of, take_message};
-use crate::storage::{Listed, ObjectStorage, Part, StorageError};
+use crate::names::{ObjectName, series_id_of};
+use crate::storage::{ObjectInfo, ObjectRange, ObjectStorage, StorageError};
 use bytes::Bytes;
 use quorate_proto::quoratepb::backup_piece::Kind;
 use quorate_proto::quoratepb::{BackupPiece, LogEntry};
@@ -14,76 +14,76 @@ use quorate_proto::quoratepb::{BackupPiece, LogEntry};
 pub(crate) const PART_BYTES: u64 = 8 << 20;
 
 /// The parts in which an object is read.
-pub(crate) fn parts(object: &Listed) -> impl Iterator<Item = Part> + '_ {
+pub(crate) fn parts(object: &ObjectInfo) -> impl Iterator<Item = ObjectRange> + '_ {
     let starts = (0..object.bytes).step_by(PART_BYTES as usize);
-    starts.map(|start| Part { name: object.name.clone(), range: start..object.bytes.min(start + PART_BYTES) })
+    starts.map(|start| ObjectRange { name: object.name.clone(), range: start..object.bytes.min(start + PART_BYTES) })
 }
 
 /// An object that is being read.
 pub(crate) struct ObjectReader {
-    run: u64,
-    name: Name,
-    pieces: Pieces,
-    /// The head of the last piece.
+    series_id: u64,
+    name: ObjectName,
+    decoder: ChunkDecoder,
+    /// The header of the previous chunk.
     previous: Option<BackupPiece>,
-    /// Release 0.2.0 could join pieces across a gap. What lies on either side can still be used.
+    /// Release 0.2.0 could merge chunks across a gap. The entries on either side can still be used.
     has_gap: bool,
 }
 
 impl ObjectReader {
     /// Creates a reader. Panics unless `path` names a base or a log object.
     pub(crate) fn new(path: &str, key: Option<Key>) -> Self {
-        let (directory, name) = Name::read(path).expect("only objects of a backup are read");
-        let run = run_of(directory).expect("the name was read");
-        Self { run, name, pieces: Pieces::new(key), previous: None, has_gap: false }
+        let (directory, name) = ObjectName::parse(path).expect("only objects of a backup are read");
+        let series_id = series_id_of(directory).expect("the name was read");
+        Self { series_id, name, decoder: ChunkDecoder::new(key), previous: None, has_gap: false }
     }
 
-    /// Takes the next bytes.
+    /// Appends the next bytes of the object.
     pub(crate) fn add(&mut self, bytes: &[u8]) {
-        self.pieces.add(bytes);
+        self.decoder.add(bytes);
     }
 
-    /// Returns the head and body of the next piece, or `None` if more bytes are needed.
-    pub(crate) fn next_piece(&mut self) -> Result<Option<(BackupPiece, Bytes)>, PieceError> {
-        let Some((head, body)) = self.pieces.next_piece()? else { return Ok(None) };
-        if head.run != self.run {
-            return Err(PieceError::Damaged("it lies in the directory of another order"));
+    /// Returns the header and body of the next chunk, or `None` if more bytes are needed.
+    pub(crate) fn next_chunk(&mut self) -> Result<Option<(BackupPiece, Bytes)>, ChunkError> {
+        let Some((header, body)) = self.decoder.next_chunk()? else { return Ok(None) };
+        if header.run != self.series_id {
+            return Err(ChunkError::Damaged("it lies in the directory of another order"));
         }
 
-        let (kind, previous) = (kind_of(&head)?, self.previous.as_ref());
+        let (kind, previous) = (kind_of(&header)?, self.previous.as_ref());
         let fits = match self.name {
-            Name::Base(base) => {
+            ObjectName::Base(base) => {
                 let number = previous.map_or(0, |previous| previous.number + 1);
                 matches!(kind, Kind::Checkpoint | Kind::Records | Kind::End)
-                    && (head.first, head.revision, head.number) == (base.index, base.revision, number)
+                    && (header.first, header.revision, header.number) == (base.index, base.revision, number)
             }
-            Name::Log(log) => {
-                self.has_gap |= previous.is_some_and(|previous| head.first > previous.last + 1);
-                kind == Kind::Log && head.last <= log.last && (previous.is_some() || head.first == log.first)
+            ObjectName::Log(log) => {
+                self.has_gap |= previous.is_some_and(|previous| header.first > previous.last + 1);
+                kind == Kind::Log && header.last <= log.last && (previous.is_some() || header.first == log.first)
             }
         };
         if !fits {
-            return Err(PieceError::Damaged("it does not hold what its name says"));
+            return Err(ChunkError::Damaged("it does not hold what its name says"));
         }
-        self.previous = Some(head.clone());
-        Ok(Some((head, body)))
+        self.previous = Some(header.clone());
+        Ok(Some((header, body)))
     }
 
     /// Checks that the object ends where it must.
-    pub(crate) fn finish(&self) -> Result<(), PieceError> {
-        let is_last = |head: &BackupPiece| match self.name {
-            Name::Base(_) => head.kind == Kind::End as i32,
-            Name::Log(log) => head.last == log.last,
+    pub(crate) fn finish(&self) -> Result<(), ChunkError> {
+        let is_last = |header: &BackupPiece| match self.name {
+            ObjectName::Base(_) => header.kind == Kind::End as i32,
+            ObjectName::Log(log) => header.last == log.last,
         };
-        let is_whole = self.pieces.is_at_end() && self.previous.as_ref().is_some_and(is_last);
-        if is_whole { Ok(()) } else { Err(PieceError::Damaged("its end is missing")) }
+        let is_whole = self.decoder.is_at_end() && self.previous.as_ref().is_some_and(is_last);
+        if is_whole { Ok(()) } else { Err(ChunkError::Damaged("its end is missing")) }
     }
 }
 
-/// Returns the pieces of a log object with their entries, up to the first damage.
-pub(crate) fn log_pieces(
+/// Returns the chunks of a log object with their entries, up to the first damage.
+pub(crate) fn log_chunks(
     storage: &dyn ObjectStorage,
-    object: &Listed,
+    object: &ObjectInfo,
     key: Option<Key>,
 ) -> Result<Vec<(BackupPiece, Vec<LogEntry>)>, StorageError> {
     let mut reader = ObjectReader::new(&object.name, key);
@@ -91,29 +91,29 @@ pub(crate) fn log_pieces(
         reader.add(&part?);
     }
 
-    let mut pieces = Vec::new();
-    while let Ok(Some((head, mut body))) = reader.next_piece() {
+    let mut chunks = Vec::new();
+    while let Ok(Some((header, mut body))) = reader.next_chunk() {
         let entries = std::iter::from_fn(|| (!body.is_empty()).then(|| take_message(&mut body).ok())?);
-        pieces.push((head, entries.collect()));
+        chunks.push((header, entries.collect()));
     }
-    Ok(pieces)
+    Ok(chunks)
 }
 
 /// Verifies an uploaded object by reading it back, one part at a time.
 pub struct ReadBack {
-    object: Listed,
+    object: ObjectInfo,
     offset: u64,
     reader: ObjectReader,
 }
 
 impl ReadBack {
     /// Starts a read-back. Panics unless `object` is a base or a log object.
-    pub fn new(object: Listed, key: Option<Key>) -> Self {
+    pub fn new(object: ObjectInfo, key: Option<Key>) -> Self {
         Self { reader: ObjectReader::new(&object.name, key), object, offset: 0 }
     }
 
     /// The object.
-    pub fn object(&self) -> &Listed {
+    pub fn object(&self) -> &ObjectInfo {
         &self.object
     }
 
@@ -123,31 +123,31 @@ impl ReadBack {
     }
 
     /// Reads the rest of the object. The inner result says whether it is intact.
-    pub fn finish(mut self, storage: &dyn ObjectStorage) -> Result<Result<(), PieceError>, StorageError> {
+    pub fn finish(mut self, storage: &dyn ObjectStorage) -> Result<Result<(), ChunkError>, StorageError> {
         loop {
-            if let Some(verdict) = self.step(storage, PART_BYTES)? {
-                return Ok(verdict);
+            if let Some(result) = self.step(storage, PART_BYTES)? {
+                return Ok(result);
             }
         }
     }
 
-    /// Reads the next part. Returns the verdict as soon as there is one.
+    /// Reads the next part. Returns whether the object is intact as soon as that is known.
     pub(crate) fn step(
         &mut self,
         storage: &dyn ObjectStorage,
         bytes_max: u64,
-    ) -> Result<Option<Result<(), PieceError>>, StorageError> {
+    ) -> Result<Option<Result<(), ChunkError>>, StorageError> {
         let range = self.offset..self.offset + self.bytes_left().min(bytes_max);
         if !range.is_empty() {
-            for bytes in storage.read(vec![Part { name: self.object.name.clone(), range: range.clone() }]) {
+            for bytes in storage.read(vec![ObjectRange { name: self.object.name.clone(), range: range.clone() }]) {
                 self.reader.add(&bytes?);
             }
         }
         self.offset = range.end;
 
         loop {
-            match self.reader.next_piece() {
-                Ok(Some(_)) if self.reader.has_gap => return Ok(Some(Err(PieceError::Damaged("it has a gap")))),
+            match self.reader.next_chunk() {
+                Ok(Some(_)) if self.reader.has_gap => return Ok(Some(Err(ChunkError::Damaged("it has a gap")))),
                 Ok(Some(_)) => {}
                 Ok(None) => return Ok((self.offset == self.object.bytes).then(|| self.reader.finish())),
                 Err(error) => return Ok(Some(Err(error))),

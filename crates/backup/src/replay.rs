@@ -1,12 +1,13 @@
-//! Applies the pieces of a log to a store, and stops at the requested restore point.
+//! Applies the chunks of a log to a store, and stops at the requested restore point.
 //!
 //! Invariants: entries are applied as the members applied them. Wherever an uploader recorded its store's digest, the restored
 //! store must have the same. Nothing is applied that was written after the requested restore point.
 
-use crate::choice::{Plan, Target};
-use crate::horizon::NEAR_S_MAX;
+use crate::chunk::{ChunkError, take_message};
 use crate::names::LogName;
-use crate::piece::{PieceError, take_message};
+use crate::restore_plan::RestorePlan;
+use crate::target::Target;
+use crate::time_cutoff::NEAR_S_MAX;
 use bytes::Bytes;
 use prost::Message;
 use quorate_consensus::replay;
@@ -18,12 +19,12 @@ use quorate_store::meta::times::{SKEW_S_MAX, after};
 use quorate_store::store::Store;
 use std::collections::VecDeque;
 
-/// Release 0.2.0 could take a digest behind every so many commands of an entry.
-const OLD_COMMANDS_PER_TURN: usize = 64;
+/// Release 0.2.0 could record a digest after every group of this many commands of an entry.
+const OLD_COMMANDS_PER_DIGEST: usize = 64;
 
 /// The restore point that a store was brought to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Reached {
+pub struct ReachedPoint {
     /// The last entry that was applied, maybe in part.
     pub index: u64,
     /// The newest revision.
@@ -40,22 +41,22 @@ pub struct Reached {
 }
 
 /// Why the replay stops.
-pub(crate) enum Stop {
+pub(crate) enum ReplayStop {
     /// The restore point is reached.
     Reached,
-    Piece(PieceError),
+    Chunk(ChunkError),
     Disk(DiskError),
     /// The restored store differs from the uploader's at this revision.
     Differs(i64),
 }
 
-impl From<PieceError> for Stop {
-    fn from(error: PieceError) -> Self {
-        Self::Piece(error)
+impl From<ChunkError> for ReplayStop {
+    fn from(error: ChunkError) -> Self {
+        Self::Chunk(error)
     }
 }
 
-impl From<DiskError> for Stop {
+impl From<DiskError> for ReplayStop {
     fn from(error: DiskError) -> Self {
         Self::Disk(error)
     }
@@ -66,7 +67,7 @@ pub(crate) struct Replay {
     target: Target,
     /// The time up to which the backup has every change.
     latest_s: i64,
-    /// Behind `certain_index`, a stamp below this comes from a clock that was behind, and vouches for nothing.
+    /// After `certain_index`, a timestamp below this comes from a clock that was behind, and proves nothing.
     floor_s: i64,
     /// Whether the clocks passed the wanted time a second time.
     is_set_back: bool,
@@ -74,33 +75,33 @@ pub(crate) struct Replay {
     certain_index: u64,
     /// No later entry belongs to the restore point, whatever it says.
     last_index: u64,
-    /// Entries of which it is not known whether they were written in time: the next note of the time will tell.
+    /// Entries that may be later than the requested time. The next time mark in the log decides.
     waiting: VecDeque<LogEntry>,
-    /// The digest and revision that release 0.2.0 noted, if they must be from the middle of the next entry.
+    /// A digest and revision of release 0.2.0 that did not match, and so must be from the middle of the next entry.
     unmatched: Option<(u64, i64)>,
-    /// The first stamp behind the last revision that was applied; `None`: none was seen yet.
+    /// The first timestamp after the last applied revision, if one was seen yet.
     stamp_s: Option<i64>,
-    reached: Reached,
+    reached: ReachedPoint,
     accepts_differences: bool,
 }
 
 impl Replay {
-    pub(crate) fn new(plan: &Plan, accepts_differences: bool) -> Self {
+    pub(crate) fn new(plan: &RestorePlan, accepts_differences: bool) -> Self {
         let (certain_index, floor_s, is_set_back) = plan
-            .horizon
+            .cutoff
             .as_ref()
-            .map_or((0, i64::MIN, false), |horizon| (horizon.index, horizon.floor_s, horizon.is_set_back));
+            .map_or((0, i64::MIN, false), |cutoff| (cutoff.index, cutoff.floor_s, cutoff.is_set_back));
         Self {
             target: plan.target,
-            latest_s: if plan.doubt.is_some() { plan.stretch.until_s.max(after(floor_s)) } else { i64::MAX },
+            latest_s: if plan.warning.is_some() { plan.range.until_s.max(after(floor_s)) } else { i64::MAX },
             floor_s: floor_s.saturating_sub(SKEW_S_MAX),
             is_set_back,
             certain_index,
-            last_index: plan.horizon.as_ref().map_or(u64::MAX, |horizon| horizon.last_index),
+            last_index: plan.cutoff.as_ref().map_or(u64::MAX, |cutoff| cutoff.last_index),
             waiting: VecDeque::new(),
             unmatched: None,
             stamp_s: Some(plan.base.unix_s),
-            reached: Reached { unix_s: plan.stretch.until_s, ..Reached::default() },
+            reached: ReachedPoint { unix_s: plan.range.until_s, ..ReachedPoint::default() },
             accepts_differences,
         }
     }
@@ -111,7 +112,7 @@ impl Replay {
     }
 
     /// Finds from the names of the coming `logs` which entries certainly belong to the wanted revision. `all` also has
-    /// the objects that those overlap. Does nothing for a time, where the horizon serves this purpose.
+    /// the objects that those overlap. Does nothing for a time, where the cutoff serves this purpose.
     pub(crate) fn look_ahead(&mut self, logs: &[LogName], all: &[LogName]) {
         let Target::Revision(wanted) = self.target else { return };
         let is_in_time = |log: &&LogName| (1..=wanted).contains(&log.revision);
@@ -123,76 +124,85 @@ impl Replay {
         self.certain_index = within.map(|log| log.last).fold(self.certain_index, u64::max);
     }
 
-    pub(crate) fn finish(self, store: &Store) -> Reached {
+    pub(crate) fn finish(self, store: &Store) -> ReachedPoint {
         let unix_s = match self.target {
             Target::End => self.reached.unix_s,
             Target::Revision(_) => self.stamp_s.map_or(self.reached.unix_s, after),
             Target::Time(wanted) => wanted.min(self.latest_s),
         };
         let reader = store.reader();
-        Reached { index: reader.applied_index(), revision: reader.revision(), unix_s, ..self.reached }
+        ReachedPoint { index: reader.applied_index(), revision: reader.revision(), unix_s, ..self.reached }
     }
 
-    /// Takes a piece of the log.
-    pub(crate) fn take(&mut self, head: &BackupPiece, mut body: Bytes, store: &mut Store) -> Result<(), Stop> {
+    /// Applies the entries of a log chunk, up to the restore point.
+    pub(crate) fn apply_chunk(
+        &mut self,
+        header: &BackupPiece,
+        mut body: Bytes,
+        store: &mut Store,
+    ) -> Result<(), ReplayStop> {
         let mut is_certain = match self.target {
             Target::End => true,
-            Target::Revision(wanted) => (1..=wanted).contains(&head.revision),
-            Target::Time(wanted) => !self.is_set_back && (self.floor_s..wanted).contains(&head.unix_s),
+            Target::Revision(wanted) => (1..=wanted).contains(&header.revision),
+            Target::Time(wanted) => !self.is_set_back && (self.floor_s..wanted).contains(&header.unix_s),
         };
 
         let mut entries = Vec::new();
         while !body.is_empty() {
             entries.push(take_message::<LogEntry>(&mut body)?);
         }
-        // Parts overlap.
+        // Log objects may overlap.
         entries.retain(|entry| entry.index > self.position(store));
 
-        // The leader's note of the time comes before the stamp of an uploader that calls it earlier.
+        // If the leader's time mark contradicts the uploader's earlier timestamp, the time mark counts.
         if let Target::Time(wanted) = self.target {
             let is_later = |stamp_s: i64| (wanted..=wanted.saturating_add(NEAR_S_MAX)).contains(&stamp_s);
-            let mut vouched = entries.iter().filter(|entry| is_certain || entry.index <= self.certain_index);
-            if vouched.any(|entry| noted_time(entry).is_some_and(is_later)) {
+            let mut certain = entries.iter().filter(|entry| is_certain || entry.index <= self.certain_index);
+            if certain.any(|entry| time_mark_of(entry).is_some_and(is_later)) {
                 (is_certain, self.certain_index, self.reached.is_time_contradicted) = (false, 0, true);
             }
         }
 
         for (number, entry) in entries.iter().enumerate() {
             if entry.index != self.position(store) + 1 {
-                return Err(PieceError::Damaged("it has a gap").into());
+                return Err(ChunkError::Damaged("it has a gap").into());
             }
             let revision = store.reader().revision();
-            let taken = self.take_entry(entry, is_certain || entry.index <= self.certain_index, store);
+            let taken = self.accept_entry(entry, is_certain || entry.index <= self.certain_index, store);
             if matches!(self.target, Target::Revision(_)) && store.reader().revision() > revision {
                 self.stamp_s = None;
             }
-            if matches!(taken, Err(Stop::Reached)) {
-                self.stamp_s = self.stamp_s.or_else(|| entries[number..].iter().find_map(noted_time));
-                self.stamp_s.get_or_insert(head.unix_s);
+            if matches!(taken, Err(ReplayStop::Reached)) {
+                self.stamp_s = self.stamp_s.or_else(|| entries[number..].iter().find_map(time_mark_of));
+                self.stamp_s.get_or_insert(header.unix_s);
             }
             taken?;
             if self.stamp_s.is_none() {
-                self.stamp_s = noted_time(entry);
+                self.stamp_s = time_mark_of(entry);
             }
         }
-        if head.revision != 0 {
-            self.stamp_s.get_or_insert(head.unix_s);
+        if header.revision != 0 {
+            self.stamp_s.get_or_insert(header.unix_s);
         }
-        self.compare(head, store)?;
+        self.compare(header, store)?;
 
-        // Later notes of the time would be those of the second passage.
-        let has_passed = matches!(self.target, Target::Time(wanted) if head.revision != 0 && head.unix_s >= wanted);
-        if self.is_set_back && has_passed && head.last > self.certain_index { Err(Stop::Reached) } else { Ok(()) }
+        // Later time marks would come from the second time that the clocks passed the requested time.
+        let has_passed = matches!(self.target, Target::Time(wanted) if header.revision != 0 && header.unix_s >= wanted);
+        if self.is_set_back && has_passed && header.last > self.certain_index {
+            Err(ReplayStop::Reached)
+        } else {
+            Ok(())
+        }
     }
 
-    fn take_entry(&mut self, entry: &LogEntry, is_certain: bool, store: &mut Store) -> Result<(), Stop> {
+    fn accept_entry(&mut self, entry: &LogEntry, is_certain: bool, store: &mut Store) -> Result<(), ReplayStop> {
         match self.target {
-            _ if entry.index > self.last_index => return Err(Stop::Reached),
+            _ if entry.index > self.last_index => return Err(ReplayStop::Reached),
             Target::Revision(wanted) if !is_certain => return self.apply_up_to(wanted, entry, store),
             Target::Time(wanted) if !is_certain => {
                 self.waiting.push_back(entry.clone());
-                match noted_time(entry) {
-                    Some(stamp_s) if !(self.floor_s..wanted).contains(&stamp_s) => return Err(Stop::Reached),
+                match time_mark_of(entry) {
+                    Some(stamp_s) if !(self.floor_s..wanted).contains(&stamp_s) => return Err(ReplayStop::Reached),
                     Some(_) => {}
                     None => return Ok(()),
                 }
@@ -206,11 +216,11 @@ impl Replay {
     }
 
     /// Applies an entry, but no command that may lead beyond the wanted revision.
-    fn apply_up_to(&mut self, wanted: i64, entry: &LogEntry, store: &mut Store) -> Result<(), Stop> {
+    fn apply_up_to(&mut self, wanted: i64, entry: &LogEntry, store: &mut Store) -> Result<(), ReplayStop> {
         let commands = commands_of(entry)?;
         // A command makes one revision at the most.
-        let room = |store: &Store| usize::try_from(wanted - store.reader().revision()).unwrap_or(0);
-        if commands.iter().filter(|command| may_revise(command)).count() <= room(store) {
+        let revisions_left = |store: &Store| usize::try_from(wanted - store.reader().revision()).unwrap_or(0);
+        if commands.iter().filter(|command| may_revise(command)).count() <= revisions_left(store) {
             return self.apply(entry.clone(), store);
         }
 
@@ -218,9 +228,9 @@ impl Replay {
         let mut left = &commands[..];
         while !left.is_empty() {
             let mut revising = left.iter().enumerate().filter(|(_, command)| may_revise(command));
-            let count = revising.nth(room(store)).map_or(left.len(), |(position, _)| position);
+            let count = revising.nth(revisions_left(store)).map_or(left.len(), |(position, _)| position);
             if count == 0 && !writes_nothing(&left[0], store) {
-                return Err(Stop::Reached);
+                return Err(ReplayStop::Reached);
             }
             let (next, rest) = left.split_at(count.max(1));
             apply_part(entry, next, store)?;
@@ -229,39 +239,39 @@ impl Replay {
         Ok(())
     }
 
-    fn apply(&mut self, entry: LogEntry, store: &mut Store) -> Result<(), Stop> {
-        let Some(noted) = self.unmatched.take() else { return Ok(replay::apply(store, entry)?) };
+    fn apply(&mut self, entry: LogEntry, store: &mut Store) -> Result<(), ReplayStop> {
+        let Some(recorded) = self.unmatched.take() else { return Ok(replay::apply(store, entry)?) };
 
         let commands = commands_of(&entry)?;
         let mut is_met = false;
-        for part in commands.chunks(OLD_COMMANDS_PER_TURN) {
+        for part in commands.chunks(OLD_COMMANDS_PER_DIGEST) {
             apply_part(&entry, part, store)?;
-            is_met |= state_of(store) == noted;
+            is_met |= state_of(store) == recorded;
         }
         if commands.is_empty() {
             replay::apply(store, entry)?;
         }
-        self.check_digest(is_met || state_of(store) == noted, noted.1)
+        self.check_digest(is_met || state_of(store) == recorded, recorded.1)
     }
 
-    /// Compares the store with what the uploader had behind a piece.
-    fn compare(&mut self, head: &BackupPiece, store: &Store) -> Result<(), Stop> {
-        if head.digest == 0 || store.reader().applied_index() != head.last {
+    /// Compares the store's digest with the one that the uploader recorded after a chunk.
+    fn compare(&mut self, header: &BackupPiece, store: &Store) -> Result<(), ReplayStop> {
+        if header.digest == 0 || store.reader().applied_index() != header.last {
             return Ok(());
         }
-        let (noted, restored) = ((head.digest, head.revision), state_of(store));
-        let may_be_within_next = head.cluster_id == 0 && head.revision >= restored.1;
-        if noted != restored && may_be_within_next {
-            self.unmatched = Some(noted);
+        let (recorded, restored) = ((header.digest, header.revision), state_of(store));
+        let may_be_within_next = header.cluster_id == 0 && header.revision >= restored.1;
+        if recorded != restored && may_be_within_next {
+            self.unmatched = Some(recorded);
             return Ok(());
         }
-        self.check_digest(noted == restored, head.revision)
+        self.check_digest(recorded == restored, header.revision)
     }
 
-    fn check_digest(&mut self, is_equal: bool, revision: i64) -> Result<(), Stop> {
+    fn check_digest(&mut self, is_equal: bool, revision: i64) -> Result<(), ReplayStop> {
         self.reached.compared += 1;
         self.reached.differing += u64::from(!is_equal);
-        if is_equal || self.accepts_differences { Ok(()) } else { Err(Stop::Differs(revision)) }
+        if is_equal || self.accepts_differences { Ok(()) } else { Err(ReplayStop::Differs(revision)) }
     }
 }
 
@@ -299,16 +309,16 @@ fn writes_nothing(command: &Command, store: &Store) -> bool {
 }
 
 /// The commands of an entry; a change of members has none.
-fn commands_of(entry: &LogEntry) -> Result<Vec<Command>, PieceError> {
+fn commands_of(entry: &LogEntry) -> Result<Vec<Command>, ChunkError> {
     if entry.entry_type != 0 {
         return Ok(Vec::new());
     }
     let batch = CommandBatch::decode(entry.data.clone());
-    batch.map(|batch| batch.commands).map_err(|_| PieceError::Damaged("an entry of the log holds no commands"))
+    batch.map(|batch| batch.commands).map_err(|_| ChunkError::Damaged("an entry of the log holds no commands"))
 }
 
-/// The time that the leader noted in an entry, if it did.
-fn noted_time(entry: &LogEntry) -> Option<i64> {
+/// The time of the leader's time mark in an entry, if it has one.
+fn time_mark_of(entry: &LogEntry) -> Option<i64> {
     commands_of(entry).ok()?.iter().rev().find_map(|command| match &command.operation {
         Some(Operation::TimeMark(mark)) => Some(mark.unix_s),
         _ => None,

@@ -1,17 +1,18 @@
-//! Restores a store to a restore point: loads a copy, then replays the log that follows it.
+//! Restores a store to a restore point: loads a base, then replays the log that follows it.
 //!
-//! [`crate::choice`] selects the objects, and `replay` decides where to stop. Invariant: a restore reaches the planned restore
-//! point, or fails.
+//! [`crate::restore_plan`] selects the objects, and `replay` decides where to stop. Invariant: a restore reaches the planned
+//! restore point, or fails.
 
-use crate::base::Reading;
-use crate::catalog::{self, Run};
-use crate::choice::{Plan, Target};
+use crate::base::BaseDecoder;
+use crate::catalog::{self, StoredSeries};
+use crate::chunk::ChunkError;
 use crate::key::Key;
-use crate::names::Name;
-use crate::object::{ObjectReader, log_pieces, parts};
-use crate::piece::PieceError;
-use crate::replay::{Replay, Stop};
-use crate::storage::{Listed, ObjectStorage, StorageError};
+use crate::names::ObjectName;
+use crate::object::{ObjectReader, log_chunks, parts};
+use crate::replay::{Replay, ReplayStop};
+use crate::restore_plan::RestorePlan;
+use crate::storage::{ObjectInfo, ObjectStorage, StorageError};
+use crate::target::Target;
 use bytes::Bytes;
 use quorate_proto::quoratepb::{BackupPiece, BackupRecord, Checkpoint, LogEntry};
 use quorate_store::error::DiskError;
@@ -23,13 +24,13 @@ use quorate_store::store::{Bootstrap, Store, StoreConfig};
 use std::sync::Arc;
 use thiserror::Error;
 
-pub use crate::replay::Reached;
+pub use crate::replay::ReachedPoint;
 
-/// Changes after which the store is tidied and written down, bytes.
+/// The store is compacted and checkpointed after this many bytes of changes.
 const CHECKPOINT_BYTES: u64 = 256 << 20;
 /// Bytes that one step of compaction works on.
 const MAINTAIN_BYTES: usize = 8 << 20;
-/// Attempts without any progress: while a backup goes on, small objects are joined and removed.
+/// The maximum number of attempts without progress. A read can fail because a running backup merges and removes small objects.
 const ATTEMPTS_MAX: u32 = 3;
 
 /// A callback that receives the number of bytes read so far.
@@ -55,7 +56,7 @@ pub enum ReadError {
         /// Its whole name.
         name: String,
         /// What is wrong.
-        reason: PieceError,
+        reason: ChunkError,
     },
     /// The records do not make a store, or the disk failed.
     #[error(transparent)]
@@ -69,16 +70,16 @@ pub enum ReadError {
 }
 
 /// Reads the objects of a plan, and restores a store from them.
-pub struct Source<'a> {
+pub struct BackupReader<'a> {
     storage: &'a dyn ObjectStorage,
     key: Option<Key>,
-    plan: &'a Plan,
+    plan: &'a RestorePlan,
     accepts_differences: bool,
 }
 
-impl<'a> Source<'a> {
+impl<'a> BackupReader<'a> {
     /// Creates a reader for `plan`.
-    pub fn new(storage: &'a dyn ObjectStorage, key: Option<Key>, plan: &'a Plan) -> Self {
+    pub fn new(storage: &'a dyn ObjectStorage, key: Option<Key>, plan: &'a RestorePlan) -> Self {
         Self { storage, key, plan, accepts_differences: false }
     }
 
@@ -88,15 +89,15 @@ impl<'a> Source<'a> {
         Self { accepts_differences, ..self }
     }
 
-    /// Returns the copy of the store from which the restore starts.
-    pub fn base(&self) -> &Listed {
-        self.plan.run.object(Name::Base(self.plan.base))
+    /// Returns the base from which the restore starts.
+    pub fn base(&self) -> &ObjectInfo {
+        self.plan.series.object(ObjectName::Base(self.plan.base))
     }
 
     /// Returns the object that caused `error`, if a plan without that object might succeed.
-    pub fn culprit(&self, error: &ReadError) -> Option<String> {
+    pub fn faulty_object(&self, error: &ReadError) -> Option<String> {
         match error {
-            ReadError::Object { name, reason: PieceError::Damaged(_) } => Some(name.clone()),
+            ReadError::Object { name, reason: ChunkError::Damaged(_) } => Some(name.clone()),
             // Where the manifest names the reader's key, another error about keys means damage, too.
             ReadError::Object { name, .. } if self.has_right_key() => Some(name.clone()),
             // If the whole destination is down, no other object will do.
@@ -107,18 +108,22 @@ impl<'a> Source<'a> {
     }
 
     fn has_right_key(&self) -> bool {
-        self.plan.run.manifest.as_ref().is_some_and(|manifest| crate::key::fits(self.key.as_ref(), manifest.key_id))
+        self.plan
+            .series
+            .manifest
+            .as_ref()
+            .is_some_and(|manifest| crate::key::has_id(self.key.as_ref(), manifest.key_id))
     }
 
-    /// Returns the index, term and revision at the end of the plan's stretch. The term is 0 if the stretch has no log,
-    /// since a copy's name has no term.
+    /// Returns the index, term and revision at the end of the plan's range. The term is 0 if the range has no log, since a
+    /// base's name has no term.
     pub fn end(&self) -> Result<(u64, u64, i64), StorageError> {
-        let Plan { run, stretch, .. } = self.plan;
-        let mut end = (stretch.last, 0, stretch.revision);
-        if let Some(&log) = run.behind(stretch.from.index).last() {
-            let pieces = log_pieces(self.storage, run.object(Name::Log(log)), self.key.clone())?;
-            if let Some((head, entries)) = pieces.last() {
-                end = (end.0, entries.last().map_or(0, |entry| entry.term), end.2.max(head.revision));
+        let RestorePlan { series, range, .. } = self.plan;
+        let mut end = (range.last, 0, range.revision);
+        if let Some(&log) = series.logs_after(range.from.index).last() {
+            let chunks = log_chunks(self.storage, series.object(ObjectName::Log(log)), self.key.clone())?;
+            if let Some((header, entries)) = chunks.last() {
+                end = (end.0, entries.last().map_or(0, |entry| entry.term), end.2.max(header.revision));
             }
         }
         Ok(end)
@@ -126,54 +131,56 @@ impl<'a> Source<'a> {
 
     /// Returns the log entry with this index, if the series has it.
     pub fn entry(&self, index: u64) -> Result<Option<LogEntry>, StorageError> {
-        let run = &self.plan.run;
-        let Some(&log) = run.logs.iter().find(|log| (log.first..=log.last).contains(&index)) else { return Ok(None) };
-        let pieces = log_pieces(self.storage, run.object(Name::Log(log)), self.key.clone())?;
-        Ok(pieces.into_iter().flat_map(|(_, entries)| entries).find(|entry| entry.index == index))
+        let series = &self.plan.series;
+        let Some(&log) = series.logs.iter().find(|log| (log.first..=log.last).contains(&index)) else {
+            return Ok(None);
+        };
+        let chunks = log_chunks(self.storage, series.object(ObjectName::Log(log)), self.key.clone())?;
+        Ok(chunks.into_iter().flat_map(|(_, entries)| entries).find(|entry| entry.index == index))
     }
 
-    /// Restores the store into the empty directory `home`.
+    /// Restores the store into `directory`, which must be empty.
     pub fn restore(
         &self,
         disk: Arc<dyn Disk>,
-        home: &str,
+        directory: &str,
         config: StoreConfig,
         progress: &mut Progress<'_>,
-    ) -> Result<(Store, Reached), ReadError> {
-        let mut builder = StoreBuilder::begin(disk.clone(), home, config.revlog)?;
+    ) -> Result<(Store, ReachedPoint), ReadError> {
+        let mut builder = StoreBuilder::begin(disk.clone(), directory, config.revlog)?;
         let checkpoint = self.load_into(&mut builder, progress)?;
         builder.finish(checkpoint)?;
-        let mut store = Store::open(disk, home, config, Bootstrap::default())?;
+        let mut store = Store::open(disk, directory, config, Bootstrap::default())?;
         let reached = self.replay(&mut store, progress)?;
         Ok((store, reached))
     }
 
-    /// Appends the copy's records to `builder`, and returns the copy's checkpoint.
+    /// Appends the base's records to `builder`, and returns the base's checkpoint.
     pub fn load_into(&self, builder: &mut StoreBuilder, progress: &mut Progress<'_>) -> Result<Checkpoint, ReadError> {
-        let mut reading = Reading::default();
-        self.read(&[self.base()], &mut 0, progress, |head, body| {
-            for BackupRecord { main, sub, deletion, key_value, author } in reading.take(head, body)? {
+        let mut decoder = BaseDecoder::default();
+        self.read(&[self.base()], &mut 0, progress, |header, body| {
+            for BackupRecord { main, sub, deletion, key_value, author } in decoder.decode(header, body)? {
                 builder.append_record(&Record { revision: Revision { main, sub }, deletion, key_value, author })?;
             }
             Ok(())
         })?;
-        reading.finish().map_err(|reason| ReadError::Object { name: self.base().name.clone(), reason })
+        decoder.finish().map_err(|reason| ReadError::Object { name: self.base().name.clone(), reason })
     }
 
-    /// Applies the log that follows the copy, up to the requested restore point. `progress` receives the bytes of log read so
+    /// Applies the log that follows the base, up to the requested restore point. `progress` receives the bytes of log read so
     /// far.
-    pub fn replay(&self, store: &mut Store, progress: &mut Progress<'_>) -> Result<Reached, ReadError> {
+    pub fn replay(&self, store: &mut Store, progress: &mut Progress<'_>) -> Result<ReachedPoint, ReadError> {
         let mut replay = Replay::new(self.plan, self.accepts_differences);
-        let (mut run, mut done, mut attempts) = (self.plan.run.clone(), 0, 0);
+        let (mut series, mut bytes_read, mut attempts) = (self.plan.series.clone(), 0, 0);
         let is_reached = loop {
             let before = replay.position(store);
-            match self.replay_listed(&run, store, &mut replay, &mut done, progress) {
+            match self.replay_listed(&series, store, &mut replay, &mut bytes_read, progress) {
                 Err(error @ ReadError::Unreadable { .. }) => {
                     attempts = if replay.position(store) == before { attempts + 1 } else { 0 };
                     if attempts >= ATTEMPTS_MAX {
                         return Err(error);
                     }
-                    run = self.list_again()?;
+                    series = self.list_again()?;
                 }
                 outcome => break outcome?,
             }
@@ -181,51 +188,51 @@ impl<'a> Source<'a> {
 
         let revision = store.reader().revision();
         let is_short = matches!(self.plan.target, Target::Revision(wanted) if revision < wanted);
-        if is_short || !is_reached && replay.position(store) < self.plan.stretch.last {
+        if is_short || !is_reached && replay.position(store) < self.plan.range.last {
             return Err(ReadError::TooShort(revision));
         }
-        tidy(store)?;
+        compact_and_checkpoint(store)?;
         Ok(replay.finish(store))
     }
 
     /// The series as it is now, without the objects that the plan leaves out.
-    fn list_again(&self) -> Result<Run, StorageError> {
-        let planned = &self.plan.run;
+    fn list_again(&self) -> Result<StoredSeries, StorageError> {
+        let planned = &self.plan.series;
         let usable: std::collections::BTreeSet<String> =
             planned.names().map(|name| name.path(&planned.directory)).collect();
-        let listed = catalog::list(self.storage, &planned.directory)?;
-        Ok(listed.only(|path| usable.contains(path) || !planned.objects.contains_key(path)))
+        let listed = catalog::list_series(self.storage, &planned.directory)?;
+        Ok(listed.filtered(|path| usable.contains(path) || !planned.objects.contains_key(path)))
     }
 
-    /// Returns whether it stopped at the requested restore point, and not for want of entries.
+    /// Replays the listed log. Returns true if it stopped at the requested restore point, and false if it ran out of entries.
     fn replay_listed(
         &self,
-        run: &Run,
+        series: &StoredSeries,
         store: &mut Store,
         replay: &mut Replay,
-        done: &mut u64,
+        bytes_read: &mut u64,
         progress: &mut Progress<'_>,
     ) -> Result<bool, ReadError> {
-        let logs = run.behind(replay.position(store));
-        replay.look_ahead(&logs, &run.logs);
+        let logs = series.logs_after(replay.position(store));
+        replay.look_ahead(&logs, &series.logs);
 
-        let objects: Vec<&Listed> = logs.into_iter().map(|log| run.object(Name::Log(log))).collect();
-        self.read(&objects, done, progress, |head, body| {
-            replay.take(head, body, store)?;
+        let objects: Vec<&ObjectInfo> = logs.into_iter().map(|log| series.object(ObjectName::Log(log))).collect();
+        self.read(&objects, bytes_read, progress, |header, body| {
+            replay.apply_chunk(header, body, store)?;
             if store.bytes_since_checkpoint() > CHECKPOINT_BYTES {
-                tidy(store)?;
+                compact_and_checkpoint(store)?;
             }
             Ok(())
         })
     }
 
-    /// Gives the pieces of objects to `take`. Returns whether that has reached its restore point.
+    /// Passes the chunks of `objects` to `consume`. Returns whether that has reached the restore point.
     fn read(
         &self,
-        objects: &[&Listed],
-        done: &mut u64,
+        objects: &[&ObjectInfo],
+        bytes_read: &mut u64,
         progress: &mut Progress<'_>,
-        mut take: impl FnMut(&BackupPiece, Bytes) -> Result<(), Stop>,
+        mut consume: impl FnMut(&BackupPiece, Bytes) -> Result<(), ReplayStop>,
     ) -> Result<bool, ReadError> {
         let mut fetched = self.storage.read(objects.iter().flat_map(|object| parts(object)).collect());
         for object in objects {
@@ -234,17 +241,17 @@ impl<'a> Source<'a> {
             for part in fetched.by_ref().take(parts(object).count()) {
                 let part = part.map_err(|error| ReadError::Unreadable { name: object.name.clone(), error })?;
                 reader.add(&part);
-                while let Some((head, body)) = reader.next_piece().map_err(damaged)? {
-                    match take(&head, body) {
+                while let Some((header, body)) = reader.next_chunk().map_err(damaged)? {
+                    match consume(&header, body) {
                         Ok(()) => {}
-                        Err(Stop::Reached) => return Ok(true),
-                        Err(Stop::Piece(reason)) => return Err(damaged(reason)),
-                        Err(Stop::Disk(error)) => return Err(error.into()),
-                        Err(Stop::Differs(revision)) => return Err(ReadError::Differs(revision)),
+                        Err(ReplayStop::Reached) => return Ok(true),
+                        Err(ReplayStop::Chunk(reason)) => return Err(damaged(reason)),
+                        Err(ReplayStop::Disk(error)) => return Err(error.into()),
+                        Err(ReplayStop::Differs(revision)) => return Err(ReadError::Differs(revision)),
                     }
                 }
-                *done += part.len() as u64;
-                progress(*done);
+                *bytes_read += part.len() as u64;
+                progress(*bytes_read);
             }
             reader.finish().map_err(damaged)?;
         }
@@ -252,8 +259,8 @@ impl<'a> Source<'a> {
     }
 }
 
-/// Gives back what compactions in the log freed, and makes the rest durable.
-fn tidy(store: &mut Store) -> Result<(), DiskError> {
+/// Frees the space of compacted revisions, and makes the store durable.
+fn compact_and_checkpoint(store: &mut Store) -> Result<(), DiskError> {
     while store.maintain(MAINTAIN_BYTES)? {}
     store.give_back(usize::MAX);
     store.checkpoint().map(drop)

@@ -15,14 +15,15 @@ pub enum StorageError {
     /// The storage is down, busy or out of reach. The next attempt may succeed.
     #[error("{0}")]
     Unavailable(String),
-    /// It fails until an operator acts: a setting or a permission is wrong, the destination is full, or the object is archived.
+    /// The call fails until an operator acts: a setting or a permission is wrong, the destination is full, or the object is
+    /// archived.
     #[error("{0}")]
     Refused(String),
 }
 
 /// An object in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Listed {
+pub struct ObjectInfo {
     /// The object's path below the storage's URL.
     pub name: String,
     /// Its length.
@@ -33,7 +34,7 @@ pub struct Listed {
 
 /// A part of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Part {
+pub struct ObjectRange {
     /// The object's path.
     pub name: String,
     /// The range of bytes to read.
@@ -54,10 +55,10 @@ pub trait ObjectStorage: Send + Sync {
 
     /// The objects below a directory (empty: all), in the order of their names. Files that a killed writer left are among
     /// them.
-    fn list(&self, directory: &str) -> Result<Vec<Listed>, StorageError>;
+    fn list(&self, directory: &str) -> Result<Vec<ObjectInfo>, StorageError>;
 
     /// Reads parts, in order. The following ones may be fetched while one is used.
-    fn read<'a>(&'a self, parts: Vec<Part>) -> Box<dyn Iterator<Item = Result<Bytes, StorageError>> + 'a>;
+    fn read<'a>(&'a self, parts: Vec<ObjectRange>) -> Box<dyn Iterator<Item = Result<Bytes, StorageError>> + 'a>;
 
     /// Removes objects. Those that are gone already are no error.
     fn remove(&self, names: &[String]) -> Result<(), StorageError>;

@@ -16,18 +16,18 @@ pub enum Target {
 
 impl Target {
     /// Reads "end", a revision or a time. `now` is the time since 1970.
-    pub fn read(text: &str, now: Duration) -> Result<Self, String> {
+    pub fn parse(text: &str, now: Duration) -> Result<Self, String> {
         match text.parse() {
             Ok(revision @ 1..) => Ok(Self::Revision(revision)),
             Ok(_) => Err(neither(text)),
             Err(_) if text == "end" => Ok(Self::End),
-            Err(_) => read_time(text, now).map(Self::Time),
+            Err(_) => parse_restore_time(text, now).map(Self::Time),
         }
     }
 }
 
 /// Reads "10m", "10m ago", "-10m" or a time with its zone. Returns s since 1970.
-pub fn read_time(text: &str, now: Duration) -> Result<i64, String> {
+pub fn parse_restore_time(text: &str, now: Duration) -> Result<i64, String> {
     let ago = text.strip_suffix(" ago").unwrap_or(text);
     if let Ok(ago) = parse_duration(ago.trim_start_matches('-')) {
         return Ok(i64::try_from(now.saturating_sub(ago).as_secs()).unwrap_or(i64::MAX));

@@ -1,6 +1,6 @@
 //! A point in time as a user specifies it: a revision or a timestamp.
 
-use quorate_backup::target::{Target, neither, read_time};
+use quorate_backup::target::{Target, neither, parse_restore_time};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The value of a flag that takes a revision or a time.
@@ -13,7 +13,7 @@ pub enum Point {
 impl Point {
     /// Parses a revision or a time. The error shows the accepted forms.
     pub fn read(text: &str) -> Result<Self, String> {
-        match Target::read(text, since_1970())? {
+        match Target::parse(text, since_1970())? {
             Target::Revision(revision) => Ok(Self::Revision(revision)),
             Target::Time(unix_s) => Ok(Self::Time { unix_s }),
             Target::End => Err(neither(text)),
@@ -23,7 +23,7 @@ impl Point {
 
 /// Reads "10m", "10m ago", "-10m" or a time with its zone.
 pub fn unix_s(text: &str) -> Result<i64, String> {
-    read_time(text, since_1970())
+    parse_restore_time(text, since_1970())
 }
 
 pub(crate) fn since_1970() -> Duration {

@@ -6,12 +6,13 @@ use crate::new_member::path;
 use crate::point::{Point, now_s, since_1970};
 use crate::progress::Progress;
 use anyhow::Context;
-use quorate_backup::choice::{Selector, Target};
 use quorate_backup::key::Key;
-use quorate_backup::restore::{Reached, Source};
+use quorate_backup::restore::{BackupReader, ReachedPoint};
+use quorate_backup::restore_plan::Selector;
+use quorate_backup::target::Target;
 use quorate_backup_storage::{Purpose, open};
 use quorate_datadir::disk::{Durability, RealDisk};
-use quorate_datadir::from_backup::{Outcome, RestorePoint};
+use quorate_datadir::from_backup::{RestoreOutcome, RestorePoint};
 use quorate_datadir::layout::{REVISION_LOG, STORE};
 use quorate_etcd_files::export::Export;
 use quorate_go_compat::flags::{Flag, Hint, Kind, Values};
@@ -31,8 +32,8 @@ pub const BACKUP: Flag = Flag::new(
     Kind::Text,
     "URL of a continuous backup from which to read values that the cluster has compacted",
 );
-/// The flag that selects a backup's order. It has another name here, because `get` already has etcdctl's `--order`.
-pub const ORDER_OF_BACKUP: Flag = Flag::new(
+/// The flag that selects a backup series. It has another name here, because `get` already has etcdctl's `--order`.
+pub const BACKUP_SERIES: Flag = Flag::new(
     "backup-order",
     Kind::Text,
     "Name of a backup series or its beginning, as `quorate backup list` shows it, if several clusters share the destination",
@@ -52,7 +53,7 @@ impl From<Point> for Target {
 
 /// Returns the restore point that `--to` names.
 pub fn target(text: &str) -> Result<Target, String> {
-    Target::read(text, since_1970())
+    Target::parse(text, since_1970())
 }
 
 /// The key of `--key-file`, if it is given.
@@ -68,17 +69,17 @@ pub fn key(values: &Values) -> anyhow::Result<Option<Key>> {
 /// Opens a backup, and finds the objects from which a restore point is restored. `series` is the beginning of the name of
 /// a backup series, or empty for any series.
 pub fn find(url: &str, series: &str, target: Target, key: Option<Key>) -> anyhow::Result<RestorePoint> {
-    let selector = Selector { series: series.to_owned(), ..Selector::new(target, now_s()) };
+    let selector = Selector { series_prefix: series.to_owned(), ..Selector::new(target, now_s()) };
     RestorePoint::find(Box::new(open(url, Purpose::Read)?), selector, key)
 }
 
 /// Prints the warnings of a restore.
-pub fn print_notes(outcome: &Outcome) {
+pub fn print_notes(outcome: &RestoreOutcome) {
     outcome.notes().iter().for_each(|note| eprintln!("{note}"));
 }
 
-/// Written at once of a file, bytes.
-const PIECE_BYTES: usize = 1 << 20;
+/// The size of one write to an exported file.
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// A restored store in a temporary directory.
 pub struct Restored {
@@ -96,7 +97,7 @@ impl Drop for Directory {
 
 impl Restored {
     /// Restores a point in time for one of `ctl`'s commands.
-    pub async fn at(target: Target, values: &Values) -> anyhow::Result<(Self, Outcome)> {
+    pub async fn at(target: Target, values: &Values) -> anyhow::Result<(Self, RestoreOutcome)> {
         let (url, series, key) =
             (values.text("backup").to_owned(), values.text("backup-order").to_owned(), key(values)?);
         let restored = tokio::task::spawn_blocking(move || Self::of(&mut find(&url, &series, target, key)?)).await?;
@@ -104,14 +105,17 @@ impl Restored {
     }
 
     /// Restores what was found.
-    pub fn of(found: &mut RestorePoint) -> anyhow::Result<(Self, Outcome)> {
+    pub fn of(found: &mut RestorePoint) -> anyhow::Result<(Self, RestoreOutcome)> {
         found.restore(&mut |note| eprintln!("{note}"), |source| {
             let mut progress = Progress::of_bytes();
-            Self::fill(source, &mut |bytes| progress.report_of(bytes, source.base().bytes))
+            Self::restore_into_temp(source, &mut |bytes| progress.report_of(bytes, source.base().bytes))
         })
     }
 
-    fn fill(source: &Source<'_>, progress: &mut dyn FnMut(u64)) -> anyhow::Result<(Self, Reached)> {
+    fn restore_into_temp(
+        source: &BackupReader<'_>,
+        progress: &mut dyn FnMut(u64),
+    ) -> anyhow::Result<(Self, ReachedPoint)> {
         let name = format!("quorate-backup-{}-{:08x}", std::process::id(), rand::random::<u32>());
         let directory = Directory(std::env::temp_dir().join(name));
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(&directory.0, Durability::Unsynced));
@@ -142,8 +146,8 @@ impl Restored {
     fn write(&self, path: &Path) -> anyhow::Result<()> {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
         let mut export = Export::new(&self.store.point_in_time())?;
-        while let Some(piece) = export.next(PIECE_BYTES)? {
-            file.write_all(&piece)?;
+        while let Some(chunk) = export.next(CHUNK_BYTES)? {
+            file.write_all(&chunk)?;
         }
         file.write_all(&export.sum())?;
         Ok(file.sync_all()?)

@@ -11,11 +11,11 @@ pub const KEEP_HOURLY: Flag =
 pub const KEEP_DAILY: Flag =
     Flag::new("keep-daily", Kind::Duration, "Retention of the last restore point of each day (initially 8760h)");
 
-/// The times that the flags name, s.
+/// The retention periods that the flags give, s.
 #[derive(Clone, Copy, Debug)]
-pub struct Given([Option<i64>; 3]);
+pub struct RetentionFlags([Option<i64>; 3]);
 
-impl Given {
+impl RetentionFlags {
     /// Parses the flags. The error is a message for the user.
     pub fn read(values: &Values) -> Result<Self, String> {
         let mut given = [None; 3];
@@ -39,7 +39,7 @@ impl Given {
     }
 
     /// Returns `kept`, with the times that the flags give replacing its own.
-    pub fn over(self, kept: BackupRetention) -> BackupRetention {
+    pub fn apply_to(self, kept: BackupRetention) -> BackupRetention {
         let [all_s, hourly_s, daily_s] = self.0;
         BackupRetention {
             all_s: all_s.unwrap_or(kept.all_s),

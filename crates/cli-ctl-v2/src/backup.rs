@@ -7,7 +7,7 @@ use super::context::Context;
 use quorate_datadir::build::ensure_vacant;
 use quorate_datadir::initial_cluster::NewCluster;
 use quorate_datadir::layout::DataDirectories;
-use quorate_datadir::recover::survey_in_use;
+use quorate_datadir::recover::open_in_use;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -25,7 +25,7 @@ pub(super) async fn backup(context: Context) -> Result<(), Exit> {
 
 fn copy(source: &DataDirectories, target: &DataDirectories) -> anyhow::Result<()> {
     ensure_vacant(target)?;
-    let member = survey_in_use(source)?;
+    let member = open_in_use(source)?;
     let (name, urls) = member.member();
     let name = if name.is_empty() { NAME_DEFAULT } else { &name };
     let cluster: Vec<String> = urls.iter().map(|url| format!("{name}={url}")).collect();

@@ -10,10 +10,10 @@ use quorate_cli_common::progress::Progress;
 use quorate_datadir::build::ensure_vacant;
 use quorate_datadir::initial_cluster::NewCluster;
 use quorate_datadir::layout::DataDirectories;
-use quorate_datadir::recover::{LogEnd, Outlook, survey};
+use quorate_datadir::recover::{LogEnd, RecoveryPreview, open_stopped};
 use quorate_go_compat::counted;
 use quorate_go_compat::flags::Values;
-use quorate_store::meta::timeline::{Beginning, NextSeries};
+use quorate_store::meta::timeline::{NextSeries, TimelineStart};
 use quorate_store::store::salvage::{Doubt, Gap, Losses};
 use std::io::{BufRead, IsTerminal, Write};
 
@@ -29,7 +29,7 @@ pub(super) fn recover(values: &Values) -> Result<(), Failure> {
     let revision_bump = values.uint("bump-revision");
     let old_wal = values.text("old-wal-dir");
     let source = DataDirectories { data: path(from), wal: (!old_wal.is_empty()).then(|| path(old_wal)) };
-    let survivor = survey(&source)?;
+    let survivor = open_stopped(&source)?;
     let (old_name, old_urls) = survivor.member();
     // A member that exited before it published its name has none in its data.
     let old_name = if old_name.is_empty() { NAME_DEFAULT.to_owned() } else { old_name };
@@ -46,15 +46,15 @@ pub(super) fn recover(values: &Values) -> Result<(), Failure> {
     let directories = directories(values, &format!("{name}.recovered"));
     ensure_vacant(&directories)?;
 
-    let agree = |outlook: &Outlook| {
-        writeln!(std::io::stdout(), "{}", report(outlook, revision_bump).join("\n"))?;
+    let agree = |preview: &RecoveryPreview| {
+        writeln!(std::io::stdout(), "{}", report(preview, revision_bump).join("\n"))?;
         ensure!(values.is_set("yes") || is_agreed(&directories)?, "no data directory was created");
         Ok(())
     };
     let mut progress = Progress::new("records");
     let backup = Some(NextSeries { run: rand::random::<u64>().max(1), unix_s: now_s(), ..NextSeries::default() });
-    let beginning = Beginning { revision_bump, backup, ..Beginning::default() };
-    let built = survivor.recover(&directories, &cluster, beginning, move |count| progress.tell(count), agree)?;
+    let timeline_start = TimelineStart { revision_bump, backup, ..TimelineStart::default() };
+    let built = survivor.recover(&directories, &cluster, timeline_start, move |count| progress.tell(count), agree)?;
 
     println!("Recovered into {}: revision {}", directories.data.display(), built.checkpoint.revision);
     if let Some(series) = built.checkpoint.backup.and_then(|backup| backup.series).filter(|series| series.run != 0) {
@@ -68,30 +68,30 @@ pub(super) fn recover(values: &Values) -> Result<(), Failure> {
     Ok(())
 }
 
-fn report(outlook: &Outlook, revision_bump: u64) -> Vec<String> {
-    let Outlook { index, revision, losses, .. } = outlook;
-    let (keys, leases) = (counted(outlook.keys, "key"), counted(outlook.leases, "lease"));
+fn report(preview: &RecoveryPreview, revision_bump: u64) -> Vec<String> {
+    let RecoveryPreview { index, revision, losses, .. } = preview;
+    let (keys, leases) = (counted(preview.keys, "key"), counted(preview.leases, "lease"));
     let kept = if losses.is_empty() { "everything" } else { "all that is not named below," };
     let mut lines = vec![format!("Kept: {kept} up to entry {index}: revision {revision}, {keys}, {leases}")];
-    if outlook.uncommitted > 0 {
+    if preview.uncommitted > 0 {
         lines.push(format!(
             "Kept: among them {} entries that this member did not know to be committed: they may have been acknowledged",
-            outlook.uncommitted
+            preview.uncommitted
         ));
     }
     if losses.rebuilt > 0 {
         lines.push(format!("Repaired: {}, proven by checksum", counted(losses.rebuilt, "broken record")));
     }
 
-    lines.extend(outlook.members_lost.iter().map(|(id, name, urls)| format!("Lost: member {id:x} {name} {urls}")));
-    if !outlook.members_lost.is_empty() {
+    lines.extend(preview.members_lost.iter().map(|(id, name, urls)| format!("Lost: member {id:x} {name} {urls}")));
+    if !preview.members_lost.is_empty() {
         lines.push(
             "Lost: whatever the other members committed and this one had not learned of, acknowledged writes included"
                 .to_owned(),
         );
     }
     report_store(losses, &mut lines);
-    lines.extend(match &outlook.log_end {
+    lines.extend(match &preview.log_end {
         LogEnd::Marked => None,
         LogEnd::Unmarked => Some(format!(
             "Note: the log has no mark of a clean stop, so damage to its last writes would not show. Revisions after {revision}, if \
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn every_loss_is_named() {
-        let outlook = Outlook {
+        let preview = RecoveryPreview {
             index: 12,
             revision: 9,
             uncommitted: 1,
@@ -187,7 +187,7 @@ mod tests {
                 rebuilt: 2,
             },
         };
-        let text = report(&outlook, 0).join("\n");
+        let text = report(&preview, 0).join("\n");
         assert!(!text.contains("everything"));
         for part in [
             "up to entry 12",
@@ -208,7 +208,8 @@ mod tests {
             assert!(text.contains(part), "{part} in {text}");
         }
 
-        let whole = Outlook { members_lost: Vec::new(), log_end: LogEnd::Marked, losses: Losses::default(), ..outlook };
+        let whole =
+            RecoveryPreview { members_lost: Vec::new(), log_end: LogEnd::Marked, losses: Losses::default(), ..preview };
         assert!(report(&whole, 7).iter().all(|line| line.starts_with("Kept") || line.starts_with("Changed")));
     }
 }

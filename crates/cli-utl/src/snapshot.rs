@@ -13,7 +13,7 @@ use quorate_datadir::restore::{HashCheck, restore as restore_file};
 use quorate_etcd_files::bbolt::Reader;
 use quorate_etcd_files::status::status as status_of;
 use quorate_go_compat::flags::Values;
-use quorate_store::meta::timeline::Beginning;
+use quorate_store::meta::timeline::TimelineStart;
 use serde_json::Value;
 
 /// The source locations in etcdutl's log lines of a restore.
@@ -26,7 +26,7 @@ const MARKING: &str = "snapshot/v3_snapshot.go:404";
 
 /// Opens a backend file and looks at every page.
 pub(super) fn open_sound(word: &str) -> Result<Reader, Failure> {
-    quorate_datadir::layout::ensure_no_note(&path(word))?;
+    quorate_datadir::layout::ensure_not_placeholder(&path(word))?;
     let file = ReadingFile::open(&path(word)).map_err(|error| Failure::failed(io_text("open", word, &error)))?;
     let reader = Reader::open(file).map_err(|error| Failure::failed(error.to_string()))?;
     reader
@@ -82,8 +82,9 @@ pub(super) fn restore(values: &Values) -> Result<(), Failure> {
         return Err(Failure::failed(io_text("open", file, &error)));
     }
     let mut progress = Progress::new("records");
-    let beginning = Beginning { revision_bump, ..Beginning::default() };
-    let built = restore_file(&path(file), &directories, &cluster, check, beginning, &mut |count| progress.tell(count))?;
+    let timeline_start = TimelineStart { revision_bump, ..TimelineStart::default() };
+    let built =
+        restore_file(&path(file), &directories, &cluster, check, timeline_start, &mut |count| progress.tell(count))?;
     drop(progress);
     info(TRIMMING, "Trimming membership information from the backend...", &[]);
     if revision_bump > 0 {

@@ -1,14 +1,14 @@
 //! Turns the data directory of a stopped etcd into a member's directory where it lies, with the same ids.
 //!
-//! [`Adoption::import`] builds the new files in a work directory. Its last step replaces etcd's data file with our note, in one
-//! rename. [`finish`] then moves etcd's files aside and ours in. Invariants, wherever the process is killed:
+//! [`Adoption::import`] builds the new files in a work directory. Its last step replaces etcd's data file with our placeholder,
+//! in one rename. [`finish`] then moves etcd's files aside and ours in. Invariants, wherever the process is killed:
 //!
 //! - Before the rename, etcd's files are unchanged. etcd may run again, so the next start begins anew.
 //! - After the rename, etcd refuses the directory, and the next start goes on with [`finish`].
 //! - No file of etcd is lost.
 
 use crate::disk::{Durability, create_directory_durably, free_bytes};
-use crate::import::{Imported, Source};
+use crate::import::{EtcdFiles, Imported};
 use crate::initial_cluster::NewCluster;
 use crate::layout::{DataDirectories, KEPT_OF_ETCD, STORE, WAL_SEGMENT_BYTES, is_vacant};
 use crate::lock::{LOCK, RETRY_PAUSE, is_found_at};
@@ -17,7 +17,7 @@ use anyhow::{Context, ensure};
 use quorate_etcd_files::bbolt::Usage;
 use quorate_go_compat::{Timestamp, size_text};
 use quorate_proto::etcdserverpb::Member;
-use quorate_store::meta::timeline::Beginning;
+use quorate_store::meta::timeline::TimelineStart;
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 use std::collections::BTreeSet;
@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 
 /// The work directory, in the data directory and in the log's.
 const WORK: &str = "etcd-import";
-/// The room that a new log and its spare segments take.
+/// The disk space that a new log and its spare segments take.
 const LOG_BYTES: u64 = 3 * WAL_SEGMENT_BYTES;
 
 /// Returns whether a start on these directories begins or finishes an adoption.
@@ -36,7 +36,7 @@ pub fn is_due(directories: &DataDirectories) -> bool {
 }
 
 fn is_committed(directories: &DataDirectories) -> bool {
-    directories.has_note() && prepared(directories).has_store()
+    directories.has_placeholder() && prepared(directories).has_store()
 }
 
 fn prepared(directories: &DataDirectories) -> DataDirectories {
@@ -50,7 +50,7 @@ fn prepared(directories: &DataDirectories) -> DataDirectories {
 pub struct Adoption<'a> {
     directories: &'a DataDirectories,
     file: PathBuf,
-    source: Source,
+    source: EtcdFiles,
     _lock: File,
 }
 
@@ -60,7 +60,7 @@ impl<'a> Adoption<'a> {
         let (name, mut waiting) = (directories.data.display(), Some(waiting));
         while let Some(file) = directories.etcd_file().filter(|_| !directories.has_store()) {
             if let Some(lock) = lock_out(&file, &directories.wal_directory())? {
-                let source = Source::open(&file, &directories.wal_directory()).with_context(|| {
+                let source = EtcdFiles::open(&file, &directories.wal_directory()).with_context(|| {
                     format!("{name} is a data directory of etcd, and was left as it is. Is this its --wal-dir?")
                 })?;
                 return Ok(Some(Self { directories, file, source, _lock: lock }));
@@ -73,7 +73,7 @@ impl<'a> Adoption<'a> {
 
     /// Refuses the directory of a cluster with other members, which would go on without this one.
     pub fn ensure_alone(&self) -> anyhow::Result<()> {
-        let Source { content, v2, tail, .. } = &self.source;
+        let EtcdFiles { content, v2, tail, .. } = &self.source;
         let (members, name) = (quorate_etcd_files::members::ids(content, v2, tail), self.directories.data.display());
         ensure!(
             members == BTreeSet::from([tail.member_id]),
@@ -91,7 +91,7 @@ impl<'a> Adoption<'a> {
     pub fn import(self, given: Member, now: Timestamp, progress: &mut dyn FnMut(u64)) -> anyhow::Result<Imported> {
         let Self { directories, file, source, _lock } = self;
         discard(directories)?;
-        ensure_room(directories, &source)?;
+        ensure_free_space(directories, &source)?;
         ensure_movable(directories)?;
 
         let (member_id, cluster_id) = (source.tail.member_id, source.tail.cluster_id);
@@ -103,20 +103,20 @@ impl<'a> Adoption<'a> {
         let known = source.content.checkpoint.members.iter().find(|member| member.id == member_id);
         let peer_ur_ls = known.map_or(given.peer_ur_ls, |known| known.peer_ur_ls.clone());
         let members = vec![Member { id: member_id, name: given.name, peer_ur_ls, ..Member::default() }];
-        let beginning = Beginning { parent_term: source.tail.term, ..Beginning::default() };
+        let timeline_start = TimelineStart { parent_term: source.tail.term, ..TimelineStart::default() };
 
         let kept =
             DataDirectories::new(directories.data.join(WORK).join(format!("{KEPT_OF_ETCD}{}", now.for_file_name())));
         let steps = || {
             // The link comes first, so that a file system without links fails before the long work.
             create_directory_durably(&kept.snapshots(), Durability::Synced)?;
-            fs::hard_link(&file, kept.etcd_place())
+            fs::hard_link(&file, kept.etcd_db_path())
                 .context("cannot make a hard link: use `quorate utl import` instead")?;
             sync(&kept.snapshots())?;
             let cluster = NewCluster { members, member_id, cluster_id };
-            let imported = source.import(&prepared(directories), &cluster, beginning, progress)?;
+            let imported = source.import(&prepared(directories), &cluster, timeline_start, progress)?;
 
-            let note = prepared(directories).etcd_place();
+            let note = prepared(directories).etcd_db_path();
             File::open(&note)?.sync_all()?;
             fs::rename(note, &file)?;
             anyhow::Ok(imported)
@@ -169,7 +169,7 @@ fn discard(directories: &DataDirectories) -> anyhow::Result<()> {
 }
 
 /// Refuses a disk that cannot hold a second copy of the data.
-fn ensure_room(directories: &DataDirectories, source: &Source) -> anyhow::Result<()> {
+fn ensure_free_space(directories: &DataDirectories, source: &EtcdFiles) -> anyhow::Result<()> {
     // After a compaction, most of the file may be free pages.
     let mut usage = Usage::default();
     for bucket in source.reader.buckets()? {

@@ -6,7 +6,7 @@
 //! - A failed build removes its directory. A killed build leaves a marker file, which keeps a member from starting there.
 //! - A build never changes a directory that another process has finished or is still building.
 
-use crate::disk::{Durability, RealDisk, create_mark, create_new_directory_durably};
+use crate::disk::{Durability, RealDisk, create_marker, create_new_directory_durably};
 use crate::fingerprint::fingerprint;
 use crate::initial_cluster::NewCluster;
 use crate::layout::{DataDirectories, REVISION_LOG, STORE, is_vacant, wal_config};
@@ -20,7 +20,7 @@ use quorate_proto::quoratepb::{Checkpoint, ConfState, LeaseRecord};
 use quorate_store::auth::AuthError;
 use quorate_store::error::Error;
 use quorate_store::meta::members::{Membership, is_plain_learner};
-use quorate_store::meta::timeline::{self, Beginning};
+use quorate_store::meta::timeline::{self, TimelineStart};
 use quorate_store::storage::disk::Disk;
 use quorate_store::store::builder::{StoreBuilder, amend};
 use quorate_store::store::{Bootstrap, Store, StoreConfig};
@@ -32,19 +32,19 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// A step that changes the new store after its records are written, for example by replaying a log.
-pub type OnTop<'a> = Box<dyn FnOnce(&mut Store) -> anyhow::Result<()> + 'a>;
+pub type ReplayStep<'a> = Box<dyn FnOnce(&mut Store) -> anyhow::Result<()> + 'a>;
 
 /// The inputs of a build, apart from the records and the checkpoint.
 #[derive(Default)]
-pub struct Plan<'a> {
+pub struct BuildPlan<'a> {
     /// Runs on the store after its records are written.
-    pub on_top: Option<OnTop<'a>>,
+    pub replay_step: Option<ReplayStep<'a>>,
     /// The index and term at which the new log begins. `None` keeps those of the store's last applied entry.
     pub position: Option<(u64, u64)>,
     /// How the new timeline begins. Its `parent_term` is raised to the store's applied term if that is higher.
-    pub beginning: Beginning,
+    pub timeline_start: TimelineStart,
     /// Whether to clear the old cluster's CORRUPT alarms, because only readable records were copied.
-    pub ends_damage: bool,
+    pub clears_corrupt_alarms: bool,
 }
 
 /// The result of a build.
@@ -81,7 +81,7 @@ fn wal_exists(wal: &Path) -> String {
 pub fn build<'a>(
     directories: &DataDirectories,
     cluster: &NewCluster,
-    builder: impl FnOnce(&mut StoreBuilder) -> anyhow::Result<(Checkpoint, Plan<'a>)>,
+    builder: impl FnOnce(&mut StoreBuilder) -> anyhow::Result<(Checkpoint, BuildPlan<'a>)>,
 ) -> anyhow::Result<Built> {
     ensure_vacant(directories)?;
     let claimed = Claimed::take(directories)?;
@@ -90,7 +90,7 @@ pub fn build<'a>(
         directories.mark_for_scripts().map(|()| made)
     });
     if made.is_err() {
-        // Nothing of it may pass for a member.
+        // The remains must not be mistaken for a member's data.
         claimed.remove();
     }
     made
@@ -99,7 +99,7 @@ pub fn build<'a>(
 /// Directories that this process alone may fill, for as long as this lives.
 struct Claimed<'directories> {
     directories: &'directories DataDirectories,
-    /// The data directory is the user's, who made it.
+    /// Whether the data directory existed before. It then stays after a failure.
     had_data: bool,
     _lock: File,
 }
@@ -131,15 +131,15 @@ impl<'directories> Claimed<'directories> {
         Ok(claimed)
     }
 
-    /// Leaves both places as vacant as they were. The mark that the directory is not whole goes behind the data, and the
-    /// lock goes last: this process may be killed, and another one may want the place.
+    /// Leaves both directories as vacant as they were. The marker of an unfinished build is removed after the data, and the
+    /// lock last, because this process may be killed and another one may be waiting for the directory.
     fn remove(&self) {
         let _ = fs::remove_dir_all(self.directories.wal_directory());
         let _ = self.clear_member();
         self.remove_member();
     }
 
-    /// Removes everything from the member's directory but the lock, and the mark last.
+    /// Removes everything from the member's directory but the lock. The marker of an unfinished build goes last.
     fn clear_member(&self) -> io::Result<()> {
         let unless_absent = |removed: io::Result<()>| match removed {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -163,18 +163,18 @@ impl<'directories> Claimed<'directories> {
 fn make<'a>(
     directories: &DataDirectories,
     cluster: &NewCluster,
-    builder: impl FnOnce(&mut StoreBuilder) -> anyhow::Result<(Checkpoint, Plan<'a>)>,
+    builder: impl FnOnce(&mut StoreBuilder) -> anyhow::Result<(Checkpoint, BuildPlan<'a>)>,
 ) -> anyhow::Result<Built> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(directories.member(), Durability::Synced));
-    let mut seeding = StoreBuilder::begin(disk.clone(), STORE, REVISION_LOG)?;
-    let (checkpoint, plan) = builder(&mut seeding)?;
-    let leases = seeding.finish(checkpoint)?.leases;
-    if let Some(on_top) = plan.on_top {
+    let mut store_builder = StoreBuilder::begin(disk.clone(), STORE, REVISION_LOG)?;
+    let (checkpoint, plan) = builder(&mut store_builder)?;
+    let leases = store_builder.finish(checkpoint)?.leases;
+    if let Some(replay_step) = plan.replay_step {
         let mut store = Store::open(disk.clone(), STORE, StoreConfig { revlog: REVISION_LOG }, Bootstrap::default())?;
-        on_top(&mut store)?;
+        replay_step(&mut store)?;
         store.close()?;
     }
-    i64::try_from(plan.beginning.revision_bump).ok().context("--bump-revision is too large")?;
+    i64::try_from(plan.timeline_start.revision_bump).ok().context("--bump-revision is too large")?;
     let ids = |is_wanted: fn(&Member) -> bool| -> Vec<u64> {
         cluster.members.iter().filter(|member| is_wanted(member)).map(|member| member.id).collect()
     };
@@ -195,16 +195,16 @@ fn make<'a>(
         if let Some(tree) = &mut checkpoint.v2 {
             tree.time_ns = 0;
         }
-        let parent_term = plan.beginning.parent_term.max(checkpoint.applied_term);
+        let parent_term = plan.timeline_start.parent_term.max(checkpoint.applied_term);
         if let Some((index, term)) = plan.position {
             (checkpoint.applied_index, checkpoint.applied_term) = (index, term);
         }
-        begun = timeline::begin(checkpoint, &Beginning { parent_term, ..plan.beginning });
+        begun = timeline::begin(checkpoint, &TimelineStart { parent_term, ..plan.timeline_start });
         checkpoint
             .timeline
             .iter_mut()
             .for_each(|timeline| timeline.first_term = timeline.first_term.max(checkpoint.applied_term));
-        if plan.ends_damage {
+        if plan.clears_corrupt_alarms {
             for alarms in [&mut checkpoint.alarms, &mut checkpoint.own_alarms] {
                 alarms.retain(|raised| raised.alarm != AlarmType::Corrupt as i32);
             }
@@ -237,11 +237,11 @@ fn adopt_space_alarms(checkpoint: &mut Checkpoint) {
     checkpoint.own_alarms = checkpoint.alarms.iter().filter(is_own).copied().collect();
 }
 
-/// Says in the directory that it is not whole, durably, until `work` has succeeded: whoever makes it may be killed at any
-/// moment, and a store without a log would pass for a new member's.
+/// Marks the directory durably as unfinished until `work` has succeeded. The process may be killed at any moment, and a store
+/// without a log would be mistaken for a new member's.
 fn while_unfinished<T>(directories: &DataDirectories, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let path = directories.unfinished();
-    let directory = create_mark(&path).with_context(|| format!("cannot write {}", path.display()))?;
+    let directory = create_marker(&path).with_context(|| format!("cannot write {}", path.display()))?;
     let made = work()?;
     let removed = fs::remove_file(&path).and_then(|()| directory.sync_all());
     removed.with_context(|| format!("cannot remove {}", path.display()))?;
@@ -249,7 +249,7 @@ fn while_unfinished<T>(directories: &DataDirectories, work: impl FnOnce() -> any
 }
 
 /// Returns a step that applies `entries`. `denied` counts their commands that are refused for lack of permissions.
-pub(crate) fn replay(entries: Vec<WalEntry>, denied: &Cell<u64>) -> Option<OnTop<'_>> {
+pub(crate) fn replay(entries: Vec<WalEntry>, denied: &Cell<u64>) -> Option<ReplayStep<'_>> {
     let apply = |store: &mut Store| {
         for WalEntry { index, term, batch } in entries {
             match batch {
@@ -311,17 +311,17 @@ mod tests {
         (directory, NewCluster::parse(&format!("m0={url}"), "token", "m0", url).expect("a cluster"))
     }
 
-    fn one_key(builder: &mut StoreBuilder) -> anyhow::Result<(Checkpoint, Plan<'static>)> {
+    fn one_key(builder: &mut StoreBuilder) -> anyhow::Result<(Checkpoint, BuildPlan<'static>)> {
         let key_value =
             KeyValue { key: "k".into(), create_revision: 2, mod_revision: 2, version: 1, ..KeyValue::default() };
         builder.append(Revision { main: 2, sub: 0 }, false, &prost::Message::encode_to_vec(&key_value))?;
-        Ok((Checkpoint { applied_index: 1, applied_term: 1, ..Checkpoint::default() }, Plan::default()))
+        Ok((Checkpoint { applied_index: 1, applied_term: 1, ..Checkpoint::default() }, BuildPlan::default()))
     }
 
     /// A store without a log looks like that of a new member. A file marks a directory that is still being made, so that a
     /// member does not start empty after a restore was killed.
     #[test]
-    fn what_a_kill_leaves_of_a_directory_is_no_members() {
+    fn no_member_starts_on_an_unfinished_build() {
         let (directory, cluster) = scene("kill");
         let directories = DataDirectories::new(&directory);
         assert!(directories.ensure_usable().is_ok(), "there is nothing");
@@ -338,7 +338,7 @@ mod tests {
     /// Two restores that began at the same time both saw a vacant place. The later one looks again once it has the
     /// lock, and must not remove what the first one made.
     #[test]
-    fn of_two_that_want_a_place_the_first_gets_it() {
+    fn of_two_builds_in_one_directory_the_first_wins() {
         let (directory, cluster) = scene("two");
         let directories = DataDirectories { data: directory.join("data"), wal: Some(directory.join("wal")) };
         let refusal =
@@ -357,7 +357,7 @@ mod tests {
 
     /// A kill may come before the mark, during the download or while the store is written.
     #[test]
-    fn what_a_kill_leaves_is_taken_over() {
+    fn a_build_replaces_the_remains_of_a_killed_one() {
         let (directory, cluster) = scene("again");
         let cases = [&["lock"][..], &["lock", "unfinished", "download"], &["unfinished", "store/CURRENT", "wal/old"]];
         for (left, wal) in cases.into_iter().flat_map(|left| [(left, "wal"), (left, "data/wal")]) {
@@ -400,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fails_leaves_the_place_as_it_was() {
+    fn a_failed_build_leaves_the_directories_as_they_were() {
         let (directory, cluster) = scene("fails");
         let directories = DataDirectories { data: directory.join("data"), wal: Some(directory.join("wal")) };
         let fail = |directories: &DataDirectories| {

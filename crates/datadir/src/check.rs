@@ -52,9 +52,9 @@ pub struct Report {
     pub findings: Vec<Finding>,
 }
 
-const START: &str = "start it: it gets the corrupt data from the other members, as long as most of them run";
-const AGAIN: &str = "start it: what the file said is known without it, and the member writes it anew";
-const SUPERFLUOUS: &str = "start it: the store has all that this file held, and the member removes it";
+const ADVICE_REPAIR: &str = "start it: it gets the corrupt data from the other members, as long as most of them run";
+const ADVICE_REDUNDANT_FILE: &str = "start it: what the file said is known without it, and the member writes it anew";
+const ADVICE_UNNEEDED_FILE: &str = "start it: the store has all that this file held, and the member removes it";
 
 fn finding(error: &DiskError, advice: &str) -> Finding {
     match error {
@@ -111,10 +111,10 @@ pub fn check(directories: &DataDirectories) -> anyhow::Result<Report> {
             report.revision = checkpoint.revision;
             report.compact_revision = checkpoint.compact_revision;
         }
-        report.findings.extend(store.redundant.iter().map(|error| finding(error, AGAIN)));
-        report
-            .findings
-            .extend(store.errors.iter().map(|error| finding(error, if members > 1 { START } else { advice(members) })));
+        report.findings.extend(store.redundant.iter().map(|error| finding(error, ADVICE_REDUNDANT_FILE)));
+        report.findings.extend(
+            store.errors.iter().map(|error| finding(error, if members > 1 { ADVICE_REPAIR } else { advice(members) })),
+        );
     } else {
         report.findings.push(of_file(STORE, "there is no store (member/store/CURRENT)", advice(0)));
     }
@@ -142,7 +142,7 @@ pub fn check(directories: &DataDirectories) -> anyhow::Result<Report> {
             let (_, readable, loss) = Wal::salvage(&wal_disk, &wal_name, report.applied_index);
             report.commit_index = readable.hard_state.commit;
             report.last_index = readable.entries.last().map_or(readable.start.index, |entry| entry.index);
-            report.findings.push(finding(&error, if loss.is_some() { advice(members) } else { SUPERFLUOUS }));
+            report.findings.push(finding(&error, if loss.is_some() { advice(members) } else { ADVICE_UNNEEDED_FILE }));
         }
     }
     Ok(report)

@@ -30,7 +30,7 @@ pub fn defragment(directories: &DataDirectories) -> anyhow::Result<Defragmented>
     let rewritten = rewrite(directories);
 
     // Operators run this as root, and the member must be able to open the new files.
-    hand_to_owner(&directories.member().join(STORE))?;
+    restore_ownership(&directories.member().join(STORE))?;
     rewritten
 }
 
@@ -70,13 +70,13 @@ fn rewrite(directories: &DataDirectories) -> anyhow::Result<Defragmented> {
 }
 
 /// Gives each file below `directory` to the owner of its directory.
-fn hand_to_owner(directory: &Path) -> io::Result<()> {
+fn restore_ownership(directory: &Path) -> io::Result<()> {
     let owner = fs::metadata(directory)?;
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let found = entry.metadata()?;
         if found.is_dir() {
-            hand_to_owner(&entry.path())?;
+            restore_ownership(&entry.path())?;
         } else if found.uid() != owner.uid() && found.nlink() == 1 {
             lchown(entry.path(), Some(owner.uid()), Some(owner.gid()))?;
         }

@@ -30,14 +30,14 @@ use std::time::{Duration, Instant};
 /// Mode of every file that holds data.
 const FILE_MODE: Mode = Mode::RUSR.union(Mode::WUSR);
 
-/// A write of so many bytes is sent on to the disk at once, instead of with the sync that follows some time.
-const SENT_ON_BYTES_MIN: usize = 64 << 10;
-/// Removed files that wait to be closed at the most.
+/// A write of at least this many bytes starts its write-back at once, without waiting for the next sync.
+const WRITE_BACK_BYTES_MIN: usize = 64 << 10;
+/// The maximum number of removed files that wait to be closed.
 const CLOSING_MAX: usize = 1_024;
-/// Bytes of a removed file that are freed at a time. Where the file system tells the disk what is free (`discard`), a
-/// sync that comes meanwhile waits for all of it: 130 ms at the most for a segment of 64 MiB at once, 16 ms so.
+/// The bytes of a removed file that are freed in one step. On a file system mounted with `discard`, a sync waits for the whole
+/// step: up to 130 ms for a segment of 64 MiB, and up to 16 ms for this size.
 const FREED_BYTES: u64 = 4 << 20;
-/// Linux reads as much ahead for one call at the most (`max_sectors_kb` of most disks is larger).
+/// The most that Linux reads ahead for one call (`max_sectors_kb` of most disks is larger).
 #[cfg(target_os = "linux")]
 const AHEAD_BYTES: u64 = 512 << 10;
 
@@ -131,7 +131,7 @@ fn available_bytes(disk: rustix::fs::StatVfs) -> u64 {
 }
 
 /// Creates an empty marker file durably, and returns its open parent directory.
-pub(crate) fn create_mark(path: &Path) -> io::Result<File> {
+pub(crate) fn create_marker(path: &Path) -> io::Result<File> {
     File::create(path)?.sync_all()?;
     let directory = File::open(path.parent().unwrap_or(Path::new(".")))?;
     directory.sync_all().map(|()| directory)
@@ -189,13 +189,13 @@ pub(crate) fn is_open(id: FileId) -> bool {
     handles().contains_key(&id)
 }
 
-/// How many open files each file on the disk is.
+/// The number of open handles of each file.
 fn handles() -> MutexGuard<'static, BTreeMap<FileId, usize>> {
     static HANDLES: Mutex<BTreeMap<FileId, usize>> = Mutex::new(BTreeMap::new());
     HANDLES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Whether this was the last open file of it.
+/// Counts a handle as closed. Returns whether it was the file's last one.
 fn forget_handle(id: FileId) -> bool {
     let mut handles = handles();
     // The last handle truncates a removed file, so a missing count could take data from a reader.
@@ -210,7 +210,7 @@ fn forget_handle(id: FileId) -> bool {
 }
 
 struct RealFile {
-    /// There until this value is dropped.
+    /// `None` only while this value is being dropped.
     file: Option<File>,
     id: FileId,
     durability: Durability,
@@ -219,7 +219,7 @@ struct RealFile {
 
 impl Drop for RealFile {
     fn drop(&mut self) {
-        // Whoever still has it open reads on, so only the last one frees its space.
+        // Other handles may still read the file, so only the last one frees its space.
         if forget_handle(self.id)
             && let Some(file) = self.file.take()
             && file.metadata().is_ok_and(|metadata| metadata.nlink() == 0)
@@ -229,8 +229,8 @@ impl Drop for RealFile {
     }
 }
 
-/// Closes a file that has no name and no reader any more. That frees its space, which takes tens of milliseconds and
-/// makes syncs wait: so it is done by a thread of its own, piece by piece, with a rest after each as long as that took.
+/// Closes a removed file that has no reader left. Freeing its space takes tens of milliseconds and delays syncs. So a
+/// background thread truncates it in steps, and pauses after each step for as long as the step took.
 fn close_removed(file: File) {
     static CLOSING: OnceLock<Option<SyncSender<File>>> = OnceLock::new();
     let closing = CLOSING.get_or_init(|| {
@@ -257,28 +257,28 @@ fn close_removed(file: File) {
     }
 }
 
-/// Has the operating system begin to write a part of a file. Nobody waits for it, and nothing is promised.
+/// Starts the write-back of a part of a file. It does not wait, and guarantees no durability.
 #[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "the standard library can only wait for all of a file")]
-fn send_on(file: &File, offset: u64, length: usize) {
+fn start_write_back(file: &File, offset: u64, length: usize) {
     let (Ok(offset), Ok(length)) = (i64::try_from(offset), i64::try_from(length)) else { return };
     // SAFETY: the call takes numbers and touches no memory of ours; the file is open.
     unsafe { libc::sync_file_range(file.as_raw_fd(), offset, length, libc::SYNC_FILE_RANGE_WRITE) };
 }
 
 #[cfg(not(target_os = "linux"))]
-fn send_on(_file: &File, _offset: u64, _length: usize) {}
+fn start_write_back(_file: &File, _offset: u64, _length: usize) {}
 
 impl RealFile {
     fn file(&self) -> &File {
         self.file.as_ref().expect("the file is open as long as this value lives")
     }
 
-    fn time<T>(&self, tell: impl Fn(&dyn DiskTimer, Duration), work: impl FnOnce() -> T) -> T {
+    fn time<T>(&self, record: impl Fn(&dyn DiskTimer, Duration), work: impl FnOnce() -> T) -> T {
         let Some(times) = &self.times else { return work() };
         let started = Instant::now();
         let done = work();
-        tell(&**times, started.elapsed());
+        record(&**times, started.elapsed());
         done
     }
 }
@@ -308,7 +308,7 @@ impl DiskFile for RealFile {
         let mut position = offset;
         while position < end {
             let bytes = NonZeroU64::new(AHEAD_BYTES.min(end - position));
-            // Whoever reads waits then, as without it.
+            // Without read-ahead, the reads only take longer.
             if fadvise(self.file(), position, bytes, Advice::WillNeed).is_err() {
                 return;
             }
@@ -321,8 +321,8 @@ impl DiskFile for RealFile {
     }
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
         self.time(|times, took| times.wrote(took), || self.file().write_all_at(data, offset))?;
-        if data.len() >= SENT_ON_BYTES_MIN && self.durability == Durability::Synced {
-            send_on(self.file(), offset, data.len());
+        if data.len() >= WRITE_BACK_BYTES_MIN && self.durability == Durability::Synced {
+            start_write_back(self.file(), offset, data.len());
         }
         Ok(())
     }
@@ -388,7 +388,7 @@ mod tests {
         let disk = RealDisk::new(&directory.0, Durability::Synced);
         disk.create_directory("a").expect("directory");
         let file = disk.create("a/removed").expect("file");
-        file.write_at(&vec![7; SENT_ON_BYTES_MIN], 0).expect("write");
+        file.write_at(&vec![7; WRITE_BACK_BYTES_MIN], 0).expect("write");
         disk.remove("a/removed").expect("remove");
         let mut buffer = [0; 4];
         assert_eq!(file.read_at(&mut buffer, 100).expect("read"), 4);

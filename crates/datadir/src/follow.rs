@@ -6,7 +6,7 @@
 //! - Two directories get the same data fingerprint exactly if clients find the same data in both, whenever their snapshots were
 //!   taken.
 
-use crate::build::{Built, Plan, build};
+use crate::build::{BuildPlan, Built, build};
 use crate::history_digest::HistoryDigest;
 use crate::initial_cluster::NewCluster;
 use crate::layout::DataDirectories;
@@ -17,7 +17,7 @@ use quorate_etcd_files::import::take_records;
 use quorate_proto::etcdserverpb::AlarmMember;
 use quorate_proto::quoratepb::{Checkpoint, LeaseRecord};
 use quorate_store::kv::revision::Revision;
-use quorate_store::meta::timeline::Beginning;
+use quorate_store::meta::timeline::TimelineStart;
 use quorate_store::store::builder::StoreBuilder;
 use std::path::Path;
 
@@ -28,16 +28,16 @@ pub trait Feed {
     /// Receives the backup's checkpoint once the records are copied.
     fn copied(&mut self, backup: &Checkpoint);
     /// Returns the next changes, starting at the revision after the backup's.
-    fn next(&mut self) -> anyhow::Result<Next>;
+    fn next(&mut self) -> anyhow::Result<FeedEvent>;
 }
 
 /// What comes after the backup.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Next {
+pub enum FeedEvent {
     /// Whole revisions, in order.
     Changes(Vec<Change>),
     /// No more changes follow.
-    End(End),
+    End(FinalState),
 }
 
 /// A change of one key.
@@ -53,7 +53,7 @@ pub struct Change {
 
 /// The final state of the source cluster that the changes do not carry.
 #[derive(Clone, Debug, PartialEq)]
-pub struct End {
+pub struct FinalState {
     /// The newest revision.
     pub revision: i64,
     /// The cluster's term.
@@ -78,13 +78,13 @@ pub fn follow(directories: &DataDirectories, cluster: &NewCluster, feed: &mut dy
 
         let end = loop {
             match feed.next()? {
-                Next::Changes(changes) => {
+                FeedEvent::Changes(changes) => {
                     for Change { revision, deletion, key_value } in changes {
                         builder.append(revision, deletion, &key_value)?;
                         history.add(revision, deletion, &key_value);
                     }
                 }
-                Next::End(end) => break end,
+                FeedEvent::End(end) => break end,
             }
         };
 
@@ -97,8 +97,8 @@ pub fn follow(directories: &DataDirectories, cluster: &NewCluster, feed: &mut dy
             let (found, wanted) = (history.keys(), end.keys);
             bail!("etcd has {wanted} keys at revision {last}, but its changes lead to {found}: begin again");
         }
-        let beginning = Beginning { parent_term: end.term, ..Beginning::default() };
-        Ok((checkpoint_at(end, backup, &history), Plan { position, beginning, ..Plan::default() }))
+        let timeline_start = TimelineStart { parent_term: end.term, ..TimelineStart::default() };
+        Ok((checkpoint_at(end, backup, &history), BuildPlan { position, timeline_start, ..BuildPlan::default() }))
     })
 }
 
@@ -126,8 +126,8 @@ fn copy(
     Ok(checkpoint_of(content, taken))
 }
 
-fn checkpoint_at(end: End, backup: Checkpoint, history: &HistoryDigest) -> Checkpoint {
-    let End { revision, compact_revision, mut leases, mut alarms, .. } = end;
+fn checkpoint_at(end: FinalState, backup: Checkpoint, history: &HistoryDigest) -> Checkpoint {
+    let FinalState { revision, compact_revision, mut leases, mut alarms, .. } = end;
     leases.sort_unstable_by_key(|lease| lease.id);
     leases.iter_mut().zip(1..).for_each(|(lease, count)| lease.renewals = count);
     alarms.sort_unstable_by_key(|alarm| (alarm.member_id, alarm.alarm));

@@ -23,7 +23,8 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-/// The most open files that a routine check covers on each disk. A large store has thousands, which take turns.
+/// The maximum number of open files that a routine check covers on each disk. A large store has thousands, which are checked in
+/// rotation.
 const FILES_PER_CHECK: usize = 32;
 /// The length of the token in a lock file.
 const TOKEN_BYTES: usize = 17;
@@ -177,8 +178,8 @@ struct Files {
 }
 
 impl Files {
-    /// Returns the next `count` paths, in a circle.
-    fn take_turns(&mut self, count: usize) -> Vec<String> {
+    /// Returns the next `count` paths, round-robin.
+    fn next_batch(&mut self, count: usize) -> Vec<String> {
         let (done, due): (Vec<_>, Vec<_>) = self.ids.keys().partition(|path| **path <= self.checked);
         let paths: Vec<String> = due.into_iter().chain(done).take(count).cloned().collect();
         if let Some(last) = paths.last() {
@@ -194,7 +195,7 @@ impl HeldDisk {
         let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
         if self.change.get().is_none() {
             files.ids.retain(|_, id| is_open(*id));
-            let others = files.take_turns(files_max);
+            let others = files.next_batch(files_max);
             let mut paths = paths.iter().copied().chain(others.iter().map(String::as_str));
             let change_of = |path: &str| change_at(&self.full_path(path), *files.ids.get(path)?);
 

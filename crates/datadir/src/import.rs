@@ -3,7 +3,7 @@
 //! The import copies etcd's backend file, and then replays the entries of etcd's log that the file lacks. Invariants:
 //! every entry that etcd recorded as committed is imported, and the old directory is not changed.
 
-use crate::build::{Built, Plan, build, replay};
+use crate::build::{BuildPlan, Built, build, replay};
 use crate::initial_cluster::NewCluster;
 use crate::layout::DataDirectories;
 use crate::lock::ensure_unused;
@@ -16,7 +16,7 @@ use quorate_etcd_files::import::load_records;
 use quorate_etcd_files::v2::{Snapshot, SnapshotError};
 use quorate_etcd_files::wal::{WalFile, WalTail, read_tail};
 use quorate_proto::quoratepb::Checkpoint;
-use quorate_store::meta::timeline::Beginning;
+use quorate_store::meta::timeline::TimelineStart;
 use std::fs::{File, TryLockError};
 use std::path::Path;
 use std::time::SystemTime;
@@ -102,19 +102,19 @@ pub fn import(
     ensure_unused(&source.member())?;
     ensure_stopped(&file)?;
     let wal_directory = wal.map_or_else(|| source.member().join("wal"), Path::to_path_buf);
-    let beginning = Beginning { revision_bump, ..Beginning::default() };
-    Source::open(&file, &wal_directory)?.import(directories, cluster, beginning, progress)
+    let timeline_start = TimelineStart { revision_bump, ..TimelineStart::default() };
+    EtcdFiles::open(&file, &wal_directory)?.import(directories, cluster, timeline_start, progress)
 }
 
 /// The files of a stopped etcd, checked and read except for the records.
-pub(crate) struct Source {
+pub(crate) struct EtcdFiles {
     pub(crate) reader: Reader,
     pub(crate) content: Content,
     pub(crate) v2: Snapshot,
     pub(crate) tail: WalTail,
 }
 
-impl Source {
+impl EtcdFiles {
     /// Opens the data file, the snapshot of the v2 tree beside it, and the log.
     pub(crate) fn open(file: &Path, wal_directory: &Path) -> anyhow::Result<Self> {
         let reader = Reader::open(ReadingFile::open(file)?).with_context(|| file.display().to_string())?;
@@ -132,7 +132,7 @@ impl Source {
         self,
         directories: &DataDirectories,
         cluster: &NewCluster,
-        beginning: Beginning,
+        timeline_start: TimelineStart,
         progress: &mut dyn FnMut(u64),
     ) -> anyhow::Result<Imported> {
         let Self { reader, content, v2, tail } = self;
@@ -158,7 +158,10 @@ impl Source {
             checkpoint.applied_term = checkpoint.applied_term.max(1);
             checkpoint.applied_index = checkpoint.applied_index.max(1);
             checkpoint.v2 = v2.or(checkpoint.v2);
-            Ok((checkpoint, Plan { on_top: replay(tail.entries, &denied), beginning, ..Plan::default() }))
+            Ok((
+                checkpoint,
+                BuildPlan { replay_step: replay(tail.entries, &denied), timeline_start, ..BuildPlan::default() },
+            ))
         })?;
         Ok(Imported { built, records, replayed, uncommitted, denied: denied.get(), has_other_voters, lacks_v2 })
     }

@@ -1,6 +1,6 @@
 //! The layout of a data directory: the paths of its parts, and the sizes of their files.
 
-use crate::disk::create_mark;
+use crate::disk::create_marker;
 use crate::lock::LOCK;
 use anyhow::{Context, bail};
 use quorate_consensus::wal::WalConfig;
@@ -27,7 +27,7 @@ pub(crate) const KEPT_OF_ETCD: &str = "etcd-";
 pub(crate) const KEPT_BY_RECOVERY: &str = "before-recovery-";
 
 /// The text of the file `member/snap/db`.
-const NOTE_FOR_SCRIPTS: &str = "This file only tells start scripts that a member of Quorate has data in this folder. It holds no data, \
+const PLACEHOLDER_TEXT: &str = "This file only tells start scripts that a member of Quorate has data in this folder. It holds no data, \
                                 and a copy of it is no backup: use `etcdctl snapshot save`.\n";
 
 /// Size of a segment of the write-ahead log. An idle member's log takes up to three times as much: one active segment
@@ -84,7 +84,7 @@ impl DataDirectories {
         }
     }
 
-    /// The file that says that the member had a log: from then on its store is of no use without.
+    /// The marker file that says that the member has had a log.
     fn begun(&self) -> PathBuf {
         self.member().join("begun")
     }
@@ -97,7 +97,7 @@ impl DataDirectories {
     /// Records durably that the member has a log.
     pub fn mark_begun(&self) -> anyhow::Result<()> {
         if !self.has_begun() {
-            create_mark(&self.begun()).with_context(|| format!("cannot write {}", self.begun().display()))?;
+            create_marker(&self.begun()).with_context(|| format!("cannot write {}", self.begun().display()))?;
         }
         Ok(())
     }
@@ -126,33 +126,33 @@ impl DataDirectories {
         self.member().join("snap")
     }
 
-    /// Where etcd has its data file.
-    pub(crate) fn etcd_place(&self) -> PathBuf {
+    /// The path of etcd's data file.
+    pub(crate) fn etcd_db_path(&self) -> PathBuf {
         self.snapshots().join("db")
     }
 
-    /// Returns whether our note is in the place of etcd's data file.
-    pub(crate) fn has_note(&self) -> bool {
-        is_note_for_scripts(&self.etcd_place())
+    /// Returns whether our placeholder is at the path of etcd's data file.
+    pub(crate) fn has_placeholder(&self) -> bool {
+        is_placeholder(&self.etcd_db_path())
     }
 
-    /// Puts a note in the place of etcd's data file. Start scripts take a directory without that file for empty, and
+    /// Writes a placeholder at the path of etcd's data file. Start scripts treat a directory without that file as empty, and
     /// remove its member.
     pub fn mark_for_scripts(&self) -> anyhow::Result<()> {
-        let path = self.etcd_place();
+        let path = self.etcd_db_path();
         if path.exists() {
             return Ok(());
         }
 
         let directory = path.parent().expect("it lies in the member's directory");
-        let written = std::fs::create_dir_all(directory).and_then(|()| std::fs::write(&path, NOTE_FOR_SCRIPTS));
+        let written = std::fs::create_dir_all(directory).and_then(|()| std::fs::write(&path, PLACEHOLDER_TEXT));
         written.with_context(|| format!("cannot write {}", path.display()))
     }
 
-    /// Takes the note away from a directory that is given up.
+    /// Removes the placeholder from a directory that is given up.
     pub(crate) fn unmark_for_scripts(&self) {
-        let path = self.etcd_place();
-        if is_note_for_scripts(&path) && std::fs::remove_file(&path).is_ok() {
+        let path = self.etcd_db_path();
+        if is_placeholder(&path) && std::fs::remove_file(&path).is_ok() {
             // A directory that holds something else stays.
             let _ = std::fs::remove_dir(self.snapshots());
         }
@@ -188,8 +188,8 @@ impl DataDirectories {
 
     /// The data file of a real etcd's directory, if it is one.
     pub fn etcd_file(&self) -> Option<PathBuf> {
-        let path = self.etcd_place();
-        (path.is_file() && !is_note_for_scripts(&path)).then_some(path)
+        let path = self.etcd_db_path();
+        (path.is_file() && !is_placeholder(&path)).then_some(path)
     }
 
     /// Whether a real etcd wrote here: its data file or its log is there.
@@ -258,10 +258,9 @@ impl DataDirectories {
     }
 }
 
-/// Refuses the note that a member writes in the place of etcd's data file, which scripts for etcd may have copied as a
-/// backup.
-pub fn ensure_no_note(path: &Path) -> anyhow::Result<()> {
-    if is_note_for_scripts(path) {
+/// Refuses the placeholder for etcd's data file, which scripts for etcd may have copied as a backup.
+pub fn ensure_not_placeholder(path: &Path) -> anyhow::Result<()> {
+    if is_placeholder(path) {
         bail!(
             "{} is a copy of member/snap/db, where Quorate keeps no data. Use a file of `snapshot save`, or the whole data directory \
              with `quorate utl recover`",
@@ -277,9 +276,9 @@ fn is_kept(name: &OsStr) -> bool {
     stamp(KEPT_OF_ETCD).is_some_and(Timestamp::is_for_file_name) || stamp(KEPT_BY_RECOVERY).is_some()
 }
 
-fn is_note_for_scripts(path: &Path) -> bool {
-    let is_as_long = path.metadata().is_ok_and(|file| file.len() == NOTE_FOR_SCRIPTS.len() as u64);
-    is_as_long && std::fs::read(path).is_ok_and(|content| content == NOTE_FOR_SCRIPTS.as_bytes())
+fn is_placeholder(path: &Path) -> bool {
+    let is_as_long = path.metadata().is_ok_and(|file| file.len() == PLACEHOLDER_TEXT.len() as u64);
+    is_as_long && std::fs::read(path).is_ok_and(|content| content == PLACEHOLDER_TEXT.as_bytes())
 }
 
 fn has_file(directory: &Path, is_wanted: fn(&str) -> bool) -> bool {
@@ -291,7 +290,7 @@ fn has_log(directory: &Path) -> bool {
     has_file(directory, |name| name.strip_suffix(".wal").is_some_and(is_number))
 }
 
-/// As names of files have them.
+/// Whether the text is a number as in the names of log files: 16 hexadecimal digits.
 fn is_number(text: &str) -> bool {
     text.len() == 16 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

@@ -1,7 +1,7 @@
 //! A member's data directory: its layout, its lock, the real disk, and the offline restore, import, recovery and check.
 //!
-//! The file formats belong to `store`, `node` and `etcd-files`, and the commands to `cli`. Invariants: a member can
-//! start on a new directory only after the last step of its build, and only `adopt` changes a source directory.
+//! The file formats belong to `store`, `consensus` and `etcd-files`, and the commands to the `cli-*` crates. Invariants: a
+//! member can start on a new directory only after the last step of its build, and only `adopt` changes a source directory.
 
 pub mod adopt;
 pub mod build;

@@ -24,11 +24,11 @@ pub fn lock_directory(directory: &Path, durability: Durability) -> anyhow::Resul
     lock_directory_while(directory, durability, &mut |waited| waited < LOCK_WAIT)
 }
 
-/// Works like [`lock_directory`], but retries while `goes_on` returns true for the time waited so far.
+/// Works like [`lock_directory`], but retries while `should_retry` returns true for the time waited so far.
 pub fn lock_directory_while(
     directory: &Path,
     durability: Durability,
-    goes_on: &mut dyn FnMut(Duration) -> bool,
+    should_retry: &mut dyn FnMut(Duration) -> bool,
 ) -> anyhow::Result<File> {
     let path = directory.join(LOCK);
     let began = Instant::now();
@@ -37,14 +37,14 @@ pub fn lock_directory_while(
             .with_context(|| format!("cannot create {}", directory.display()))?;
         let file = match File::options().create(true).truncate(false).read(true).write(true).open(&path) {
             // A tool that failed has just removed the directory.
-            Err(error) if error.kind() == ErrorKind::NotFound && goes_on(began.elapsed()) => continue,
+            Err(error) if error.kind() == ErrorKind::NotFound && should_retry(began.elapsed()) => continue,
             file => file.with_context(|| format!("cannot open {}", path.display()))?,
         };
         match file.try_lock() {
             Ok(()) if is_found_at(&file, &path) => return Ok(file),
             // The directory was removed meanwhile: this file keeps nobody out.
             Ok(()) => {}
-            Err(TryLockError::WouldBlock) if goes_on(began.elapsed()) => std::thread::sleep(RETRY_PAUSE),
+            Err(TryLockError::WouldBlock) if should_retry(began.elapsed()) => std::thread::sleep(RETRY_PAUSE),
             Err(TryLockError::WouldBlock) => {
                 bail!("another process uses {}: stop it, or choose another --data-dir", directory.display())
             }

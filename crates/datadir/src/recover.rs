@@ -2,7 +2,7 @@
 //!
 //! [`quorate_store::store::salvage`] and [`quorate_consensus::salvage`] decide what is kept of damaged files.
 
-use crate::build::{Built, Plan, build};
+use crate::build::{BuildPlan, Built, build};
 use crate::initial_cluster::NewCluster;
 use crate::layout::{DataDirectories, STORE};
 use crate::lock::ensure_unused;
@@ -13,7 +13,7 @@ use quorate_consensus::salvage::SalvagedLog;
 use quorate_consensus::wal::Wal;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{Checkpoint, Holding};
-use quorate_store::meta::timeline::{Beginning, named_by};
+use quorate_store::meta::timeline::{TimelineStart, timeline_id_in};
 use quorate_store::store::Store;
 use quorate_store::store::salvage::{Losses, Salvage};
 use std::sync::Arc;
@@ -33,7 +33,7 @@ pub struct Survivor {
 
 /// What a recovery keeps and what it gives up.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outlook {
+pub struct RecoveryPreview {
     /// The newest entry that was applied.
     pub index: u64,
     /// The revision after that entry.
@@ -59,7 +59,7 @@ fn ensure_store(directories: &DataDirectories) -> anyhow::Result<()> {
 }
 
 /// Opens the directory of a member that does not run. It may be damaged.
-pub fn survey(directories: &DataDirectories) -> anyhow::Result<Survivor> {
+pub fn open_stopped(directories: &DataDirectories) -> anyhow::Result<Survivor> {
     ensure_store(directories)?;
     ensure_unused(&directories.member())?;
     let store = open_store(directories)?;
@@ -70,11 +70,11 @@ pub fn survey(directories: &DataDirectories) -> anyhow::Result<Survivor> {
 }
 
 /// Opens the directory of a member that may be running. The result has everything that the member wrote before this call.
-pub fn survey_in_use(directories: &DataDirectories) -> anyhow::Result<Survivor> {
+pub fn open_in_use(directories: &DataDirectories) -> anyhow::Result<Survivor> {
     ensure_store(directories)?;
     let mut attempts = 1;
     loop {
-        let opened = open_in_use(directories);
+        let opened = try_open_in_use(directories);
         if opened.is_ok() || attempts == ATTEMPTS_MAX || ensure_unused(&directories.member()).is_ok() {
             return opened;
         }
@@ -89,7 +89,7 @@ fn open_store(directories: &DataDirectories) -> anyhow::Result<Salvage> {
 }
 
 /// Reads the log first, since a store that is newer than it lacks nothing.
-fn open_in_use(directories: &DataDirectories) -> anyhow::Result<Survivor> {
+fn try_open_in_use(directories: &DataDirectories) -> anyhow::Result<Survivor> {
     let ((root, name), in_directory) = (directories.wal_parts(), || format!("in {}", directories.data.display()));
     let (identity, log) = Wal::read(&ReadingDisk::new(root), &name).with_context(in_directory)?.with_context(|| {
         format!("there is no log in {}: does it lie elsewhere?", directories.wal_directory().display())
@@ -119,7 +119,7 @@ impl Survivor {
     pub fn holding(&self) -> Holding {
         let (checkpoint, last) = (self.store.checkpoint(), self.log.entries.last());
         let mut timeline = checkpoint.timeline.unwrap_or_default();
-        let naming = self.log.entries.iter().find_map(|entry| Some((named_by(entry.data.clone())?, entry.index)));
+        let naming = self.log.entries.iter().find_map(|entry| Some((timeline_id_in(entry.data.clone())?, entry.index)));
         if let Some(naming) = naming.filter(|_| timeline.id == 0) {
             (timeline.id, timeline.named_index) = naming;
         }
@@ -141,7 +141,7 @@ impl Survivor {
         self.own().map(|member| (member.name.clone(), member.peer_ur_ls.clone())).unwrap_or_default()
     }
 
-    /// Which of the members this one was, as far as anybody knows.
+    /// The member to which the directory belonged, if that is known.
     fn own(&self) -> Option<&Member> {
         match &self.store.checkpoint().members[..] {
             [only] => Some(only),
@@ -154,30 +154,31 @@ impl Survivor {
         &self,
         directories: &DataDirectories,
         cluster: &NewCluster,
-        beginning: Beginning,
+        timeline_start: TimelineStart,
         progress: &mut dyn FnMut(u64),
     ) -> anyhow::Result<Built> {
-        self.recover(directories, cluster, beginning, progress, |outlook| {
+        self.recover(directories, cluster, timeline_start, progress, |preview| {
             ensure!(
-                outlook.losses.is_empty(),
+                preview.losses.is_empty(),
                 "the member's store is damaged: stop the member, and ask `quorate utl check` what to do"
             );
             Ok(())
         })
     }
 
-    /// Makes the new cluster's only member in `directories`. The losses are known only after the log is applied there. If
-    /// `agree` then fails, the directories are removed again. `progress` gets the count of copied records, and is dropped
-    /// before that.
+    /// Builds the new cluster's only member in `directories`. The losses are known only after the log is applied there. If
+    /// `confirm` then fails, the directories are removed again. `progress` receives the count of copied records, and is dropped
+    /// before `confirm` runs.
     pub fn recover(
         &self,
         directories: &DataDirectories,
         cluster: &NewCluster,
-        beginning: Beginning,
+        timeline_start: TimelineStart,
         mut progress: impl FnMut(u64),
-        agree: impl FnOnce(&Outlook) -> anyhow::Result<()>,
+        confirm: impl FnOnce(&RecoveryPreview) -> anyhow::Result<()>,
     ) -> anyhow::Result<Built> {
-        let beginning = Beginning { parent_term: beginning.parent_term.max(self.log.term), ..beginning };
+        let timeline_start =
+            TimelineStart { parent_term: timeline_start.parent_term.max(self.log.term), ..timeline_start };
         build(directories, cluster, move |builder| {
             let mut count = 0;
             let replay = self.store.copy(&self.log.batches, &mut |record| {
@@ -185,25 +186,30 @@ impl Survivor {
                 progress(count);
                 builder.append_record(&record)
             })?;
-            let on_top = move |store: &mut Store| {
+            let replay_step = move |store: &mut Store| {
                 let (revision, losses) = self.log.apply(store, replay)?;
-                agree(&self.outlook(store, revision, losses))
+                confirm(&self.preview(store, revision, losses))
             };
-            let plan = Plan { on_top: Some(Box::new(on_top)), position: None, beginning, ends_damage: true };
+            let plan = BuildPlan {
+                replay_step: Some(Box::new(replay_step)),
+                position: None,
+                timeline_start,
+                clears_corrupt_alarms: true,
+            };
 
             let mut old = self.store.checkpoint().clone();
             // The old member may have renewed a lease since its first checkpoint.
             old.leases.iter_mut().for_each(|lease| lease.remaining_s = 0);
-            // A log begins behind an entry: 0 would be a member that never ran.
+            // A log begins after an entry, and index 0 would mean a member that never ran.
             let (applied_index, applied_term) = (old.applied_index.max(1), old.applied_term.max(1));
             Ok((Checkpoint { applied_index, applied_term, ..old }, plan))
         })
     }
 
-    fn outlook(&self, store: &Store, revision: i64, losses: Losses) -> Outlook {
+    fn preview(&self, store: &Store, revision: i64, losses: Losses) -> RecoveryPreview {
         let (stats, own_id) = (store.reader().stats(), self.own().map(|member| member.id));
         let others = self.store.checkpoint().members.iter().filter(|member| Some(member.id) != own_id);
-        Outlook {
+        RecoveryPreview {
             index: stats.applied_index,
             revision,
             uncommitted: self.log.entries.iter().filter(|entry| entry.index > self.log.commit).count() as u64,

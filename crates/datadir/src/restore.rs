@@ -3,7 +3,7 @@
 //! The file is verified before the build begins. So a wrong or missing checksum creates no directory, unless the user
 //! skips that check.
 
-use crate::build::{Built, Plan, build};
+use crate::build::{BuildPlan, Built, build};
 use crate::initial_cluster::NewCluster;
 use crate::layout::DataDirectories;
 use crate::reading_disk::ReadingFile;
@@ -13,15 +13,15 @@ use quorate_etcd_files::content::Content;
 use quorate_etcd_files::export::SUM_BYTES;
 use quorate_etcd_files::import::{Taken, load_records};
 use quorate_proto::quoratepb::Checkpoint;
-use quorate_store::meta::timeline::Beginning;
+use quorate_store::meta::timeline::TimelineStart;
 use quorate_store::storage::disk::DiskFile;
 use quorate_store::store::FIRST_REVISION;
 use sha2::{Digest, Sha256};
 use std::path::Path;
 
-/// A file with a checksum has so many bytes beyond a multiple of this.
+/// The length of a file with a checksum is a multiple of this, plus the length of the checksum.
 const SUM_MODULUS: u64 = 512;
-/// Read at once for the checksum, bytes.
+/// The size of one read for the checksum.
 const BLOCK_BYTES: usize = 1 << 20;
 
 /// Whether a snapshot's checksum is verified.
@@ -82,7 +82,7 @@ pub(crate) fn checkpoint_of(content: Content, taken: Taken) -> Checkpoint {
 
 /// Opens a backup, checks it, and reads everything but its records.
 pub(crate) fn open_backup(file: &Path, hash_check: HashCheck) -> anyhow::Result<(Reader, Content)> {
-    crate::layout::ensure_no_note(file)?;
+    crate::layout::ensure_not_placeholder(file)?;
     let opened = ReadingFile::open(file).with_context(|| format!("open {}", file.display()))?;
     if hash_check == HashCheck::Required {
         check_sum(&*opened)?;
@@ -99,7 +99,7 @@ pub fn restore(
     directories: &DataDirectories,
     cluster: &NewCluster,
     hash_check: HashCheck,
-    beginning: Beginning,
+    timeline_start: TimelineStart,
     progress: &mut dyn FnMut(u64),
 ) -> anyhow::Result<Built> {
     let (reader, content) = open_backup(file, hash_check)?;
@@ -107,7 +107,7 @@ pub fn restore(
     let position = Some((cluster.members.len() as u64, 1));
     build(directories, cluster, |builder| {
         let taken = load_records(&reader, builder, progress)?;
-        let plan = Plan { position, beginning, ..Plan::default() };
+        let plan = BuildPlan { position, timeline_start, ..BuildPlan::default() };
         Ok((checkpoint_of(content, taken), plan))
     })
 }

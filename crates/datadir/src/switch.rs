@@ -1,10 +1,10 @@
 //! Switches a member to another timeline: moves its data aside, and moves the prepared directory in if there is one.
 //!
-//! Everything lies inside the data directory and the log's directory, since each may be a volume of its own. A running member
-//! only prepares and orders the switch. The next start carries it out, and goes on with it after a crash. Invariant: no
-//! data is removed.
+//! All files stay inside the data directory and the log's directory, since each may be a volume of its own. A running member
+//! only prepares and schedules the switch. The next start applies it, and resumes it after a crash. Invariant: no data is
+//! removed.
 
-use crate::disk::{Durability, create_directory_durably, create_mark};
+use crate::disk::{Durability, create_directory_durably, create_marker};
 use crate::layout::{DataDirectories, KEPT_BY_RECOVERY, STORE};
 use crate::lock::{LOCK, ensure_unused, lock_directory};
 use anyhow::Context;
@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 /// The directory of a switch, in the data directory and in the log's.
 const SWITCH: &str = "recovery";
-/// The mark that says that the present data is aside.
+/// The marker file that says that the old data has been set aside.
 const VACATED: &str = "vacated";
 
 /// The directories in which the next timeline is built.
@@ -29,10 +29,10 @@ pub fn prepared(directories: &DataDirectories) -> DataDirectories {
 pub fn discard(directories: &DataDirectories) -> anyhow::Result<()> {
     // An operator may have directories of this name, too. The one in the log's directory is made after the one in the data
     // directory, and removed before it.
-    let is_mark = |name: &str| ["new", LOCK, VACATED].contains(&name) || name.starts_with(KEPT_BY_RECOVERY);
+    let is_marker = |name: &str| ["new", LOCK, VACATED].contains(&name) || name.starts_with(KEPT_BY_RECOVERY);
     let is_log = |name: &str| name == LOCK || name.ends_with(".wal") || name.ends_with(".spare");
     let switch = directories.data.join(SWITCH);
-    if !holds_only(&switch, is_mark) {
+    if !holds_only(&switch, is_marker) {
         return Ok(());
     }
 
@@ -51,17 +51,18 @@ fn holds_only(directory: &Path, is_ours: impl Fn(&str) -> bool) -> bool {
     fs::read_dir(directory).is_ok_and(|mut entries| entries.all(is_accepted))
 }
 
-/// Orders the switch, durably, by a mark with the name under which the present data will be kept. Returns the data directory
-/// that will keep that data, if there is any.
-pub fn order(directories: &DataDirectories, stamp: &str) -> anyhow::Result<Option<PathBuf>> {
+/// Schedules the switch durably, with a marker file whose name is that under which the current data will be kept. Returns the
+/// data directory that will keep this data, if there is any.
+pub fn schedule(directories: &DataDirectories, stamp: &str) -> anyhow::Result<Option<PathBuf>> {
     let (switch, name) = (directories.data.join(SWITCH), format!("{KEPT_BY_RECOVERY}{stamp}"));
-    let marked = create_directory_durably(&switch, Durability::Synced).and_then(|()| create_mark(&switch.join(&name)));
+    let marked =
+        create_directory_durably(&switch, Durability::Synced).and_then(|()| create_marker(&switch.join(&name)));
     marked.with_context(|| format!("cannot write in {}", switch.display()))?;
     Ok(directories.has_store().then(|| directories.data.join(name)))
 }
 
-/// Carries out a switch that was ordered. Returns whether there was one.
-pub fn carry_out(directories: &DataDirectories) -> anyhow::Result<bool> {
+/// Applies a scheduled switch. Returns whether there was one.
+pub fn apply_scheduled(directories: &DataDirectories) -> anyhow::Result<bool> {
     let switch = directories.data.join(SWITCH);
     let names =
         fs::read_dir(&switch).into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok());
@@ -72,7 +73,7 @@ pub fn carry_out(directories: &DataDirectories) -> anyhow::Result<bool> {
     let steps = || -> io::Result<()> {
         if !switch.join(VACATED).exists() {
             put_aside(directories, &name)?;
-            create_mark(&switch.join(VACATED))?;
+            create_marker(&switch.join(VACATED))?;
         }
         move_in(directories)?;
         fs::remove_file(switch.join(&name))?;
@@ -94,7 +95,7 @@ pub fn kept(directories: &DataDirectories) -> Option<DataDirectories> {
 
 fn put_aside(directories: &DataDirectories, name: &str) -> io::Result<()> {
     if !directories.has_store() {
-        // A member without data has only marks and its reserve.
+        // A member without data has only marker files and its reserve.
         let remove = |path: &PathBuf| if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
         return movable(directories)?.iter().try_for_each(remove);
     }
@@ -204,16 +205,16 @@ mod tests {
             let directories = DataDirectories { data: root.join("data"), wal };
             fill(&directories, "old");
             fill(&prepared(&directories), "new");
-            assert!(!carry_out(&directories).unwrap());
-            let data = order(&directories, "1").unwrap().unwrap();
+            assert!(!apply_scheduled(&directories).unwrap());
+            let data = schedule(&directories, "1").unwrap().unwrap();
 
             let steps: [&dyn Fn(); 3] = [
                 &|| put_aside(&directories, "before-recovery-1").unwrap(),
-                &|| drop(create_mark(&directories.data.join(SWITCH).join(VACATED)).unwrap()),
+                &|| drop(create_marker(&directories.data.join(SWITCH).join(VACATED)).unwrap()),
                 &|| move_in(&directories).unwrap(),
             ];
             steps[..steps_done].iter().for_each(|step| step());
-            assert!(carry_out(&directories).unwrap() && !carry_out(&directories).unwrap());
+            assert!(apply_scheduled(&directories).unwrap() && !apply_scheduled(&directories).unwrap());
 
             let kept = kept(&directories).unwrap();
             assert_eq!(kept.data, data);

@@ -3,7 +3,7 @@
 //! The member table belongs to the store, and the connections to `peer`.
 
 use quorate_proto::etcdserverpb::Member;
-use quorate_recovery_rules::standing::Verdict;
+use quorate_recovery_rules::fencing::FencingDecision;
 use std::collections::BTreeSet;
 use tokio::sync::watch;
 
@@ -25,8 +25,8 @@ pub(crate) const RECOVERED_BESIDE: &str =
 pub struct Removal {
     /// The members that have said so. Each has durably applied the removal.
     confirmed_by: watch::Sender<BTreeSet<u64>>,
-    /// The strongest verdict on this member's timeline so far.
-    verdict: watch::Sender<Verdict>,
+    /// The strongest fencing decision on this member's timeline so far.
+    fencing_decision: watch::Sender<FencingDecision>,
 }
 
 impl Removal {
@@ -41,19 +41,19 @@ impl Removal {
         let _ = self.confirmed_by.subscribe().wait_for(|peers| !peers.is_empty()).await;
     }
 
-    /// Records a verdict on this member's timeline, unless there is a stronger one.
-    pub fn post_verdict(&self, verdict: Verdict) {
-        self.verdict.send_if_modified(|known| std::mem::replace(known, verdict.max(*known)) < verdict);
+    /// Records a fencing decision on this member's timeline, unless there is a stronger one.
+    pub fn record_fencing_decision(&self, decision: FencingDecision) {
+        self.fencing_decision.send_if_modified(|known| std::mem::replace(known, decision.max(*known)) < decision);
     }
 
-    /// Returns the strongest verdict so far.
-    pub fn verdict(&self) -> Verdict {
-        *self.verdict.borrow()
+    /// Returns the strongest fencing decision so far.
+    pub fn fencing_decision(&self) -> FencingDecision {
+        *self.fencing_decision.borrow()
     }
 
     /// Returns when the member may serve no longer.
     pub async fn superseded(&self) {
-        let _ = self.verdict.subscribe().wait_for(|verdict| *verdict >= Verdict::Wait).await;
+        let _ = self.fencing_decision.subscribe().wait_for(|decision| *decision >= FencingDecision::Wait).await;
     }
 
     /// Returns when a quorum of these voters has said so. They can then elect a leader without this member's vote.

@@ -2,7 +2,7 @@
 
 use quorate_backup::target::Target;
 use quorate_go_compat::parse_duration;
-use quorate_recovery_rules::request::Request;
+use quorate_recovery_rules::flags::RecoveryFlags;
 use quorate_server_config::{Config, Parsed};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -63,20 +63,20 @@ const LOCK_PAUSE_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// The options that the operator gave.
 #[derive(Debug, Default)]
 pub(super) struct Options {
-    pub(super) request: Request,
+    pub(super) flags: RecoveryFlags,
     pub(super) to: Option<Target>,
     pub(super) series: String,
     pub(super) is_dry_run: bool,
-    pub(super) is_agreed: bool,
+    pub(super) assumes_yes: bool,
 }
 
-/// Reads the command line. `None`: it asks for help.
+/// Reads the command line and the member's configuration. Returns `None` if the command line asks for help.
 pub(super) fn read(arguments: &[String]) -> Result<Option<(Options, Config)>, String> {
     let (options, mut settings) = split(arguments)?;
     let environment = quorate_server_config::environment();
     if settings.is_empty() && !environment.iter().any(|(name, _)| name == "ETCD_CONFIG_FILE" || name == "ETCD_NAME") {
         settings = match environment.iter().find(|(name, _)| name == SETTINGS_VARIABLE) {
-            Some((_, flags)) => flags.split_whitespace().map(str::to_owned).collect(),
+            Some((_, words)) => words.split_whitespace().map(str::to_owned).collect(),
             None if Path::new(PACKAGE_SETTINGS).exists() => vec![format!("--config-file={PACKAGE_SETTINGS}")],
             None => Vec::new(),
         };
@@ -91,7 +91,7 @@ pub(super) fn read(arguments: &[String]) -> Result<Option<(Options, Config)>, St
 /// Returns the command's own flags, and all other words.
 fn split(arguments: &[String]) -> Result<(Options, Vec<String>), String> {
     let (mut options, mut others) = (Options::default(), Vec::new());
-    let mut request = Request { lock_pause_s: LOCK_PAUSE_S, ..Request::default() };
+    let mut flags = RecoveryFlags { lock_pause_s: LOCK_PAUSE_S, ..RecoveryFlags::default() };
     let mut words = arguments.iter();
     while let Some(word) = words.next() {
         let (name, attached) = word.split_once('=').map_or((word.as_str(), None), |(name, value)| (name, Some(value)));
@@ -100,36 +100,36 @@ fn split(arguments: &[String]) -> Result<(Options, Vec<String>), String> {
             value.filter(|value| !value.is_empty()).ok_or_else(|| format!("{name} needs a value"))
         };
         match name {
-            "--from" => request.from = Some(value()?.to_owned()),
+            "--from" => flags.from = Some(value()?.to_owned()),
             "--to" => {
                 options.to =
-                    Some(Target::read(value()?, SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())?)
+                    Some(Target::parse(value()?, SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())?)
             }
             "--order" => options.series = value()?.to_owned(),
-            "--lost" => request.lost.extend(value()?.split(',').map(str::to_owned)),
+            "--lost" => flags.lost.extend(value()?.split(',').map(str::to_owned)),
             "--lock-pause" => {
-                request.lock_pause_s = parse_duration(value()?)?.min(LOCK_PAUSE_MAX).as_secs().cast_signed()
+                flags.lock_pause_s = parse_duration(value()?)?.min(LOCK_PAUSE_MAX).as_secs().cast_signed()
             }
             "--fence" => {
                 let id = u64::from_str_radix(value()?, 16);
-                request
+                flags
                     .fenced
                     .push(id.map_err(|_| "--fence needs an ID in hexadecimal digits, as the refusal prints it")?);
             }
             "--dry-run" | "--yes" | "--drill" | "--undo" if attached.is_some() => {
                 return Err(format!("{name} takes no value"));
             }
-            "--drill" => request.is_drill = true,
-            "--undo" => request.is_undo = true,
+            "--drill" => flags.is_drill = true,
+            "--undo" => flags.is_undo = true,
             "--dry-run" => options.is_dry_run = true,
-            "--yes" => options.is_agreed = true,
+            "--yes" => options.assumes_yes = true,
             _ => others.push(word.clone()),
         }
     }
 
-    (request.has_target, request.goes_back) = (options.to.is_some(), options.to.is_some_and(|to| to != Target::End));
-    if request.is_undo && (request.has_target || request.is_drill) {
+    (flags.has_target, flags.goes_back) = (options.to.is_some(), options.to.is_some_and(|to| to != Target::End));
+    if flags.is_undo && (flags.has_target || flags.is_drill) {
         return Err("--undo takes the data from before the last recovery, so --to and --drill do not apply".to_owned());
     }
-    Ok((Options { request, ..options }, others))
+    Ok((Options { flags, ..options }, others))
 }

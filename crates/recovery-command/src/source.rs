@@ -1,17 +1,17 @@
 //! A member's work on the data of a recovery: it inspects a backup, and builds the new timeline. Both may take long.
 
 use anyhow::{Context, ensure};
-use quorate_backup::catalog::{Run, survey};
-use quorate_backup::choice::{Selector, owner};
-use quorate_backup::key::{describe, fits, id_of};
+use quorate_backup::catalog::{StoredSeries, list_all};
+use quorate_backup::key::{describe, has_id, id_of};
+use quorate_backup::restore_plan::{Selector, describe_owner};
 use quorate_backup::target::Target;
-use quorate_backup_storage::{Objects, Purpose, open};
+use quorate_backup_storage::{DestinationClient, Purpose, open};
 use quorate_consensus::wal::LogReader;
 use quorate_datadir::build::Built;
 use quorate_datadir::from_backup::RestorePoint;
 use quorate_datadir::initial_cluster::NewCluster;
 use quorate_datadir::reading_disk::ReadingDisk;
-use quorate_datadir::recover::{self, Survivor, survey_in_use};
+use quorate_datadir::recover::{self, Survivor, open_in_use};
 use quorate_datadir::restore::{HashCheck, restore};
 use quorate_datadir::switch;
 use quorate_go_compat::counted;
@@ -21,9 +21,9 @@ use quorate_proto::quoratepb::{
     BackupManifest, Destination, EntrySample, Holding, Inquiry, RecoveryPlan, RecoverySource,
 };
 use quorate_recovery_rules::compare::{SAMPLES_MAX, sample};
-use quorate_recovery_rules::{inquiry, plan, votes};
+use quorate_recovery_rules::{liveness, plan, votes};
 use quorate_server_config::Config;
-use quorate_store::meta::timeline::{Beginning, NextSeries, PAUSE_LEASE};
+use quorate_store::meta::timeline::{NextSeries, PAUSE_LEASE, TimelineStart};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -35,7 +35,7 @@ pub(super) fn now_s() -> i64 {
     quorate_go_compat::since_1970_ns(SystemTime::now()) / 1_000_000_000
 }
 
-/// The backup series with which a backup goes on after a new beginning.
+/// The series with which the backup continues in a new timeline.
 pub fn next_series(config: &Config, url: Option<String>) -> NextSeries {
     NextSeries { run: rand::random::<u64>().max(1), unix_s: now_s(), url, flag_url: config.backup.to.clone() }
 }
@@ -46,21 +46,21 @@ fn find(config: &Config, source: &RecoverySource, purpose: Purpose) -> anyhow::R
         (0, unix_s) => Target::Time(unix_s),
         (revision, _) => Target::Revision(revision),
     };
-    let selector = Selector { series: source.series.clone(), ..Selector::new(target, now_s()) };
+    let selector = Selector { series_prefix: source.series.clone(), ..Selector::new(target, now_s()) };
     RestorePoint::find(Box::new(open(&source.destination, purpose)?), selector, config.backup.key()?)
 }
 
-fn is_file(source: &RecoverySource) -> anyhow::Result<bool> {
-    let is_file = Path::new(&source.destination).is_absolute() && Path::new(&source.destination).is_file();
+fn is_snapshot_file(source: &RecoverySource) -> anyhow::Result<bool> {
+    let is_snapshot_file = Path::new(&source.destination).is_absolute() && Path::new(&source.destination).is_file();
     ensure!(
-        !is_file || (source.revision, source.unix_s) == (0, 0),
+        !is_snapshot_file || (source.revision, source.unix_s) == (0, 0),
         "a snapshot file has only one restore point, so --to does not apply"
     );
-    Ok(is_file)
+    Ok(is_snapshot_file)
 }
 
-/// Describes a source, with samples of the entries at `indexes`. Of the member's present data, which has applied `applied_index`,
-/// it gives only those. `None`: the member keeps no earlier data.
+/// Describes a source, with samples of the entries at `indexes`. For the member's current data, which has applied
+/// `applied_index`, it returns only the samples. Returns `None` if kept data is requested and there is none.
 pub(super) fn inspect(
     config: &Config,
     source: &RecoverySource,
@@ -83,7 +83,7 @@ fn open_kept(config: &Config) -> anyhow::Result<Option<Survivor>> {
 
     // The store alone may be much older than the log.
     ensure!(kept.has_log(), "the log of {} is missing", kept.data.display());
-    let survivor = recover::survey(&kept)?;
+    let survivor = recover::open_stopped(&kept)?;
     ensure!(survivor.has_whole_log(), "the log of {} is damaged", kept.data.display());
     Ok(Some(survivor))
 }
@@ -115,23 +115,30 @@ fn is_own(config: &Config, manifest: &BackupManifest) -> bool {
         || manifest.cluster_token_hash == Token::new(&config.cluster.initial_cluster_token).hash()
 }
 
-/// Looks for signs of life in the backup destinations, and leaves the claims.
-pub(super) fn visit(config: &Config, inquiry: &Inquiry) -> Vec<Destination> {
+/// Reads the signs of life in the backup destinations, and leaves the claims.
+pub(super) fn probe_destinations(config: &Config, probe_request: &Inquiry) -> Vec<Destination> {
     let is_own = |manifest: &BackupManifest| is_own(config, manifest);
-    inquiry.urls.iter().map(|url| inquiry::visit(&Objects::new(url, Purpose::Upload), url, inquiry, &is_own)).collect()
+    probe_request
+        .urls
+        .iter()
+        .map(|url| {
+            liveness::probe_destination(&DestinationClient::new(url, Purpose::Upload), url, probe_request, &is_own)
+        })
+        .collect()
 }
 
 /// Describes the newest end of the backup that holds the wanted restore point. Of a file it only checks that it can be opened.
 fn inspect_backup(config: &Config, source: &RecoverySource, indexes: &[u64]) -> anyhow::Result<Holding> {
-    if is_file(source)? {
+    if is_snapshot_file(source)? {
         std::fs::File::open(&source.destination).context("the member's user cannot read it")?;
         return Ok(Holding::default());
     }
 
     // The operator waits for the answer, so the storage gets few attempts.
     let found = find(config, source, Purpose::Upload)?;
-    let (manifest, own_key) = (found.plan.run.manifest.as_ref(), id_of(found.key.as_ref()));
-    if let Some(needed) = manifest.map(|manifest| manifest.key_id).filter(|&needed| !fits(found.key.as_ref(), needed)) {
+    let (manifest, own_key) = (found.plan.series.manifest.as_ref(), id_of(found.key.as_ref()));
+    if let Some(needed) = manifest.map(|manifest| manifest.key_id).filter(|&needed| !has_id(found.key.as_ref(), needed))
+    {
         anyhow::bail!(
             "the backup has {}, and the member has {} (--quorate-backup-key-file)",
             describe(needed),
@@ -145,23 +152,24 @@ fn inspect_backup(config: &Config, source: &RecoverySource, indexes: &[u64]) -> 
         samples.extend(found.source().entry(wanted)?.as_ref().map(sample));
     }
 
-    let stretches = found.runs.iter().flat_map(|run| run.stretches());
-    let origin = format!("It is order {}, of {}.", found.plan.run.directory, owner(&found.plan.run));
+    let ranges = found.all_series.iter().flat_map(|series| series.restorable_ranges());
+    let origin = format!("It is order {}, of {}.", found.plan.series.directory, describe_owner(&found.plan.series));
     let ended = manifest.filter(|manifest| manifest.has_ended);
     let ended =
         ended.map(|_| "It was stopped or moved then. If it continued at another destination, name that with --from.");
     // The backup series of its own ancestors are no surprise.
-    let others = found.plan.others.clone().filter(|_| manifest.is_none_or(|manifest| manifest.ancestors.is_empty()));
+    let others =
+        found.plan.other_cluster_note.clone().filter(|_| manifest.is_none_or(|manifest| manifest.ancestors.is_empty()));
     Ok(Holding {
         timeline: manifest.and_then(|manifest| manifest.timeline),
         revision,
         index,
         term,
-        unix_s: found.plan.stretch.until_s,
+        unix_s: found.plan.range.until_s,
         is_doubtful: ended.is_some(),
         cluster_id: manifest.map_or(0, |manifest| manifest.cluster_id),
         samples,
-        highest_revision: stretches.map(|stretch| stretch.revision).max().unwrap_or(0),
+        highest_revision: ranges.map(|range| range.revision).max().unwrap_or(0),
         notes: [Some(origin), others, ended.map(str::to_owned)].into_iter().flatten().collect(),
         ..Holding::default()
     })
@@ -176,42 +184,55 @@ pub(super) fn prepare(
     let (directories, mut notes) = (config.directories.clone(), Vec::new());
     switch::discard(&directories)?;
     let prepared = switch::prepared(&directories);
-    let known = known_orders(config, plan);
-    let beginning = |url| plan::beginning(plan, &known, next_series(config, url));
+    let known = known_series(config, plan);
+    let timeline_start = |url| plan::timeline_start(plan, &known, next_series(config, url));
 
     let built = match &plan.source {
         None => {
-            let survivor = survey_in_use(&directories)?;
-            survivor.copy(&prepared, &new_cluster(config, plan, survivor.cluster_id()), beginning(None), progress)?
+            let survivor = open_in_use(&directories)?;
+            survivor.copy(
+                &prepared,
+                &new_cluster(config, plan, survivor.cluster_id()),
+                timeline_start(None),
+                progress,
+            )?
         }
         Some(source) if source.is_kept => {
             let survivor = open_kept(config)?.context("it keeps no data from before a recovery")?;
-            survivor.copy(&prepared, &new_cluster(config, plan, survivor.cluster_id()), beginning(None), progress)?
+            survivor.copy(
+                &prepared,
+                &new_cluster(config, plan, survivor.cluster_id()),
+                timeline_start(None),
+                progress,
+            )?
         }
-        Some(source) if is_file(source)? => restore(
+        Some(source) if is_snapshot_file(source)? => restore(
             Path::new(&source.destination),
             &prepared,
             &new_cluster(config, plan, cluster_of_file(config, plan, &known)),
             HashCheck::Required,
-            Beginning {
-                retention: known.iter().rev().find_map(|run| run.manifest.as_ref()?.retention),
-                ..beginning(None)
+            TimelineStart {
+                retention: known.iter().rev().find_map(|series| series.manifest.as_ref()?.retention),
+                ..timeline_start(None)
             },
             progress,
         )?,
         Some(source) => {
             let mut found = find(config, source, Purpose::Read)?;
-            let cluster =
-                new_cluster(config, plan, found.plan.run.manifest.as_ref().map_or(0, |manifest| manifest.cluster_id));
-            let tell = &mut |note| notes.push(note);
+            let cluster = new_cluster(
+                config,
+                plan,
+                found.plan.series.manifest.as_ref().map_or(0, |manifest| manifest.cluster_id),
+            );
+            let warn = &mut |note| notes.push(note);
             let (built, outcome) = found.build(
                 &prepared,
                 &cluster,
-                beginning(Some(source.destination.clone())),
-                tell,
+                timeline_start(Some(source.destination.clone())),
+                warn,
                 &mut |bytes, _| progress(bytes),
             )?;
-            notes.extend(outcome.doubt());
+            notes.extend(outcome.warning());
             built
         }
     };
@@ -220,9 +241,9 @@ pub(super) fn prepare(
 }
 
 /// Returns the id of the cluster that a snapshot file is restored into, or 0 if neither a member nor the backup tells it.
-fn cluster_of_file(config: &Config, plan: &RecoveryPlan, known: &[Run]) -> u64 {
+fn cluster_of_file(config: &Config, plan: &RecoveryPlan, known: &[StoredSeries]) -> u64 {
     // Unrelated clusters share the default token.
-    let manifests = known.iter().filter_map(|run| run.manifest.as_ref());
+    let manifests = known.iter().filter_map(|series| series.manifest.as_ref());
     let backed_up =
         manifests.filter(|manifest| manifest.cluster_token_hash != 0).rfind(|manifest| is_own(config, manifest));
     if plan.cluster_id == 0 { backed_up.map_or(0, |manifest| manifest.cluster_id) } else { plan.cluster_id }
@@ -230,20 +251,20 @@ fn cluster_of_file(config: &Config, plan: &RecoveryPlan, known: &[Run]) -> u64 {
 
 /// The backup series at the destination of the flags and at that of the source, as far as they can be read now.
 /// The oldest series of each destination comes first.
-fn known_orders(config: &Config, plan: &RecoveryPlan) -> Vec<Run> {
-    let mut places = vec![config.backup.to.as_str()];
-    places.extend(plan.source.iter().map(|source| source.destination.as_str()));
-    places.retain(|destination| !destination.is_empty() && !Path::new(destination).is_file());
-    places.dedup();
-    places
+fn known_series(config: &Config, plan: &RecoveryPlan) -> Vec<StoredSeries> {
+    let mut destinations = vec![config.backup.to.as_str()];
+    destinations.extend(plan.source.iter().map(|source| source.destination.as_str()));
+    destinations.retain(|destination| !destination.is_empty() && !Path::new(destination).is_file());
+    destinations.dedup();
+    destinations
         .into_iter()
-        .filter_map(|destination| survey(&open(destination, Purpose::Upload).ok()?).ok())
+        .filter_map(|destination| list_all(&open(destination, Purpose::Upload).ok()?).ok())
         .flatten()
         .collect()
 }
 
-/// The cluster with this member as its only voter, and a place for each other one. All have new ids, since the old ones may have
-/// voted. A `cluster_id` of 0 is not known.
+/// The cluster with this member as its only voter, and a placeholder for each other member. All have new ids, since the old ids
+/// may have voted. A `cluster_id` of 0 is not known.
 fn new_cluster(config: &Config, plan: &RecoveryPlan, cluster_id: u64) -> NewCluster {
     let (member_id, peer_ur_ls) = (rand::random::<u64>().max(1), config.cluster.initial_advertise_peer_urls.clone());
     let member = Member { id: member_id, name: config.cluster.name.clone(), peer_ur_ls, ..Member::default() };
@@ -257,7 +278,7 @@ fn new_cluster(config: &Config, plan: &RecoveryPlan, cluster_id: u64) -> NewClus
     NewCluster { members, member_id, cluster_id }
 }
 
-/// Returns the learner that keeps the place of an invited member, under a new id.
+/// Returns the learner that reserves a membership for an invited member, under a new id.
 pub(super) fn placeholder(invited: &Member) -> Member {
     votes::placeholder(invited, rand::random::<u64>().max(1))
 }

@@ -4,32 +4,32 @@ use anyhow::ensure;
 use std::io::{IsTerminal, Write};
 
 /// Prints a line. A terminal that is gone must not end the recovery half-way.
-pub(super) fn say(line: &str) {
+pub(super) fn print_line(line: &str) {
     let _ = writeln!(std::io::stdout(), "{}", printable(line));
 }
 
-pub(super) fn say_all(lines: impl IntoIterator<Item = String>) {
-    lines.into_iter().for_each(|line| say(&line));
+pub(super) fn print_lines(lines: impl IntoIterator<Item = String>) {
+    lines.into_iter().for_each(|line| print_line(&line));
 }
 
-/// Names and reasons come from other machines.
+/// Replaces control characters, because names and error messages come from other machines.
 pub(super) fn printable(text: &str) -> String {
     text.replace(|character: char| character.is_control() && character != '\n', "?")
 }
 
-/// `is_agreed`: the operator has said `--yes`.
-pub(super) fn ensure_askable(is_agreed: bool) -> anyhow::Result<()> {
+/// Fails if a confirmation is needed, and there is no terminal to ask on. `assumes_yes` is `--yes`.
+pub(super) fn ensure_can_confirm(assumes_yes: bool) -> anyhow::Result<()> {
     ensure!(
-        is_agreed || std::io::stdin().is_terminal(),
+        assumes_yes || std::io::stdin().is_terminal(),
         "cannot ask for confirmation, because standard input is not a terminal: give --yes to continue. Nothing was changed"
     );
     Ok(())
 }
 
 /// Fails unless the operator agrees.
-pub(super) fn agree(is_agreed: bool, question: &str) -> anyhow::Result<()> {
-    ensure_askable(is_agreed)?;
-    if is_agreed {
+pub(super) fn confirm(assumes_yes: bool, question: &str) -> anyhow::Result<()> {
+    ensure_can_confirm(assumes_yes)?;
+    if assumes_yes {
         return Ok(());
     }
 

@@ -1,14 +1,14 @@
 //! Says which of two sets of data is newer, or that they have diverged.
 //!
-//! Terms order the logs only within one line of elections. Members whose disks were rolled back elect leaders of their own, and so
-//! reach a higher term with less data. Two checks find that: a newer log has every committed entry of an older one, and both
-//! have the same entries where they overlap.
+//! Terms order two logs only if they come from the same sequence of elections. Members whose disks were rolled back elect
+//! leaders of their own, and so reach a higher term with less data. Two checks detect that: a newer log must have every
+//! committed entry of an older one, and both must have the same entries where they overlap.
 
-use crate::survey::{committed, identity};
+use crate::member_report::{committed, identity};
 use quorate_proto::quoratepb::{EntrySample, Holding, LogEntry};
 use std::cmp::Ordering;
 
-/// The most entries that a member is asked for.
+/// The maximum number of entries that a member is asked to sample.
 pub const SAMPLES_MAX: usize = 16;
 
 /// Returns the fingerprint of a committed entry.
@@ -25,7 +25,7 @@ pub fn sample_indexes<'a>(holdings: impl IntoIterator<Item = &'a Holding>) -> Ve
     indexes
 }
 
-/// Which data is newer; `None`: each may have changes that the other lacks.
+/// Returns which data is newer, or `None` if each may have changes that the other lacks.
 pub fn compare(one: &Holding, other: &Holding) -> Option<Ordering> {
     if is_child(one, other) {
         return continues(one, other).then_some(Ordering::Greater);
@@ -35,7 +35,7 @@ pub fn compare(one: &Holding, other: &Holding) -> Option<Ordering> {
     }
 
     let differs = |own: &EntrySample| other.samples.iter().any(|others| others.index == own.index && others != own);
-    if !identity(one).fits(identity(other)) || one.samples.iter().any(differs) {
+    if !identity(one).may_equal(identity(other)) || one.samples.iter().any(differs) {
         return None;
     }
 
@@ -43,12 +43,12 @@ pub fn compare(one: &Holding, other: &Holding) -> Option<Ordering> {
     let by_term = if one.term == 0 || other.term == 0 { Ordering::Equal } else { one.term.cmp(&other.term) };
     let order = by_term.then(one.index.cmp(&other.index));
     let (newer, older) = if order.is_ge() { (one, other) } else { (other, one) };
-    (newer.index >= committed(older) && !is_unproven(newer, older)).then_some(order)
+    (newer.index >= committed(older) && !lacks_proof(newer, older)).then_some(order)
 }
 
 /// Whether a member is past a backup's end, but can show neither that entry nor that its own cluster uploaded it. It keeps its
 /// log from its last upload on, unless it got a snapshot, which may have come from members that were rolled back.
-fn is_unproven(member: &Holding, backup: &Holding) -> bool {
+fn lacks_proof(member: &Holding, backup: &Holding) -> bool {
     let has_end = |holding: &Holding| holding.samples.iter().any(|sample| sample.index == backup.index);
     let is_beyond_upload = (1..backup.index).contains(&member.uploaded_index) && backup.index <= committed(member);
     backup.unix_s != 0 && is_beyond_upload && has_end(backup) && !has_end(member)

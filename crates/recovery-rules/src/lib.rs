@@ -1,30 +1,53 @@
-//! Decides whose data a member has, whether it may serve, and what a disaster recovery (`quorate recover`) does.
+//! The rules that decide which members may serve, bootstrap a cluster or recover one, and from which data.
 //!
-//! A **timeline** is one line of changes. Each bootstrap, restore, import and recovery begins one. A copy of a disk has every
-//! file that the original has, so no file can prove that a cluster is lost. Only the cluster can, by staying silent when it is
-//! asked.
+//! A **timeline** is the sequence of changes that follows one bootstrap, restore, import or recovery. The rules keep two
+//! timelines of one cluster from serving at the same time (split brain), and keep a copy of a cluster from stopping its
+//! original. A copy of a disk has every file that the original has, so no file can prove that a cluster is lost. The only proof
+//! is that the cluster does not answer when it is probed.
+//!
+//! **Bootstrap.** A member without data bootstraps a cluster only if every known member reports that it has no data either, or
+//! has seen no election, and if the backup does not hold the cluster. Otherwise it waits until a leader adds it.
+//!
+//! **Recovery.** `quorate recover` begins a new timeline only if no member has a leader, the members with data are no quorum,
+//! and `--lost` names every member that does not answer. It then probes the old cluster through the backup destination, which a
+//! site that is cut off may still reach. Any sign of life refuses the recovery. Only `--fence`, with the id of a cluster,
+//! allows a recovery to stop that cluster while it serves.
+//!
+//! **Choice of data.** The recovery takes the data of the member or backup that has every committed change of all the others.
+//! If two of them have diverged, or the newest is doubtful, the operator must choose with `--from`. Replicas take the votes of
+//! lost voters. The members keep their old data, and `--undo` is a recovery from that data.
+//!
+//! **Fencing.** The recovered cluster tells the timelines that it has replaced, at their peer ports and with a notice in the
+//! backup destination. A member that learns of a *certain* replacement is fenced: it serves no client, even after a restart. If
+//! the recovery could not probe the old cluster, the replacement is *unconfirmed*. A member that is just starting then waits,
+//! and a running cluster with a leader withdraws the notice and keeps serving.
+//!
+//! **Drills.** `--drill` recovers a copy with a new cluster id. It probes nobody, fences nobody and has no backup.
 //!
 //! | question | module |
 //! |---|---|
-//! | May a member with data serve? | [`standing`] |
-//! | May a member without data bootstrap a cluster? | [`census`] |
-//! | May a recovery begin? | [`course`] asks the peers, and [`inquiry`] the backup destination |
-//! | Which data does it take, and whom does it replace? | [`plan`] |
-//! | How does a cluster that was cut off learn of it? | [`notice`] |
+//! | May a member with data serve? | [`fencing`] |
+//! | May a member without data bootstrap a cluster? | [`bootstrap`] |
+//! | Do the members' reports allow a recovery? | [`preconditions`] |
+//! | Does the old cluster answer through the backup destination? | [`liveness`] |
+//! | Which data does a recovery take, and which timelines does it replace? | [`plan`], with [`compare`] |
+//! | Which members vote afterwards? | [`votes`] |
+//! | How does a cluster that was cut off learn of a recovery? | [`fence_notice`] |
 //!
-//! The crate uses no clock, thread or socket, so the simulator runs all of it.
+//! [`flags`] and [`member_report`] are the inputs. [`refusal`] and [`summary`] are the texts for the operator. The crate uses
+//! no clock, thread or socket, so the simulator runs all of it.
 
-pub mod census;
+pub mod bootstrap;
 pub mod compare;
-pub mod course;
-pub mod inquiry;
-pub mod notice;
+pub mod fence_notice;
+pub mod fencing;
+pub mod flags;
+pub mod liveness;
+pub mod member_report;
 pub mod plan;
+pub mod preconditions;
 pub mod refusal;
-pub mod report;
-pub mod request;
-pub mod standing;
-pub mod survey;
+pub mod summary;
 pub mod votes;
 
 /// The sentence that follows every advice to run `quorate recover`, since a copy of a cluster gets the same advice.

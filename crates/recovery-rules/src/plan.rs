@@ -3,15 +3,15 @@
 //! Invariant: without `--from` or `--to`, the chosen data has every committed change of every other candidate.
 
 use crate::compare::compare;
-use crate::inquiry::{Inquest, family};
+use crate::flags::RecoveryFlags;
+use crate::liveness::{LivenessProbe, related_timelines};
+use crate::member_report::MemberReport;
 use crate::refusal::Refusal;
-use crate::request::Request;
-use crate::survey::Seen;
 use crate::votes;
-use quorate_backup::catalog::Run;
+use quorate_backup::catalog::StoredSeries;
 use quorate_go_compat::Timestamp;
 use quorate_proto::quoratepb::{Holding, Inquiry, RecoveryPlan, RecoverySource, Replaced, Succession};
-use quorate_store::meta::timeline::{Beginning, Loss, NextSeries};
+use quorate_store::meta::timeline::{DataLoss, NextSeries, TimelineStart};
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
@@ -19,25 +19,25 @@ use std::collections::BTreeSet;
 pub const BACKUP: &str = "backup";
 
 /// A backup's time is rounded up, and its uploader's last confirmation may be a second old, s.
-const BACKUP_DOUBT_S: i64 = 2;
+const BACKUP_TIME_MARGIN_S: i64 = 2;
 
 /// Data that a new timeline could begin with.
 #[derive(Clone, Debug)]
 pub struct Candidate<'a> {
-    /// The member that can read it.
-    pub member: &'a Seen,
-    /// `None`: it is the member's present data.
+    /// The member that can read the data.
+    pub member: &'a MemberReport,
+    /// `None` stands for the member's current data.
     pub source: Option<RecoverySource>,
     pub holding: Holding,
 }
 
 impl Candidate<'_> {
-    /// Whether it is a continuous backup or a snapshot file.
+    /// Whether the data is a continuous backup or a snapshot file.
     pub fn is_backup(&self) -> bool {
         self.source.as_ref().is_some_and(|source| !source.is_kept)
     }
 
-    /// The word that chooses it in `--from`.
+    /// The value of `--from` that selects this data.
     pub fn name(&self) -> &str {
         if self.is_backup() { BACKUP } else { self.member.name() }
     }
@@ -52,53 +52,59 @@ impl Candidate<'_> {
 pub struct Plan<'a> {
     /// All data that was considered.
     pub candidates: Vec<Candidate<'a>>,
-    /// Its member builds the new timeline.
+    /// The data that the recovery takes. Its member builds the new timeline.
     pub chosen: Candidate<'a>,
-    /// The order for that member, before the inquiry.
-    order: RecoveryPlan,
-    /// The timelines and destinations to ask first. A drill replaces nobody, so its inquiry is empty.
-    pub inquiry: Inquiry,
+    /// The instructions for that member, without the results of the liveness probe.
+    instructions: RecoveryPlan,
+    /// The timelines and destinations to probe first. A drill replaces nobody, so it probes nothing.
+    pub probe_request: Inquiry,
     /// The names of the new voters.
     pub voters: BTreeSet<&'a str>,
 }
 
 /// Plans a recovery from the members' data or the backup. `backup` is `None` if nobody knows of one.
 pub fn recovery<'a>(
-    seen: &'a [Seen],
-    request: &Request,
+    reports: &'a [MemberReport],
+    flags: &RecoveryFlags,
     backup: Result<Option<Candidate<'a>>, String>,
 ) -> Result<Plan<'a>, Refusal> {
-    let mut candidates = present(seen);
+    let mut candidates = current_data(reports);
     let has_survivor = !candidates.is_empty();
     candidates.extend(backup.clone().ok().flatten());
 
-    let chosen = match (request.from.as_deref(), backup) {
-        (Some(name), _) if seen.iter().any(|member| member.name() == name) => {
+    let chosen = match (flags.from.as_deref(), backup) {
+        (Some(name), _) if reports.iter().any(|member| member.name() == name) => {
             let survivor = named(&candidates, name)?;
-            if request.has_target { Err(Refusal::TargetOfMember) } else { Ok(survivor) }
+            if flags.has_target { Err(Refusal::TargetOfMember) } else { Ok(survivor) }
         }
         (Some(name), _) if name != BACKUP && !name.contains('/') => Err(Refusal::UnknownSource(name.to_owned())),
-        (None, Err(reason)) if !request.has_target && has_survivor => {
+        (None, Err(reason)) if !flags.has_target && has_survivor => {
             Err(Refusal::UnseenBackup { reason, name: newest(&candidates)?.name().to_owned() })
         }
         (_, Err(reason)) => Err(Refusal::UnusableBackup(reason)),
-        (None, _) if !request.has_target => newest(&candidates),
+        (None, _) if !flags.has_target => newest(&candidates),
         (_, Ok(backup)) => backup.ok_or(Refusal::NoBackup),
     }?;
-    Plan::new(seen, request, candidates, chosen)
+    Plan::new(reports, flags, candidates, chosen)
 }
 
-/// Plans the way back to the data from before a recovery. That is the present data of the members that were fenced, and what the
-/// others have `kept`. It begins a timeline like any recovery, so that no revision falls and the undone cluster is fenced.
-pub fn undo<'a>(seen: &'a [Seen], request: &Request, kept: Vec<Candidate<'a>>) -> Result<Plan<'a>, Refusal> {
-    let is_fenced = |timeline: u64| seen.iter().any(|member| member.is_fenced() && member.timeline().id == timeline);
-    let mut candidates = present(seen);
+/// Plans the return to the data from before a recovery. That is the current data of the members that were fenced, and the data
+/// that the others have `kept`. An undo begins a timeline like any recovery, so that no revision falls and the undone cluster
+/// is fenced.
+pub fn undo<'a>(
+    reports: &'a [MemberReport],
+    flags: &RecoveryFlags,
+    kept: Vec<Candidate<'a>>,
+) -> Result<Plan<'a>, Refusal> {
+    let is_fenced = |timeline: u64| reports.iter().any(|member| member.is_fenced() && member.timeline().id == timeline);
+    let mut candidates = current_data(reports);
     candidates.retain(|candidate| is_fenced(candidate.timeline()));
     candidates.iter_mut().for_each(|candidate| candidate.holding.is_doubtful = false);
 
-    // A member that joined later keeps data of the parent. If all do, one of them took part without data, so theirs is older.
+    // A member that joined after the recovery keeps data of the parent timeline, which is not listed as given up. If all
+    // members keep such data, one of them took part without data, so the kept data is from an earlier recovery.
     let of_parent = kept.iter().filter(|kept| kept.timeline() == kept.member.timeline().parent).count();
-    let are_late = of_parent < seen.iter().filter(|member| member.answer.is_ok()).count();
+    let are_late = of_parent < reports.iter().filter(|member| member.answer.is_ok()).count();
     let is_of_last_recovery = |kept: &Candidate<'_>| {
         let (own, succession, old) = (kept.member.timeline(), kept.member.succession(), kept.timeline());
         let was_given_up =
@@ -107,22 +113,23 @@ pub fn undo<'a>(seen: &'a [Seen], request: &Request, kept: Vec<Candidate<'a>>) -
     };
     candidates.extend(kept.into_iter().filter(is_of_last_recovery));
 
-    let chosen = match request.from.as_deref() {
+    let chosen = match flags.from.as_deref() {
         _ if candidates.is_empty() => Err(Refusal::NothingToUndo),
         Some(name) => named(&candidates, name),
         None => newest(&candidates),
     }?;
-    Plan::new(seen, request, candidates, chosen)
+    Plan::new(reports, flags, candidates, chosen)
 }
 
-/// The members' present data. The member whose data is taken gets a vote, so replicas come last.
-fn present(seen: &[Seen]) -> Vec<Candidate<'_>> {
-    let (replicas, others): (Vec<&Seen>, Vec<&Seen>) = seen.iter().partition(|member| member.is_replica());
+/// The members' current data. The member whose data is taken gets a vote, so replicas come last.
+fn current_data(reports: &[MemberReport]) -> Vec<Candidate<'_>> {
+    let (replicas, others): (Vec<&MemberReport>, Vec<&MemberReport>) =
+        reports.iter().partition(|member| member.is_replica());
     let holders = others.into_iter().chain(replicas);
     let holders =
         holders.filter_map(|member| Some(Candidate { member, source: None, holding: member.holding()?.clone() }));
 
-    // A member that still waits for its first copy has an empty store, without users.
+    // A member that still waits for its first snapshot has an empty store, without users.
     holders.filter(|holder| holder.holding.index > 0).collect()
 }
 
@@ -131,7 +138,7 @@ fn named<'a>(candidates: &[Candidate<'a>], name: &str) -> Result<Candidate<'a>, 
     found.cloned().ok_or_else(|| Refusal::EmptySource(name.to_owned()))
 }
 
-/// The first sound candidate that is at least as new as all others.
+/// Returns the first candidate that is not doubtful, and is at least as new as all others.
 fn newest<'a>(candidates: &[Candidate<'a>]) -> Result<Candidate<'a>, Refusal> {
     let covers_all = |one: &&Candidate<'_>| {
         candidates.iter().all(|other| compare(&one.holding, &other.holding).is_some_and(Ordering::is_ge))
@@ -152,8 +159,8 @@ fn newest<'a>(candidates: &[Candidate<'a>]) -> Result<Candidate<'a>, Refusal> {
 
 impl<'a> Plan<'a> {
     fn new(
-        seen: &'a [Seen],
-        request: &Request,
+        reports: &'a [MemberReport],
+        flags: &RecoveryFlags,
         candidates: Vec<Candidate<'a>>,
         chosen: Candidate<'a>,
     ) -> Result<Self, Refusal> {
@@ -162,36 +169,46 @@ impl<'a> Plan<'a> {
             return Err(Refusal::EarlierRelease(builder.name().to_owned()));
         }
 
-        let voters = votes::voters(seen, [builder.name()]);
-        let displaced = seen.iter().filter(|member| member.answer.is_err() && votes::include_replica(seen, &voters));
-        let holdings =
-            || seen.iter().filter_map(Seen::holding).chain(candidates.iter().map(|candidate| &candidate.holding));
+        let voters = votes::voters(reports, [builder.name()]);
+        let displaced =
+            reports.iter().filter(|member| member.answer.is_err() && votes::include_replica(reports, &voters));
+        let holdings = || {
+            reports
+                .iter()
+                .filter_map(MemberReport::holding)
+                .chain(candidates.iter().map(|candidate| &candidate.holding))
+        };
         let of_members = candidates.iter().filter(|candidate| !candidate.is_backup()).map(Candidate::timeline);
-        let witnessed = BTreeSet::from_iter(present(seen).iter().map(Candidate::timeline).chain(of_members));
+        let witnessed = BTreeSet::from_iter(current_data(reports).iter().map(Candidate::timeline).chain(of_members));
 
         // Nobody knows for how long a member that is silent has had no leader.
-        let leaderless_s = seen.iter().map(|member| member.reply().map_or(0, |reply| reply.leaderless_s)).min();
-        let order = RecoveryPlan {
+        let leaderless_s = reports.iter().map(|member| member.reply().map_or(0, |reply| reply.leaderless_s)).min();
+        let instructions = RecoveryPlan {
             source: chosen.source.clone(),
             known_revision: holdings().map(|holding| holding.revision.max(holding.highest_revision)).max().unwrap_or(0),
             known_term: holdings().map(|holding| holding.term.max(holding.current_term)).max().unwrap_or(0),
-            lock_pause_s: (request.lock_pause_s - leaderless_s.unwrap_or(0)).max(0),
+            lock_pause_s: (flags.lock_pause_s - leaderless_s.unwrap_or(0)).max(0),
             witnessed: witnessed.into_iter().collect(),
             displaced: displaced.map(|member| member.name().to_owned()).collect(),
-            invited: votes::invited(seen.iter().filter(|member| member.name() != builder.name()), &voters),
+            invited: votes::invited(reports.iter().filter(|member| member.name() != builder.name()), &voters),
             taken_timeline: chosen.timeline(),
-            cluster_id: seen.iter().filter_map(Seen::holding).map(|holding| holding.cluster_id).next().unwrap_or(0),
-            is_drill: request.is_drill,
-            is_undo: request.is_undo,
+            cluster_id: reports
+                .iter()
+                .filter_map(MemberReport::holding)
+                .map(|holding| holding.cluster_id)
+                .next()
+                .unwrap_or(0),
+            is_drill: flags.is_drill,
+            is_undo: flags.is_undo,
             ..RecoveryPlan::default()
         };
 
-        let inquiry = if request.is_drill { Inquiry::default() } else { inquiry(seen, &candidates) };
-        Ok(Self { candidates, chosen, order, inquiry, voters })
+        let probe_request = if flags.is_drill { Inquiry::default() } else { probe_request_for(reports, &candidates) };
+        Ok(Self { candidates, chosen, instructions, probe_request, voters })
     }
 
-    /// The member that visits the backup destinations: the one that could read the backup, if any could.
-    pub fn visitor(&self) -> &'a Seen {
+    /// The member that probes the backup destinations: the one that could read the backup, if any could.
+    pub fn prober(&self) -> &'a MemberReport {
         let can_inquire = |candidate: &&Candidate<'_>| candidate.member.reply().is_some_and(|reply| reply.can_inquire);
         self.candidates
             .iter()
@@ -201,23 +218,23 @@ impl<'a> Plan<'a> {
             .member
     }
 
-    /// Returns the order with what the inquiry has found.
-    pub fn order_after(&self, inquest: &Inquest<'_>) -> RecoveryPlan {
+    /// Returns the instructions for the building member, with the results of the liveness probe.
+    pub fn instructions_after(&self, probe: &LivenessProbe<'_>) -> RecoveryPlan {
         let is_backup_stopped = self
             .chosen
             .source
             .as_ref()
-            .is_some_and(|source| inquest.is_stopped(&source.destination, self.chosen.timeline()));
-        RecoveryPlan { notices: inquest.notices(), is_backup_stopped, ..self.order.clone() }
+            .is_some_and(|source| probe.is_stopped(&source.destination, self.chosen.timeline()));
+        RecoveryPlan { notices: probe.notices(), is_backup_stopped, ..self.instructions.clone() }
     }
 
-    /// The time before which every acknowledged write is in the chosen data. `None`: nobody can tell.
+    /// The time before which every acknowledged write is in the chosen data, or `None` if that is unknown.
     pub fn kept_until_unix_s(&self) -> Option<i64> {
         let mut until_s = 0;
         for Candidate { holding, .. } in &self.candidates {
             // Nobody knows when two candidates diverged.
             if compare(holding, &self.chosen.holding)?.is_le() {
-                until_s = until_s.max(holding.confirmed_unix_s).max(holding.unix_s - BACKUP_DOUBT_S);
+                until_s = until_s.max(holding.confirmed_unix_s).max(holding.unix_s - BACKUP_TIME_MARGIN_S);
             }
         }
         (until_s > 0).then_some(until_s)
@@ -225,57 +242,57 @@ impl<'a> Plan<'a> {
 }
 
 /// Names every timeline that the recovery knows of, and every destination in which one of them may back up.
-fn inquiry(seen: &[Seen], candidates: &[Candidate<'_>]) -> Inquiry {
-    let replies = seen.iter().filter_map(Seen::reply);
+fn probe_request_for(reports: &[MemberReport], candidates: &[Candidate<'_>]) -> Inquiry {
+    let replies = reports.iter().filter_map(MemberReport::reply);
     let known = replies.flat_map(|reply| [&reply.backup_url, &reply.configured_backup_url]);
     let backups = candidates.iter().filter(|candidate| candidate.holding.unix_s != 0);
     let sources = backups.filter_map(|candidate| Some(&candidate.source.as_ref()?.destination));
     let urls = BTreeSet::from_iter(known.chain(sources).filter(|url| !url.is_empty()).cloned());
 
-    let timelines = seen.iter().map(|member| member.timeline().id).chain(candidates.iter().map(Candidate::timeline));
+    let timelines = reports.iter().map(|member| member.timeline().id).chain(candidates.iter().map(Candidate::timeline));
     let timelines = BTreeSet::from_iter(timelines.filter(|timeline| *timeline != 0));
     Inquiry { urls: urls.into_iter().collect(), timelines: timelines.into_iter().collect(), claim: 0 }
 }
 
-/// Returns how the timeline of an order begins. Only the data comes from the source: the series that are `known` in the backup
+/// Returns how the new timeline starts. Only the data comes from the source: the series that are `known` in the backup
 /// destinations may have later revisions and terms. `next` has the time of day.
-pub fn beginning(order: &RecoveryPlan, known: &[Run], next: NextSeries) -> Beginning {
-    let timelines = || known.iter().filter_map(|run| run.manifest.as_ref()?.timeline);
-    let revisions = known.iter().flat_map(Run::stretches).map(|stretch| stretch.revision);
-    let loss = Loss {
-        known_revision: revisions.fold(order.known_revision, i64::max),
+pub fn timeline_start(instructions: &RecoveryPlan, known: &[StoredSeries], next: NextSeries) -> TimelineStart {
+    let timelines = || known.iter().filter_map(|series| series.manifest.as_ref()?.timeline);
+    let revisions = known.iter().flat_map(StoredSeries::restorable_ranges).map(|range| range.revision);
+    let loss = DataLoss {
+        known_revision: revisions.fold(instructions.known_revision, i64::max),
         unix_s: next.unix_s,
-        lock_pause_s: order.lock_pause_s,
+        lock_pause_s: instructions.lock_pause_s,
     };
 
-    let begun = known.iter().filter_map(|run| Timestamp::unix_s_of_file_name(&run.directory));
+    let begun = known.iter().filter_map(|series| Timestamp::unix_s_of_file_name(&series.directory));
     let next = NextSeries { unix_s: begun.map(|begun_s| begun_s + 1).fold(next.unix_s, i64::max), ..next };
-    let stays_stopped = order.is_backup_stopped && next.flag_url.is_empty();
-    Beginning {
-        parent_term: timelines().map(|timeline| timeline.first_term).fold(order.known_term, u64::max),
+    let stays_stopped = instructions.is_backup_stopped && next.flag_url.is_empty();
+    TimelineStart {
+        parent_term: timelines().map(|timeline| timeline.first_term).fold(instructions.known_term, u64::max),
         loss: Some(loss),
-        succession: succession(order, known),
+        succession: succession(instructions, known),
         backup: (!stays_stopped).then_some(next),
-        is_drill: order.is_drill,
-        ..Beginning::default()
+        is_drill: instructions.is_drill,
+        ..TimelineStart::default()
     }
 }
 
 /// Lists the timelines that the recovery replaces, including those that earlier recoveries made of the same data.
-fn succession(order: &RecoveryPlan, known: &[Run]) -> Succession {
-    let ids = family(known, order.witnessed.iter().copied().chain([order.taken_timeline]));
+fn succession(instructions: &RecoveryPlan, known: &[StoredSeries]) -> Succession {
+    let ids = related_timelines(known, instructions.witnessed.iter().copied().chain([instructions.taken_timeline]));
     let mut timelines: Vec<Replaced> =
-        ids.into_iter().map(|id| Replaced { id, is_witnessed: order.witnessed.contains(&id) }).collect();
+        ids.into_iter().map(|id| Replaced { id, is_witnessed: instructions.witnessed.contains(&id) }).collect();
 
-    // A long list loses its beginning.
-    timelines.sort_by_key(|replaced| (replaced.is_witnessed, replaced.id == order.taken_timeline));
+    // The store drops the start of a list that is too long, so the most important timelines come last.
+    timelines.sort_by_key(|replaced| (replaced.is_witnessed, replaced.id == instructions.taken_timeline));
     Succession {
         timelines,
-        displaced: order.displaced.clone(),
-        notices: order.notices.clone(),
+        displaced: instructions.displaced.clone(),
+        notices: instructions.notices.clone(),
         // An undo would give a drill its original's id and backup again.
-        given_up: if order.is_drill { Vec::new() } else { order.witnessed.clone() },
-        is_undo: order.is_undo,
+        given_up: if instructions.is_drill { Vec::new() } else { instructions.witnessed.clone() },
+        is_undo: instructions.is_undo,
         knows_given_up: true,
     }
 }
@@ -295,7 +312,7 @@ mod tests {
         }
     }
 
-    fn member(name: &str, is_replica: bool, holding: Holding) -> Seen {
+    fn member(name: &str, is_replica: bool, holding: Holding) -> MemberReport {
         let member = Member { name: name.to_owned(), is_replica, ..Member::default() };
         let reply = RecoveryReply {
             member: Some(member.clone()),
@@ -303,33 +320,37 @@ mod tests {
             can_inquire: true,
             ..RecoveryReply::default()
         };
-        Seen { member, answer: Ok(reply) }
+        MemberReport { member, answer: Ok(reply) }
     }
 
     /// Returns the name of the chosen data, and until when it has every write.
-    fn choice(seen: &[Seen], backup: Holding, from: Option<&str>) -> Result<(String, Option<i64>), Refusal> {
+    fn choice(reports: &[MemberReport], backup: Holding, from: Option<&str>) -> Result<(String, Option<i64>), Refusal> {
         let backup = Holding { unix_s: 110, ..backup };
-        let backup = Candidate { member: &seen[0], source: Some(RecoverySource::default()), holding: backup };
-        let plan = recovery(seen, &Request { from: from.map(str::to_owned), ..Request::default() }, Ok(Some(backup)))?;
+        let backup = Candidate { member: &reports[0], source: Some(RecoverySource::default()), holding: backup };
+        let plan = recovery(
+            reports,
+            &RecoveryFlags { from: from.map(str::to_owned), ..RecoveryFlags::default() },
+            Ok(Some(backup)),
+        )?;
         Ok((plan.chosen.name().to_owned(), plan.kept_until_unix_s()))
     }
 
     #[test]
     fn a_replica_is_the_last_source_and_none_before_its_first_copy() {
-        let seen = [
+        let reports = [
             member("a", true, holding(7, 2, 9)),
             member("b", true, holding(7, 0, 0)),
             member("c", false, holding(7, 2, 9)),
         ];
-        assert_eq!(Vec::from_iter(present(&seen).iter().map(Candidate::name)), ["c", "a"]);
+        assert_eq!(Vec::from_iter(current_data(&reports).iter().map(Candidate::name)), ["c", "a"]);
     }
 
     #[test]
     fn only_data_that_the_chosen_data_covers_tells_what_is_kept() {
         let replica = Holding { confirmed_unix_s: 100, ..holding(7, 2, 40) };
-        let seen = [member("replica", true, replica), member("restarted", false, holding(7, 2, 30))];
+        let reports = [member("replica", true, replica), member("restarted", false, holding(7, 2, 30))];
         let kept =
-            [None, Some("replica"), Some("restarted")].map(|from| choice(&seen, holding(7, 2, 50), from).unwrap().1);
+            [None, Some("replica"), Some("restarted")].map(|from| choice(&reports, holding(7, 2, 50), from).unwrap().1);
         assert_eq!(kept, [Some(108), Some(100), None]);
     }
 
@@ -338,17 +359,17 @@ mod tests {
         let rolled_back = Holding { confirmed_unix_s: 200, ..holding(7, 3, 20) };
         let fenced = Holding { is_doubtful: true, ..holding(6, 2, 20) };
         for own in [rolled_back, fenced] {
-            let seen = [member("m1", false, own)];
-            assert!(matches!(choice(&seen, holding(7, 2, 70), None), Err(Refusal::Diverged { .. })));
+            let reports = [member("m1", false, own)];
+            assert!(matches!(choice(&reports, holding(7, 2, 70), None), Err(Refusal::Diverged { .. })));
             for name in ["m1", BACKUP] {
-                assert_eq!(choice(&seen, holding(7, 2, 70), Some(name)), Ok((name.to_owned(), None)));
+                assert_eq!(choice(&reports, holding(7, 2, 70), Some(name)), Ok((name.to_owned(), None)));
             }
         }
     }
 
     #[test]
     fn an_undo_takes_the_data_of_members_that_joined_later_but_none_from_an_earlier_recovery() {
-        let seen = ["m1", "m2"].map(|name| {
+        let reports = ["m1", "m2"].map(|name| {
             let timeline = Some(Timeline { id: 8, parent: 7, is_recovery: true, ..Timeline::default() });
             let mut recovered = member(name, false, Holding { timeline, ..holding(8, 9, 9) });
             recovered.answer.as_mut().unwrap().succession =
@@ -356,12 +377,12 @@ mod tests {
             recovered
         });
         let source = Some(RecoverySource { is_kept: true, ..RecoverySource::default() });
-        let chosen = |keepers: &[Seen]| {
+        let chosen = |keepers: &[MemberReport]| {
             let kept =
                 keepers.iter().map(|member| Candidate { member, source: source.clone(), holding: holding(7, 2, 50) });
-            undo(&seen, &Request::default(), kept.collect()).map(|plan| plan.chosen.name().to_owned())
+            undo(&reports, &RecoveryFlags::default(), kept.collect()).map(|plan| plan.chosen.name().to_owned())
         };
-        assert_eq!((chosen(&seen[1..]), chosen(&seen)), (Ok("m2".to_owned()), Err(Refusal::NothingToUndo)));
+        assert_eq!((chosen(&reports[1..]), chosen(&reports)), (Ok("m2".to_owned()), Err(Refusal::NothingToUndo)));
     }
 
     #[test]

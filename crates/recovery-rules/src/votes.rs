@@ -1,24 +1,27 @@
 //! Decides which members have a vote after a recovery. Replicas take the votes of the voters that are lost.
 
-use crate::survey::Seen;
+use crate::member_report::MemberReport;
 use quorate_proto::etcdserverpb::Member;
 use quorate_store::meta::members::share_url;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 /// Returns the names of the voters. `present` are those that have a vote in the new cluster in any case.
-pub fn voters<'a>(seen: &'a [Seen], present: impl IntoIterator<Item = &'a str>) -> BTreeSet<&'a str> {
-    let answering = seen.iter().filter(|member| member.answer.is_ok());
-    let (mut replicas, others): (Vec<&Seen>, Vec<&Seen>) = answering.partition(|member| member.is_replica());
-    let mut voters: BTreeSet<&str> = present.into_iter().chain(others.into_iter().map(Seen::name)).collect();
+pub fn voters<'a>(reports: &'a [MemberReport], present: impl IntoIterator<Item = &'a str>) -> BTreeSet<&'a str> {
+    let answering = reports.iter().filter(|member| member.answer.is_ok());
+    let (mut replicas, others): (Vec<&MemberReport>, Vec<&MemberReport>) =
+        answering.partition(|member| member.is_replica());
+    let mut voters: BTreeSet<&str> = present.into_iter().chain(others.into_iter().map(MemberReport::name)).collect();
 
     // Without any data, the settings are all that tells the size of the cluster.
-    let size_of = |member: &Seen| member.table().iter().filter(|listed| !listed.is_learner).count();
-    let size = seen.iter().filter(|member| member.holding().is_some()).map(size_of).max();
-    let size = size.unwrap_or_else(|| seen.iter().filter(|member| !member.is_replica()).count());
+    let size_of = |member: &MemberReport| member.member_list().iter().filter(|listed| !listed.is_learner).count();
+    let size = reports.iter().filter(|member| member.holding().is_some()).map(size_of).max();
+    let size = size.unwrap_or_else(|| reports.iter().filter(|member| !member.is_replica()).count());
 
     // A member keeps its flag when a recovery gives it a vote, so a later recovery must not take that vote away.
-    let has_vote = |member: &Seen| member.table().iter().any(|listed| listed.id == member.id() && !listed.is_learner);
+    let has_vote = |member: &MemberReport| {
+        member.member_list().iter().any(|listed| listed.id == member.id() && !listed.is_learner)
+    };
     replicas.sort_by_key(|member| {
         (Reverse((has_vote(member), member.reply().map(|reply| reply.leader_priority))), member.name())
     });
@@ -31,33 +34,33 @@ pub fn voters<'a>(seen: &'a [Seen], present: impl IntoIterator<Item = &'a str>) 
 }
 
 /// Returns the names of the voters once all members that answer have joined a serving cluster.
-pub fn after_joining<'a>(seen: &'a [Seen], serving: &'a Seen) -> BTreeSet<&'a str> {
-    // A place that is kept for a voter counts, even if its member does not answer at the moment.
+pub fn after_joining<'a>(reports: &'a [MemberReport], serving: &'a MemberReport) -> BTreeSet<&'a str> {
+    // A placeholder for a voter counts, even if its member does not answer at the moment.
     let name_of = |listed: &'a Member| match listed.name.as_str() {
-        "" => seen.iter().find(|member| share_url(&member.member, listed)).map(Seen::name),
+        "" => reports.iter().find(|member| share_url(&member.member, listed)).map(MemberReport::name),
         name => (!listed.is_learner).then_some(name),
     };
-    voters(seen, serving.table().iter().filter(|listed| !listed.is_replica).filter_map(name_of))
+    voters(reports, serving.member_list().iter().filter(|listed| !listed.is_replica).filter_map(name_of))
 }
 
 /// Returns the members as a recovered cluster with these voters is to add them.
-pub fn invited<'a>(members: impl IntoIterator<Item = &'a Seen>, voters: &BTreeSet<&str>) -> Vec<Member> {
-    let invite = |member: &Seen| {
+pub fn invited<'a>(members: impl IntoIterator<Item = &'a MemberReport>, voters: &BTreeSet<&str>) -> Vec<Member> {
+    let invite = |member: &MemberReport| {
         let own = member.reply()?.member.clone()?;
         Some(Member { is_replica: !voters.contains(member.name()), ..own })
     };
     members.into_iter().filter_map(invite).collect()
 }
 
-/// Returns the learner that keeps the place of an invited member. It has no name until that member has run.
+/// Returns the learner that reserves a membership for an invited member. It has no name until that member has run.
 pub fn placeholder(invited: &Member, id: u64) -> Member {
     let peer_ur_ls = invited.peer_ur_ls.clone();
     Member { id, peer_ur_ls, is_learner: true, is_replica: invited.is_replica, ..Member::default() }
 }
 
 /// Returns whether a replica is among these voters.
-pub fn include_replica(seen: &[Seen], voters: &BTreeSet<&str>) -> bool {
-    seen.iter().any(|member| member.is_replica() && voters.contains(member.name()))
+pub fn include_replica(reports: &[MemberReport], voters: &BTreeSet<&str>) -> bool {
+    reports.iter().any(|member| member.is_replica() && voters.contains(member.name()))
 }
 
 #[cfg(test)]
@@ -72,7 +75,7 @@ mod tests {
             Member { id, name: id.to_string(), is_replica, is_learner: is_replica, ..Member::default() }
         };
         let members: Vec<Member> = (1..).zip(states.chars()).map(member).collect();
-        let seen = |(own, state): (&Member, char)| {
+        let reports = |(own, state): (&Member, char)| {
             let reply = RecoveryReply {
                 member: Some(own.clone()),
                 members: members.clone(),
@@ -80,28 +83,28 @@ mod tests {
                 leader_priority: i64::from(state == 'R'),
                 ..RecoveryReply::default()
             };
-            Seen { member: own.clone(), answer: if state == 's' { Err(String::new()) } else { Ok(reply) } }
+            MemberReport { member: own.clone(), answer: if state == 's' { Err(String::new()) } else { Ok(reply) } }
         };
-        let seen: Vec<Seen> = members.iter().zip(states.chars()).map(seen).collect();
-        voters(&seen, [builder]).into_iter().collect()
+        let reports: Vec<MemberReport> = members.iter().zip(states.chars()).map(reports).collect();
+        voters(&reports, [builder]).into_iter().collect()
     }
 
     #[test]
     fn a_late_replica_does_not_take_the_place_of_a_voter_that_is_restarting() {
         let at = |name: &str| Member { name: name.to_owned(), peer_ur_ls: vec![name.to_owned()], ..Member::default() };
-        let seen = |own: Member, members: Vec<Member>| {
+        let reports = |own: Member, members: Vec<Member>| {
             let reply = RecoveryReply {
                 member: Some(own.clone()),
                 members,
                 holding: Some(Holding::default()),
                 ..RecoveryReply::default()
             };
-            Seen { member: own, answer: Ok(reply) }
+            MemberReport { member: own, answer: Ok(reply) }
         };
         let all = [
-            seen(at("a"), vec![at("a"), placeholder(&at("b"), 5)]),
-            Seen { member: at("b"), answer: Err(String::new()) },
-            seen(Member { id: 9, is_replica: true, ..at("r") }, vec![at("a"), at("b")]),
+            reports(at("a"), vec![at("a"), placeholder(&at("b"), 5)]),
+            MemberReport { member: at("b"), answer: Err(String::new()) },
+            reports(Member { id: 9, is_replica: true, ..at("r") }, vec![at("a"), at("b")]),
         ];
         assert_eq!(after_joining(&all, &all[0]), BTreeSet::from(["a", "b"]));
     }

@@ -2,13 +2,13 @@
 
 use futures::future::BoxFuture;
 use quorate_api_core::BackupControl;
-use quorate_backup_uploader::{Backup, Refusal, start, stop};
+use quorate_backup_uploader::{BackupService, SeriesError, start, stop};
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::quoratepb::backup_request::Action;
 use quorate_proto::quoratepb::{BackupRequest, BackupSeries};
 use std::sync::Arc;
 
-pub(crate) struct UploaderControl(pub(crate) Arc<Backup>);
+pub(crate) struct UploaderControl(pub(crate) Arc<BackupService>);
 
 impl BackupControl for UploaderControl {
     fn prepare(&self, request: BackupRequest) -> BoxFuture<'_, Result<(BackupSeries, Option<String>), Status>> {
@@ -16,9 +16,9 @@ impl BackupControl for UploaderControl {
             let prepared =
                 if request.action() == Action::Stop { stop(&self.0).await } else { start(&self.0, request).await };
             prepared.map_err(|refusal| match refusal {
-                Refusal::Invalid(text) => Status::new(Code::InvalidArgument, format!("quorate: {text}")),
-                Refusal::Impossible(text) => Status::new(Code::FailedPrecondition, format!("quorate: {text}")),
-                Refusal::Call(error) => error.into(),
+                SeriesError::Invalid(text) => Status::new(Code::InvalidArgument, format!("quorate: {text}")),
+                SeriesError::Impossible(text) => Status::new(Code::FailedPrecondition, format!("quorate: {text}")),
+                SeriesError::Call(error) => error.into(),
             })
         })
     }

@@ -6,12 +6,12 @@
 
 mod check;
 mod data;
+mod disk_reserve;
 mod displacement;
 mod etcd_directory;
 mod notices;
 mod ports;
 mod ready;
-mod room;
 mod settings;
 
 pub(crate) use check::check;
@@ -27,8 +27,8 @@ use quorate_api_core::activity::Activity;
 use quorate_api_core::auth::Authenticator;
 use quorate_api_core::{Gate, Observers};
 use quorate_backup::key::Key;
-use quorate_backup::ship;
-use quorate_backup_uploader::Backup;
+use quorate_backup::upload;
+use quorate_backup_uploader::BackupService;
 use quorate_daemon::{StopSignals, reason};
 use quorate_datadir::held::HeldDirectories;
 use quorate_datadir::switch;
@@ -39,8 +39,8 @@ use quorate_net::client_threads::{self, ClientThreads};
 use quorate_net::listen::ensure_files;
 use quorate_net::load::Loads;
 use quorate_net::thread;
-use quorate_recovery_command::Desk;
-use quorate_recovery_rules::standing::Verdict;
+use quorate_recovery_command::RecoveryHandler;
+use quorate_recovery_rules::fencing::FencingDecision;
 use quorate_server_config::Config;
 use quorate_telemetry::audit::AuditLog;
 use quorate_telemetry::logging::FATAL;
@@ -56,7 +56,7 @@ use tokio::time::{timeout, timeout_at};
 
 /// The most helper threads, which resolve names, read snapshots and compute hashes.
 const BLOCKING_THREADS_MAX: usize = 16;
-/// How long a member that stops waits to hear that its last upload lacks nothing.
+/// How long a stopping member waits for a quorum to confirm that it has every change for its last upload.
 const LAST_CONFIRMATION_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long a member that stops waits for the last lines of its audit log.
 const AUDIT_TIMEOUT: Duration = Duration::from_millis(300);
@@ -69,7 +69,7 @@ struct Prepared {
     authenticator: Authenticator,
     backup_key: Option<Key>,
     claims: Claims,
-    desk: Arc<Desk>,
+    recovery_handler: Arc<RecoveryHandler>,
     dns: Option<DnsServer>,
     audit: Option<Arc<AuditLog>>,
     metrics: Arc<Metrics>,
@@ -78,7 +78,7 @@ struct Prepared {
 /// A member with its ports and its backup.
 struct Server {
     member: RunningMember,
-    backup: Arc<Backup>,
+    backup: Arc<BackupService>,
     clients: Clients,
     audit: Option<Arc<AuditLog>>,
     held: HeldDirectories,
@@ -120,7 +120,7 @@ fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
         .max_blocking_threads(BLOCKING_THREADS_MAX)
         .build()
         .context("cannot start the network runtime")?;
-    if switch::carry_out(&config.directories)? {
+    if switch::apply_scheduled(&config.directories)? {
         tracing::warn!("switched the data directory, as `quorate recover` ordered");
     }
     let prepared = runtime.block_on(async { Prepared::new(&config) })?;
@@ -131,7 +131,7 @@ fn serve(config: Config, greeting: Greeting) -> anyhow::Result<()> {
     etcd_directory::finish(&config.directories)?;
     let held = hold_directories(&config, locks, &prepared.metrics)?;
 
-    let ports = || Claims::while_waiting(&config, &prepared.tls, prepared.desk.clone());
+    let ports = || Claims::while_waiting(&config, &prepared.tls, prepared.recovery_handler.clone());
     let data = open_data(&config, start, &held, &runtime, &prepared.tls.dialer, &ports)
         .map_err(|error| with_advice(&config, error))?;
     let threads = ClientThreads::start(client_threads::count(config.clients.threads), runtime.handle().clone())
@@ -161,7 +161,7 @@ impl Prepared {
             authenticator: Authenticator::start(&config.tokens, config.bcrypt_cost)?,
             backup_key: config.backup.key()?,
             claims: Claims::new(config, &tls)?,
-            desk: Desk::new(config),
+            recovery_handler: RecoveryHandler::new(config),
             dns: config.dns.as_ref().map(DnsServer::bind).transpose()?,
             audit: config
                 .audit
@@ -183,10 +183,10 @@ impl Server {
         threads: ClientThreads,
         greeting: Greeting,
     ) -> anyhow::Result<Self> {
-        let Prepared { tls, authenticator, backup_key, claims, desk, dns, audit, metrics } = prepared;
+        let Prepared { tls, authenticator, backup_key, claims, recovery_handler, dns, audit, metrics } = prepared;
         let listeners = claims.listen()?;
 
-        let rights_are_certain = data.rights_are_certain();
+        let permissions_are_certain = data.permissions_are_certain();
         let storage = data.into_storage(&config)?;
         let member = RunningMember::start(
             &settings::of_member(&config),
@@ -200,11 +200,11 @@ impl Server {
 
         let common_settings = config.common_settings(backup_key.as_ref().map(Key::id));
         let backup = backup_of(&config, &member, backup_key);
-        tokio::spawn(backup.clone().run(member.log_hold(), room::free_bytes));
+        tokio::spawn(backup.clone().run(member.log_hold(), disk_reserve::free_bytes));
         tokio::spawn(notices::log_changes(handle.reader().clone()));
-        tokio::spawn(desk.clone().watch(handle.clone()));
+        tokio::spawn(recovery_handler.clone().monitor_leader(handle.clone()));
         tokio::spawn(notices::watch_open_files());
-        tokio::spawn(room::keep_reserve(config.directories.clone(), held.clone()));
+        tokio::spawn(disk_reserve::keep_reserve(config.directories.clone(), held.clone()));
         tokio::spawn(history::keep(metrics.clone(), handle.reader().clone(), config.directories.data.clone()));
 
         let (stop, stopped) = watch::channel(false);
@@ -247,13 +247,14 @@ impl Server {
         });
 
         let (ready, readiness) = watch::channel(false);
-        let mut clients = listeners.serve(&config, &member, &server, desk, &readiness, &stopped);
+        let mut clients = listeners.serve(&config, &member, &server, recovery_handler, &readiness, &stopped);
         if let Some(dns) = dns {
             dns.start(&handle, server.metrics.clone(), readiness.clone())?;
         }
 
         let served = std::mem::take(&mut clients.served);
-        let publishing = tokio::spawn(become_ready(handle, config, served, greeting, ready, peers, rights_are_certain));
+        let publishing =
+            tokio::spawn(become_ready(handle, config, served, greeting, ready, peers, permissions_are_certain));
         Ok(Self { member, backup, clients, audit, held, readiness, stop, publishing, exporting })
     }
 
@@ -264,7 +265,7 @@ impl Server {
             () = self.withdraw_if_displaced() => {}
             () = self.member.removed() => {
                 // Clients turn to the remaining members at once.
-                self.part_from_clients().await;
+                self.disconnect_clients().await;
                 if *self.readiness.borrow() {
                     self.member.await_removal_by_quorum().await;
                 }
@@ -292,15 +293,15 @@ impl Server {
     /// notice changes.
     async fn withdraw_as_replaced(&self) {
         // The file comes first, since a signal may cut the rest short.
-        let is_fenced = self.member.peers().config().removal.verdict() == Verdict::Fence;
+        let is_fenced = self.member.peers().config().removal.fencing_decision() == FencingDecision::Fence;
         if is_fenced && let Err(error) = self.held.mark_superseded() {
             tracing::error!(%error, "after a restart, this member must learn of the recovery again");
         }
         self.publishing.abort();
         self.backup.abandon();
-        self.part_from_clients().await;
+        self.disconnect_clients().await;
 
-        self.backup.await_new_notice().await;
+        self.backup.await_notice_change().await;
         tracing::warn!("the notice of the recovery has changed; starting again");
         die("cannot start again", &quorate_recovery_command::restart().to_string());
     }
@@ -323,14 +324,14 @@ impl Server {
         let deadline = Instant::now() + STOP_TIMEOUT;
         self.publishing.abort();
         self.member.begin_stop().await;
-        let _ = timeout(LAST_CONFIRMATION_TIMEOUT, self.backup.confirm()).await;
+        let _ = timeout(LAST_CONFIRMATION_TIMEOUT, self.backup.confirm_up_to_date()).await;
         self.member.hand_over().await;
-        self.part_from_clients().await;
+        self.disconnect_clients().await;
 
         // The last upload has a timeout of its own, so its time does not count.
-        let parted = Instant::now();
+        let disconnected = Instant::now();
         self.backup.finish().await;
-        self.member.stop(deadline + parted.elapsed()).await;
+        self.member.stop(deadline + disconnected.elapsed()).await;
         if let Some(audit) = self.audit {
             // The calls that were refused a moment ago still have to end, and write their lines.
             task::yield_now().await;
@@ -344,29 +345,29 @@ impl Server {
     }
 
     /// Ends the connections of clients, and fails the calls that still wait.
-    async fn part_from_clients(&self) {
+    async fn disconnect_clients(&self) {
         let _ = self.stop.send(true);
         self.clients.closed().await;
         self.member.refuse_callers();
     }
 }
 
-fn backup_of(config: &Config, running: &RunningMember, key: Option<Key>) -> Arc<Backup> {
+fn backup_of(config: &Config, running: &RunningMember, key: Option<Key>) -> Arc<BackupService> {
     let identity = running.handle().identity();
-    let home = quorate_backup_uploader::home(
+    let location_hash = quorate_backup_uploader::location_hash(
         &config.directories.data,
         &[&config.clients.advertise_urls, &config.cluster.initial_advertise_peer_urls],
     );
     let cluster_token_hash = Token::new(&config.cluster.initial_cluster_token).hash();
-    let member = ship::Member {
+    let member = upload::LocalMember {
         id: identity.member_id,
         name: config.cluster.name.clone(),
         cluster_id: identity.cluster_id,
         cluster_token_hash,
-        home,
+        location_hash,
         key,
     };
 
     let (handle, peers) = (running.handle().clone(), running.peers().clone());
-    Backup::new(handle, peers, config.directories.clone(), config.backup.clone(), member)
+    BackupService::new(handle, peers, config.directories.clone(), config.backup.clone(), member)
 }

@@ -11,7 +11,7 @@ use quorate_member::peer::{
 use quorate_net::client::http1::{Fetched, fetch};
 use quorate_net::tls::TlsDialer;
 use quorate_proto::etcdserverpb::Member;
-use quorate_recovery_rules::census::Beginning;
+use quorate_recovery_rules::bootstrap::InitialData;
 use quorate_server_config::ClusterSettings;
 use quorate_store::meta::downgrade::MinorVersion;
 use quorate_store::meta::feature_level::FeatureLevel;
@@ -90,9 +90,9 @@ pub(crate) async fn check_new(
     dialer: &TlsDialer,
     own_id: u64,
     own_cluster_id: u64,
-) -> anyhow::Result<Option<Beginning>> {
+) -> anyhow::Result<Option<InitialData>> {
     let Some(cluster) = ask_members(&remote_urls(config), dialer, CHECK_TIMEOUT, false).await else {
-        return Ok(Some(Beginning::Empty));
+        return Ok(Some(InitialData::Empty));
     };
     let is_own = cluster.id == own_cluster_id;
     let own_urls = config.initial_cluster.get(&config.name).into_iter().flatten().collect::<BTreeSet<_>>();
@@ -127,10 +127,10 @@ pub(crate) async fn check_new(
             reason = differing.as_str(),
             "another cluster runs at these addresses; this member makes a new one"
         );
-        return Ok(Some(Beginning::Empty));
+        return Ok(Some(InitialData::Empty));
     }
     ensure_unknown(&cluster, own_id)?;
-    Ok(Some(if cluster.has_initial_data { Beginning::FromSnapshot } else { Beginning::Empty }))
+    Ok(Some(if cluster.has_initial_data { InitialData::FromSnapshot } else { InitialData::Empty }))
 }
 
 /// Refuses a member that took part before and has no data now. Only one other member may hold an entry that this one acknowledged, so

@@ -1,8 +1,8 @@
 //! A second, coarser world: two sites, a staging network and a backup destination, through disasters and recoveries.
 //!
-//! It runs the real census, recovery plan, inquiry, notices and verdicts of `quorate-recovery-rules`, and the store's real beginning of a
-//! timeline. Consensus is reduced to its promise, since [`crate::world`] tests it: once a second, the members that reach each other
-//! and are a quorum agree on the best of their logs.
+//! It runs the real bootstrap poll, recovery plan, liveness probe and fencing of `quorate-recovery-rules`, and the store's real
+//! start of a timeline. Consensus is reduced to its guarantee, since [`crate::world`] tests it: once a second, the members that
+//! reach each other and are a quorum agree on the best of their logs.
 
 mod bootstrap;
 mod check;
@@ -29,7 +29,7 @@ pub enum Plant {
     IgnoreAnswers,
     /// Every notice is certain, also if the old cluster could not be asked.
     CertainNotices,
-    /// A restarted member forgets the notices that it owes.
+    /// A restarted member forgets the notices that it must deliver.
     ForgetNotices,
     /// A drill is built like a real recovery.
     RealDrill,
@@ -100,11 +100,11 @@ pub fn run(seed: u64, plant: Option<Plant>) -> Report {
     };
 
     world.start_all(|machine| machine.zone != Zone::Staging);
-    world.pass(10);
+    world.advance(10);
     for _ in 0..STEPS {
         world.act();
         let seconds = *world.random.pick(&[2, 2, 6, 20]);
-        world.pass(seconds);
+        world.advance(seconds);
     }
     world.check_fences();
     Report { violation: world.checker.violation, counts: world.counts, trace: world.trace }
@@ -112,12 +112,12 @@ pub fn run(seed: u64, plant: Option<Plant>) -> Report {
 
 impl World {
     /// Lets some seconds pass.
-    fn pass(&mut self, seconds: u64) {
+    fn advance(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.now_s += 1;
-            self.take_census();
-            self.greet_peers();
-            self.look_out();
+            self.poll_for_bootstrap();
+            self.connect_peers();
+            self.poll_fence_watchers();
             self.watch_late_notices();
             self.serve();
         }
@@ -145,7 +145,7 @@ impl World {
         self.machines[index].start(self.plant != Some(Plant::UnknownReplicas));
     }
 
-    fn note(&mut self, what: String) {
+    fn trace_event(&mut self, what: String) {
         if self.checker.violation.is_none() {
             self.trace.push(format!("{:4} {what}", self.now_s - START_S));
         }

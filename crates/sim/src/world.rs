@@ -403,7 +403,7 @@ struct World {
     /// Whether the learners that the operator keeps are replicas.
     has_replicas: bool,
     /// The newest machine of each member that has lost a directory.
-    arrivals: Vec<Member>,
+    joiners: Vec<Member>,
     administrator: administrator::Administrator,
     locks: locks::Locks,
     backups: backup::Backups,
@@ -500,7 +500,7 @@ impl World {
             replaces: Random::new(scenario.seed ^ REPLACES).coin(),
             has_replicas: Random::new(scenario.seed ^ REPLICAS).coin(),
             moves: options.members && Random::new(scenario.seed ^ MOVES).coin(),
-            arrivals: Vec::new(),
+            joiners: Vec::new(),
             administrator: administrator::Administrator::new(scenario.seed, scenario.keys),
             locks: locks::Locks::new(&scenario),
             backups: backup::Backups::new(scenario.seed),

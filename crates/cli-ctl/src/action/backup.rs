@@ -2,7 +2,7 @@
 //!
 //! The status comes from the replicated state, so all members give the same one. Restores are in `quorate backup`.
 
-use quorate_backup::choice::time;
+use quorate_backup::restore_plan::format_time;
 use quorate_backup::{key, names, retention};
 use quorate_go_compat::{counted, duration_text};
 use quorate_proto::quoratepb::backup_request::Action;
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::invocation::Invocation;
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::print::write_out;
-use quorate_cli_common::retention::{Given, describe};
+use quorate_cli_common::retention::{RetentionFlags, describe};
 
 /// How long `start` and `stop` may take, unless a time was set. Both wait for the backup destination.
 const SERIES_TIMEOUT: Duration = Duration::from_secs(90);
@@ -26,7 +26,7 @@ pub(crate) async fn start(run: Invocation) -> Result<(), Failure> {
         [url] => url.clone(),
         _ => return Err(Failure::arguments("backup start takes one URL")),
     };
-    let given = Given::read(&run.values).map_err(Failure::arguments)?;
+    let given = RetentionFlags::read(&run.values).map_err(Failure::arguments)?;
     let unencrypted = run.values.is_set("unencrypted");
     ask(run, BackupRequest { action: Action::Start as i32, url, retention: None, unencrypted }, Some(given)).await
 }
@@ -41,7 +41,7 @@ pub(crate) async fn status(run: Invocation) -> Result<(), Failure> {
     ask(run, BackupRequest::default(), None).await
 }
 
-async fn ask(mut run: Invocation, mut request: BackupRequest, given: Option<Given>) -> Result<(), Failure> {
+async fn ask(mut run: Invocation, mut request: BackupRequest, given: Option<RetentionFlags>) -> Result<(), Failure> {
     let action = request.action();
     if action != Action::Start && !run.words().is_empty() {
         return Err(Failure::arguments("this command takes no arguments"));
@@ -52,7 +52,7 @@ async fn ask(mut run: Invocation, mut request: BackupRequest, given: Option<Give
     let mut reply = client.ask(BackupRequest::default()).await?;
     if action != Action::Status {
         let kept = reply.state.and_then(|state| state.series?.retention).unwrap_or(retention::DEFAULT);
-        request.retention = given.filter(|given| !given.is_empty()).map(|given| given.over(kept));
+        request.retention = given.filter(|given| !given.is_empty()).map(|given| given.apply_to(kept));
         let is_limited = run.values.is_given("command-timeout");
         let deadline = if is_limited { client.command_deadline() } else { Some(Instant::now() + SERIES_TIMEOUT) };
         reply = client.call(request, deadline).await?;
@@ -77,7 +77,7 @@ fn told(reply: &BackupResponse, action: Action) -> String {
         lines.push(format!(
             "Uploaded: revision {} of {}, by member {:x}",
             mark.revision,
-            time(after(mark.unix_s)),
+            format_time(after(mark.unix_s)),
             mark.member
         ));
     }
@@ -99,7 +99,7 @@ fn settings(series: &BackupSeries, mark: &BackupMark) -> Vec<String> {
         (true, key_id) => format!("encrypted with {}", key::describe(key_id)),
     };
     let mut lines = vec![
-        format!("Backup to {}: running since {}, {seal}", series.url, time(series.unix_s)),
+        format!("Backup to {}: running since {}, {seal}", series.url, format_time(series.unix_s)),
         format!("Order: {}", names::directory(series)),
         format!("Kept: {}", describe(series.retention.unwrap_or(retention::DEFAULT))),
     ];
@@ -123,7 +123,7 @@ fn progress(reply: &BackupResponse, mark: &BackupMark) -> Vec<String> {
     }
 
     let read_back = mark.proven.filter(|_| mark.problem.is_empty()).map(|copy| {
-        let (since, checked) = (time(after(copy.unix_s)), time(mark.checked_unix_s));
+        let (since, checked) = (format_time(after(copy.unix_s)), format_time(mark.checked_unix_s));
         format!("Can be restored: any moment since {since} (revision {}); checked at {checked}", copy.revision)
     });
     let waiting = if reply.waiting_entries > 0 {

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_backup::choice::Target;
+use quorate_backup::target::Target;
 use quorate_go_compat::{Timestamp, escape, lease_text, quote, word};
 use quorate_proto::code::Code;
 use quorate_proto::etcdserverpb as pb;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_datadir::build::ensure_vacant;
-use quorate_datadir::follow::End;
+use quorate_datadir::follow::FinalState;
 use tokio::sync::oneshot;
 
 use self::builder::Builder;
@@ -95,7 +95,7 @@ pub(crate) async fn import(mut run: Invocation) -> Result<(), Failure> {
 }
 
 /// Feeds the builder until the cut-over, and returns the state of etcd at that time.
-async fn copy_and_follow(source: &mut Source, builder: &mut Builder, cut_over: CutOver) -> Result<End, Failure> {
+async fn copy_and_follow(source: &mut Source, builder: &mut Builder, cut_over: CutOver) -> Result<FinalState, Failure> {
     let download = builder.claimed().await?;
     let cluster_id = source.download(&download).await?;
     let backup = builder.copy().await?;

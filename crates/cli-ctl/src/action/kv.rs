@@ -15,7 +15,7 @@ use super::pages::range_of;
 use super::revision::{point, revision_of};
 use crate::client::{Client, Deadline};
 use crate::invocation::{Invocation, printer};
-use quorate_backup::choice::Target;
+use quorate_backup::target::Target;
 use quorate_cli_common::failure::{self, CallError, Failure};
 use quorate_cli_common::point::Point;
 use quorate_cli_common::print::{Format, Printable, Printer};

@@ -8,7 +8,7 @@ use quorate_proto::quoratepb::{RevisionAnswer, RevisionQuestion};
 
 use crate::client::Client;
 use crate::invocation::Invocation;
-use quorate_backup::choice::time;
+use quorate_backup::restore_plan::format_time;
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::point::{Point, unix_s};
 use quorate_cli_common::print::write_out;
@@ -65,8 +65,8 @@ async fn at(client: &mut Client, unix_s: i64) -> Result<i64, Failure> {
         RevisionAnswer { revision: revision @ 1.., .. } => return Ok(revision),
         RevisionAnswer { earlier_unix_s: earlier @ 1.., later_unix_s: later, .. } => format!(
             "the cluster no longer has exact timestamps for that period. Specify {} or {}, or use a backup (--backup=URL)",
-            time(earlier),
-            time(later)
+            format_time(earlier),
+            format_time(later)
         ),
         RevisionAnswer { oldest_unix_s: oldest @ 1.., .. } => {
             format!("the oldest revision whose time is known is from {}", Timestamp::of_unix_s(oldest).for_line())

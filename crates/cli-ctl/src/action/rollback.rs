@@ -18,7 +18,7 @@ use super::pages::Pages;
 use super::revision::{point, revision_of, time_of};
 use crate::client::Client;
 use crate::invocation::Invocation;
-use quorate_backup::choice::time;
+use quorate_backup::restore_plan::format_time;
 use quorate_cli_common::failure::{CallError, Failure};
 use quorate_cli_common::point::{Point, now_s};
 use quorate_cli_common::print::write_out;
@@ -90,7 +90,7 @@ async fn kept(client: &mut Client, prefix: &[u8], point: Point) -> Result<(i64, 
     };
     let header = client.ask(pb::StatusRequest {}).await.ok().and_then(|status| status.header);
 
-    let when = unix_s.map_or_else(String::new, |unix_s| format!(" as of {}", time(unix_s)));
+    let when = unix_s.map_or_else(String::new, |unix_s| format!(" as of {}", format_time(unix_s)));
     let whose = header.map_or_else(String::new, |header| format!(", of cluster {:x}", header.cluster_id));
     eprintln!("The values are those of revision {revision}{when}{whose}.");
     Ok((revision, Former::Kept(Pages::new(prefix, revision))))
@@ -105,19 +105,19 @@ async fn restored(
     point: Point,
 ) -> Result<(i64, Former), Failure> {
     let (restored, outcome) = Restored::at(point.into(), &run.values).await?;
-    if let (Point::Time { .. }, Some(doubt)) = (point, &outcome.plan.doubt) {
+    if let (Point::Time { .. }, Some(doubt)) = (point, &outcome.plan.warning) {
         return Err(Failure::failed(format!("{doubt} Specify an earlier time, or --to={}", outcome.reached.revision)));
     }
 
-    let (run_of_moment, is_chosen) = (&outcome.plan.run, !run.values.text("backup-order").is_empty());
-    if let (Some(manifest), Some(others), false) = (&run_of_moment.manifest, &outcome.plan.others, is_chosen) {
+    let (series, is_chosen) = (&outcome.plan.series, !run.values.text("backup-order").is_empty());
+    if let (Some(manifest), Some(others), false) = (&series.manifest, &outcome.plan.other_cluster_note, is_chosen) {
         let own_id = client.ask(pb::MemberListRequest::default()).await?.header.unwrap_or_default().cluster_id;
         if manifest.cluster_id != own_id {
             return Err(Failure::failed(format!(
                 "that restore point belongs to cluster {:x}, and this is cluster {own_id:x}. {others} To write \
                  those values here, add \
                  --backup-order={}",
-                manifest.cluster_id, run_of_moment.directory
+                manifest.cluster_id, series.directory
             )));
         }
     }

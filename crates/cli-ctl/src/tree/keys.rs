@@ -3,7 +3,7 @@
 use super::{Action, CONSISTENCY, KEY_VALUE, leaf};
 use crate::action::{history, kv, maintenance, revision, rollback, txn, watch};
 use quorate_cli_common::command_line::tree::{Command, Lookup};
-use quorate_cli_common::restored::{BACKUP, KEY_FILE, ORDER_OF_BACKUP};
+use quorate_cli_common::restored::{BACKUP, BACKUP_SERIES, KEY_FILE};
 use quorate_go_compat::flags::{Flag, Hint, Kind};
 
 /// The flags of `get`. etcdctl has all of them except the first four.
@@ -11,7 +11,7 @@ const OWN_GET_FLAGS: &[Flag] = &[
     Flag::new("at", Kind::Text, "Read the keys as of a point in time: \"10m ago\" or \"2026-12-24T10:15:00Z\""),
     BACKUP,
     KEY_FILE,
-    ORDER_OF_BACKUP,
+    BACKUP_SERIES,
     CONSISTENCY,
     Flag::new("order", Kind::Text, "Order of results; ASCEND or DESCEND (ASCEND by default)")
         .offering(Hint::OneOf(&["ASCEND", "DESCEND"])),
@@ -133,7 +133,7 @@ pub(super) const HISTORY: Command<Action> =
         .flags(&[
             BACKUP,
             KEY_FILE,
-            ORDER_OF_BACKUP,
+            BACKUP_SERIES,
             Flag::new("at", Kind::Text, "With --backup: the time or revision up to which the history is read"),
         ])
         .lesson("PROGRAM history greeting\nPROGRAM history greeting --backup=s3://backups/prod --at=\"20h ago\"");
@@ -165,7 +165,7 @@ client changes at the same time. `history` shows the revisions of a key. For com
     Flag::new("dry-run", Kind::Bool, "only show what would be written"),
     BACKUP,
     KEY_FILE,
-    ORDER_OF_BACKUP,
+    BACKUP_SERIES,
 ])
 .lesson("PROGRAM rollback config/ --to=\"10m ago\" --dry-run\nPROGRAM rollback config/ --to=1234");
 

@@ -18,7 +18,7 @@ const TO: Flag = Flag::new(
     "The restore point: a revision, a time (\"2026-12-24T10:15:00Z\", \"2h ago\"), or \"end\"",
 )
 .or("end");
-const FROM_ORDER: Flag = Flag::new(
+const SERIES: Flag = Flag::new(
     "order",
     Kind::Text,
     "Beginning of the name of a backup series, as `list` shows it, if several clusters share the destination",
@@ -32,7 +32,7 @@ const ACCEPT_DIFFERENCES: Flag = Flag::new(
 
 static RESTORE_FLAGS: [Flag; 12] = [
     TO,
-    FROM_ORDER,
+    SERIES,
     KEY_FILE,
     ACCEPT_DIFFERENCES,
     DATA_DIR,
@@ -55,7 +55,7 @@ pub(crate) static ROOT: Command<Action> = Command::parent(
             "Writes a restore point as an etcd snapshot file, for etcdutl and `quorate utl`",
             run(export),
         )
-        .flags(&[TO, FROM_ORDER, KEY_FILE, ACCEPT_DIFFERENCES])
+        .flags(&[TO, SERIES, KEY_FILE, ACCEPT_DIFFERENCES])
         .with_recovery_guide()
         .lesson("PROGRAM export s3://backups/prod etcd.db --to=\"2h ago\""),
         Command::leaf("help [command]", "Help about any command", Action::Help),
@@ -68,7 +68,7 @@ pub(crate) static ROOT: Command<Action> = Command::parent(
                 KEEP,
                 KEEP_HOURLY,
                 KEEP_DAILY,
-                FROM_ORDER,
+                SERIES,
                 Flag::new("running", Kind::Text, "Beginning of the name of the backup series to which the members still upload"),
                 Flag::new("dry-run", Kind::Bool, "Only list the objects that would be removed"),
             ])
@@ -88,7 +88,7 @@ pub(crate) static ROOT: Command<Action> = Command::parent(
             "Restores into a temporary directory, compares the result with the members' data, and reads all other objects",
             run(verify),
         )
-        .flags(&[TO, FROM_ORDER, KEY_FILE])
+        .flags(&[TO, SERIES, KEY_FILE])
         .with_recovery_guide()
         .lesson("PROGRAM verify s3://backups/prod"),
     ],

@@ -1,11 +1,12 @@
 //! `backup verify`: performs a trial restore. Without `--to`, it also reads the cluster's other objects, and looks for gaps.
 
-use super::chosen;
-use quorate_backup::catalog::{Run, Stretch};
-use quorate_backup::choice::{Target, time};
-use quorate_backup::names::Name;
+use super::find_restore_point;
+use quorate_backup::catalog::{RestorableRange, StoredSeries};
+use quorate_backup::names::ObjectName;
 use quorate_backup::object::ReadBack;
-use quorate_backup::storage::Listed;
+use quorate_backup::restore_plan::format_time;
+use quorate_backup::storage::ObjectInfo;
+use quorate_backup::target::Target;
 use quorate_backup::{key, retention};
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::point::now_s;
@@ -16,21 +17,22 @@ use quorate_go_compat::flags::Values;
 use quorate_proto::quoratepb::BackupManifest;
 use std::collections::BTreeMap;
 
-/// The first copy of a backup series is taken within this many seconds of its first upload.
-const FIRST_COPY_S: i64 = 2;
+/// The first base of a backup series is taken within this many seconds of its first upload.
+const FIRST_BASE_S: i64 = 2;
 
 pub(super) fn verify(values: &Values) -> Result<(), Failure> {
-    let mut found = chosen(values, 1)?;
+    let mut found = find_restore_point(values, 1)?;
     let (restored, outcome) = Restored::of(&mut found)?;
     print_notes(&outcome);
 
-    let is_of_all = outcome.plan.target == Target::End;
-    let mut flaws = Flaws::default();
-    for run in found.lineage(values.text("order")).filter(|_| is_of_all) {
-        flaws.look_at(&found, run)?;
+    let checks_everything = outcome.plan.target == Target::End;
+    let mut problems = Problems::default();
+    for series in found.lineage(values.text("order")).filter(|_| checks_everything) {
+        problems.check_series(&found, series)?;
     }
 
-    let verdict = if is_of_all && flaws.lines.is_empty() { "The backup is whole" } else { "That moment is sound" };
+    let verdict =
+        if checks_everything && problems.lines.is_empty() { "The backup is whole" } else { "That moment is sound" };
     println!(
         "{verdict}: restored revision {} with {}, and compared it with the members' data at {}.",
         outcome.reached.revision,
@@ -38,8 +40,8 @@ pub(super) fn verify(values: &Values) -> Result<(), Failure> {
         counted(outcome.reached.compared, "moment")
     );
     println!("It is {}.", outcome.restore_point());
-    flaws.lines.iter().for_each(|line| println!("{line}"));
-    match flaws.unknown_damage {
+    problems.lines.iter().for_each(|line| println!("{line}"));
+    match problems.unknown_damage {
         0 => Ok(()),
         count => {
             Err(Failure::failed(format!("{} cannot be read: check the backup destination", counted(count, "object"))))
@@ -49,29 +51,29 @@ pub(super) fn verify(values: &Values) -> Result<(), Failure> {
 
 /// The problems outside the restore point that was verified.
 #[derive(Default)]
-struct Flaws {
+struct Problems {
     lines: Vec<String>,
-    /// Damaged objects that the members have not made up for with a new copy.
+    /// The number of damaged objects that the members have not noticed, and so have not made up for with a new base.
     unknown_damage: u64,
 }
 
-impl Flaws {
-    fn look_at(&mut self, found: &RestorePoint, run: &Run) -> anyhow::Result<()> {
-        let manifest = run.manifest.clone().unwrap_or_default();
-        if run.directory != found.plan.run.directory && !key::fits(found.key.as_ref(), manifest.key_id) {
+impl Problems {
+    fn check_series(&mut self, found: &RestorePoint, series: &StoredSeries) -> anyhow::Result<()> {
+        let manifest = series.manifest.clone().unwrap_or_default();
+        if series.directory != found.plan.series.directory && !key::has_id(found.key.as_ref(), manifest.key_id) {
             self.lines.push(format!(
                 "Backup series {} was not read: it needs {}.",
-                run.directory,
+                series.directory,
                 key::describe(manifest.key_id)
             ));
             return Ok(());
         }
 
-        let damaged = damaged(found, run)?;
-        let sound = run.only(|path| !damaged.contains_key(path));
-        self.lines.extend(gaps(&sound));
-        if sound.bases.is_empty() && !run.logs.is_empty() {
-            self.lines.push(format!("Backup series {} has no complete copy of the store.", run.directory));
+        let damaged = damaged(found, series)?;
+        let intact = series.filtered(|path| !damaged.contains_key(path));
+        self.lines.extend(gaps(&intact));
+        if intact.bases.is_empty() && !series.logs.is_empty() {
+            self.lines.push(format!("Backup series {} has no complete copy of the store.", series.directory));
         }
         self.lines.extend(damaged.iter().map(|(name, reason)| format!("{name}: {reason}")));
         self.unknown_damage += damaged.keys().filter(|name| !manifest.damaged.contains(name)).count() as u64;
@@ -80,56 +82,56 @@ impl Flaws {
 }
 
 /// Reads the objects that the restore did not. Returns what is wrong with each that is damaged.
-fn damaged(found: &RestorePoint, run: &Run) -> anyhow::Result<BTreeMap<String, String>> {
-    let (base, logs) = (found.plan.base, found.plan.run.behind(found.plan.base.index));
-    let was_read = |name: &Name| match name {
-        _ if run.directory != found.plan.run.directory => false,
-        Name::Base(other) => *other == base,
-        Name::Log(log) => logs.binary_search(log).is_ok(),
+fn damaged(found: &RestorePoint, series: &StoredSeries) -> anyhow::Result<BTreeMap<String, String>> {
+    let (base, logs) = (found.plan.base, found.plan.series.logs_after(found.plan.base.index));
+    let was_read = |name: &ObjectName| match name {
+        _ if series.directory != found.plan.series.directory => false,
+        ObjectName::Base(other) => *other == base,
+        ObjectName::Log(log) => logs.binary_search(log).is_ok(),
     };
 
     let mut damaged = BTreeMap::new();
-    for object in run.names().filter(|name| !was_read(name)).map(|name| run.object(name)) {
-        if let Some(reason) = damage_of(found, run, object)? {
+    for object in series.names().filter(|name| !was_read(name)).map(|name| series.object(name)) {
+        if let Some(reason) = damage_of(found, series, object)? {
             damaged.insert(object.name.clone(), reason);
         }
     }
     Ok(damaged)
 }
 
-fn damage_of(found: &RestorePoint, run: &Run, object: &Listed) -> anyhow::Result<Option<String>> {
+fn damage_of(found: &RestorePoint, series: &StoredSeries, object: &ObjectInfo) -> anyhow::Result<Option<String>> {
     match ReadBack::new(object.clone(), found.key.clone()).finish(&*found.storage) {
         Ok(verdict) => Ok(verdict.err().map(|reason| reason.to_string())),
-        // The members may have joined or pruned it meanwhile.
-        Err(_) if found.storage.list(&run.directory)?.iter().all(|listed| listed.name != object.name) => Ok(None),
+        // The members may have merged or pruned the object meanwhile.
+        Err(_) if found.storage.list(&series.directory)?.iter().all(|listed| listed.name != object.name) => Ok(None),
         Err(error) => Ok(Some(error.to_string())),
     }
 }
 
 /// Returns the gaps in the period for which the retention keeps every revision.
-fn gaps(run: &Run) -> Vec<String> {
-    let retention = run.manifest.as_ref().and_then(|manifest| manifest.retention).unwrap_or(retention::DEFAULT);
-    let is_unplanned = |stretch: &Stretch| stretch.from.unix_s > now_s().saturating_sub(retention.all_s);
-    let stretches = run.stretches();
+fn gaps(series: &StoredSeries) -> Vec<String> {
+    let retention = series.manifest.as_ref().and_then(|manifest| manifest.retention).unwrap_or(retention::DEFAULT);
+    let is_unplanned = |range: &RestorableRange| range.from.unix_s > now_s().saturating_sub(retention.all_s);
+    let restorable_ranges = series.restorable_ranges();
 
     let mut gaps = Vec::new();
-    for (position, stretch) in stretches.iter().enumerate().filter(|(_, stretch)| is_unplanned(stretch)) {
-        let (revision, since) = (stretch.from.revision, time(stretch.since_s()));
-        if let Some(before) = stretches[..position].last() {
-            // A new copy is briefly ahead of the log.
+    for (position, range) in restorable_ranges.iter().enumerate().filter(|(_, range)| is_unplanned(range)) {
+        let (revision, since) = (range.from.revision, format_time(range.since_s()));
+        if let Some(before) = restorable_ranges[..position].last() {
+            // A new base is briefly ahead of the log.
             let is_ahead = |manifest: &BackupManifest| manifest.index <= before.last && !manifest.has_ended;
-            if run.manifest.as_ref().is_some_and(is_ahead) && run.logs.iter().all(|log| log.last <= before.last) {
+            if series.manifest.as_ref().is_some_and(is_ahead) && series.logs.iter().all(|log| log.last <= before.last) {
                 continue;
             }
-            let until = time(before.until_s);
+            let until = format_time(before.until_s);
             gaps.push(format!(
                 "There is a gap between revision {} at {until} and revision {revision} at {since}.",
                 before.revision
             ));
-        } else if run
+        } else if series
             .logs
             .iter()
-            .any(|log| log.last < stretch.from.index && log.unix_s + FIRST_COPY_S < stretch.from.unix_s)
+            .any(|log| log.last < range.from.index && log.unix_s + FIRST_BASE_S < range.from.unix_s)
         {
             gaps.push(format!(
                 "Nothing before revision {revision} at {since} can be restored: a copy of the store is missing."

@@ -2,7 +2,7 @@
 //!
 //! After a failed write-back, ext4 may be left with blocks that never got a place on the disk. Once their pages are
 //! dropped, reading them fails until they are written again or the file system is mounted again. So the cache is
-//! dropped piece by piece, and such blocks are written again with the bytes that the cache held.
+//! dropped chunk by chunk, and such blocks are written again with the bytes that the cache held.
 
 use rustix::fs::{Advice, fadvise};
 use std::fs::File;
@@ -11,7 +11,7 @@ use std::num::NonZeroU64;
 use std::os::unix::fs::FileExt;
 
 /// Bytes that are copied and dropped at a time.
-const PIECE_BYTES: usize = 2 << 20;
+const CHUNK_BYTES: usize = 2 << 20;
 /// A block of the file system. Writing a whole one needs no read.
 const BLOCK_BYTES: usize = 4096;
 
@@ -28,12 +28,12 @@ pub(super) fn forget(file: &File) {
 /// Writes the blocks again that only the cache can deliver, and returns their number.
 fn rewrite_unreadable(file: &File) -> io::Result<usize> {
     let length = file.metadata()?.len();
-    let (mut buffer, mut probe) = (vec![0; PIECE_BYTES], vec![0; PIECE_BYTES]);
+    let (mut buffer, mut probe) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
     let mut rewritten = 0;
-    for start in (0..length).step_by(PIECE_BYTES) {
-        let cached = &mut buffer[..(length - start).min(PIECE_BYTES as u64) as usize];
+    for start in (0..length).step_by(CHUNK_BYTES) {
+        let cached = &mut buffer[..(length - start).min(CHUNK_BYTES as u64) as usize];
         file.read_exact_at(cached, start)?;
-        fadvise(file, start, NonZeroU64::new(PIECE_BYTES as u64), Advice::DontNeed)?;
+        fadvise(file, start, NonZeroU64::new(CHUNK_BYTES as u64), Advice::DontNeed)?;
 
         // A file system over a network or FUSE may need a round trip for each read.
         if file.read_exact_at(&mut probe[..cached.len()], start).is_ok() {
@@ -63,7 +63,7 @@ mod tests {
         let path = std::env::temp_dir().join(format!("quorate-page-cache-{}", std::process::id()));
         let file = File::options().read(true).write(true).create(true).truncate(true).open(&path).unwrap();
         std::fs::remove_file(path).unwrap();
-        file.write_all_at(&vec![7; 2 * PIECE_BYTES + 1], 0).unwrap();
+        file.write_all_at(&vec![7; 2 * CHUNK_BYTES + 1], 0).unwrap();
 
         let before = reads_of_this_thread();
         assert_eq!(rewrite_unreadable(&file).unwrap(), 0);

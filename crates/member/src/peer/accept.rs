@@ -29,7 +29,7 @@ use quorate_net::listen::Listener;
 use quorate_net::reply::version_text;
 use quorate_net::tls::{Handshakes, Stream};
 use quorate_proto::quoratepb::peer_message;
-use quorate_recovery_rules::standing::{Certainty, report_to_peer};
+use quorate_recovery_rules::fencing::{Certainty, report_to_peer};
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::timeline::TimelineId;
 use std::convert::Infallible;
@@ -334,15 +334,15 @@ fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Re
     }
     let (own, timeline) = (transport.timeline(), timeline_of(headers));
     let fits_fingerprint = transport.accepts_fingerprint(id(FINGERPRINT_HEADER).unwrap_or(0));
-    let (verdict, succession) =
-        (transport.config().removal.verdict(), transport.config().reader.cluster().succession());
-    match report_to_peer(own.id, verdict, &succession, timeline.id) {
+    let (decision, succession) =
+        (transport.config().removal.fencing_decision(), transport.config().reader.cluster().succession());
+    match report_to_peer(own.id, decision, &succession, timeline.id) {
         Some(Certainty::Certain) => return Err(SUPERSEDED),
         Some(Certainty::Unconfirmed) => return Err(RECOVERED_BESIDE),
         None => {}
     }
     // The advice on fingerprints is for members that have not run together yet.
-    if !own.fits(timeline) && (fits_fingerprint || own.id != 0 && timeline.id != 0) {
+    if !own.may_equal(timeline) && (fits_fingerprint || own.id != 0 && timeline.id != 0) {
         return Err(OTHER_TIMELINE);
     }
     if to != transport.config().member_id || matches!(origin, Origin::Reverse { peer } if peer != from) {

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use quorate_go_compat::urls::Address;
 use quorate_net::client::connect::{ConnectError, classify, host_name, open};
 use quorate_net::tls::{Stream, TlsDialer};
-use quorate_recovery_rules::standing::Certainty;
+use quorate_recovery_rules::fencing::Certainty;
 use quorate_store::meta::feature_level::FeatureLevel;
 use quorate_store::meta::timeline::TimelineId;
 use std::collections::BTreeMap;

@@ -29,7 +29,7 @@ use quorate_go_compat::{duration_text, urls::Address};
 use quorate_net::client::connect::{ConnectError, connect};
 use quorate_net::tls::{Stream, TlsDialer};
 use quorate_proto::quoratepb::{PeerMessage, PeerProbe, peer_message};
-use quorate_recovery_rules::standing::{Evidence, Situation, decide};
+use quorate_recovery_rules::fencing::{Evidence, LocalState, decide};
 use quorate_telemetry::metrics::PeerCounters;
 use std::pin::pin;
 use std::sync::Arc;
@@ -414,8 +414,8 @@ impl Link {
             }
 
             if let DialError::Replaced(certainty) = error {
-                let situation = Situation { is_starting: !has_connected, ..Situation::default() };
-                config.removal.post_verdict(decide(Evidence::Peer(certainty), situation));
+                let local_state = LocalState { is_starting: !has_connected, ..LocalState::default() };
+                config.removal.record_fencing_decision(decide(Evidence::Peer(certainty), local_state));
             }
 
             match error {

@@ -183,7 +183,7 @@ impl Transport {
         let may_differ = fingerprint != EMPTY_FINGERPRINT || self.inner.has_met_data.load(Relaxed);
         let timeline = self.timeline();
         *self.inner.timeline.lock() = timeline;
-        let has_stranger = peers.timelines.values().any(|other| !timeline.fits(*other));
+        let has_stranger = peers.timelines.values().any(|other| !timeline.may_equal(*other));
         if self.inner.fingerprint.swap(fingerprint, Relaxed) != fingerprint && may_differ || has_stranger {
             peers.by_id.clear();
             peers.remotes.clear();

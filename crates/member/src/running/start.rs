@@ -28,8 +28,8 @@ use quorate_consensus::wal::{self, Wal};
 use quorate_net::client_threads::ClientThreads;
 use quorate_net::thread;
 use quorate_net::tls::TlsDialer;
-use quorate_recovery_rules::standing::{Evidence, Situation, decide};
-use quorate_store::meta::timeline::{TimelineId, named_by};
+use quorate_recovery_rules::fencing::{Evidence, LocalState, decide};
+use quorate_store::meta::timeline::{TimelineId, timeline_id_in};
 use quorate_store::reader::StoreReader;
 use quorate_store::storage::disk::Disk;
 use quorate_store::store::Store;
@@ -111,7 +111,7 @@ impl RunningMember {
         let node_config = config.node(identity.member_id, incarnation, peers.config().process);
         let mut node = Node::new(node_config, recovered, position, wiring.clock.now_ms());
         if is_superseded {
-            peers.config().removal.post_verdict(decide(Evidence::Marker, Situation::default()));
+            peers.config().removal.record_fencing_decision(decide(Evidence::Marker, LocalState::default()));
 
             // A sole voter would lead, and expire leases, in its first turn.
             node.handle(wiring.clock.now_ms(), Input::Superseded);
@@ -151,7 +151,7 @@ fn first_timeline(store: &Store, log: &Recovered) -> TimelineId {
     let unapplied =
         log.entries.iter().filter(|entry| timeline.id == 0 && (applied_index + 1..=commit).contains(&entry.index));
     let mut named =
-        unapplied.filter_map(|entry| Some(TimelineId { id: named_by(entry.data.clone())?, index: entry.index }));
+        unapplied.filter_map(|entry| Some(TimelineId { id: timeline_id_in(entry.data.clone())?, index: entry.index }));
     named.next().unwrap_or_else(|| TimelineId::of(&timeline, commit))
 }
 

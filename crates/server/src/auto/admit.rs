@@ -66,7 +66,7 @@ impl Admitter {
 
     /// Adds the sender as a learner, and returns its new id.
     async fn add(&self, sender: Member, request: &JoinRequest) -> Result<u64, String> {
-        self.check_own_part()?;
+        self.ensure_can_admit()?;
         if !request.wants_place && !request.wants_replica_place {
             return Err("it leads, and is asked for a place next".to_owned());
         }
@@ -74,42 +74,44 @@ impl Admitter {
         let _adding = self.adding.try_lock().map_err(|_| "it is adding another member".to_owned())?;
         self.handle.read_barrier().await.map_err(|error| error.to_string())?;
 
-        let (table, cluster_level) =
+        let (membership, cluster_level) =
             (self.handle.reader().cluster().membership(), self.handle.reader().cluster().feature_level());
         if FeatureLevel(request.level) < cluster_level {
             return Err(cluster_level.requirement());
         }
 
         // A recovery gives votes to replicas, whose flags stay as they were.
-        let is_heir = self.handle.reader().cluster().timeline().is_recovery && table.vote_of(&sender).is_some();
-        let mut arrival = Member { is_replica: request.wants_replica_place && !is_heir, ..sender };
+        let keeps_recovered_vote =
+            self.handle.reader().cluster().timeline().is_recovery && membership.voting_predecessor(&sender).is_some();
+        let mut joiner = Member { is_replica: request.wants_replica_place && !keeps_recovered_vote, ..sender };
 
-        // The process draws its id, so that a repeated question gets the same answer. A member that was added by hand has one already.
-        while arrival.id == 0 || table.is_removed(arrival.id) {
-            arrival.id = arrival.id.wrapping_add(1);
+        // The joining process generates its id, so that a repeated request gets the same answer. A member that was added by
+        // hand already has an id.
+        while joiner.id == 0 || membership.is_removed(joiner.id) {
+            joiner.id = joiner.id.wrapping_add(1);
         }
         let heard = self.peers.heard();
         let is_awaited = |member: &&Member| {
-            (member.id == arrival.id || member.name.is_empty())
-                && share_url(member, &arrival)
+            (member.id == joiner.id || member.name.is_empty())
+                && share_url(member, &joiner)
                 && !heard.contains(&member.id)
-                && (member.is_replica || !arrival.is_replica)
+                && (member.is_replica || !joiner.is_replica)
         };
-        if let Some(awaited) = table.iter().find(is_awaited) {
+        if let Some(awaited) = membership.iter().find(is_awaited) {
             return Ok(awaited.id);
         }
 
-        self.ensure_not_displaced(&arrival, &table)?;
+        self.ensure_not_displaced(&joiner, &membership)?;
 
-        let step =
-            table.step_for(&arrival, self.learners_max, cluster_level).map_err(|conflict| conflict.to_string())?;
-        if let Some(id) = step.predecessors.iter().find(|&&id| self.answers(id)) {
+        let join_plan =
+            membership.plan_join(&joiner, self.learners_max, cluster_level).map_err(|conflict| conflict.to_string())?;
+        if let Some(id) = join_plan.predecessors.iter().find(|&&id| self.is_reachable(id)) {
             return Err(format!(
                 "member {id:x} has this name and still answers: stop it, or give this member another --name"
             ));
         }
 
-        for change in table.abandoned(|id| self.answers(id)).into_iter().chain(step.changes) {
+        for change in membership.abandoned_rejoins(|id| self.is_reachable(id)).into_iter().chain(join_plan.changes) {
             self.handle.propose(None, Operation::MemberChange(change)).await.map_err(|error| match error {
                 CallError::Store(Error::TooManyLearners) => {
                     "another learner must be promoted or removed first (see `quorate ctl member list` and --max-learners)".to_owned()
@@ -117,21 +119,21 @@ impl Admitter {
                 error => error.to_string(),
             })?;
         }
-        let predecessors: Vec<String> = step.predecessors.iter().map(|id| format!("{id:x}")).collect();
+        let predecessors: Vec<String> = join_plan.predecessors.iter().map(|id| format!("{id:x}")).collect();
         tracing::info!(
-            name = arrival.name,
-            "added-peer-id" = format!("{:x}", arrival.id),
+            name = joiner.name,
+            "added-peer-id" = format!("{:x}", joiner.id),
             "replaced-peer-ids" = predecessors.join(","),
             "added a member that asked for a place"
         );
-        Ok(arrival.id)
+        Ok(joiner.id)
     }
 
     /// Refuses a vote to a member of a lost site, because the quorum would then need both sites.
-    fn ensure_not_displaced(&self, arrival: &Member, table: &Membership) -> Result<(), &'static str> {
+    fn ensure_not_displaced(&self, joiner: &Member, membership: &Membership) -> Result<(), &'static str> {
         let displaced = self.handle.reader().cluster().succession().displaced;
-        let is_known = table.iter().any(|member| member.name == arrival.name);
-        if displaced.contains(&arrival.name) && !arrival.is_replica && !is_known {
+        let is_known = membership.iter().any(|member| member.name == joiner.name);
+        if displaced.contains(&joiner.name) && !joiner.is_replica && !is_known {
             return Err(
                 "a recovery has given this member's vote to a replica. Run `quorate recover` to go back (docs/sites.md), or start it \
                  with --quorate-replica. A copy for staging needs `quorate recover --drill`",
@@ -140,7 +142,7 @@ impl Admitter {
         Ok(())
     }
 
-    fn check_own_part(&self) -> Result<(), &'static str> {
+    fn ensure_can_admit(&self) -> Result<(), &'static str> {
         let status = self.handle.status();
         if status.leader == 0 {
             Err(
@@ -158,7 +160,7 @@ impl Admitter {
         }
     }
 
-    fn answers(&self, id: u64) -> bool {
+    fn is_reachable(&self, id: u64) -> bool {
         let is_connected =
             self.peers.link(id).is_some_and(|link| link.active_since().is_some() || link.was_heard_lately());
         id == self.handle.identity().member_id || is_connected

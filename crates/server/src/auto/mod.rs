@@ -1,6 +1,6 @@
 //! `--initial-cluster-state=auto`: a member without data asks the others whether to bootstrap a cluster or to join one.
 //!
-//! It asks all known members repeatedly, and answers their questions meanwhile (`waiting`). [`Census`] decides whether to
+//! The member polls all known members, and meanwhile answers their requests (`waiting`). [`BootstrapPoll`] decides whether to
 //! bootstrap. The leader of a running cluster adds the member under a new id (`admit`).
 
 mod admit;
@@ -12,16 +12,16 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use prost::Message;
-use quorate_backup_uploader::holds_cluster;
+use quorate_backup_uploader::has_backup_of;
 use quorate_member::peer::{JOIN_PATH, Token, Trust, post};
 use quorate_net::listen::Listener;
 use quorate_net::thread::spawn_low_priority;
 use quorate_net::tls::TlsDialer;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{BackupManifest, JoinReply, JoinRequest};
-use quorate_recovery_command::Desk;
+use quorate_recovery_command::RecoveryHandler;
 use quorate_recovery_rules::DRILL_ADVICE;
-use quorate_recovery_rules::census::{Census, FirstStart, Verdict};
+use quorate_recovery_rules::bootstrap::{BootstrapDecision, BootstrapPoll, FirstStart};
 use quorate_server_config::{Config, Finding};
 use quorate_store::meta::feature_level::FeatureLevel;
 use std::sync::Arc;
@@ -29,13 +29,14 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// Members that the flags do not name connect twice a second. A member listens for so long before it believes that there are none.
-const LISTENING: Duration = Duration::from_secs(2);
-/// The pause between two rounds of questions.
-const ROUND_PAUSE: Duration = Duration::from_millis(200);
+const LISTEN_PERIOD: Duration = Duration::from_secs(2);
+/// The pause between two requests to the same member.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a member may take to answer. A leader commits a change first.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// A member that bootstraps closes its port for a moment. Only so long a failure is silence.
-const SILENCE: Duration = Duration::from_secs(1);
+/// How long a failed request is retried before the member counts as unreachable. A member that bootstraps closes its port
+/// briefly.
+const RETRY_WINDOW: Duration = Duration::from_secs(1);
 /// The pause before the backup is listed again.
 const BACKUP_PAUSE: Duration = Duration::from_secs(5);
 /// The least and the most time between two lines about the wait.
@@ -47,13 +48,14 @@ pub(crate) struct Ports {
     pub(crate) peers: Vec<Listener>,
     pub(crate) metrics: Vec<Listener>,
     pub(crate) trust: Arc<Trust>,
-    pub(crate) desk: Arc<Desk>,
+    pub(crate) recovery_handler: Arc<RecoveryHandler>,
 }
 
-/// Waits to join, for as long as that takes. `first` are the members of `--initial-cluster`, and `cluster_id` is their cluster's.
-pub(crate) async fn find_place(
+/// Waits until this member may bootstrap or has been added, without a timeout. `initial_members` are those of
+/// `--initial-cluster`, and `cluster_id` follows from them.
+pub(crate) async fn bootstrap_or_join(
     config: &Config,
-    first: Vec<Member>,
+    initial_members: Vec<Member>,
     cluster_id: u64,
     ports: Ports,
     dialer: &TlsDialer,
@@ -76,110 +78,111 @@ pub(crate) async fn find_place(
     // DNS records have no names, so each member has invented those of the others.
     let is_invented =
         |member: &Member| matches!(config.cluster.finding, Finding::Dns { .. }) && member.name != own.name;
-    let known = first
+    let known = initial_members
         .iter()
         .cloned()
         .map(|member| if is_invented(&member) { Member { name: String::new(), ..member } } else { member });
     let known = known.collect();
-    let mut census = Census::new(Member { is_replica: config.cluster.is_replica, ..own }, known, cluster_id);
+    let mut poll = BootstrapPoll::new(Member { is_replica: config.cluster.is_replica, ..own }, known, cluster_id);
     let replica = |(name, urls): (&String, &Vec<String>)| Member {
         name: name.clone(),
         peer_ur_ls: urls.clone(),
         ..Member::default()
     };
-    census.learn(config.cluster.initial_replicas.iter().map(replica));
-    let census = Arc::new(Mutex::new(census));
+    poll.add_peers(config.cluster.initial_replicas.iter().map(replica));
+    let poll = Arc::new(Mutex::new(poll));
 
-    let server = waiting::Server::start(ports, census.clone(), first);
-    let place = tokio::select! {
-        place = ask_all(&census, &request, dialer) => place,
-        never = clear_founding(&census, &config.backup.to, cluster_id, token.hash()) => never,
-        never = log_wait(&census) => never,
+    let server = waiting::Server::start(ports, poll.clone(), initial_members);
+    let first_start = tokio::select! {
+        first_start = poll_peers(&poll, &request, dialer) => first_start,
+        never = lift_objection(&poll, &config.backup.to, cluster_id, token.hash()) => never,
+        never = log_wait(&poll) => never,
     };
     server.stop().await;
     quorate_daemon::notify_status("");
-    place
+    first_start
 }
 
-/// Asks each member again and again. A member that hangs delays no question to another.
-async fn ask_all(census: &Mutex<Census>, request: &JoinRequest, dialer: &TlsDialer) -> FirstStart {
-    let ask_one = async |index: usize, pause: Duration| {
+/// Polls each member until there is a decision. A member that hangs delays no request to another.
+async fn poll_peers(poll: &Mutex<BootstrapPoll>, request: &JoinRequest, dialer: &TlsDialer) -> FirstStart {
+    let poll_peer = async |index: usize, pause: Duration| {
         sleep(pause).await;
         let (urls, request) = {
-            let census = census.lock();
-            let (emptiness, wants_place) = (census.offered_emptiness(), census.wants_place());
-            (census.urls(index), JoinRequest { emptiness, wants_place, ..request.clone() })
+            let poll = poll.lock();
+            let (emptiness, wants_place) = (poll.offered_emptiness(), poll.wants_to_join());
+            (poll.urls(index), JoinRequest { emptiness, wants_place, ..request.clone() })
         };
         let is_mutual = request.emptiness.is_some();
 
         let began = Instant::now();
         loop {
             let reply = post::<JoinReply>(&urls, JOIN_PATH, request.encode_to_vec(), dialer, ANSWER_TIMEOUT).await;
-            if reply.is_ok() || began.elapsed() >= SILENCE {
+            if reply.is_ok() || began.elapsed() >= RETRY_WINDOW {
                 return (index, is_mutual, reply);
             }
-            sleep(ROUND_PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
 
-    let mut questions = FuturesUnordered::new();
+    let mut requests = FuturesUnordered::new();
     loop {
-        let (verdict, known) = {
-            let census = census.lock();
-            (census.verdict(), census.others())
+        let (decision, known) = {
+            let poll = poll.lock();
+            (poll.decision(), poll.peer_count())
         };
-        if let Verdict::Begin(place) = verdict {
-            return place;
+        if let BootstrapDecision::Begin(first_start) = decision {
+            return first_start;
         }
 
-        // Each member has one question under way, so those beyond their number are new.
-        questions.extend((questions.len()..known).map(|index| ask_one(index, Duration::ZERO)));
+        // Each known member has one request in flight, so the members beyond that number are new.
+        requests.extend((requests.len()..known).map(|index| poll_peer(index, Duration::ZERO)));
         tokio::select! {
-            Some((index, is_mutual, reply)) = questions.next() => {
-                census.lock().hear_reply(index, is_mutual, reply);
-                questions.push(ask_one(index, ROUND_PAUSE));
+            Some((index, is_mutual, reply)) = requests.next() => {
+                poll.lock().receive_reply(index, is_mutual, reply);
+                requests.push(poll_peer(index, POLL_INTERVAL));
             }
-            () = sleep(ROUND_PAUSE) => {}
+            () = sleep(POLL_INTERVAL) => {}
         }
     }
 }
 
-/// Lets the census found a cluster once the time of listening is over and the backup is known not to hold this cluster.
-async fn clear_founding(census: &Mutex<Census>, backup: &str, cluster_id: u64, token_hash: u64) -> FirstStart {
-    let listened = Instant::now() + LISTENING;
+/// Allows a bootstrap once the listening period is over and the backup is known not to hold this cluster. Never returns.
+async fn lift_objection(poll: &Mutex<BootstrapPoll>, backup: &str, cluster_id: u64, token_hash: u64) -> FirstStart {
+    let listened = Instant::now() + LISTEN_PERIOD;
     while let Some(objection) = backup_objection(backup, cluster_id, token_hash).await {
-        census.lock().object(Some(objection));
+        poll.lock().set_objection(Some(objection));
         sleep(BACKUP_PAUSE).await;
     }
 
     tokio::time::sleep_until(listened).await;
-    census.lock().object(None);
+    poll.lock().set_objection(None);
     std::future::pending().await
 }
 
-async fn backup_objection(place: &str, cluster_id: u64, token_hash: u64) -> Option<String> {
+async fn backup_objection(url: &str, cluster_id: u64, token_hash: u64) -> Option<String> {
     let is_own =
         move |manifest: &BackupManifest| manifest.cluster_id == cluster_id || manifest.cluster_token_hash == token_hash;
-    match backup_holds(place, is_own).await {
+    match backup_has_cluster(url, is_own).await {
         Ok(false) => None,
         Ok(true) => Some(format!(
-            "the backup in {place} holds this cluster's data. Run `quorate recover` to bring it back (docs/disaster-recovery.md). \
+            "the backup in {url} holds this cluster's data. Run `quorate recover` to bring it back (docs/disaster-recovery.md). \
              {DRILL_ADVICE}. To begin empty, name another destination in --quorate-backup-to"
         )),
-        Err(error) => {
-            Some(format!("the backup in {place} may hold this cluster's data, and cannot be listed: {error}"))
-        }
+        Err(error) => Some(format!("the backup in {url} may hold this cluster's data, and cannot be listed: {error}")),
     }
 }
 
-async fn backup_holds(place: &str, is_own: impl Fn(&BackupManifest) -> bool + Send + 'static) -> Result<bool, String> {
-    if place.is_empty() {
+async fn backup_has_cluster(
+    url: &str,
+    is_own: impl Fn(&BackupManifest) -> bool + Send + 'static,
+) -> Result<bool, String> {
+    if url.is_empty() {
         return Ok(false);
     }
 
-    let url = place.to_owned();
+    let url = url.to_owned();
     let listing =
-        spawn_low_priority("backup", move || holds_cluster(&url, is_own)).map_err(|error| error.to_string())?;
+        spawn_low_priority("backup", move || has_backup_of(&url, is_own)).map_err(|error| error.to_string())?;
     listing.await.map_err(|error| error.to_string())?
 }
 
@@ -195,7 +198,7 @@ pub(crate) async fn has_lost_its_data(config: &Config) -> bool {
     let is_own = move |manifest: &BackupManifest| {
         manifest.cluster_id == cluster_id || manifest.cluster_token_hash == token_hash && manifest.member_name == name
     };
-    backup_holds(&config.backup.to, is_own).await.unwrap_or_else(|error| {
+    backup_has_cluster(&config.backup.to, is_own).await.unwrap_or_else(|error| {
         tracing::warn!(
             error,
             "cannot see whether the backup holds this cluster's data; starting a new cluster, as the flags say"
@@ -205,12 +208,12 @@ pub(crate) async fn has_lost_its_data(config: &Config) -> bool {
 }
 
 /// Logs what the member waits for: soon after it changes, and now and then.
-async fn log_wait(census: &Mutex<Census>) -> FirstStart {
+async fn log_wait(poll: &Mutex<BootstrapPoll>) -> FirstStart {
     let (mut logged, mut logged_at) = (String::new(), Instant::now());
-    sleep(LISTENING).await;
+    sleep(LISTEN_PERIOD).await;
     loop {
         sleep(LOG_PAUSE_MIN).await;
-        let reason = census.lock().reason();
+        let reason = poll.lock().reason();
         if reason != logged || logged_at.elapsed() >= LOG_PAUSE_MAX {
             tracing::warn!(reason, "this member has no data, and waits for a place in its cluster");
             quorate_daemon::notify_status(&reason);

@@ -1,4 +1,4 @@
-//! The ports of a member that waits to join: questions of other members on the peer port, and probes on the metrics port.
+//! The ports of a member that waits to join. It answers other members on the peer port, and health probes on the metrics port.
 
 use super::Ports;
 use http::header::HeaderValue;
@@ -16,8 +16,8 @@ use quorate_net::load::Loads;
 use quorate_net::reply::{content, refusal};
 use quorate_net::tls::Accepted;
 use quorate_proto::etcdserverpb::Member;
-use quorate_recovery_command::Desk;
-use quorate_recovery_rules::census::Census;
+use quorate_recovery_command::RecoveryHandler;
+use quorate_recovery_rules::bootstrap::BootstrapPoll;
 use std::sync::Arc;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -34,11 +34,11 @@ pub(super) struct Server {
 }
 
 struct Shared {
-    census: Arc<Mutex<Census>>,
+    poll: Arc<Mutex<BootstrapPoll>>,
     trust: Arc<Trust>,
-    desk: Arc<Desk>,
-    /// The first members, who stand in for the member table.
-    first: Vec<Member>,
+    recovery_handler: Arc<RecoveryHandler>,
+    /// The members of `--initial-cluster`, which stand in for the member list.
+    initial_members: Vec<Member>,
     stopped: watch::Receiver<bool>,
 }
 
@@ -49,9 +49,15 @@ enum Port {
 }
 
 impl Server {
-    pub(super) fn start(ports: Ports, census: Arc<Mutex<Census>>, first: Vec<Member>) -> Self {
+    pub(super) fn start(ports: Ports, poll: Arc<Mutex<BootstrapPoll>>, initial_members: Vec<Member>) -> Self {
         let (stop, stopped) = watch::channel(false);
-        let shared = Arc::new(Shared { census, trust: ports.trust, desk: ports.desk, first, stopped });
+        let shared = Arc::new(Shared {
+            poll,
+            trust: ports.trust,
+            recovery_handler: ports.recovery_handler,
+            initial_members,
+            stopped,
+        });
 
         let peers = ports.peers.into_iter().map(|listener| serve(listener, Port::Peer, shared.clone()));
         let metrics = ports.metrics.into_iter().map(|listener| serve(listener, Port::Metrics, shared.clone()));
@@ -82,45 +88,47 @@ async fn serve(listener: Listener, port: Port, shared: Arc<Shared>) {
 async fn answer(shared: Arc<Shared>, port: Port, caller: Caller, request: Request<Incoming>) -> Response<ReplyBody> {
     let unavailable = |text: String| refusal(StatusCode::SERVICE_UNAVAILABLE, text);
     match (port, request.uri().path()) {
-        (Port::Peer, JOIN_PATH) => match answer_question(&shared, &caller, request).await {
+        (Port::Peer, JOIN_PATH) => match answer_join_request(&shared, &caller, request).await {
             Ok(reply) => content(PROTOBUF, reply),
             Err((status, reason)) => refusal(status, reason),
         },
-        (Port::Peer, RECOVERY_PATH) => match read_recovery(request, &caller, &shared.trust, &shared.first).await {
-            Ok(request) => {
-                let members = shared.census.lock().members();
-                content(PROTOBUF, shared.desk.answer(request, None, members).await.encode_to_vec())
+        (Port::Peer, RECOVERY_PATH) => {
+            match read_recovery(request, &caller, &shared.trust, &shared.initial_members).await {
+                Ok(request) => {
+                    let members = shared.poll.lock().members();
+                    content(PROTOBUF, shared.recovery_handler.answer(request, None, members).await.encode_to_vec())
+                }
+                Err((status, reason)) => refusal(status, reason),
             }
-            Err((status, reason)) => refusal(status, reason),
-        },
+        }
         (Port::Peer, _) => {
             if let Some(urls) = sender_of(request.headers())
-                && shared.trust.permit(&caller, Claim::Existence(&urls), &shared.first).is_ok()
+                && shared.trust.permit(&caller, Claim::Existence(&urls), &shared.initial_members).is_ok()
             {
-                shared.census.lock().hear_connection(urls);
+                shared.poll.lock().receive_connection(urls);
             }
             unavailable("the member at this address has no data, and waits for a place in its cluster\n".to_owned())
         }
         // A restart would not end the wait.
         (Port::Metrics, "/livez") => refusal(StatusCode::OK, "ok\n"),
         (Port::Metrics, _) => {
-            unavailable(format!("this member has no data, and waits: {}\n", shared.census.lock().reason()))
+            unavailable(format!("this member has no data, and waits: {}\n", shared.poll.lock().reason()))
         }
     }
 }
 
-async fn answer_question(
+async fn answer_join_request(
     shared: &Shared,
     caller: &Caller,
     request: Request<Incoming>,
 ) -> Result<Vec<u8>, (StatusCode, String)> {
-    let (sender, request) = read_join(request, caller, &shared.trust, &shared.first).await?;
+    let (sender, request) = read_join(request, caller, &shared.trust, &shared.initial_members).await?;
 
     // The body may have taken so long that this member has begun meanwhile, and is not empty.
     if *shared.stopped.borrow() {
         return Err((StatusCode::SERVICE_UNAVAILABLE, "the member is starting".to_owned()));
     }
-    Ok(shared.census.lock().hear_question(&sender, request.emptiness).encode_to_vec())
+    Ok(shared.poll.lock().receive_request(&sender, request.emptiness).encode_to_vec())
 }
 
 /// The peer URLs of a running member that connects.

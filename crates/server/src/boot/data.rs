@@ -1,6 +1,6 @@
 //! Opens the store and the log in the data directory, or creates them for a member that bootstraps or joins a cluster.
 
-use super::room::{self, make_room};
+use super::disk_reserve::{self, release_reserve_if_full};
 use crate::auto::{self, Ports};
 use crate::discovery;
 use crate::join;
@@ -17,7 +17,7 @@ use quorate_net::tls::TlsDialer;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{Checkpoint, ConfState, LeaseRecord};
 use quorate_recovery_command::next_series;
-use quorate_recovery_rules::census::{Beginning, FirstStart};
+use quorate_recovery_rules::bootstrap::{FirstStart, InitialData};
 use quorate_server_config::{Config, Finding, InitialClusterState};
 use quorate_store::auth::Act;
 use quorate_store::error::{DiskError, advice};
@@ -34,8 +34,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Runtime;
 
-/// Who waits for another process no longer than this says nothing of it.
-const LOCK_SILENCE: Duration = Duration::from_secs(1);
+/// A member logs a warning once it has waited this long for another process to release a directory.
+const LOCK_WARNING_AFTER: Duration = Duration::from_secs(1);
 
 fn durability(config: &Config) -> Durability {
     if config.unsafe_no_fsync { Durability::Unsynced } else { Durability::Synced }
@@ -62,7 +62,7 @@ fn imported_leases(directories: &DataDirectories) -> Option<Vec<LeaseRecord>> {
     is_first.then(|| read_checkpoint(directories)).flatten().map(|checkpoint| checkpoint.leases)
 }
 
-/// Refuses a store without its log, but for what a first start left that was killed.
+/// Refuses a store without its log, unless a first start that was killed has left it.
 fn ensure_never_ran(directories: &DataDirectories) -> anyhow::Result<()> {
     let Some(checkpoint) = read_checkpoint(directories) else { return Ok(()) };
     ensure!(
@@ -107,7 +107,7 @@ fn verify_auto(config: &Config) -> anyhow::Result<()> {
     if is_newcomer { Ok(()) } else { config.cluster.verify_bootstrap().map_err(Error::msg) }
 }
 
-/// Creates the directories and keeps every other process out of them while the answer lives.
+/// Creates the directories, and locks them until the result is dropped.
 pub(super) fn lock_directories(config: &Config) -> anyhow::Result<Locks> {
     let member = lock(config, &config.directories.member())?;
     Ok(Locks { member, wal: config.directories.wal.as_deref().map(|directory| lock(config, directory)).transpose()? })
@@ -120,10 +120,10 @@ pub(super) fn hold_directories(config: &Config, locks: Locks, metrics: &Metrics)
 
 /// Waits as etcd does until another process lets go of a directory: an old container may outlive the beginning of the new one.
 fn lock(config: &Config, directory: &Path) -> anyhow::Result<File> {
-    let mut is_told = false;
+    let mut has_logged = false;
     lock_directory_while(directory, durability(config), &mut |waited| {
-        if waited >= LOCK_SILENCE && !is_told {
-            is_told = true;
+        if waited >= LOCK_WARNING_AFTER && !has_logged {
+            has_logged = true;
             tracing::warn!(
                 "path" = directory.display().to_string(),
                 "another process uses this directory; waiting for its end. If two members are meant to run here, give each its own \
@@ -189,10 +189,10 @@ pub(super) fn open_data(
             (Some(start), _) => start,
             (None, InitialClusterState::New) => match begin_cluster(&found, runtime, dialer)? {
                 Some(start) => start,
-                None => runtime.block_on(find_place(&found, dialer, ports))?,
+                None => runtime.block_on(bootstrap_or_join(&found, dialer, ports))?,
             },
             (None, InitialClusterState::Existing) => join_cluster(&found, runtime, dialer)?,
-            (None, InitialClusterState::Auto) => runtime.block_on(find_place(&found, dialer, ports))?,
+            (None, InitialClusterState::Auto) => runtime.block_on(bootstrap_or_join(&found, dialer, ports))?,
         };
     } else if !has_store {
         bail!(
@@ -205,7 +205,7 @@ pub(super) fn open_data(
     }
     let imported_leases = imported_leases(&directories);
     // The store writes when it is opened, too.
-    let keeps_spares = make_room(&directories);
+    let keeps_spares = release_reserve_if_full(&directories);
     let store_config = StoreConfig { revlog: REVISION_LOG };
     let initial_members = bootstrap.members.clone();
     let opened = match config.cluster.force_new_cluster {
@@ -258,7 +258,7 @@ pub(super) fn open_data(
     }
     let incarnation = wal.next_incarnation().with_context(in_wal_root)?;
     if !keeps_spares {
-        // The store needs the room more than followers that lag, who get a snapshot then.
+        // The store needs the disk space more than lagging followers need the log. They get a snapshot instead.
         wal.truncate(position.applied_index).with_context(in_wal_root)?;
     }
     let is_superseded = directories.is_superseded();
@@ -278,7 +278,7 @@ pub(super) fn open_data(
 impl Data {
     /// Returns whether the store has the current users and roles. It may not if the log holds a change of them that this member
     /// does not know to be committed or dropped.
-    pub(super) fn rights_are_certain(&self) -> bool {
+    pub(super) fn permissions_are_certain(&self) -> bool {
         !self.storage.recovered.undecided().iter().any(|entry| Act::changes_rights(entry.data.clone()))
     }
 
@@ -297,19 +297,19 @@ impl Data {
 
         // The first checkpoint must not release entries that the backup still lacks.
         let reader = storage.store.reader();
-        let free_bytes = room::free_bytes(&config.directories.wal_directory());
+        let free_bytes = disk_reserve::free_bytes(&config.directories.wal_directory());
         let (from, bytes_max) =
-            quorate_backup_uploader::wanted_log(&reader.backup(), config.backup.hold_bytes, free_bytes);
+            quorate_backup_uploader::log_to_retain(&reader.backup(), config.backup.hold_bytes, free_bytes);
         storage.wal.hold(from, bytes_max)?;
 
-        log_unlike_flag(config, reader.cluster().membership().get(storage.identity.member_id));
+        log_replica_flag_mismatch(config, reader.cluster().membership().get(storage.identity.member_id));
         log_defragmentation(config.operability.bootstrap_defrag_megabytes, &reader.stats());
         Ok(storage)
     }
 }
 
 /// Warns if the cluster's table and `--quorate-replica` disagree. The table counts.
-fn log_unlike_flag(config: &Config, own: Option<&Member>) {
+fn log_replica_flag_mismatch(config: &Config, own: Option<&Member>) {
     if let Some(own) = own.filter(|own| own.is_replica != config.cluster.is_replica) {
         tracing::warn!(
             advice =
@@ -320,7 +320,7 @@ fn log_unlike_flag(config: &Config, own: Option<&Member>) {
     }
 }
 
-/// What `--bootstrap-defrag-threshold-megabytes` comes to: free space is given back by itself.
+/// Logs etcd's line for `--bootstrap-defrag-threshold-megabytes`. The store frees its space without a defragmentation.
 fn log_defragmentation(threshold_megabytes: u64, stats: &StoreStats) {
     if threshold_megabytes > 0 {
         tracing::info!(
@@ -333,13 +333,13 @@ fn log_defragmentation(threshold_megabytes: u64, stats: &StoreStats) {
 }
 
 /// The start of a member that the settings name as one of the first.
-fn as_initial_member(config: &Config, beginning: Beginning) -> (wal::Identity, Bootstrap) {
+fn as_initial_member(config: &Config, initial_data: InitialData) -> (wal::Identity, Bootstrap) {
     let (members, cluster_id) = config.cluster.first_members();
     let own = members.iter().find(|member| member.name == config.cluster.name).expect("only a first member founds");
     let identity = wal::Identity { cluster_id, member_id: own.id };
 
     let mut conf_state = ConfState::default();
-    if beginning == Beginning::Empty {
+    if initial_data == InitialData::Empty {
         conf_state.voters = members.iter().map(|member| member.id).collect();
         conf_state.voters.sort_unstable();
     }
@@ -359,13 +359,13 @@ fn as_added(cluster_id: u64, member_id: u64, members: Vec<Member>) -> (wal::Iden
 /// `--initial-cluster-state=new`. `None`: the backup holds this cluster, so the member waits for `quorate recover`.
 fn begin_cluster(config: &Config, runtime: &Runtime, dialer: &TlsDialer) -> anyhow::Result<Option<Start>> {
     config.cluster.verify_bootstrap().map_err(Error::msg)?;
-    let (identity, _) = as_initial_member(config, Beginning::Empty);
-    let beginning =
+    let (identity, _) = as_initial_member(config, InitialData::Empty);
+    let initial_data =
         runtime.block_on(join::check_new(&config.cluster, dialer, identity.member_id, identity.cluster_id))?;
-    match beginning {
+    match initial_data {
         None => join_cluster(config, runtime, dialer).map(Some),
-        Some(Beginning::Empty) if runtime.block_on(auto::has_lost_its_data(config)) => Ok(None),
-        Some(beginning) => Ok(Some(as_initial_member(config, beginning))),
+        Some(InitialData::Empty) if runtime.block_on(auto::has_lost_its_data(config)) => Ok(None),
+        Some(initial_data) => Ok(Some(as_initial_member(config, initial_data))),
     }
 }
 
@@ -376,7 +376,7 @@ fn join_cluster(config: &Config, runtime: &Runtime, dialer: &TlsDialer) -> anyho
 }
 
 /// `--initial-cluster-state=auto`
-async fn find_place(
+async fn bootstrap_or_join(
     config: &Config,
     dialer: &TlsDialer,
     ports: &dyn Fn() -> anyhow::Result<Ports>,
@@ -392,13 +392,13 @@ async fn find_place(
     }
 
     let (first, cluster_id) = config.cluster.first_members();
-    Ok(match auto::find_place(config, first, cluster_id, ports()?, dialer).await {
-        FirstStart::InitialMember(beginning) => as_initial_member(config, beginning),
+    Ok(match auto::bootstrap_or_join(config, first, cluster_id, ports()?, dialer).await {
+        FirstStart::InitialMember(initial_data) => as_initial_member(config, initial_data),
         FirstStart::Added { cluster_id, member_id, members } => as_added(cluster_id, member_id, members),
     })
 }
 
-/// Leaves this member alone with its data.
+/// Removes all other members from this member's cluster.
 fn force_new_cluster(
     store: &Store,
     wal: &mut Wal,
@@ -436,9 +436,10 @@ fn begin_timeline(
     }
     store.close()?;
 
-    let beginning = timeline::Beginning { backup: Some(next_series(config, None)), ..timeline::Beginning::default() };
+    let timeline_start =
+        timeline::TimelineStart { backup: Some(next_series(config, None)), ..timeline::TimelineStart::default() };
     amend(disk.clone(), STORE, |checkpoint| {
-        timeline::begin(checkpoint, &beginning).expect("the revision is not raised")
+        timeline::begin(checkpoint, &timeline_start).expect("the revision is not raised")
     })?;
     Ok(Store::open(disk, STORE, StoreConfig { revlog: REVISION_LOG }, Bootstrap::default())?)
 }

@@ -14,7 +14,7 @@ use quorate_member::{RunningMember, peer};
 use quorate_net::connection::Traffic;
 use quorate_net::listen::{Claim, Listener, ReusePort, claim_all, client_connections_max, listen_all};
 use quorate_net::tls::{Endpoint, Protocol, TlsAcceptor, TlsDialer};
-use quorate_recovery_command::Desk;
+use quorate_recovery_command::RecoveryHandler;
 use quorate_server_config::Config;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -113,9 +113,18 @@ impl Claims {
     }
 
     /// Opens the ports on which a member without data answers while it waits to join.
-    pub(super) fn while_waiting(config: &Config, tls: &Tls, desk: Arc<Desk>) -> anyhow::Result<auto::Ports> {
+    pub(super) fn while_waiting(
+        config: &Config,
+        tls: &Tls,
+        recovery_handler: Arc<RecoveryHandler>,
+    ) -> anyhow::Result<auto::Ports> {
         let Self { peers, metrics, .. } = Self::each(config, tls)?;
-        Ok(auto::Ports { peers: listen_all(peers)?, metrics: listen_all(metrics)?, trust: tls.trust.clone(), desk })
+        Ok(auto::Ports {
+            peers: listen_all(peers)?,
+            metrics: listen_all(metrics)?,
+            trust: tls.trust.clone(),
+            recovery_handler,
+        })
     }
 
     pub(super) fn listen(self) -> anyhow::Result<Listeners> {
@@ -165,14 +174,14 @@ impl Listeners {
         config: &Config,
         member: &RunningMember,
         server: &Arc<ServerState>,
-        desk: Arc<Desk>,
+        recovery_handler: Arc<RecoveryHandler>,
         readiness: &watch::Receiver<bool>,
         stopped: &watch::Receiver<bool>,
     ) -> Clients {
         let services = peer::Services {
             promotion: promotion(server.gate.clone(), server.loads.unattributed()),
             admission: auto::admission(&config.cluster, member.handle().clone(), member.peers().clone()),
-            recovery: desk.service(member.handle().clone(), member.lag().clone()),
+            recovery: recovery_handler.service(member.handle().clone(), member.lag().clone()),
         };
         for listener in self.peers {
             tracing::info!(address = listener.address.to_string(), "serving peer traffic");
@@ -182,7 +191,7 @@ impl Listeners {
         for listener in self.metrics {
             tracing::info!(address = listener.url(), "serving metrics");
             let server = server.clone();
-            // Probes are answered for as long as the process runs, also when it has parted from its clients.
+            // Health probes are answered for as long as the process runs, even after it has disconnected its clients.
             tokio::spawn(async move {
                 let (_running, never) = watch::channel(false);
                 watching::serve(listener, server, never).await;

@@ -48,8 +48,8 @@ impl Served {
     }
 }
 
-/// Whether the cluster has been told this member's name and addresses. Until then clients wait: a member list without
-/// addresses would leave them with none, and what they ask would fail for want of a first leader.
+/// Whether the cluster has this member's name and addresses. Clients wait until then: a member list without addresses would
+/// leave them without endpoints, and their requests would fail because there is no leader yet.
 fn is_published(reader: &StoreReader, member_id: u64) -> bool {
     reader.cluster().members().iter().any(|member| member.id == member_id && !member.client_ur_ls.is_empty())
 }
@@ -61,15 +61,15 @@ fn missing(reader: &StoreReader, peers: &Transport, own_id: u64) -> String {
     others.map(|member| format!("{}={}", member.name, member.peer_ur_ls.join(","))).collect::<Vec<_>>().join(",")
 }
 
-/// Whether the cluster knows the member as it wants to be known.
+/// Whether the member list has the name and addresses of `publish`.
 fn is_known(reader: &StoreReader, publish: &MemberPublish) -> bool {
     reader.cluster().members().iter().any(|member| {
         member.id == publish.member_id && member.name == publish.name && member.client_ur_ls == publish.client_urls
     })
 }
 
-/// Returns when the cluster knows the member as of now. What it proposed may come to it within a snapshot, and nothing
-/// answers the proposal then.
+/// Returns when a linearizable read shows the published name and addresses. The member's proposal may reach it inside a
+/// snapshot, and then gets no reply.
 async fn until_known(handle: &MemberHandle, publish: &MemberPublish) {
     while !is_known(handle.reader(), publish)
         || handle.read_barrier().await.is_err()
@@ -79,7 +79,7 @@ async fn until_known(handle: &MemberHandle, publish: &MemberPublish) {
     }
 }
 
-/// Tells the cluster this member's name and addresses. It has applied everything that was committed before when this returns.
+/// Publishes this member's name and addresses. When it returns, the member has applied everything that was committed before.
 async fn publish_member(handle: &MemberHandle, publish: &MemberPublish, peers: &Transport) {
     loop {
         let proposed = tokio::select! {
@@ -97,7 +97,7 @@ async fn publish_member(handle: &MemberHandle, publish: &MemberPublish, peers: &
 }
 
 /// Returns when a member that its cluster knows finds no leader for longer than an election takes.
-async fn until_left_alone(handle: &MemberHandle, election: Duration) {
+async fn until_leaderless(handle: &MemberHandle, election: Duration) {
     loop {
         tokio::time::sleep(LEADER_WAIT_ELECTIONS * election).await;
         if handle.status().leader == 0 && is_published(handle.reader(), handle.identity().member_id) {
@@ -106,11 +106,11 @@ async fn until_left_alone(handle: &MemberHandle, election: Duration) {
     }
 }
 
-/// Tells the cluster this member's name and addresses, then everybody that it serves.
+/// Publishes this member's name and addresses, and then starts to serve clients.
 ///
-/// Clients wait until the member has what was committed when it started: a watch from now on would otherwise begin in the
-/// past, at revisions that may be compacted. Without a leader it serves what it has, if `rights_are_certain`: nobody must
-/// read what a quorum has forbidden.
+/// Clients wait until the member has applied what was committed when it started. Otherwise a watch from the current revision
+/// would begin in the past, at revisions that may be compacted. Without a leader, the member serves its local data if
+/// `permissions_are_certain`: no client may read what a quorum has forbidden.
 pub(super) async fn become_ready(
     handle: MemberHandle,
     config: Config,
@@ -118,7 +118,7 @@ pub(super) async fn become_ready(
     greeting: Greeting,
     ready: watch::Sender<bool>,
     peers: Transport,
-    rights_are_certain: bool,
+    permissions_are_certain: bool,
 ) {
     let publish = MemberPublish {
         member_id: handle.identity().member_id,
@@ -126,12 +126,12 @@ pub(super) async fn become_ready(
         client_urls: config.clients.advertise_urls.clone(),
     };
     {
-        let telling = publish_member(&handle, &publish, &peers);
-        tokio::pin!(telling);
+        let publishing = publish_member(&handle, &publish, &peers);
+        tokio::pin!(publishing);
         tokio::select! {
-            () = &mut telling => {}
-            () = until_left_alone(&handle, Duration::from_millis(config.consensus.election_timeout_ms)) => {
-                if rights_are_certain {
+            () = &mut publishing => {}
+            () = until_leaderless(&handle, Duration::from_millis(config.consensus.election_timeout_ms)) => {
+                if permissions_are_certain {
                     tracing::warn!("there is no leader: clients are served what this member has, which may be old");
                     let _ = ready.send(true);
                     notify_ready();
@@ -141,13 +141,13 @@ pub(super) async fn become_ready(
                          before most members run and decide whether that counts"
                     );
                 }
-                telling.await;
+                publishing.await;
             }
         }
     }
     quorate_member::await_imminent_feature_level(&handle, &peers).await;
 
-    // Nobody waits where there are no clients' addresses.
+    // The send fails if the member has no client addresses.
     let _ = ready.send(true);
     let identity = handle.identity();
     tracing::info!(

@@ -4,8 +4,8 @@ use super::machine::{Disk, Zone};
 use quorate_backup::memory_storage::{Fault, MemoryStorage};
 use quorate_backup::{manifest, names};
 use quorate_proto::quoratepb::BackupManifest;
-use quorate_recovery_rules::notice;
-use quorate_recovery_rules::standing::Certainty;
+use quorate_recovery_rules::fence_notice;
+use quorate_recovery_rules::fencing::Certainty;
 use std::collections::BTreeMap;
 
 pub(super) const URL: &str = "/backup";
@@ -45,7 +45,7 @@ impl Destination {
     }
 
     pub(super) fn is_fenced(&self, timeline: u64) -> bool {
-        notice::read(&self.storage, timeline) == Ok(Some(Certainty::Certain))
+        fence_notice::read(&self.storage, timeline) == Ok(Some(Certainty::Certain))
     }
 
     /// Returns whether a timeline has uploaded anything.
@@ -65,8 +65,11 @@ impl Destination {
     pub(super) fn upload(&mut self, zone: Zone, data: &Disk, unix_s: i64, has_ended: bool) {
         let directory = names::directory(&data.series());
         let known = self.series.get(&directory);
-        let is_news = known.is_none_or(|series| has_ended || series.data.log.len() < data.log.len());
-        if !self.can_write(zone) || !is_news || known.is_some_and(|series| !data.log.starts_with(&series.data.log)) {
+        let has_new_entries = known.is_none_or(|series| has_ended || series.data.log.len() < data.log.len());
+        if !self.can_write(zone)
+            || !has_new_entries
+            || known.is_some_and(|series| !data.log.starts_with(&series.data.log))
+        {
             return;
         }
 

@@ -5,7 +5,7 @@ use super::destination::Access;
 use super::machine::{Machine, Zone};
 use super::serving::set_series;
 use quorate_proto::quoratepb::BackupSeries;
-use quorate_recovery_rules::notice;
+use quorate_recovery_rules::fence_notice;
 
 const ZONES: [Zone; 3] = [Zone::First, Zone::Second, Zone::Staging];
 
@@ -27,7 +27,7 @@ impl World {
             }
             3 => self.change(&victims, "disk snapshots", |machine| machine.snapshot = machine.disk.clone()),
             4 => {
-                self.checker.forget_debts();
+                self.checker.clear_pending_fences();
                 self.change(&victims, "", |machine| machine.disk = machine.snapshot.clone().or(machine.disk.take()));
                 victims.iter().for_each(|&index| self.restart(index));
                 "rolled back"
@@ -38,7 +38,7 @@ impl World {
             8 => return self.clone_for_staging(),
             _ => return self.run_recover(),
         };
-        self.note(format!("{what}: {labels}"));
+        self.trace_event(format!("{what}: {labels}"));
     }
 
     /// Draws a site, most of the first one, or any machine of the two.
@@ -58,14 +58,14 @@ impl World {
 
     fn toggle_link(&mut self) {
         self.is_linked = !self.is_linked;
-        self.note(format!("linked: {}", self.is_linked));
+        self.trace_event(format!("linked: {}", self.is_linked));
     }
 
     fn change_access(&mut self) {
         let zone = *self.random.pick(&ZONES);
         let access = *self.random.pick(&[Access::Full, Access::Full, Access::ReadOnly, Access::None]);
         self.destination.access[zone as usize] = access;
-        self.note(format!("access of {zone:?}: {access:?}"));
+        self.trace_event(format!("access of {zone:?}: {access:?}"));
     }
 
     /// `ctl backup stop` or `start`, at a serving member outside staging.
@@ -73,17 +73,17 @@ impl World {
         let serving = (0..5).find_map(|index| Some((index, self.machines[index].serving()?.clone())));
         let Some((index, mut data)) = serving else { return };
         let (zone, series) = (self.machines[index].zone, data.series());
-        self.checker.forget_debts();
+        self.checker.clear_pending_fences();
 
         if series.run != 0 {
             self.destination.upload(zone, &data, self.now_s, true);
             set_series(&mut data, BackupSeries { run: 0, ..series });
         } else if self.destination.can_write(zone) {
-            notice::withdraw(self.destination.open(zone).expect("it can write"), data.timeline().id)
+            fence_notice::withdraw(self.destination.open(zone).expect("it can write"), data.timeline().id)
                 .expect("it can write");
             self.start_backup(&mut data, series.flag_url);
         }
-        self.note(format!("backup runs: {}", data.series().run != 0));
+        self.trace_event(format!("backup runs: {}", data.series().run != 0));
         self.machines[index].disk = Some(data);
     }
 
@@ -96,10 +96,10 @@ impl World {
             (machine.disk, machine.kept, machine.process) = (None, None, None);
         }
 
-        self.note(format!("staging is made of m{}, with data: {}", source + 1, disk.is_some()));
+        self.trace_event(format!("staging is made of m{}, with data: {}", source + 1, disk.is_some()));
         self.machines[5 + source].disk = disk;
         self.restart(5 + source);
-        self.pass(2);
+        self.advance(2);
         self.run_recover_on(5 + source);
     }
 }

@@ -3,10 +3,10 @@
 use super::destination::URL;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{BackupSeries, Checkpoint, Holding, LogEntry, Succession, Timeline};
-use quorate_recovery_rules::census::Census;
+use quorate_recovery_rules::bootstrap::BootstrapPoll;
 use quorate_recovery_rules::compare::sample;
-use quorate_recovery_rules::notice::Lookout;
-use quorate_recovery_rules::standing::{Evidence, Situation, Verdict, decide};
+use quorate_recovery_rules::fence_notice::FenceWatcher;
+use quorate_recovery_rules::fencing::{Evidence, FencingDecision, LocalState, decide};
 use std::collections::BTreeSet;
 
 /// The id that the first members' configuration gives.
@@ -78,7 +78,7 @@ impl Disk {
 }
 
 pub(super) struct Process {
-    pub(super) verdict: Verdict,
+    pub(super) decision: FencingDecision,
     /// Whether it was a notice that made it wait, and not a peer.
     pub(super) waits_for_notice: bool,
     pub(super) has_leader: bool,
@@ -86,9 +86,9 @@ pub(super) struct Process {
     pub(super) led_s: Option<i64>,
     /// The names of the peers that have accepted it.
     pub(super) met: BTreeSet<String>,
-    /// Its watch on the destination, and the run of the backup for which it was made.
-    pub(super) lookout: Option<(u64, Lookout)>,
-    pub(super) census: Census,
+    /// The id of the backup series, and the fence watcher that was made for it.
+    pub(super) watcher: Option<(u64, FenceWatcher)>,
+    pub(super) poll: BootstrapPoll,
 }
 
 pub(super) struct Machine {
@@ -128,27 +128,29 @@ impl Machine {
     }
 
     pub(super) fn start(&mut self, knows_replicas: bool) {
-        let mut census = Census::new(self.member.clone(), (1..=3).map(configured).collect(), CLUSTER_ID);
+        let mut poll = BootstrapPoll::new(self.member.clone(), (1..=3).map(configured).collect(), CLUSTER_ID);
         if knows_replicas && self.zone != Zone::Staging {
-            census.learn((4..=5).map(configured));
+            poll.add_peers((4..=5).map(configured));
         }
 
         let is_marked = self.disk.as_ref().is_some_and(|disk| disk.is_marked);
-        let verdict = if is_marked { decide(Evidence::Marker, Situation::default()) } else { Verdict::Serve };
+        let decision = if is_marked { decide(Evidence::Marker, LocalState::default()) } else { FencingDecision::Serve };
         self.process = Some(Process {
-            verdict,
+            decision,
             waits_for_notice: false,
             has_leader: false,
             led_s: None,
             met: BTreeSet::new(),
-            lookout: None,
-            census,
+            watcher: None,
+            poll,
         });
     }
 
     /// Returns its data, if it runs and may serve.
     pub(super) fn active(&self) -> Option<&Disk> {
-        self.disk.as_ref().filter(|_| self.process.as_ref().is_some_and(|process| process.verdict < Verdict::Wait))
+        self.disk
+            .as_ref()
+            .filter(|_| self.process.as_ref().is_some_and(|process| process.decision < FencingDecision::Wait))
     }
 
     /// Returns its data, if it has a leader.

@@ -1,30 +1,30 @@
 //! Runs `quorate recover` step by step, as the command does, and kills it between any two steps.
 
-use super::check::Witness;
+use super::check::Reachability;
 use super::destination::URL;
 use super::machine::{CLUSTER_ID, Disk, Zone, configured};
 use super::{Plant, World};
-use quorate_backup::catalog::survey;
+use quorate_backup::catalog::list_all;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{Destination, Holding, Inquiry, RecoveryPlan, RecoveryReply, RecoverySource};
 use quorate_recovery_rules::compare::sample_indexes;
-use quorate_recovery_rules::course::{Course, choose, ensure_lost};
-use quorate_recovery_rules::inquiry::{Inquest, visit};
+use quorate_recovery_rules::fencing::FencingDecision;
+use quorate_recovery_rules::flags::RecoveryFlags;
+use quorate_recovery_rules::liveness::{LivenessProbe, probe_destination};
+use quorate_recovery_rules::member_report::{MemberReport, foreign_members, unregistered_members};
 use quorate_recovery_rules::plan::{self, Candidate, Plan};
+use quorate_recovery_rules::preconditions::{RecoveryAction, choose_action, ensure_quorum_lost};
 use quorate_recovery_rules::refusal::Refusal;
-use quorate_recovery_rules::request::Request;
-use quorate_recovery_rules::standing::Verdict;
-use quorate_recovery_rules::survey::{Seen, placeless, strangers};
 use quorate_recovery_rules::votes;
 use quorate_store::meta::timeline::{NextSeries, begin};
 
 /// Why a run of the command ends early.
-enum End {
+enum Abort {
     Refused(Refusal),
     Killed,
 }
 
-impl From<Refusal> for End {
+impl From<Refusal> for Abort {
     fn from(refusal: Refusal) -> Self {
         Self::Refused(refusal)
     }
@@ -41,94 +41,96 @@ impl World {
         if self.machines[index].process.is_none() {
             return;
         }
-        let silent = self.survey(index, &[]).into_iter().filter(|member| member.answer.is_err());
+        let silent = self.collect_reports(index, &[]).into_iter().filter(|member| member.answer.is_err());
         let is_drill = self.machines[index].zone == Zone::Staging && self.random.coin();
-        let mut request = Request {
+        let mut flags = RecoveryFlags {
             lost: silent.map(|member| member.member.name).collect(),
             is_drill,
             is_undo: !is_drill && self.random.permille(200),
-            ..Request::default()
+            ..RecoveryFlags::default()
         };
 
         for _ in 0..3 {
-            self.note(format!("recover on {}: {request:?}", self.machines[index].label()));
-            let refusal = match self.recover(index, &request) {
+            self.trace_event(format!("recover on {}: {flags:?}", self.machines[index].label()));
+            let refusal = match self.recover(index, &flags) {
                 Ok(()) => return,
-                Err(End::Killed) => return self.counts.killed += 1,
-                Err(End::Refused(refusal)) => refusal,
+                Err(Abort::Killed) => return self.counts.killed += 1,
+                Err(Abort::Refused(refusal)) => refusal,
             };
 
-            self.note(refusal.to_string());
+            self.trace_event(refusal.to_string());
             self.counts.refused_for_life += u64::from(matches!(refusal, Refusal::ServesElsewhere { .. }));
             self.counts.refused_for_divergence += u64::from(matches!(refusal, Refusal::Diverged { .. }));
             match refusal {
-                Refusal::Diverged { one, other, .. } => {
-                    request.from = Some(if self.random.coin() { one } else { other })
-                }
-                Refusal::UnseenBackup { name, .. } => request.from = Some(name),
-                Refusal::NotFenced { id, .. } | Refusal::DrillOnServing { id, .. } => request.fenced.push(id),
-                Refusal::ServesElsewhere { id, .. } if self.random.permille(100) => request.fenced.push(id),
+                Refusal::Diverged { one, other, .. } => flags.from = Some(if self.random.coin() { one } else { other }),
+                Refusal::UnseenBackup { name, .. } => flags.from = Some(name),
+                Refusal::NotFenced { id, .. } | Refusal::DrillOnServing { id, .. } => flags.fenced.push(id),
+                Refusal::ServesElsewhere { id, .. } if self.random.permille(100) => flags.fenced.push(id),
                 _ => return,
             }
         }
     }
 
-    fn may_be_killed(&mut self) -> Result<(), End> {
-        if self.random.permille(50) { Err(End::Killed) } else { Ok(()) }
+    fn may_be_killed(&mut self) -> Result<(), Abort> {
+        if self.random.permille(50) { Err(Abort::Killed) } else { Ok(()) }
     }
 
-    fn recover(&mut self, index: usize, request: &Request) -> Result<(), End> {
-        let first = self.survey(index, &[]);
-        if let Course::Gather(serving) = choose(&request.without_lost(first.clone()), request)? {
-            return self.gather(index, request, serving.name());
+    fn recover(&mut self, index: usize, flags: &RecoveryFlags) -> Result<(), Abort> {
+        let first = self.collect_reports(index, &[]);
+        if let RecoveryAction::JoinRemaining(serving) = choose_action(&flags.without_lost(first.clone()), flags)? {
+            return self.join_remaining(index, flags, serving.name());
         }
-        ensure_lost(&first, request)?;
+        ensure_quorum_lost(&first, flags)?;
 
         let newest = self.destination.series.values().next_back().map(|series| series.data.holding(&[]));
-        let indexes = sample_indexes(first.iter().filter_map(Seen::holding).chain(&newest));
-        let seen = request.without_lost(self.survey(index, &indexes));
-        let plan = match request.is_undo {
-            true => plan::undo(&seen, request, self.inspect_kept(index, &seen)),
-            false => plan::recovery(&seen, request, self.inspect_backup(index, &seen, &indexes)),
+        let indexes = sample_indexes(first.iter().filter_map(MemberReport::holding).chain(&newest));
+        let reports = flags.without_lost(self.collect_reports(index, &indexes));
+        let plan = match flags.is_undo {
+            true => plan::undo(&reports, flags, self.inspect_kept(index, &reports)),
+            false => plan::recovery(&reports, flags, self.inspect_backup(index, &reports, &indexes)),
         }?;
         let data = self.data_of(index, &plan.chosen);
-        self.check_plan(index, request, &plan);
+        self.check_plan(index, flags, &plan);
         self.may_be_killed()?;
 
-        let visitor = self.find(index, plan.visitor().name()).expect("it has answered");
-        let claim = Inquiry { claim: self.random.bits().max(1), ..plan.inquiry.clone() };
-        let mut inquest = Inquest::new(&seen, request, &claim, self.visit(visitor, &plan.inquiry));
-        if inquest.wait_ms() > 0 {
-            inquest = Inquest::new(&seen, request, &claim, self.visit(visitor, &claim));
+        let prober = self.find(index, plan.prober().name()).expect("it has answered");
+        let claim = Inquiry { claim: self.random.bits().max(1), ..plan.probe_request.clone() };
+        let mut probe =
+            LivenessProbe::new(&reports, flags, &claim, self.probe_destinations(prober, &plan.probe_request));
+        if probe.wait_ms() > 0 {
+            probe = LivenessProbe::new(&reports, flags, &claim, self.probe_destinations(prober, &claim));
         }
-        let mut witness =
-            Witness::new(self, visitor, seen.iter().filter_map(Seen::reply).any(|reply| !reply.backup_url.is_empty()));
-        for _ in 0..inquest.wait_ms() / 1_000 {
-            self.pass(1);
-            witness.watch(self);
+        let mut reachability = Reachability::new(
+            self,
+            prober,
+            reports.iter().filter_map(MemberReport::reply).any(|reply| !reply.backup_url.is_empty()),
+        );
+        for _ in 0..probe.wait_ms() / 1_000 {
+            self.advance(1);
+            reachability.watch(self);
         }
         self.may_be_killed()?;
 
-        ensure_lost(&self.survey(index, &[]), request)?;
+        ensure_quorum_lost(&self.collect_reports(index, &[]), flags)?;
         if self.plant != Some(Plant::IgnoreAnswers) {
-            inquest.judge(&self.visit(visitor, &plan.inquiry))?;
+            probe.ensure_silent(&self.probe_destinations(prober, &plan.probe_request))?;
         }
 
         let builder = self.find(index, plan.chosen.member.name()).expect("it has answered");
-        let built = self.build(builder, data, &plan, plan.order_after(&inquest));
-        self.check_beginning(builder, request, &seen, &witness, &built);
+        let built = self.build(builder, data, &plan, plan.instructions_after(&probe));
+        self.check_beginning(builder, flags, &reports, &reachability, &built);
         self.switch(builder, Some(built));
-        self.pass(1);
-        self.name_heir(builder);
+        self.advance(1);
+        self.record_successor(builder);
         self.may_be_killed()?;
-        self.gather(index, request, plan.chosen.member.name())
+        self.join_remaining(index, flags, plan.chosen.member.name())
     }
 
-    fn survey(&self, index: usize, indexes: &[u64]) -> Vec<Seen> {
+    fn collect_reports(&self, index: usize, indexes: &[u64]) -> Vec<MemberReport> {
         let count = if self.machines[index].zone == Zone::Staging { 3 } else { 5 };
         let ask = |member: Member| {
             let answer = self.find(index, &member.name).map(|asked| self.describe(asked, indexes));
-            Seen { member, answer: answer.ok_or_else(|| "no answer".to_owned()) }
+            MemberReport { member, answer: answer.ok_or_else(|| "no answer".to_owned()) }
         };
         (1..=count).map(configured).map(ask).collect()
     }
@@ -136,7 +138,8 @@ impl World {
     fn describe(&self, index: usize, indexes: &[u64]) -> RecoveryReply {
         let machine = &self.machines[index];
         let (disk, process) = (machine.disk.as_ref(), machine.process.as_ref().expect("it runs"));
-        let (series, is_superseded) = (disk.map(Disk::series).unwrap_or_default(), process.verdict >= Verdict::Wait);
+        let (series, is_superseded) =
+            (disk.map(Disk::series).unwrap_or_default(), process.decision >= FencingDecision::Wait);
         let holding = |disk: &Disk| Holding {
             is_doubtful: is_superseded,
             confirmed_unix_s: process.led_s.filter(|_| machine.member.is_replica).unwrap_or(0),
@@ -169,30 +172,30 @@ impl World {
     fn inspect_backup<'a>(
         &self,
         index: usize,
-        seen: &'a [Seen],
+        reports: &'a [MemberReport],
         indexes: &[u64],
     ) -> Result<Option<Candidate<'a>>, String> {
-        if seen.iter().filter_map(Seen::reply).all(|reply| reply.backup_url.is_empty()) {
+        if reports.iter().filter_map(MemberReport::reply).all(|reply| reply.backup_url.is_empty()) {
             return Ok(None);
         }
 
-        let can_read = |member: &&Seen| {
+        let can_read = |member: &&MemberReport| {
             self.find(index, member.name()).is_some_and(|at| self.destination.open(self.machines[at].zone).is_some())
         };
-        let found = seen.iter().find(can_read).zip(self.destination.series.values().next_back());
+        let found = reports.iter().find(can_read).zip(self.destination.series.values().next_back());
         let (member, series) = found.ok_or("the backup cannot be used")?;
         let holding = Holding { unix_s: series.unix_s, is_doubtful: series.has_ended, ..series.data.holding(indexes) };
         let source = RecoverySource { destination: URL.to_owned(), ..RecoverySource::default() };
         Ok(Some(Candidate { member, source: Some(source), holding: self.planted(holding) }))
     }
 
-    fn inspect_kept<'a>(&self, index: usize, seen: &'a [Seen]) -> Vec<Candidate<'a>> {
+    fn inspect_kept<'a>(&self, index: usize, reports: &'a [MemberReport]) -> Vec<Candidate<'a>> {
         let source = RecoverySource { is_kept: true, ..RecoverySource::default() };
-        let kept = |member: &'a Seen| {
+        let kept = |member: &'a MemberReport| {
             let holding = self.machines[self.find(index, member.name())?].kept.as_ref()?.holding(&[]);
             Some(Candidate { member, source: Some(source.clone()), holding })
         };
-        seen.iter().filter_map(kept).collect()
+        reports.iter().filter_map(kept).collect()
     }
 
     pub(super) fn data_of(&self, index: usize, candidate: &Candidate<'_>) -> Disk {
@@ -205,31 +208,36 @@ impl World {
         data.expect("it was described").clone()
     }
 
-    fn visit(&self, visitor: usize, inquiry: &Inquiry) -> Vec<Destination> {
-        let at = |url: &String| match self.destination.open(self.machines[visitor].zone) {
-            Some(storage) => visit(storage, url, inquiry, &|manifest| manifest.cluster_id == CLUSTER_ID),
+    fn probe_destinations(&self, prober: usize, probe_request: &Inquiry) -> Vec<Destination> {
+        let at = |url: &String| match self.destination.open(self.machines[prober].zone) {
+            Some(storage) => {
+                probe_destination(storage, url, probe_request, &|manifest| manifest.cluster_id == CLUSTER_ID)
+            }
             None => Destination { url: url.clone(), read_failure: "no route".to_owned(), ..Destination::default() },
         };
-        inquiry.urls.iter().map(at).collect()
+        probe_request.urls.iter().map(at).collect()
     }
 
-    fn build(&mut self, builder: usize, mut data: Disk, plan: &Plan<'_>, mut order: RecoveryPlan) -> Disk {
+    fn build(&mut self, builder: usize, mut data: Disk, plan: &Plan<'_>, mut instructions: RecoveryPlan) -> Disk {
         let machine = &self.machines[builder];
-        let cluster_id = if order.is_drill { self.random.bits() } else { data.cluster_id };
-        order.is_drill &= self.plant != Some(Plant::RealDrill);
-        order.notices.iter_mut().for_each(|notice| notice.is_certain |= self.plant == Some(Plant::CertainNotices));
+        let cluster_id = if instructions.is_drill { self.random.bits() } else { data.cluster_id };
+        instructions.is_drill &= self.plant != Some(Plant::RealDrill);
+        instructions
+            .notices
+            .iter_mut()
+            .for_each(|notice| notice.is_certain |= self.plant == Some(Plant::CertainNotices));
 
-        let known = self.destination.open(machine.zone).and_then(|storage| survey(storage).ok()).unwrap_or_default();
+        let known = self.destination.open(machine.zone).and_then(|storage| list_all(storage).ok()).unwrap_or_default();
         let url = plan.chosen.is_backup().then(|| URL.to_owned());
         let next =
             NextSeries { run: self.random.bits().max(1), unix_s: self.now_s, url, flag_url: machine.flag_url.clone() };
-        let mut beginning = plan::beginning(&order, &known, next);
-        beginning.loss.iter_mut().filter(|_| self.plant == Some(Plant::NoClock)).for_each(|loss| loss.unix_s = 0);
-        begin(&mut data.state, &beginning).expect("the revision is small");
+        let mut timeline_start = plan::timeline_start(&instructions, &known, next);
+        timeline_start.loss.iter_mut().filter(|_| self.plant == Some(Plant::NoClock)).for_each(|loss| loss.unix_s = 0);
+        begin(&mut data.state, &timeline_start).expect("the revision is small");
 
         let own = Member { id: self.random.bits(), is_replica: false, ..machine.member.clone() };
         let (member_id, term) = (own.id, data.timeline().first_term);
-        let invited = order.invited.iter().map(|member| votes::placeholder(member, self.random.bits()));
+        let invited = instructions.invited.iter().map(|member| votes::placeholder(member, self.random.bits()));
         data.state.members = invited.chain([own]).collect();
         Disk { cluster_id, member_id, term, is_marked: false, ..data }
     }
@@ -241,22 +249,22 @@ impl World {
         self.restart(index);
     }
 
-    fn gather(&mut self, index: usize, request: &Request, serving: &str) -> Result<(), End> {
-        let seen = request.without_lost(self.survey(index, &[]));
-        let Some(serving) = seen.iter().find(|member| member.name() == serving && member.has_leader()) else {
+    fn join_remaining(&mut self, index: usize, flags: &RecoveryFlags, serving: &str) -> Result<(), Abort> {
+        let reports = flags.without_lost(self.collect_reports(index, &[]));
+        let Some(serving) = reports.iter().find(|member| member.name() == serving && member.has_leader()) else {
             return Ok(());
         };
 
-        let invited = votes::invited(placeless(&seen, serving), &votes::after_joining(&seen, serving));
-        let places = Vec::from_iter(invited.iter().map(|member| votes::placeholder(member, self.random.bits())));
+        let invited = votes::invited(unregistered_members(&reports, serving), &votes::after_joining(&reports, serving));
+        let placeholders = Vec::from_iter(invited.iter().map(|member| votes::placeholder(member, self.random.bits())));
         let same = |disk: &&mut Disk| disk.timeline().id == serving.timeline().id;
         for disk in self.machines.iter_mut().filter_map(|machine| machine.disk.as_mut()).filter(same) {
-            disk.state.members.extend(places.iter().cloned());
+            disk.state.members.extend(placeholders.iter().cloned());
         }
 
-        for stranger in strangers(&seen, serving) {
+        for foreign in foreign_members(&reports, serving) {
             self.may_be_killed()?;
-            self.switch(self.find(index, stranger.name()).expect("it has answered"), None);
+            self.switch(self.find(index, foreign.name()).expect("it has answered"), None);
         }
         Ok(())
     }

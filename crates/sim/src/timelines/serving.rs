@@ -4,14 +4,14 @@ use super::machine::Disk;
 use super::{Plant, START_S, World};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{BackupSeries, BackupState, LogEntry};
-use quorate_recovery_rules::notice::{self, Lookout};
-use quorate_recovery_rules::standing::{Certainty, Evidence, Situation, Verdict, decide, report_to_peer};
+use quorate_recovery_rules::fence_notice::{self, FenceWatcher};
+use quorate_recovery_rules::fencing::{Certainty, Evidence, FencingDecision, LocalState, decide, report_to_peer};
 use quorate_store::meta::backup::successor;
 use quorate_store::meta::members::share_url;
 
 impl World {
     /// Each member connects to the addresses in its table.
-    pub(super) fn greet_peers(&mut self) {
+    pub(super) fn connect_peers(&mut self) {
         for index in 0..self.machines.len() {
             let Some(own) = self.machines[index].active() else { continue };
             let (timeline, cluster_id) = (own.timeline().id, own.cluster_id);
@@ -24,15 +24,15 @@ impl World {
                 let (name, its) = (machine.member.name.clone(), disk.timeline().id);
                 let report = report_to_peer(
                     its,
-                    machine.process.as_ref().expect("it runs").verdict,
+                    machine.process.as_ref().expect("it runs").decision,
                     &disk.succession(),
                     timeline,
                 );
 
                 let met = &mut self.machines[index].process.as_mut().expect("it runs").met;
-                let situation = Situation { is_starting: !met.contains(&name), ..Situation::default() };
+                let local_state = LocalState { is_starting: !met.contains(&name), ..LocalState::default() };
                 match report {
-                    Some(certainty) => self.follow(index, decide(Evidence::Peer(certainty), situation)),
+                    Some(certainty) => self.apply_decision(index, decide(Evidence::Peer(certainty), local_state)),
                     None if its == timeline => drop(met.insert(name)),
                     None => {}
                 }
@@ -40,56 +40,56 @@ impl World {
         }
     }
 
-    /// Each member whose backup runs looks at the destination.
-    pub(super) fn look_out(&mut self) {
+    /// Each member whose backup runs polls the destination.
+    pub(super) fn poll_fence_watchers(&mut self) {
         for index in 0..self.machines.len() {
             let machine = &mut self.machines[index];
             let (Some(disk), Some(process)) = (&machine.disk, &mut machine.process) else { continue };
             let (run, timeline, storage) = (disk.series().run, disk.timeline().id, self.destination.open(machine.zone));
-            if run == 0 || timeline == 0 || process.verdict == Verdict::Fence {
+            if run == 0 || timeline == 0 || process.decision == FencingDecision::Fence {
                 continue;
             }
 
-            if process.verdict == Verdict::Wait {
+            if process.decision == FencingDecision::Wait {
                 let notice =
-                    storage.filter(|_| process.waits_for_notice).map(|storage| notice::read(storage, timeline));
+                    storage.filter(|_| process.waits_for_notice).map(|storage| fence_notice::read(storage, timeline));
                 if notice.is_some_and(|notice| notice != Ok(Some(Certainty::Unconfirmed))) {
                     self.restart(index);
                 }
                 continue;
             }
 
-            if process.lookout.as_ref().is_none_or(|(of, _)| *of != run) {
+            if process.watcher.as_ref().is_none_or(|(of, _)| *of != run) {
                 // A process that has not reached the destination at its first attempt is past its start, too.
-                let is_starting = process.lookout.is_none() && process.led_s.is_none() && storage.is_some();
+                let is_starting = process.watcher.is_none() && process.led_s.is_none() && storage.is_some();
                 let forgets = self.plant == Some(Plant::ForgetNotices) && process.led_s.is_none();
-                let owed = if forgets { Vec::new() } else { disk.succession().notices };
-                process.lookout = Some((run, Lookout::new(owed, is_starting)));
+                let pending = if forgets { Vec::new() } else { disk.succession().notices };
+                process.watcher = Some((run, FenceWatcher::new(pending, is_starting)));
             }
-            if let (Some(storage), Some((_, lookout))) = (storage, &mut process.lookout) {
+            if let (Some(storage), Some((_, watcher))) = (storage, &mut process.watcher) {
                 let now_ms = (self.now_s - START_S).unsigned_abs() * 1_000;
-                let verdict = lookout.look(now_ms, timeline, process.has_leader, storage);
-                process.waits_for_notice = verdict == Verdict::Wait;
-                if verdict == Verdict::Refuse {
-                    self.checker.forgive(timeline);
+                let decision = watcher.poll(now_ms, timeline, process.has_leader, storage);
+                process.waits_for_notice = decision == FencingDecision::Wait;
+                if decision == FencingDecision::RejectRecovery {
+                    self.checker.excuse_from_fence(timeline);
                 }
-                self.follow(index, verdict);
+                self.apply_decision(index, decision);
             }
         }
     }
 
-    fn follow(&mut self, index: usize, verdict: Verdict) {
+    fn apply_decision(&mut self, index: usize, decision: FencingDecision) {
         let machine = &mut self.machines[index];
         let process = machine.process.as_mut().expect("it runs");
-        if verdict < Verdict::Wait || verdict <= process.verdict {
+        if decision < FencingDecision::Wait || decision <= process.decision {
             return;
         }
 
-        (process.verdict, process.has_leader) = (verdict, false);
-        machine.disk.as_mut().expect("it has data").is_marked |= verdict == Verdict::Fence;
-        self.counts.fenced += u64::from(verdict == Verdict::Fence);
-        self.note(format!("{}: {verdict:?}", self.machines[index].label()));
-        self.check_stop(index, verdict);
+        (process.decision, process.has_leader) = (decision, false);
+        machine.disk.as_mut().expect("it has data").is_marked |= decision == FencingDecision::Fence;
+        self.counts.fenced += u64::from(decision == FencingDecision::Fence);
+        self.trace_event(format!("{}: {decision:?}", self.machines[index].label()));
+        self.check_stop(index, decision);
     }
 
     /// Lets every quorum make one step.
@@ -158,18 +158,18 @@ impl World {
         }
     }
 
-    /// Gives a place to the machines without data that the leader reaches, and returns them.
+    /// Adds the machines without data that the leader reaches, and returns them.
     fn admit(&mut self, leader: usize, data: &mut Disk) -> Vec<usize> {
         let mut admitted = Vec::new();
         for index in 0..self.machines.len() {
             let own = &self.machines[index].member;
-            let place = data.state.members.iter().find(|member| share_url(member, own));
-            let is_displaced = place.is_none() && data.succession().displaced.contains(&own.name);
+            let listed_member = data.state.members.iter().find(|member| share_url(member, own));
+            let is_displaced = listed_member.is_none() && data.succession().displaced.contains(&own.name);
             if self.machines[index].disk.is_some() || !self.reaches(leader, index) || is_displaced {
                 continue;
             }
 
-            let is_replica = place.unwrap_or(own).is_replica;
+            let is_replica = listed_member.unwrap_or(own).is_replica;
             let member = Member { id: self.random.bits(), is_replica, is_learner: is_replica, ..own.clone() };
             self.machines[index].disk = Some(Disk { member_id: member.id, ..Disk::default() });
             data.state.members.retain(|listed| !share_url(listed, &member));

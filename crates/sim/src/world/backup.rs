@@ -8,13 +8,14 @@ use crate::history::Violation;
 use crate::plant::Plant;
 use crate::random::Random;
 use quorate_backup::base;
-use quorate_backup::catalog::{Run, survey};
-use quorate_backup::choice::{Selector, Target};
+use quorate_backup::catalog::{StoredSeries, list_all};
+use quorate_backup::chunk::ChunkEncoder;
 use quorate_backup::memory_storage::{Fault, MemoryStorage};
-use quorate_backup::piece::Press;
-use quorate_backup::restore::{ReadError, Source};
-use quorate_backup::ship::{Member, Now, Shipper};
+use quorate_backup::restore::{BackupReader, ReadError};
+use quorate_backup::restore_plan::Selector;
 use quorate_backup::storage::ObjectStorage;
+use quorate_backup::target::Target;
+use quorate_backup::upload::{LocalMember, SeriesWorker, TickInput};
 use quorate_consensus::api::Input;
 use quorate_consensus::wal::LogReader;
 use quorate_proto::quoratepb::command::Operation;
@@ -27,9 +28,10 @@ use rand::rngs::StdRng;
 use std::sync::Arc;
 
 const NAME: &str = "backup";
-/// Uploads come every few seconds, and a run lasts few: so many ms pass for the backup in one of the run.
-const LAPSE: u64 = 100;
-/// What a member holds of its log for the backup.
+/// The backup's clock runs this many times as fast as the simulation's, because uploads are seconds apart and a run lasts only
+/// seconds.
+const TIME_SCALE: u64 = 100;
+/// The most bytes of log that a member retains for the backup.
 const HELD_BYTES_MAX: u64 = 1 << 20;
 /// In half of the runs, an object is removed or cut once in so many ticks of a member.
 const TAMPERING_TICKS: u64 = 300;
@@ -41,7 +43,7 @@ const REVLOG: RevLogConfig = RevLogConfig { segment_bytes: 16 << 10, buffer_byte
 pub(super) struct Backups {
     storage: MemoryStorage,
     random: Random,
-    run: u64,
+    series_id: u64,
     /// Whether objects were removed or cut behind the members' backs.
     is_tampered_with: bool,
 }
@@ -49,7 +51,7 @@ pub(super) struct Backups {
 impl Backups {
     pub(super) fn new(seed: u64) -> Self {
         let random = Random::new(seed ^ 0x6261_636b_0000_0000);
-        Self { storage: MemoryStorage::default(), random, run: seed + 1, is_tampered_with: false }
+        Self { storage: MemoryStorage::default(), random, series_id: seed + 1, is_tampered_with: false }
     }
 
     fn tamper(&mut self) {
@@ -73,12 +75,12 @@ fn command(operation: Operation) -> Input {
 }
 
 impl World {
-    /// Gives a member's shipper its turn. Runs on each tick.
-    pub(super) fn tend_backup(&mut self, member: usize) {
+    /// Runs one tick of a member's backup worker.
+    pub(super) fn tick_backup(&mut self, member: usize) {
         if !self.options.backup || !self.process(member).apply_loop.is_at_rest() {
             return;
         }
-        let unix_s = (self.now_us * LAPSE / 1_000_000) as i64;
+        let unix_s = (self.now_us * TIME_SCALE / 1_000_000) as i64;
         let is_failing = self.phase == Phase::Chaos;
         let fault = match self.backups.random.below(6) {
             0 if is_failing => Fault::Refused,
@@ -86,17 +88,17 @@ impl World {
             _ => Fault::None,
         };
         self.backups.storage.fail(fault);
-        if is_failing && self.backups.run % 2 == 1 && self.backups.random.below(TAMPERING_TICKS) == 0 {
+        if is_failing && self.backups.series_id % 2 == 1 && self.backups.random.below(TAMPERING_TICKS) == 0 {
             self.backups.tamper();
         }
         let storage = self.backups.storage.clone();
-        let ms = self.machines[member].clock_ms(self.now_us) * LAPSE;
-        let ships_all = self.options.plant == Some(Plant::UploadUncommitted);
+        let ms = self.machines[member].clock_ms(self.now_us) * TIME_SCALE;
+        let uploads_uncommitted = self.options.plant == Some(Plant::UploadUncommitted);
         let process = self.process(member);
         let mut view = process.reader.backup();
         let leads = process.status.leader == member as u64 + 1;
         if leads && view.state.series.is_none() {
-            let series = BackupSeries { run: self.backups.run, url: "sim".to_owned(), ..BackupSeries::default() };
+            let series = BackupSeries { run: self.backups.series_id, url: "sim".to_owned(), ..BackupSeries::default() };
             return self.tell(member, command(Operation::BackupSeries(Box::new(series))));
         }
         if leads && process.reader.revision() > process.reader.times().marked_revision() {
@@ -105,19 +107,19 @@ impl World {
         let (seed, Some((series, _))) = (self.backups.random.below(u64::MAX), view.running()) else { return };
         let series = series.clone();
         let process = self.process(member);
-        if ships_all {
+        if uploads_uncommitted {
             view.applied.index = process.node.status().last_index;
         }
-        let shipper = process.shipper.get_or_insert_with(|| {
-            let own = Member {
+        let worker = process.worker.get_or_insert_with(|| {
+            let own = LocalMember {
                 id: member as u64 + 1,
                 name: String::new(),
                 cluster_id: 1,
                 cluster_token_hash: 0,
-                home: 1,
+                location_hash: 1,
                 key: None,
             };
-            Shipper::new(
+            SeriesWorker::new(
                 own,
                 series.clone(),
                 LogReader::new(process.log_disk.clone(), "wal"),
@@ -125,20 +127,20 @@ impl World {
             )
         });
 
-        let now = Now { ms, unix_s, rank: member as u64, ..Now::default() };
-        let proposal = shipper.turn(now, &view, &storage).proposal;
-        if shipper.wants_copy(now) {
-            let press = &mut Press { key: None, random: StdRng::seed_from_u64(seed) };
-            let written = base::write(&storage, &series, 1, &process.apply_loop.store.point_in_time(), unix_s, press);
-            shipper.copied(now, written.map(drop).map_err(|error| error.to_string()));
+        let input = TickInput { now_ms: ms, unix_s, rank: member as u64, ..TickInput::default() };
+        let proposal = worker.tick(input, &view, &storage).proposal;
+        if worker.wants_base(input) {
+            let encoder = &mut ChunkEncoder { key: None, random: StdRng::seed_from_u64(seed) };
+            let written = base::write(&storage, &series, 1, &process.apply_loop.store.point_in_time(), unix_s, encoder);
+            worker.record_base(input, written.map(drop).map_err(|error| error.to_string()));
         }
         if let Some(operation) = proposal {
             self.tell(member, command(operation));
         }
     }
 
-    /// From which entry on a member holds its log, and how much.
-    pub(super) fn held_log(&mut self, member: usize) -> Option<(u64, u64)> {
+    /// Returns the first entry that a member retains for the backup, and the limit in bytes.
+    pub(super) fn log_to_retain(&mut self, member: usize) -> Option<(u64, u64)> {
         let view = self.options.backup.then(|| self.process(member).reader.backup())?;
         view.running().map(|(_, mark)| (mark.index + 1, HELD_BYTES_MAX))
     }
@@ -146,11 +148,11 @@ impl World {
     /// Restores some of what the object store and the members promise.
     pub(super) fn check_backup(&mut self) -> Result<(), Violation> {
         self.backups.storage.fail(Fault::None);
-        let runs = survey(&self.backups.storage).expect("it lists");
-        let Some(run) = runs.last() else { return Ok(()) };
-        let stretches = run.sound().stretches();
+        let all_series = list_all(&self.backups.storage).expect("it lists");
+        let Some(stored) = all_series.last() else { return Ok(()) };
+        let restorable_ranges = stored.without_damaged().restorable_ranges();
         if !self.backups.is_tampered_with {
-            self.counts.backup_gaps += stretches.len().saturating_sub(1) as u64;
+            self.counts.backup_gaps += restorable_ranges.len().saturating_sub(1) as u64;
         }
 
         let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
@@ -163,31 +165,31 @@ impl World {
         // A run is too short for the members to notice all tampering, but no restore may give a wrong store.
         let is_promised = !self.backups.is_tampered_with;
         if mark.proven.is_some() && mark.problem.is_empty() {
-            let reached = self.restore(&runs, Target::End, is_promised)?;
+            let reached = self.restore(&all_series, Target::End, is_promised)?;
             if is_promised && reached < mark.index {
                 let what = format!("entry {} was said to be uploaded, and the backup leads to {reached}", mark.index);
                 return Err(Violation::new(NAME, what));
             }
         }
-        for _ in 0..if stretches.is_empty() { 0 } else { RESTORED } {
-            let stretch = *self.backups.random.pick(&stretches);
-            let span = (stretch.revision - stretch.from.revision) as u64;
-            let revision = stretch.from.revision + self.backups.random.below(span + 1) as i64;
-            self.restore(&runs, Target::Revision(revision), is_promised)?;
+        for _ in 0..if restorable_ranges.is_empty() { 0 } else { RESTORED } {
+            let range = *self.backups.random.pick(&restorable_ranges);
+            let span = (range.revision - range.from.revision) as u64;
+            let revision = range.from.revision + self.backups.random.below(span + 1) as i64;
+            self.restore(&all_series, Target::Revision(revision), is_promised)?;
         }
         Ok(())
     }
 
-    /// Restores a moment, and compares it with what the members had behind the same entry. Returns that entry, or 0
-    /// after a refusal.
-    fn restore(&mut self, runs: &[Run], target: Target, is_promised: bool) -> Result<u64, Violation> {
+    /// Restores a point, and compares it with the members' state after the same entry. Returns the index of that entry, or 0 if
+    /// the restore was refused.
+    fn restore(&mut self, all_series: &[StoredSeries], target: Target, is_promised: bool) -> Result<u64, Violation> {
         let failed = |what: String| Violation::new(NAME, format!("{target:?}: {what}"));
         let refused = |reason: String| if is_promised { Err(failed(reason)) } else { Ok(0) };
-        let plan = match Selector::new(target, 0).plan(runs) {
+        let plan = match Selector::new(target, 0).plan(all_series) {
             Ok(plan) => plan,
             Err(reason) => return refused(reason),
         };
-        let source = Source::new(&self.backups.storage, None, &plan);
+        let source = BackupReader::new(&self.backups.storage, None, &plan);
         let store =
             match source.restore(Arc::new(MemoryDisk::new()), "store", StoreConfig { revlog: REVLOG }, &mut |_| {}) {
                 Ok((store, _)) => store,

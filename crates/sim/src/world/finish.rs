@@ -56,7 +56,7 @@ impl World {
             ttl_us + ttl_us / 1_000_000 * self.scenario.drift_ppm + self.lease_late_us_max()
         });
         // Members without data join one after the other.
-        let recovery_us = self.scenario.recovery_us_max() * (1 + self.arrivals.len() as u64);
+        let recovery_us = self.scenario.recovery_us_max() * (1 + self.joiners.len() as u64);
         self.healed_us + recovery_us.max(leases_us) + 100_000
     }
 

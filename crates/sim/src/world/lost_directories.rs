@@ -25,8 +25,7 @@ impl World {
 
         let member = self.operator_random.below(self.machines.len() as u64) as usize;
         let id = member as u64 + 1;
-        let without_vote =
-            self.arrivals.iter().filter(|arrival| arrival.id != id && !self.has_vote(arrival.id)).count();
+        let without_vote = self.joiners.iter().filter(|joiner| joiner.id != id && !self.has_vote(joiner.id)).count();
         if self.machines[member].condemned || 2 * (without_vote + 1) >= self.scenario.members {
             return;
         }
@@ -37,11 +36,11 @@ impl World {
         self.end(member, End::Killed(Loss::Nothing));
         self.machines[member].condemned = true;
 
-        match self.arrivals.iter_mut().find(|arrival| arrival.id == id) {
-            Some(arrival) => arrival.id = successor.id,
+        match self.joiners.iter_mut().find(|joiner| joiner.id == id) {
+            Some(joiner) => joiner.id = successor.id,
             None => {
                 let peer_ur_ls = vec![self.machines[member].address.clone()];
-                self.arrivals.push(Member { name: format!("m{id}"), peer_ur_ls, ..successor });
+                self.joiners.push(Member { name: format!("m{id}"), peer_ur_ls, ..successor });
             }
         }
         self.after(0, Event::AskForPlace { member: successor.id as usize - 1 });
@@ -49,7 +48,7 @@ impl World {
 
     /// A machine without data asks until the log has added it.
     pub(super) fn ask_for_place(&mut self, member: usize) {
-        let Some(arrival) = self.arrivals.iter().find(|arrival| arrival.id == member as u64 + 1).cloned() else {
+        let Some(joiner) = self.joiners.iter().find(|joiner| joiner.id == member as u64 + 1).cloned() else {
             return;
         };
         if self.belongs(member) {
@@ -62,7 +61,7 @@ impl World {
         let is_asking = self.open_calls.iter().any(|&call| self.calls[call].client == OPERATOR);
         let Some(leader) = self.leader().filter(|_| !is_asking) else { return };
         let reader = &self.process(leader).reader;
-        let Ok(step) = reader.cluster().membership().step_for(&arrival, 1, reader.cluster().feature_level()) else {
+        let Ok(step) = reader.cluster().membership().plan_join(&joiner, 1, reader.cluster().feature_level()) else {
             return;
         };
         if step.predecessors.iter().all(|&id| self.machines[id as usize - 1].condemned) {
@@ -78,6 +77,6 @@ impl World {
     /// Whether every member that lost its directory has its vote back, and the cluster has its first size.
     pub(super) fn are_all_back(&self) -> bool {
         let has_its_size = self.log.members().list().len() == self.scenario.members;
-        self.arrivals.is_empty() || has_its_size && self.arrivals.iter().all(|arrival| self.has_vote(arrival.id))
+        self.joiners.is_empty() || has_its_size && self.joiners.iter().all(|joiner| self.has_vote(joiner.id))
     }
 }

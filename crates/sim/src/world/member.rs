@@ -11,7 +11,7 @@ mod node_turn;
 use super::{Event, World, watchers};
 use crate::check::members::url_of;
 use crate::plant::Plant;
-use quorate_backup::ship::Shipper;
+use quorate_backup::upload::SeriesWorker;
 use quorate_consensus::Node;
 use quorate_consensus::addresses::Addresses;
 use quorate_consensus::api::{Input, NodeConfig, NodeStatus, Persist};
@@ -79,7 +79,7 @@ pub(super) struct Process {
     /// Where the other members are reached, as far as this one knows.
     pub(super) ways: BTreeMap<u64, Addresses<String>>,
     /// Its part in the backup.
-    pub(super) shipper: Option<Shipper>,
+    pub(super) worker: Option<SeriesWorker>,
     /// Where its log lies.
     pub(super) log_disk: Arc<dyn Disk>,
     /// Users and roles when the process started, if it is to look at no others.
@@ -241,7 +241,7 @@ impl World {
             incoming: None,
             ticks: 0,
             ways: BTreeMap::new(),
-            shipper: None,
+            worker: None,
             log_disk,
             accounts_at_start,
         })

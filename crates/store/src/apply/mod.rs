@@ -202,19 +202,19 @@ impl<'a> Applier<'a> {
                 Ok(ReplyBody::Done)
             }
             Some(Operation::BackupSeries(series)) => {
-                self.state.backup.begin(series, self.index);
+                self.state.backup.apply_series(series, self.index);
                 Ok(ReplyBody::Done)
             }
             Some(Operation::BackupMark(mark)) => {
-                self.state.backup.mark(mark);
+                self.state.backup.apply_mark(mark);
                 Ok(ReplyBody::Done)
             }
             Some(Operation::BackupTrial(trial)) => {
-                self.state.backup.begin_trial(trial);
+                self.state.backup.apply_preflight(trial);
                 Ok(ReplyBody::Done)
             }
             Some(Operation::BackupReport(report)) => {
-                self.state.backup.report(report, |id| self.state.members.get(id).is_some());
+                self.state.backup.apply_report(report, |id| self.state.members.get(id).is_some());
                 Ok(ReplyBody::Done)
             }
         }

@@ -8,16 +8,16 @@ use quorate_proto::quoratepb::{
     BackupMark, BackupReport, BackupSeries, BackupState, BackupTrial, RepeatedSpan, TimeSpan, Timeline,
 };
 
-/// A restart or a takeover leaves the clock unwatched for less than this, s.
+/// The shortest time without an uploader that is recorded as unwatched, s. A restart or a takeover takes less.
 const UNWATCHED_S_MIN: i64 = 120;
-/// A mark keeps so many spans of each kind. Older ones are joined.
+/// The maximum number of spans of each kind in a mark. Older ones are merged.
 const SPANS_MAX: usize = 32;
-/// A series names so many of its ancestors.
+/// The maximum number of ancestors that a series names.
 const ANCESTORS_MAX: usize = 16;
 
-/// Notes that the clock shows `now_s` where `expected_s` was due. An outage and a clock that was set forward look alike, so
-/// neither makes an object older. A clock that is set back again takes its span back.
-pub fn note_unwatched(spans: &mut Vec<TimeSpan>, expected_s: i64, now_s: i64) {
+/// Records that the clock shows `now_s` where `expected_s` was due. An outage and a clock that was set forward look alike, so
+/// neither counts towards the age of an object. If the clock is set back again, the span shrinks accordingly.
+pub fn record_unwatched(spans: &mut Vec<TimeSpan>, expected_s: i64, now_s: i64) {
     spans.iter_mut().for_each(|span| span.to_s = span.to_s.min(now_s));
     spans.retain(|span| span.from_s < span.to_s);
 
@@ -31,9 +31,9 @@ pub fn note_unwatched(spans: &mut Vec<TimeSpan>, expected_s: i64, now_s: i64) {
     }
 }
 
-/// Notes that the clock was set back from `expected_s` to `now_s`. Only time that an uploader has lived through comes a second
-/// time, so a clock that returns from a short trip into the future puts no other restore point in doubt.
-pub fn note_set_back(mark: &mut BackupMark, expected_s: i64, now_s: i64) {
+/// Records that the clock was set back from `expected_s` to `now_s`. Only time that an uploader has observed is repeated, so a
+/// clock that was briefly ahead makes no other restore point ambiguous.
+pub fn record_set_back(mark: &mut BackupMark, expected_s: i64, now_s: i64) {
     let end = TimeSpan { from_s: expected_s, to_s: expected_s };
     let (spans, mut from_s) = (&mut mark.repeated_spans, now_s);
     for unwatched in mark.unwatched.iter().chain([&end]) {
@@ -58,7 +58,7 @@ pub fn successor(last: &BackupSeries, run: u64, unix_s: i64) -> BackupSeries {
 }
 
 /// A stopped series that hands the settings of `last` to a new timeline.
-pub(crate) fn bequest(last: &BackupSeries) -> BackupSeries {
+pub(crate) fn inherited_series(last: &BackupSeries) -> BackupSeries {
     let parent = if last.lineage == 0 { last.run } else { last.lineage };
     let mut ancestors = last.ancestors.clone();
     ancestors.extend(Some(parent).filter(|&parent| parent != 0));
@@ -66,11 +66,11 @@ pub(crate) fn bequest(last: &BackupSeries) -> BackupSeries {
     BackupSeries { run: 0, lineage: 0, ancestors, ..last.clone() }
 }
 
-/// The backup.
+/// Applies the backup's commands to its replicated state.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct Backup(BackupState);
+pub(crate) struct BackupTracker(BackupState);
 
-/// The store behind a whole entry.
+/// The state of the store after a whole log entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Boundary {
     /// The entry.
@@ -109,33 +109,33 @@ impl BackupView {
         (series.run != 0).then_some((series, mark))
     }
 
-    /// Whether a mark stands behind all changes of data.
+    /// Whether the upload that a mark reports includes all changes of data.
     pub fn is_covered_by(&self, mark: &BackupMark) -> bool {
         let Boundary { revision, v2_index, auth_revision, others, .. } = self.applied;
         (revision, v2_index, auth_revision, others) == (mark.revision, mark.v2_index, mark.auth_revision, mark.others)
     }
 }
 
-impl Backup {
+impl BackupTracker {
     pub(crate) fn load(record: Option<&BackupState>) -> Self {
         Self(record.cloned().unwrap_or_default())
     }
 
-    /// `None`: there was never one.
+    /// Returns the state for a checkpoint, or `None` if there was never a series or a preflight check.
     pub(crate) fn record(&self) -> Option<BackupState> {
         (self.0.series.is_some() || self.0.trial.is_some()).then(|| self.0.clone())
     }
 
-    /// A series counts from its own entry on. `index`: that entry.
-    pub(crate) fn begin(&mut self, series: &BackupSeries, index: u64) {
+    /// Starts, changes or stops a series. A new series begins at `index`, the entry that carries it.
+    pub(crate) fn apply_series(&mut self, series: &BackupSeries, index: u64) {
         let current = self.0.series.as_ref().map_or(0, |series| series.run);
-        // Of one that stops, or that changes only how long things are kept, what was uploaded stays known.
+        // If the series stops, or only its retention changes, the mark stays.
         if series.run != 0 && series.run != current {
             // The new series prunes the earlier ones, so it must know which of their time nobody has watched.
             let BackupMark { mut unwatched, checked_unix_s, .. } = self.0.mark.take().unwrap_or_default();
             let watched_s = self.0.series.as_ref().map_or(0, |last| last.unix_s).max(checked_unix_s);
             if watched_s != 0 {
-                note_unwatched(&mut unwatched, watched_s, series.unix_s);
+                record_unwatched(&mut unwatched, watched_s, series.unix_s);
             }
             self.0.mark = Some(BackupMark { run: series.run, index, unwatched, ..BackupMark::default() });
             self.0.reports.clear();
@@ -144,27 +144,27 @@ impl Backup {
     }
 
     /// Accepts a member's mark, unless it belongs to another series or is behind the known one.
-    pub(crate) fn mark(&mut self, mark: &BackupMark) {
-        // While members are upgraded one by one, a series may come to some that pass over it.
+    pub(crate) fn apply_mark(&mut self, mark: &BackupMark) {
+        // During a rolling upgrade, a member with an older release may have skipped the series' command.
         if self.0.series.is_none() {
             self.0.series.clone_from(&mark.series);
         }
         let (series, current) = (&self.0.series, &self.0.mark);
-        let is_of_order = series.as_ref().is_some_and(|series| series.run != 0 && series.run == mark.run);
+        let is_of_series = series.as_ref().is_some_and(|series| series.run != 0 && series.run == mark.run);
         let follows = |current: &BackupMark| {
             current.index <= mark.index && (current.sequence == 0 || current.sequence < mark.sequence)
         };
-        if is_of_order && current.as_ref().is_none_or(follows) {
+        if is_of_series && current.as_ref().is_none_or(follows) {
             self.0.mark = Some(BackupMark { series: None, ..mark.clone() });
         }
     }
 
-    pub(crate) fn begin_trial(&mut self, trial: &BackupTrial) {
+    pub(crate) fn apply_preflight(&mut self, trial: &BackupTrial) {
         self.0.trial = Some(trial.clone());
     }
 
-    /// Keeps each member's newest report on the trial, and on the series.
-    pub(crate) fn report(&mut self, report: &BackupReport, is_member: impl Fn(u64) -> bool) {
+    /// Keeps each member's newest report on the preflight check, and on the series.
+    pub(crate) fn apply_report(&mut self, report: &BackupReport, is_member: impl Fn(u64) -> bool) {
         let BackupState { series, reports, trial, .. } = &mut self.0;
         let reports = match (trial, series) {
             (Some(trial), _) if trial.id == report.subject => &mut trial.reports,
@@ -181,50 +181,50 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_count_for_their_order_and_never_go_back() {
-        let mut backup = Backup::default();
+    fn marks_count_for_their_series_and_never_go_back() {
+        let mut backup = BackupTracker::default();
         let mark = |run, index| BackupMark { run, index, member: 7, ..BackupMark::default() };
         let series = |run| BackupSeries { run, url: "file:///b".to_owned(), ..BackupSeries::default() };
-        backup.mark(&mark(1, 5));
+        backup.apply_mark(&mark(1, 5));
         assert_eq!(backup.record(), None);
-        let mut upgraded = Backup::default();
-        upgraded.mark(&BackupMark { series: Some(series(1)), ..mark(1, 12) });
-        backup.begin(&series(1), 10);
+        let mut upgraded = BackupTracker::default();
+        upgraded.apply_mark(&BackupMark { series: Some(series(1)), ..mark(1, 12) });
+        backup.apply_series(&series(1), 10);
         for ignored in [mark(2, 20), mark(1, 9)] {
-            backup.mark(&ignored);
+            backup.apply_mark(&ignored);
             assert_eq!(backup.0.mark.as_ref().map(|mark| (mark.index, mark.member)), Some((10, 0)));
         }
-        backup.mark(&mark(1, 12));
+        backup.apply_mark(&mark(1, 12));
         assert_eq!(backup, upgraded, "whoever missed the order learns it from a mark");
-        backup.begin(&series(1), 15);
+        backup.apply_series(&series(1), 15);
         assert_eq!(backup.0.mark, Some(mark(1, 12)), "the same order once more goes on");
-        assert_eq!(Backup::load(backup.record().as_ref()), backup);
-        let running = |backup: &Backup| {
+        assert_eq!(BackupTracker::load(backup.record().as_ref()), backup);
+        let running = |backup: &BackupTracker| {
             let view = BackupView { state: backup.record().unwrap_or_default(), ..BackupView::default() };
             view.running().is_some()
         };
         assert!(running(&backup));
-        backup.begin(&series(0), 16);
-        backup.mark(&mark(1, 17));
+        backup.apply_series(&series(0), 16);
+        backup.apply_mark(&mark(1, 17));
         assert!(!running(&backup) && backup.0.mark == Some(mark(1, 12)));
-        backup.begin(&series(3), 18);
+        backup.apply_series(&series(3), 18);
         assert_eq!(backup.0.mark.as_ref().map(|mark| mark.index), Some(18));
     }
 
     #[test]
     fn unwatched_time_is_never_forgotten_until_the_clock_takes_it_back() {
         let mut spans = Vec::new();
-        (0..100).for_each(|day| note_unwatched(&mut spans, day * 1_000, day * 1_000 + 300));
-        note_unwatched(&mut spans, 100_000, 100_050);
+        (0..100).for_each(|day| record_unwatched(&mut spans, day * 1_000, day * 1_000 + 300));
+        record_unwatched(&mut spans, 100_000, 100_050);
         assert_eq!((spans.len(), spans.iter().map(|span| span.to_s - span.from_s).sum()), (SPANS_MAX, 30_000));
 
-        note_unwatched(&mut spans, 100_100, 9_000_000);
-        note_unwatched(&mut spans, 9_000_005, 100_105);
+        record_unwatched(&mut spans, 100_100, 9_000_000);
+        record_unwatched(&mut spans, 9_000_005, 100_105);
         assert_eq!(spans.last(), Some(&TimeSpan { from_s: 100_100, to_s: 100_105 }));
     }
 
     #[test]
-    fn a_new_order_is_later_than_the_last_whatever_the_clock_says() {
+    fn a_new_series_is_later_than_the_last_whatever_the_clock_says() {
         let last = BackupSeries { unix_s: 5_000, lineage: 7, key_id: 9, ..BackupSeries::default() };
         let next = [1_000, 5_000, 9_000].map(|unix_s| successor(&last, 8, unix_s));
         assert_eq!(
@@ -235,10 +235,10 @@ mod tests {
 
     #[test]
     fn of_two_marks_that_follow_the_same_one_the_first_counts() {
-        let mut backup = Backup::default();
-        backup.begin(&BackupSeries { run: 1, ..BackupSeries::default() }, 10);
+        let mut backup = BackupTracker::default();
+        backup.apply_series(&BackupSeries { run: 1, ..BackupSeries::default() }, 10);
         for (member, sequence) in [(7, 1), (8, 1), (8, 0)] {
-            backup.mark(&BackupMark { run: 1, index: 10, member, sequence, ..BackupMark::default() });
+            backup.apply_mark(&BackupMark { run: 1, index: 10, member, sequence, ..BackupMark::default() });
         }
         assert_eq!(backup.0.mark.map(|mark| mark.member), Some(7));
     }

@@ -4,9 +4,9 @@
 //! Raft's configuration, since both change with the same entry. [`Membership::check`] is a pure function of the table and the
 //! change, so that every member decides alike.
 
-mod arrival;
+mod rejoin;
 
-pub use arrival::{Conflict, Step};
+pub use rejoin::{JoinConflict, JoinPlan};
 
 use crate::error::Error;
 use bytes::Bytes;

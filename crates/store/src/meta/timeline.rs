@@ -1,10 +1,10 @@
-//! A timeline is one line of changes. A bootstrap, a restore, an import, a recovery and `--force-new-cluster` each begin one.
+//! A timeline is the sequence of changes that follows one bootstrap, restore, import, recovery or `--force-new-cluster`.
 //!
-//! [`begin`] makes a checkpoint the start of a timeline, before any member serves it. The first leader then draws the timeline's
-//! id, and the log carries that to all members. So members that restored one snapshot separately agree, and no two beginnings do.
-//! An empty store needs no `begin`: it has no parent, and owes nothing.
+//! [`begin`] makes a checkpoint the start of a timeline, before any member serves it. The first leader then generates the
+//! timeline's random id, and the log carries it to all members. So members that restored one snapshot separately agree on the
+//! id, and no two timelines share one. An empty store needs no `begin`, because it has no parent and no notices to deliver.
 
-use crate::meta::backup::{Backup, bequest, successor};
+use crate::meta::backup::{BackupTracker, inherited_series, successor};
 use crate::meta::feature_level::FeatureLevel;
 use bytes::Bytes;
 use prost::Message;
@@ -17,30 +17,30 @@ use quorate_proto::quoratepb::{
 /// While this lease is left from a recovery, no transaction puts a key on a lease. Its digits spell "pause".
 pub const PAUSE_LEASE: i64 = 0x70_6175_7365;
 
-/// After a loss, the revision is the number of microseconds since this time: 2026-01-01, in s since 1970. No timeline makes a
-/// million revisions a second, so that is beyond every earlier timeline, also those that nobody knows of any more.
+/// After a loss of data, the revision is the number of microseconds since this time: 2026-01-01, in s since 1970. No timeline
+/// makes a million revisions a second, so the result exceeds the revisions of every earlier timeline, even of an unknown one.
 const EPOCH_S: i64 = 1_767_225_600;
 const REVISIONS_PER_S: i64 = 1_000_000;
-/// The distance from the known revisions where the clock is behind them.
+/// The amount that is added to the known revisions if the clock is behind them.
 const FALLBACK_BUMP: i64 = 1_000_000_000;
-/// The lost members may have held so many elections that nobody has seen. The term also reaches the number of milliseconds since the
-/// epoch, which is beyond that of an earlier recovery of which no trace is left.
+/// The number of unknown elections that the lost members may have held. The term is also raised to the number of milliseconds
+/// since [`EPOCH_S`], which exceeds the term of an earlier recovery that left no trace.
 const TERM_BUMP: u64 = 1_000;
-/// A recovered cluster remembers so many timelines that it has replaced.
+/// The maximum number of replaced timelines that a recovered cluster remembers.
 const REPLACED_MAX: usize = 32;
 
-/// The arguments in which the beginnings of timelines differ.
+/// How a new timeline starts.
 #[derive(Clone, Debug, Default)]
-pub struct Beginning {
+pub struct TimelineStart {
     /// The parent's term. Clients take a lower one under the same cluster id for a sign of old data.
     pub parent_term: u64,
     /// `--bump-revision`: added to the revision, with everything before it compacted.
     pub revision_bump: u64,
     /// Set if clients must be protected from writes that were acknowledged and are lost.
-    pub loss: Option<Loss>,
-    /// With a `loss`: whom the recovery replaces. The parent, and those that it had replaced, are added.
+    pub loss: Option<DataLoss>,
+    /// With a `loss`, the timelines that the recovery replaces. The parent and the timelines that it had replaced are added.
     pub succession: Succession,
-    /// Set if a backup that runs is to go on. Otherwise only its retention is kept, for the next one.
+    /// Set if a running backup is to continue. Otherwise only its retention is kept, for the next backup.
     pub backup: Option<NextSeries>,
     /// Replaces the retention in the data, which may be that of an old restore point.
     pub retention: Option<BackupRetention>,
@@ -50,7 +50,7 @@ pub struct Beginning {
 
 /// Everything that is known of a parent whose last writes may be lost.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Loss {
+pub struct DataLoss {
     /// The highest revision that was seen anywhere.
     pub known_revision: i64,
     /// The time of day, s since 1970.
@@ -62,13 +62,14 @@ pub struct Loss {
 /// The series with which the backup goes on.
 #[derive(Clone, Debug, Default)]
 pub struct NextSeries {
-    /// Random, and not 0.
+    /// The id of the series: random, and not 0.
     pub run: u64,
     /// The time of day, s since 1970.
     pub unix_s: i64,
-    /// Replaces the place in the data.
+    /// Replaces the destination that the data names.
     pub url: Option<String>,
-    /// The member's `--quorate-backup-to`. It comes first, unless the cluster has followed it before and was then moved elsewhere.
+    /// The member's `--quorate-backup-to`. It takes precedence over `url`, unless the cluster has followed it before and the
+    /// backup was then moved elsewhere.
     pub flag_url: String,
 }
 
@@ -78,35 +79,36 @@ pub struct NextSeries {
 pub struct RevisionOverflow(i64);
 
 /// Makes a checkpoint the start of a new timeline. It is durable when the checkpoint is.
-pub fn begin(checkpoint: &mut Checkpoint, beginning: &Beginning) -> Result<(), RevisionOverflow> {
+pub fn begin(checkpoint: &mut Checkpoint, timeline_start: &TimelineStart) -> Result<(), RevisionOverflow> {
     let (parent, revision) = (checkpoint.timeline.unwrap_or_default(), checkpoint.revision);
     let mut timeline = Timeline {
         parent: if parent.id == 0 { parent.parent } else { parent.id },
         parted_revision: revision,
         // The first election adds one.
-        first_term: beginning.parent_term.saturating_sub(1),
+        first_term: timeline_start.parent_term.saturating_sub(1),
         frozen_leases: parent.frozen_leases,
         ..Timeline::default()
     };
 
-    if beginning.revision_bump > 0 {
-        let raised = revision.checked_add_unsigned(beginning.revision_bump).ok_or(RevisionOverflow(revision))?;
+    if timeline_start.revision_bump > 0 {
+        let raised = revision.checked_add_unsigned(timeline_start.revision_bump).ok_or(RevisionOverflow(revision))?;
         (checkpoint.revision, checkpoint.compact_revision) = (raised, raised);
     }
     let inherited = checkpoint.succession.take().unwrap_or_default().timelines;
-    if let Some(loss) = beginning.loss {
-        checkpoint.succession = Some(succession(inherited, timeline.parent, &beginning.succession));
+    if let Some(loss) = timeline_start.loss {
+        checkpoint.succession = Some(succession(inherited, timeline.parent, &timeline_start.succession));
         protect_clients(checkpoint, loss)?;
         let by_clock = u64::try_from(loss.unix_s.saturating_sub(EPOCH_S)).unwrap_or(0).saturating_mul(TERM_BUMP);
         timeline.first_term = timeline.first_term.saturating_add(TERM_BUMP).max(by_clock);
         (timeline.is_recovery, timeline.frozen_leases) = (true, checkpoint.lease_count);
     }
 
-    checkpoint.backup = next_backup(checkpoint.backup.take().unwrap_or_default(), beginning, checkpoint.applied_index);
+    checkpoint.backup =
+        next_backup(checkpoint.backup.take().unwrap_or_default(), timeline_start, checkpoint.applied_index);
     checkpoint.timeline = Some(timeline);
 
-    let flag_url = beginning.backup.as_ref().map_or("", |next| &next.flag_url);
-    if beginning.is_drill {
+    let flag_url = timeline_start.backup.as_ref().map_or("", |next| &next.flag_url);
+    if timeline_start.is_drill {
         detach(checkpoint, flag_url);
     }
     keep_deliverable_notices(checkpoint, flag_url);
@@ -151,8 +153,8 @@ fn succession(mut timelines: Vec<Replaced>, parent: u64, given: &Succession) -> 
     Succession { timelines, ..given.clone() }
 }
 
-/// Ends every watch with "compacted", repeats no revision or v2 index, and keeps new locks back.
-fn protect_clients(checkpoint: &mut Checkpoint, loss: Loss) -> Result<(), RevisionOverflow> {
+/// Cancels every watch as compacted, ensures that no revision or v2 index repeats, and pauses new locks.
+fn protect_clients(checkpoint: &mut Checkpoint, loss: DataLoss) -> Result<(), RevisionOverflow> {
     let by_clock = loss.unix_s.saturating_sub(EPOCH_S).saturating_mul(REVISIONS_PER_S);
     let beyond = |known: i64| match known.checked_add(FALLBACK_BUMP) {
         Some(_) if by_clock > known + REVISIONS_PER_S => Ok(by_clock),
@@ -180,33 +182,34 @@ fn protect_clients(checkpoint: &mut Checkpoint, loss: Loss) -> Result<(), Revisi
 }
 
 /// The parent's members may have uploaded entries that this timeline lacks, so its series never goes on.
-fn next_backup(state: BackupState, beginning: &Beginning, index: u64) -> Option<BackupState> {
+fn next_backup(state: BackupState, timeline_start: &TimelineStart, index: u64) -> Option<BackupState> {
     let (last, mark) =
-        (state.series.or(beginning.retention.map(|_| BackupSeries::default()))?, state.mark.unwrap_or_default());
-    let stopped = BackupSeries { retention: beginning.retention.or(last.retention), ..bequest(&last) };
+        (state.series.or(timeline_start.retention.map(|_| BackupSeries::default()))?, state.mark.unwrap_or_default());
+    let stopped = BackupSeries { retention: timeline_start.retention.or(last.retention), ..inherited_series(&last) };
     let mark = BackupMark { unwatched: mark.unwatched, checked_unix_s: mark.checked_unix_s, ..BackupMark::default() };
     let state = |series| BackupState { series: Some(series), mark: Some(mark.clone()), ..BackupState::default() };
 
-    let Some(next) = &beginning.backup else {
+    let Some(next) = &timeline_start.backup else {
         let BackupSeries { retention, ancestors, unix_s, .. } = stopped;
         return Some(state(BackupSeries { retention, ancestors, unix_s, ..BackupSeries::default() }));
     };
-    let mut backup = Backup::load(Some(&state(stopped.clone())));
+    let mut backup = BackupTracker::load(Some(&state(stopped.clone())));
     if last.run != 0 {
-        // Members without data look only in the place of the flag, so a copy that was restored from must not replace it.
+        // Members without data check only the flag's destination, so a copy of the backup that was restored from must not
+        // replace it.
         let was_moved = next.flag_url == last.flag_url && last.url != last.flag_url;
         let url = if !next.flag_url.is_empty() && !was_moved {
             next.flag_url.clone()
         } else {
             next.url.clone().unwrap_or(last.url)
         };
-        backup.begin(&BackupSeries { url, ..successor(&stopped, next.run, next.unix_s) }, index);
+        backup.apply_series(&BackupSeries { url, ..successor(&stopped, next.run, next.unix_s) }, index);
     }
     backup.record()
 }
 
 /// The id that a batch of commands gives to a timeline that has none.
-pub fn named_by(batch: Bytes) -> Option<u64> {
+pub fn timeline_id_in(batch: Bytes) -> Option<u64> {
     CommandBatch::decode(batch).ok()?.commands.into_iter().find_map(|command| match command.operation {
         Some(Operation::FeatureLevelSet(set)) if set.timeline != 0 => Some(set.timeline),
         _ => None,
@@ -223,13 +226,14 @@ pub struct TimelineId {
 }
 
 impl TimelineId {
-    /// Of a store with this timeline that has applied the entry `applied_index`.
+    /// Returns the id of a store that has this timeline and has applied the entry `applied_index`.
     pub fn of(timeline: &Timeline, applied_index: u64) -> Self {
         Self { id: timeline.id, index: if timeline.id == 0 { applied_index } else { timeline.named_index } }
     }
 
-    /// Whether both may be of one timeline. A member without an id is of another one if it is past the entry that gave the id.
-    pub fn fits(self, other: Self) -> bool {
+    /// Whether both members may belong to the same timeline. A member without an id belongs to another one if it is past the
+    /// entry that assigned the id.
+    pub fn may_equal(self, other: Self) -> bool {
         match (self.id, other.id) {
             (0, 0) => true,
             (0, _) => self.index < other.index,
@@ -264,15 +268,18 @@ mod tests {
         }
     }
 
-    fn begun(mut checkpoint: Checkpoint, beginning: Beginning) -> Checkpoint {
-        begin(&mut checkpoint, &beginning).unwrap();
+    fn begun(mut checkpoint: Checkpoint, timeline_start: TimelineStart) -> Checkpoint {
+        begin(&mut checkpoint, &timeline_start).unwrap();
         checkpoint
     }
 
     fn after_loss(checkpoint: Checkpoint, known_revision: i64, unix_s: i64) -> Checkpoint {
         begun(
             checkpoint,
-            Beginning { loss: Some(Loss { known_revision, unix_s, lock_pause_s: 60 }), ..Beginning::default() },
+            TimelineStart {
+                loss: Some(DataLoss { known_revision, unix_s, lock_pause_s: 60 }),
+                ..TimelineStart::default()
+            },
         )
     }
 
@@ -295,17 +302,17 @@ mod tests {
     }
 
     #[test]
-    fn notices_are_owed_only_where_the_backup_goes_on_and_a_drill_owes_nothing() {
+    fn notices_are_kept_only_where_the_backup_continues_and_a_drill_has_none() {
         let recovered = |flag_url: &str, is_drill| {
             let notices = vec![Notice { timeline: 7, url: "/b".to_owned(), ..Notice::default() }];
-            let beginning = Beginning {
-                loss: Some(Loss::default()),
+            let timeline_start = TimelineStart {
+                loss: Some(DataLoss::default()),
                 succession: Succession { notices, ..Succession::default() },
                 backup: Some(NextSeries { run: 8, unix_s: NOW_S, url: None, flag_url: flag_url.to_owned() }),
                 is_drill,
-                ..Beginning::default()
+                ..TimelineStart::default()
             };
-            begun(parent(), beginning)
+            begun(parent(), timeline_start)
         };
         let owed = |flag_url| recovered(flag_url, false).succession.unwrap().notices.len();
         assert_eq!([owed(""), owed("/b"), owed("/own")], [1, 1, 0]);
@@ -324,15 +331,17 @@ mod tests {
         first.timeline.as_mut().unwrap().id = 8;
         let replaced = |id, is_witnessed| Replaced { id, is_witnessed };
         let succession = Succession { timelines: vec![replaced(8, true), replaced(0, true)], ..Succession::default() };
-        let second =
-            begun(first.clone(), Beginning { loss: Some(Loss::default()), succession, ..Beginning::default() });
+        let second = begun(
+            first.clone(),
+            TimelineStart { loss: Some(DataLoss::default()), succession, ..TimelineStart::default() },
+        );
         assert_eq!(second.succession.unwrap().timelines, [replaced(7, false), replaced(8, true)]);
-        assert_eq!(begun(first, Beginning::default()).succession, None);
+        assert_eq!(begun(first, TimelineStart::default()).succession, None);
     }
 
     #[test]
     fn a_restore_keeps_the_retention_and_a_recovery_goes_on_with_the_backup() {
-        let restored = begun(parent(), Beginning { parent_term: 6, ..Beginning::default() });
+        let restored = begun(parent(), TimelineStart { parent_term: 6, ..TimelineStart::default() });
         assert_eq!(
             restored.timeline,
             Some(Timeline { parent: 7, parted_revision: 30, first_term: 5, ..Timeline::default() })
@@ -344,20 +353,20 @@ mod tests {
         );
 
         let backup = Some(NextSeries { run: 8, unix_s: NOW_S, ..NextSeries::default() });
-        let state = begun(parent(), Beginning { backup, ..Beginning::default() }).backup.unwrap();
+        let state = begun(parent(), TimelineStart { backup, ..TimelineStart::default() }).backup.unwrap();
         let series = state.series.unwrap();
         assert_eq!((series.run, series.lineage, series.key_id, series.url.as_str()), (8, 8, 9, "/b"));
         assert_eq!((series.retention.unwrap().all_s, series.ancestors, state.mark.unwrap().index), (5, vec![2], 40));
     }
 
     #[test]
-    fn a_backup_goes_on_in_the_place_of_the_flag_unless_it_was_moved() {
+    fn a_backup_continues_at_the_destination_of_the_flag_unless_it_was_moved() {
         let url = |followed: &str, flag_url: &str| {
             let mut checkpoint = parent();
             checkpoint.backup.as_mut().unwrap().series.as_mut().unwrap().flag_url = followed.to_owned();
             let next =
                 NextSeries { run: 8, unix_s: NOW_S, url: Some("/copy".to_owned()), flag_url: flag_url.to_owned() };
-            begun(checkpoint, Beginning { backup: Some(next), ..Beginning::default() })
+            begun(checkpoint, TimelineStart { backup: Some(next), ..TimelineStart::default() })
                 .backup
                 .unwrap()
                 .series
@@ -374,8 +383,8 @@ mod tests {
     fn a_member_without_an_id_fits_only_if_it_is_behind_the_naming() {
         let (named, at) = (TimelineId { id: 7, index: 5 }, |index| TimelineId { id: 0, index });
         for (other, fits) in [(named, true), (TimelineId { id: 8, ..named }, false), (at(4), true), (at(5), false)] {
-            assert_eq!((named.fits(other), other.fits(named)), (fits, fits), "{other:?}");
+            assert_eq!((named.may_equal(other), other.may_equal(named)), (fits, fits), "{other:?}");
         }
-        assert!(at(1).fits(at(900)));
+        assert!(at(1).may_equal(at(900)));
     }
 }

@@ -7,7 +7,7 @@
 use crate::auth::{AuthError, AuthView, Changed};
 use crate::error::{DiskError, Error};
 use crate::kv::range::KeyRange;
-use crate::meta::backup::{Backup, Boundary};
+use crate::meta::backup::{BackupTracker, Boundary};
 use crate::meta::feature_level::FeatureLevel;
 use crate::meta::integrity::Round;
 use crate::meta::lease::Leases;
@@ -90,7 +90,7 @@ pub(crate) struct State {
     /// Samples of the store's revision with their wall-clock times, used to find the revision at a given time.
     pub(crate) times: Times,
     /// The replicated state of the continuous backup.
-    pub(crate) backup: Backup,
+    pub(crate) backup: BackupTracker,
     /// The limits that operators have set, such as request rates or the maximum number of keys under a prefix. Code
     /// that changes them must call [`Core::publish_limits`].
     pub(crate) limits: Limits,

@@ -4,7 +4,7 @@ use super::index_saving::IndexSaving;
 use super::{Bootstrap, FIRST_REVISION, Store, StoreConfig};
 use crate::auth::AuthView;
 use crate::error::DiskError;
-use crate::meta::backup::Backup;
+use crate::meta::backup::BackupTracker;
 use crate::meta::feature_level::FeatureLevel;
 use crate::meta::integrity::Round;
 use crate::meta::lease::Leases;
@@ -236,7 +236,7 @@ fn state_of(checkpoint: &Checkpoint, log: &RevLog, index: KeyIndex, leases: Leas
         own_alarms: alarm_set(&checkpoint.own_alarms),
         digest_round: Round::load(checkpoint.digest_round.as_ref()),
         times: Times::load(&checkpoint.time_marks),
-        backup: Backup::load(checkpoint.backup.as_ref()),
+        backup: BackupTracker::load(checkpoint.backup.as_ref()),
         limits: Limits::load(&checkpoint.limits),
         entry_begun: None,
         members: Membership::load(checkpoint),

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
 use quorate_datadir::build::Built;
-use quorate_datadir::follow::{Change, End, Feed, Next, follow};
+use quorate_datadir::follow::{Change, Feed, FeedEvent, FinalState, follow};
 use quorate_datadir::initial_cluster::NewCluster;
 use quorate_datadir::layout::DataDirectories;
 use quorate_proto::quoratepb::Checkpoint;
@@ -23,7 +23,7 @@ const GIVEN_UP: &str = "the import was abandoned";
 enum Order {
     /// The snapshot is in its file.
     Copy,
-    Apply(Next),
+    Apply(FeedEvent),
 }
 
 /// What the thread tells.
@@ -70,7 +70,7 @@ impl Builder {
 
     /// Passes on all of the changes or, if the future is dropped, none.
     pub(super) async fn apply(&self, changes: Vec<Change>) -> Result<(), Failure> {
-        self.order(Order::Apply(Next::Changes(changes))).await
+        self.order(Order::Apply(FeedEvent::Changes(changes))).await
     }
 
     /// Waits until the thread fails.
@@ -80,9 +80,9 @@ impl Builder {
     }
 
     /// Finishes the directory, or removes it if `end` is an error.
-    pub(super) async fn finish(self, end: Result<End, Failure>) -> Result<Built, Failure> {
+    pub(super) async fn finish(self, end: Result<FinalState, Failure>) -> Result<Built, Failure> {
         let failure = match end {
-            Ok(end) => self.order(Order::Apply(Next::End(end))).await.err(),
+            Ok(end) => self.order(Order::Apply(FeedEvent::End(end))).await.err(),
             Err(failure) => Some(failure),
         };
         drop(self.orders);
@@ -121,7 +121,7 @@ impl Feed for Channels {
         let _ = self.steps.send(Step::Copied(Box::new(backup.clone())));
     }
 
-    fn next(&mut self) -> anyhow::Result<Next> {
+    fn next(&mut self) -> anyhow::Result<FeedEvent> {
         match self.orders.blocking_recv() {
             Some(Order::Apply(next)) => Ok(next),
             _ => bail!(GIVEN_UP),

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::try_join_all;
-use quorate_datadir::follow::End;
+use quorate_datadir::follow::FinalState;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::quoratepb::{Checkpoint, LeaseRecord};
 
@@ -32,7 +32,7 @@ pub(super) async fn find(
     position: &Position,
     users: &Users,
     backup: &Checkpoint,
-) -> Result<End, Failure> {
+) -> Result<FinalState, Failure> {
     let (mut known, mut known_since) = (Times::new(), 0);
     let attempt = async |client: &mut Client| {
         let pb::ResponseHeader { revision, raft_term: term, .. } = position.look(client).await?;
@@ -49,7 +49,7 @@ pub(super) async fn find(
         users.check(client).await?;
 
         ensure_still_at(revision, position, client).await?;
-        Ok(End { revision, term, compact_revision, keys, leases, alarms })
+        Ok(FinalState { revision, term, compact_revision, keys, leases, alarms })
     };
     source.persist("its final state", attempt).await
 }

@@ -64,7 +64,7 @@ pub(super) fn watch(
         outbox: outbox.clone(),
         pending: pending.clone(),
         watchers: BTreeMap::new(),
-        standing: 0,
+        watchers_after_sweep: 0,
         next_id: 0,
         header: ResponseHeader::default(),
     };
@@ -182,7 +182,7 @@ struct Client {
     pending: Arc<Mutex<Pending>>,
     watchers: BTreeMap<i64, WatcherHandle>,
     /// How many watchers there were when the ended ones were last forgotten.
-    standing: usize,
+    watchers_after_sweep: usize,
     next_id: i64,
     /// Of the newest watcher's creation.
     header: ResponseHeader,
@@ -193,7 +193,7 @@ impl Client {
     fn forget_ended(&mut self) {
         turns::made(WATCHER_WORK * self.watchers.len() as u64);
         self.watchers.retain(|_, held| !held.has_ended());
-        self.standing = self.watchers.len();
+        self.watchers_after_sweep = self.watchers.len();
     }
 
     fn stands(&self, id: i64) -> bool {
@@ -246,7 +246,7 @@ impl Client {
     /// Creates a watcher, and waits until it stands: clients tell answers apart by their order.
     async fn create(&mut self, request: WatchCreateRequest) {
         // A pass over all watchers is paid for by those that were made since the last one.
-        if self.watchers.len() >= (2 * self.standing).min(WATCHERS_MAX) {
+        if self.watchers.len() >= (2 * self.watchers_after_sweep).min(WATCHERS_MAX) {
             self.forget_ended();
         }
         while self.stands(self.next_id) {

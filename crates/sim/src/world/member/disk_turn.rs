@@ -30,7 +30,7 @@ impl World {
     }
 
     pub(in crate::world) fn disk_done(&mut self, member: usize) {
-        let held = self.held_log(member);
+        let held = self.log_to_retain(member);
         let process = self.process(member);
         let mut persists = Vec::new();
         let mut result = Ok(());

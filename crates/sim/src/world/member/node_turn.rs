@@ -30,7 +30,7 @@ impl World {
         }
         self.tend_integrity(member);
         if self.machines[member].process.is_some() {
-            self.tend_backup(member);
+            self.tick_backup(member);
         }
     }
 

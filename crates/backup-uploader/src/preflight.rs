@@ -1,0 +1,114 @@
+//! Runs the preflight check of a backup destination on every member, through the Raft log. [`quorate_backup::preflight`]
+//! describes the check.
+
+use super::BackupService;
+use quorate_backup::key::id_of;
+use quorate_backup::preflight;
+use quorate_backup::storage::{ObjectStorage, StorageError};
+use quorate_backup::upload::truncate_problem;
+use quorate_backup_storage::{Purpose, open};
+use quorate_proto::etcdserverpb::Member;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::{BackupReport, BackupTrial};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long a connected member may take to report. A storage that refuses connections fails sooner.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(20);
+/// The interval at which the reports are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A member ignores a check that is older than this, as it may find one when it starts, s.
+const AGE_S_MAX: i64 = 60;
+
+const REPLACED: &str = "another backup is being started at the same time";
+/// The pause before a replaced check is repeated. The other check is over by then, since members take part within a second.
+const REPLACED_PAUSE: Duration = Duration::from_secs(2);
+
+/// Each member's name, and its report unless it did not answer.
+pub(super) type PreflightReports = Vec<(String, Option<BackupReport>)>;
+
+/// Runs the check, and returns when all connected members have reported. An error is a failure of this member.
+pub(super) async fn run_on_all_members(
+    backup: &BackupService,
+    url: &str,
+    directory: String,
+) -> Result<PreflightReports, String> {
+    let outcome = attempt(backup, url, directory.clone()).await;
+    // A leader that follows its flag may begin a check of its own at the same time.
+    if !outcome.as_ref().is_err_and(|error| error == REPLACED) {
+        return outcome;
+    }
+    tokio::time::sleep(REPLACED_PAUSE).await;
+    attempt(backup, url, directory).await
+}
+
+async fn attempt(backup: &BackupService, url: &str, directory: String) -> Result<PreflightReports, String> {
+    let (id, unix_s) = (rand::random::<u64>().max(1), backup.handle.unix_s());
+    let trial = BackupTrial { id, url: url.to_owned(), directory, unix_s, reports: Vec::new() };
+    with_storage(&trial, preflight::begin).await?;
+
+    let outcome = collect(backup, &trial).await;
+    // Each member has tried to remove an object, and reports if it cannot.
+    let _ = with_storage(&trial, preflight::end).await;
+    outcome
+}
+
+async fn collect(backup: &BackupService, trial: &BackupTrial) -> Result<PreflightReports, String> {
+    let BackupService { handle, peers, member: own, .. } = backup;
+    handle.propose(None, Operation::BackupTrial(Box::new(trial.clone()))).await.map_err(|error| error.to_string())?;
+    backup.poll_now.notify_one();
+
+    let deadline = Instant::now() + REPORT_TIMEOUT;
+    loop {
+        let newest = handle.reader().backup().state.trial.filter(|newest| newest.id == trial.id);
+        let reports = newest.ok_or(REPLACED)?.reports;
+        let report_of = |member: &Member| reports.iter().find(|report| report.member == member.id).cloned();
+        let is_connected = |member: &Member| member.id == own.id || peers.active_since(member.id).is_some();
+
+        // A member that was added and has never run has nothing to prove.
+        let mut members = handle.reader().cluster().members();
+        members.retain(|member| is_connected(member) || !member.client_ur_ls.is_empty());
+        if Instant::now() >= deadline
+            || members.iter().all(|member| report_of(member).is_some() || !is_connected(member))
+        {
+            return Ok(members.iter().map(|member| (member.name.clone(), report_of(member))).collect());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Checks the destination, and proposes this member's report.
+pub(super) async fn run_for_member(backup: Arc<BackupService>, trial: BackupTrial) {
+    let (handle, member) = (&backup.handle, backup.member.id);
+    let has_reported = trial.reports.iter().any(|report| report.member == member);
+    if has_reported || handle.unix_s() - trial.unix_s > AGE_S_MAX {
+        return;
+    }
+
+    let problem =
+        with_storage(&trial, move |storage, trial| preflight::run_for_member(storage, trial, member)).await.err();
+    let in_use = handle.reader().backup().running().map_or(0, |(series, _)| series.key_id);
+    let key = backup.member.key.as_ref().map(|key| key.for_id(in_use));
+    let (problem, key_id) = (problem.unwrap_or_default(), id_of(key.as_ref()));
+    let report = BackupReport {
+        subject: trial.id,
+        member,
+        unix_s: handle.unix_s(),
+        problem,
+        key_id,
+        home: backup.member.location_hash,
+        ..BackupReport::default()
+    };
+    // If the proposal is lost, the initiating member lists this member as not having answered.
+    let _ = handle.propose(None, Operation::BackupReport(Box::new(report))).await;
+}
+
+/// Runs `work` on the destination of a check, on a thread that may block.
+async fn with_storage(
+    trial: &BackupTrial,
+    work: impl FnOnce(&dyn ObjectStorage, &BackupTrial) -> Result<(), StorageError> + Send + 'static,
+) -> Result<(), String> {
+    let trial = trial.clone();
+    let done = tokio::task::spawn_blocking(move || work(&open(&trial.url, Purpose::Upload)?, &trial)).await;
+    done.map_err(|error| error.to_string())?.map_err(|error| truncate_problem(&error.to_string()))
+}

@@ -1,0 +1,150 @@
+//! The upload thread. It uploads while this member is the uploader, and otherwise monitors the member that is.
+
+use super::BackupService;
+use super::background::BackgroundJobs;
+use parking_lot::{Condvar, Mutex};
+use quorate_backup::upload::{SeriesWorker, StopReason, TickInput, TickOutput};
+use quorate_backup_storage::{DestinationClient, Purpose};
+use quorate_consensus::wal::LogReader;
+use quorate_datadir::reading_disk::ReadingDisk;
+use quorate_proto::quoratepb::{BackupMark, BackupSeries};
+use rand::rngs::StdRng;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+
+/// The interval between two ticks of the worker.
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Tells the upload thread that the member stops, and why. The first reason counts.
+#[derive(Default)]
+pub(super) struct StopSignal {
+    reason: Mutex<Option<StopReason>>,
+    sent: Condvar,
+}
+
+impl StopSignal {
+    pub(super) fn send(&self, reason: StopReason) {
+        self.reason.lock().get_or_insert(reason);
+        self.sent.notify_all();
+    }
+
+    /// Waits for at most `pause`. Returns why the member stops, if it does.
+    fn wait(&self, pause: Duration) -> Option<StopReason> {
+        let mut reason = self.reason.lock();
+        self.sent.wait_while_for(&mut reason, |reason| reason.is_none(), pause);
+        *reason
+    }
+}
+
+/// Uploads one backup series after another until there is none, or the member stops.
+pub(super) fn run(backup: &Arc<BackupService>, runtime: &Handle) {
+    while let Some(series) = backup.handle.reader().backup().running().map(|(series, _)| series.clone()) {
+        let reason = run_series(backup, runtime, series);
+        backup.record_watch_problem(None);
+        if reason != StopReason::SeriesEnded {
+            return;
+        }
+    }
+}
+
+fn run_series(backup: &Arc<BackupService>, runtime: &Handle, series: BackupSeries) -> StopReason {
+    let (begun, url, reader) = (Instant::now(), series.url.clone(), backup.handle.reader());
+    let (root, name) = backup.directories.wal_parts();
+    let log = LogReader::new(Arc::new(ReadingDisk::new(root)), &name);
+    let mut worker = SeriesWorker::new(backup.member.clone(), series, log, rand::make_rng::<StdRng>());
+    let storage = DestinationClient::new(&url, Purpose::Upload);
+    let (mut jobs, mut last_mark, mut pause) = (BackgroundJobs::default(), None, Duration::ZERO);
+    let (mut watcher, mut has_had_leader) = (backup.fence_watcher_for(&url), false);
+
+    loop {
+        let stopping = backup.stop_signal.wait(std::mem::replace(&mut pause, TICK_INTERVAL));
+        if stopping.is_none() && last_mark.as_ref().is_some_and(|mark: &BackupMark| mark.member == backup.member.id) {
+            runtime.block_on(backup.confirm_up_to_date());
+        }
+        let view = reader.backup();
+        let mark = view.state.mark.clone().unwrap_or_default();
+        let input = tick_input(backup, &mark, begun);
+        let reason = stopping.or((!worker.is_series_running(&view)).then_some(StopReason::SeriesEnded));
+
+        // This comes before any upload, which would make a replaced timeline look alive.
+        if reason.is_none() && !backup.poll_fence_watcher(&mut watcher, input.now_ms, &storage) {
+            return StopReason::Superseded;
+        }
+
+        // A quarantined store must not be uploaded as the cluster's data, so another member takes over.
+        match (reason, reader.health().is_quarantined()) {
+            (Some(reason), true) | (Some(reason @ StopReason::Superseded), _) => return reason,
+            (None, true) => continue,
+            (Some(reason), false) => {
+                let final_reason = if worker.is_series_running(&view) { reason } else { StopReason::SeriesEnded };
+                if let Err(error) = worker.finish(final_reason, input, &view, &storage) {
+                    tracing::warn!(error, "cannot upload the last changes to the backup");
+                }
+                return reason;
+            }
+            (None, false) => {}
+        }
+
+        // Nothing can be uploaded before there is a leader, and a cloned disk must leave its original's destination alone.
+        has_had_leader |= backup.handle.status().leader != 0;
+        if !has_had_leader {
+            continue;
+        }
+
+        log_change(backup.member.id, last_mark.as_ref(), &mark);
+        last_mark = Some(mark);
+        let TickOutput { proposal, is_behind } = worker.tick(input, &view, &storage);
+        if let Some(operation) = proposal {
+            // If the proposal is lost, a later tick repeats it.
+            let handle = backup.handle.clone();
+            runtime.spawn(async move { handle.propose(None, operation).await });
+        }
+        jobs.poll(backup, runtime, &mut worker, input);
+        if is_behind {
+            pause = Duration::ZERO;
+        }
+    }
+}
+
+fn tick_input(backup: &BackupService, mark: &BackupMark, begun: Instant) -> TickInput {
+    let (own_id, leader, members) =
+        (backup.member.id, backup.handle.status().leader, backup.handle.reader().cluster().members());
+    let (replicas, members): (Vec<_>, Vec<_>) = members.into_iter().partition(|member| member.is_replica);
+    let rank_key = |id: u64| (id == leader, id);
+    let is_there = members.iter().any(|member| member.id == mark.member);
+    TickInput {
+        now_ms: u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX),
+        unix_s: backup.handle.unix_s(),
+        stale_since_s: backup.stale_since_s(),
+        rank: members.iter().filter(|member| rank_key(member.id) < rank_key(own_id)).count() as u64,
+        is_alone: members.len() == 1,
+        is_replica: replicas.iter().any(|replica| replica.id == own_id),
+        is_uploader_gone: mark.member != own_id && (!is_there || backup.peers.active_since(mark.member).is_none()),
+    }
+}
+
+/// Logs how a mark differs from the one before.
+fn log_change(own_id: u64, before: Option<&BackupMark>, mark: &BackupMark) {
+    let member = format!("{:x}", mark.member);
+    if before.is_none_or(|before| before.member != mark.member) && mark.member == own_id {
+        tracing::info!(index = mark.index, "this member uploads the backup from here on");
+    }
+    if before.is_none_or(|before| !before.is_taken_over) && mark.is_taken_over {
+        tracing::error!(
+            "another cluster writes to the backup, so this one uploads nothing; see `quorate ctl backup status`"
+        );
+    }
+    if before.is_some_and(|before| before.lost_unix_s != mark.lost_unix_s) {
+        tracing::warn!("parts of the backup are missing or damaged; `quorate backup list` shows what can be restored");
+    }
+    match (before.is_none_or(|before| before.problem.is_empty()), mark.problem.is_empty()) {
+        (true, false) => tracing::warn!(
+            member,
+            error = mark.problem.as_str(),
+            "cannot upload the backup; trying again, and keeping the log until then"
+        ),
+        (false, true) => tracing::info!(member, index = mark.index, "the backup is uploaded again"),
+        _ => {}
+    }
+}

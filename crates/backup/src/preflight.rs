@@ -1,0 +1,54 @@
+//! The preflight check of a backup destination (`BackupTrial`): each member must find what another member wrote there, and be
+//! able to write, list, read and remove objects.
+
+use crate::storage::{ObjectStorage, StorageError};
+use bytes::Bytes;
+use quorate_proto::quoratepb::BackupTrial;
+
+/// The name of the object that the initiating member leaves for the others.
+fn marker_name(trial: &BackupTrial) -> String {
+    format!("{}/trial/{:016x}", trial.directory, trial.id)
+}
+
+fn contents(name: &str) -> Bytes {
+    Bytes::copy_from_slice(name.as_bytes())
+}
+
+fn failed(text: &str) -> Result<(), StorageError> {
+    Err(StorageError::Refused(text.to_owned()))
+}
+
+/// Leaves the object that all members must find.
+pub fn begin(storage: &dyn ObjectStorage, trial: &BackupTrial) -> Result<(), StorageError> {
+    storage.put(&marker_name(trial), contents(&marker_name(trial)))
+}
+
+/// Runs the check for one member.
+pub fn run_for_member(storage: &dyn ObjectStorage, trial: &BackupTrial, member: u64) -> Result<(), StorageError> {
+    if storage.get(&marker_name(trial))? != Some(contents(&marker_name(trial))) {
+        return failed(
+            "it does not find what another member wrote there: all members need the same directory or bucket",
+        );
+    }
+
+    test_writes(storage, &trial.directory, &format!("{:016x}-{member:x}", trial.id))
+}
+
+/// Writes, lists, reads and removes a test object in the subdirectory `trial` of a series.
+pub(crate) fn test_writes(storage: &dyn ObjectStorage, directory: &str, name: &str) -> Result<(), StorageError> {
+    let name = format!("{directory}/trial/{name}");
+    storage.put(&name, contents(&name))?;
+    let listed = storage.list(&format!("{directory}/trial"));
+    let read = storage.get(&name);
+    storage.remove(std::slice::from_ref(&name))?;
+
+    if !listed?.iter().any(|object| object.name == name) || read? != Some(contents(&name)) {
+        return failed("it does not get back what it wrote there");
+    }
+    if storage.get(&name)?.is_some() { failed("what it removes stays there") } else { Ok(()) }
+}
+
+/// Removes what [`begin`] left.
+pub fn end(storage: &dyn ObjectStorage, trial: &BackupTrial) -> Result<(), StorageError> {
+    storage.remove(&[marker_name(trial)])
+}

@@ -1,0 +1,140 @@
+//! The command's client for the members' peer ports.
+
+use futures::future::join_all;
+use prost::Message;
+use quorate_member::peer::{RECOVERY_PATH, Token, post};
+use quorate_net::tls::{Protocol, TlsDialer};
+use quorate_proto::etcdserverpb::Member;
+use quorate_proto::quoratepb::recovery_request::Step;
+use quorate_proto::quoratepb::{RecoveryReply, RecoveryRequest, RecoverySource};
+use quorate_recovery_rules::flags::RecoveryFlags;
+use quorate_recovery_rules::member_report::MemberReport;
+use quorate_server_config::Config;
+use quorate_store::meta::members::share_url;
+use std::cell::RefCell;
+use std::time::Duration;
+
+/// How long a member may take to report its state, and to carry out a step. A step may list a backup.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const STEP_TIMEOUT: Duration = Duration::from_secs(300);
+/// The timeout for the report of a member that `--lost` names. The clients of the new cluster wait for this twice.
+const LOST_TIMEOUT: Duration = Duration::from_secs(2);
+/// The maximum number of members that are called.
+const MEMBERS_MAX: usize = 64;
+
+/// Calls members, and authenticates with one member's proof of the cluster token.
+pub(super) struct RecoveryClient {
+    dialer: TlsDialer,
+    request: RecoveryRequest,
+    configured: Vec<Member>,
+    /// The names of `--lost`.
+    lost: Vec<String>,
+    /// The entries of which the backup and the members are to give samples.
+    sample_indexes: RefCell<Vec<u64>>,
+}
+
+impl RecoveryClient {
+    pub(super) fn new(config: &Config, flags: &RecoveryFlags) -> anyhow::Result<Self> {
+        let member = |name: &String, urls: &Vec<String>| Member {
+            name: name.clone(),
+            peer_ur_ls: urls.clone(),
+            ..Member::default()
+        };
+        let own = member(&config.cluster.name, &config.cluster.initial_advertise_peer_urls);
+        let proof = Token::new(&config.cluster.initial_cluster_token).prove(&own);
+
+        // This machine's member comes first, so that it does the work where any could.
+        let mut configured: Vec<Member> = config
+            .cluster
+            .initial_cluster
+            .iter()
+            .chain(&config.cluster.initial_replicas)
+            .map(|(name, urls)| member(name, urls))
+            .collect();
+        if !config.cluster.given_peer_urls.is_empty() {
+            configured.retain(|listed| listed.name != own.name);
+            configured.push(own.clone());
+        }
+        configured.sort_by_key(|listed| listed.name != own.name);
+
+        let (run, fenced) = (rand::random::<u64>().max(1), flags.fenced.clone());
+        let request = RecoveryRequest { member: Some(own), proof, run, fenced, ..RecoveryRequest::default() };
+        let dialer = TlsDialer::new(&config.peers.tls, Protocol::Http1)?;
+        Ok(Self { dialer, request, configured, lost: flags.lost.clone(), sample_indexes: RefCell::default() })
+    }
+
+    pub(super) fn set_sample_indexes(&self, indexes: Vec<u64>) {
+        self.sample_indexes.replace(indexes);
+    }
+
+    /// Returns the reports with samples of each member's log. A member that cannot give any is compared by its last entry
+    /// alone.
+    pub(super) async fn with_samples(&self, reports: &[MemberReport]) -> Vec<MemberReport> {
+        let sample = async |member: &MemberReport| {
+            let mut sampled = member.clone();
+            if let Ok(RecoveryReply { holding: Some(holding), .. }) = &mut sampled.answer
+                && let Ok(reply) = self.call(&member.member, Some(Step::Inspect(RecoverySource::default()))).await
+            {
+                holding.samples = reply.inspected.unwrap_or_default().samples;
+            }
+            sampled
+        };
+        join_all(reports.iter().map(sample)).await
+    }
+
+    /// The random id of this run of the command.
+    pub(super) fn run_id(&self) -> u64 {
+        self.request.run
+    }
+
+    /// Calls one member. Without a step, the member only reports its state. A step that it refuses is an error.
+    pub(super) async fn call(&self, member: &Member, step: Option<Step>) -> Result<RecoveryReply, String> {
+        let timeout = match step {
+            Some(_) => STEP_TIMEOUT,
+            None if self.lost.contains(&member.name) => LOST_TIMEOUT,
+            None => ANSWER_TIMEOUT,
+        };
+        let sample_indexes = self.sample_indexes.borrow().clone();
+        let request = RecoveryRequest { step, sample_indexes, ..self.request.clone() }.encode_to_vec();
+        let reply: RecoveryReply = post(&member.peer_ur_ls, RECOVERY_PATH, request, &self.dialer, timeout).await?;
+        if reply.refusal.is_empty() { Ok(reply) } else { Err(reply.refusal) }
+    }
+
+    /// Collects the reports of the configured members, and then of the members that those reports name. If there are `earlier`
+    /// reports, their members replace the configured ones, because a recovered cluster's member list does not name them all.
+    pub(super) async fn collect_reports(&self, earlier: &[MemberReport]) -> Vec<MemberReport> {
+        let known: Vec<Member> = earlier.iter().map(|report| report.member.clone()).collect();
+        let (mut reports, mut next) =
+            (Vec::<MemberReport>::new(), if known.is_empty() { self.configured.clone() } else { known });
+        while !next.is_empty() {
+            let answers = join_all(next.iter().map(|member| self.call(member, None))).await;
+            for (member, answer) in next.drain(..).zip(answers) {
+                add(&mut reports, MemberReport { member, answer });
+            }
+
+            for member in reports.iter().flat_map(MemberReport::member_list) {
+                let is_same = |other: &Member| share_url(other, member);
+                let is_known = reports.iter().any(|other| {
+                    is_same(&other.member) || other.reply().is_some_and(|reply| reply.member.iter().any(is_same))
+                });
+                // A member that has moved answers under its name at another URL.
+                let has_moved = reports.iter().any(|other| other.answer.is_ok() && other.name() == member.name);
+                if !is_known && !has_moved && !next.iter().any(is_same) && reports.len() + next.len() < MEMBERS_MAX {
+                    next.push(member.clone());
+                }
+            }
+        }
+        reports
+    }
+}
+
+/// Adds a member under the name that it gives itself.
+fn add(reports: &mut Vec<MemberReport>, mut new: MemberReport) {
+    if let Some(own) = new.reply().and_then(|reply| reply.member.clone()) {
+        new.member.name = own.name;
+    }
+    if new.member.name.is_empty() {
+        new.member.name = new.member.peer_ur_ls.join("|");
+    }
+    reports.push(new);
+}

@@ -1,0 +1,337 @@
+//! A member's side of `quorate recover`, whether it runs or waits to join. The peer port has checked the caller.
+//!
+//! Invariant: a member that knows a leader takes no step that changes its data directory, unless the operator has named its
+//! cluster in `--fence`.
+
+use super::source;
+use parking_lot::Mutex;
+use quorate_datadir::switch;
+use quorate_go_compat::Timestamp;
+use quorate_go_compat::urls::parse as parse_url;
+use quorate_member::peer::Recovery;
+use quorate_member::{CallError, Lag, MemberHandle};
+use quorate_net::thread::spawn_low_priority;
+use quorate_proto::etcdserverpb::Member;
+use quorate_proto::quoratepb::command::Operation;
+use quorate_proto::quoratepb::member_change::Action;
+use quorate_proto::quoratepb::recovery_request::Step;
+use quorate_proto::quoratepb::{Holding, MemberChange, RecoveryJob, RecoveryPlan, RecoveryReply, RecoveryRequest};
+use quorate_recovery_rules::DRILL_ADVICE;
+use quorate_recovery_rules::member_report::{committed, fence_id};
+use quorate_server_config::{Config, InitialClusterState};
+use quorate_store::error::Error;
+use quorate_telemetry::logging::FATAL;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+use tokio::sync::Semaphore;
+
+const ADVICE: &str =
+    "If most members or their data are gone for good, run `quorate recover` (docs/disaster-recovery.md)";
+
+/// A job that its command has not polled for this long may be replaced by another.
+const ABANDONED_AFTER: Duration = Duration::from_secs(15);
+/// The delay before a restart, in which the reply to the last step is sent.
+const RESTART_PAUSE: Duration = Duration::from_millis(100);
+/// When a member without a leader first logs its advice, and the interval at which it repeats it.
+const ADVICE_PAUSES: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(60));
+
+pub struct RecoveryHandler {
+    config: Config,
+    state: Mutex<State>,
+    /// One backup is inspected at a time.
+    inspecting: Arc<Semaphore>,
+}
+
+#[derive(Default)]
+struct State {
+    leaderless_since: Option<Instant>,
+    job: Option<Job>,
+    is_switching: bool,
+}
+
+struct Job {
+    report: RecoveryJob,
+    polled_at: Instant,
+    /// The last index of this member's log when the job began. The switch is refused if it has changed, unless this is `None`.
+    last_index: Option<u64>,
+}
+
+impl Job {
+    fn is_running(&self) -> bool {
+        !self.report.is_ready && self.report.failure.is_empty()
+    }
+}
+
+impl RecoveryHandler {
+    pub fn new(config: &Config) -> Arc<Self> {
+        let state = Mutex::new(State { leaderless_since: Some(Instant::now()), ..State::default() });
+        Arc::new(Self { config: config.clone(), state, inspecting: Arc::new(Semaphore::new(1)) })
+    }
+
+    /// Tracks for how long a running member has had no leader, and recommends `quorate recover` in its log. Never returns.
+    pub async fn monitor_leader(self: Arc<Self>, handle: MemberHandle) {
+        // The start may have taken long, for example with an import.
+        let starting = self.state.lock().leaderless_since.map_or(Duration::ZERO, |since| since.elapsed());
+        let mut advice_due = starting + ADVICE_PAUSES.0;
+        let mut leader_changes = 0;
+        loop {
+            let (status, now) = (handle.status(), Instant::now());
+            let has_had_leader = std::mem::replace(&mut leader_changes, status.leader_changes) != status.leader_changes;
+            let leaderless = {
+                let since = &mut self.state.lock().leaderless_since;
+                *since = (status.leader == 0).then(|| since.filter(|_| !has_had_leader).unwrap_or(now));
+                since.map_or(Duration::ZERO, |since| now - since)
+            };
+
+            if leaderless.is_zero() || status.is_superseded {
+                advice_due = ADVICE_PAUSES.0;
+            } else if leaderless >= advice_due {
+                advice_due += ADVICE_PAUSES.1;
+                tracing::warn!(
+                    seconds = leaderless.as_secs(),
+                    "this member has no leader: start the other members. {ADVICE}. {DRILL_ADVICE}"
+                );
+            }
+            quorate_net::beat::next(Duration::from_secs(1)).await;
+        }
+    }
+
+    /// The peer port's service of a running member.
+    pub fn service(self: Arc<Self>, handle: MemberHandle, lag: Arc<Lag>) -> Recovery {
+        Arc::new(move |request| {
+            let (handler, handle, confirmed) = (self.clone(), handle.clone(), lag.confirmed());
+            Box::pin(async move {
+                let confirmed_unix_s =
+                    confirmed.map_or(0, |at| source::now_s() - at.elapsed().as_secs().cast_signed() - 1);
+                let mut reply = handler.answer(request, Some(&handle), handle.reader().cluster().members()).await;
+                reply.holding.iter_mut().for_each(|holding| holding.confirmed_unix_s = confirmed_unix_s);
+                reply
+            })
+        })
+    }
+
+    /// Answers a request. `handle` is `None` while the member waits to join. `members` are the members that it knows of.
+    pub async fn answer(
+        self: &Arc<Self>,
+        request: RecoveryRequest,
+        handle: Option<&MemberHandle>,
+        members: Vec<Member>,
+    ) -> RecoveryReply {
+        let mut reply = self.describe(handle, members);
+        let last_index = reply.holding.as_ref().map_or(0, |holding| holding.index);
+        // The store of a cluster with a clone may have been repaired from that clone, and then the log proves nothing.
+        let applied_index = reply.holding.as_ref().filter(|_| !handle.is_some_and(has_clone)).map_or(0, committed);
+        let own_id =
+            |holding: &Holding| fence_id(holding.timeline.map_or(0, |timeline| timeline.id), holding.cluster_id);
+        let is_fenced = reply.holding.as_ref().is_some_and(|holding| request.fenced.contains(&own_id(holding)));
+        // The log of a cluster that serves keeps growing, and the operator has accepted to lose that.
+        let last_index = (!is_fenced).then_some(last_index);
+
+        let done = match request.step {
+            None => Ok(()),
+            Some(Step::Begin(false)) => self.cancel(request.run),
+            Some(Step::Invite(member)) => invite(handle.filter(|_| reply.is_auto), member).await,
+            Some(_) if reply.has_leader && !is_fenced => Err("it has a leader, so a quorum serves".to_owned()),
+            Some(Step::Inspect(source)) => {
+                let work =
+                    move |config: &Config| source::inspect(config, &source, &request.sample_indexes, applied_index);
+                self.run_blocking(work).await.map(|holding| reply.inspected = holding)
+            }
+            Some(Step::Inquire(inquiry)) => {
+                let work = move |config: &Config| Ok(source::probe_destinations(config, &inquiry));
+                self.run_blocking(work).await.map(|destinations| reply.destinations = destinations)
+            }
+            Some(Step::Prepare(plan)) => self.prepare(request.run, plan, last_index),
+            Some(Step::Begin(true)) => self.begin(request.run, last_index).map(|kept_in| reply.kept_in = kept_in),
+            Some(Step::GiveWay(_)) => self.set_data_aside().map(|kept_in| reply.kept_in = kept_in),
+        };
+
+        if let Some(job) = &mut self.state.lock().job {
+            job.polled_at = if job.report.run == request.run { Instant::now() } else { job.polled_at };
+            reply.job = (job.polled_at.elapsed() < ABANDONED_AFTER).then(|| job.report.clone());
+        }
+        RecoveryReply { refusal: done.err().unwrap_or_default(), ..reply }
+    }
+
+    fn describe(&self, handle: Option<&MemberHandle>, members: Vec<Member>) -> RecoveryReply {
+        let config = &self.config;
+        let (id, peer_ur_ls) = (
+            handle.map_or(0, |handle| handle.identity().member_id),
+            config.cluster.initial_advertise_peer_urls.clone(),
+        );
+        let series = handle.and_then(|handle| handle.reader().backup().state.series);
+        // A drill has its original's flag, which it does not follow.
+        let is_foreign =
+            series.as_ref().is_some_and(|series| series.url.is_empty() && series.flag_url == config.backup.to);
+        let flag_url = if is_foreign { String::new() } else { config.backup.to.clone() };
+        let series = series.filter(|series| !series.url.is_empty());
+        let status = handle.map(MemberHandle::status).unwrap_or_default();
+        let is_replica = config.cluster.is_replica || status.is_replica;
+        RecoveryReply {
+            member: Some(Member { id, name: config.cluster.name.clone(), peer_ur_ls, is_replica, ..Member::default() }),
+            members,
+            holding: handle.map(holding),
+            has_leader: status.leader != 0,
+            is_superseded: status.is_superseded,
+            leader_priority: config.consensus.leader_priority,
+            leaderless_s: self.state.lock().leaderless_since.map_or(0, |since| since.elapsed().as_secs().cast_signed()),
+            is_auto: config.cluster.initial_cluster_state == InitialClusterState::Auto,
+            can_inquire: true,
+            succession: handle.map(|handle| handle.reader().cluster().succession()),
+            is_backup_running: series.as_ref().is_some_and(|series| series.run != 0),
+            configured_backup_url: flag_url.clone(),
+            backup_url: series.map_or(flag_url, |series| series.url),
+            ..RecoveryReply::default()
+        }
+    }
+
+    /// Runs work that waits for a disk or an object store on a thread of its own, one piece of work at a time.
+    async fn run_blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Config) -> anyhow::Result<T> + Send + 'static,
+    ) -> Result<T, String> {
+        let permit = self.inspecting.clone().acquire_owned().await.map_err(|error| error.to_string())?;
+        let handler = self.clone();
+        let work = move || (work(&handler.config).map_err(|error| format!("{error:#}")), permit).0;
+        spawn_low_priority("recovery", work)
+            .map_err(|error| error.to_string())?
+            .await
+            .map_err(|error| error.to_string())?
+    }
+
+    fn prepare(self: &Arc<Self>, run: u64, plan: RecoveryPlan, last_index: Option<u64>) -> Result<(), String> {
+        let mut state = self.state.lock();
+        if state.is_switching
+            || state.job.as_ref().is_some_and(|job| job.is_running() || job.polled_at.elapsed() < ABANDONED_AFTER)
+        {
+            return Err("another recovery is under way there, or was interrupted a moment ago".to_owned());
+        }
+
+        let handler = self.clone();
+        let work = move || {
+            let report = |change: &dyn Fn(&mut RecoveryJob)| {
+                handler.state.lock().job.iter_mut().for_each(|job| change(&mut job.report))
+            };
+            match source::prepare(&handler.config, &plan, &mut |progress| report(&|job| job.progress = progress)) {
+                Ok(notes) => report(&|job| (job.is_ready, job.notes) = (true, notes.clone())),
+                Err(error) => report(&|job| job.failure = format!("{error:#}")),
+            }
+        };
+        spawn_low_priority("recovery", work).map_err(|error| error.to_string())?;
+        tracing::warn!("preparing a new timeline for `quorate recover`; the present data is not changed");
+        state.job =
+            Some(Job { report: RecoveryJob { run, ..RecoveryJob::default() }, polled_at: Instant::now(), last_index });
+        Ok(())
+    }
+
+    fn cancel(&self, run: u64) -> Result<(), String> {
+        let mut state = self.state.lock();
+        if state.is_switching || state.job.take_if(|job| job.report.run == run && !job.is_running()).is_none() {
+            return Ok(());
+        }
+        switch::discard(&self.config.directories).map_err(|error| format!("{error:#}"))
+    }
+
+    fn begin(&self, run: u64, last_index: Option<u64>) -> Result<String, String> {
+        let mut state = self.state.lock();
+        match state.job.as_ref().filter(|job| job.report.run == run && job.report.is_ready) {
+            None => Err("it does not have the prepared data. Repeat this command".to_owned()),
+            Some(job) if job.last_index != last_index => {
+                Err("its log has changed meanwhile. Repeat this command".to_owned())
+            }
+            Some(_) => self.switch(&mut state),
+        }
+    }
+
+    fn set_data_aside(&self) -> Result<String, String> {
+        let mut state = self.state.lock();
+        if self.config.cluster.initial_cluster_state != InitialClusterState::Auto {
+            return Err("it cannot join by itself: restart it with --initial-cluster-state=auto".to_owned());
+        }
+        if state.is_switching || state.job.as_ref().is_some_and(Job::is_running) {
+            return Err("another recovery is under way there".to_owned());
+        }
+        switch::discard(&self.config.directories).map_err(|error| format!("{error:#}"))?;
+        self.switch(&mut state)
+    }
+
+    /// Schedules the switch of the data directory, and restarts this program. Returns where the current data will be kept.
+    fn switch(&self, state: &mut State) -> Result<String, String> {
+        let stamp = Timestamp::of(SystemTime::now()).for_file_name();
+        let kept = switch::schedule(&self.config.directories, &stamp).map_err(|error| format!("{error:#}"))?;
+        let kept =
+            kept.map(|kept| std::path::absolute(&kept).unwrap_or(kept).display().to_string()).unwrap_or_default();
+        state.is_switching = true;
+
+        tracing::warn!("old-data" = kept, "starting again for `quorate recover`");
+        tokio::spawn(async {
+            tokio::time::sleep(RESTART_PAUSE).await;
+            tracing::error!(target: FATAL, error = restart().to_string(), "cannot start again; the next start finishes the recovery");
+            std::process::exit(1);
+        });
+        Ok(kept)
+    }
+}
+
+/// Adds a learner for a member that is about to start without data. The cluster then connects to it, and so is found even if the
+/// member's settings name only machines that are lost.
+async fn invite(handle: Option<&MemberHandle>, invited: Member) -> Result<(), String> {
+    let handle = handle.filter(|handle| handle.reader().cluster().timeline().is_recovery);
+    let handle = handle.ok_or("it is no member of a recovered cluster with --initial-cluster-state=auto")?;
+    invited.peer_ur_ls.iter().try_for_each(|url| parse_url(url).map(drop))?;
+
+    let change = MemberChange {
+        member: Some(source::placeholder(&invited)),
+        action: Action::Add as i32,
+        learners_max: u32::MAX,
+        auto_promote: !invited.is_replica,
+        ..MemberChange::default()
+    };
+    match handle.propose(None, Operation::MemberChange(change)).await {
+        Ok(_) | Err(CallError::Store(Error::PeerUrlExists)) => Ok(()),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Returns whether another cluster has written to this one's backup.
+fn has_clone(handle: &MemberHandle) -> bool {
+    handle.reader().backup().running().is_some_and(|(_, mark)| mark.is_taken_over)
+}
+
+fn holding(handle: &MemberHandle) -> Holding {
+    let (reader, status) = (handle.reader(), handle.status());
+    let stats = reader.stats();
+    let damage = reader
+        .health()
+        .is_quarantined()
+        .then(|| "Its store is damaged. `quorate utl recover` saves what can be read.".to_owned());
+    let superseded = status.is_superseded.then(|| "A recovery has replaced its cluster.".to_owned());
+    let clone_note = has_clone(handle).then(|| {
+        "Its backup has changes of another cluster: one of the two ran on a copy of the other's disks.".to_owned()
+    });
+    let notes: Vec<String> = [damage, superseded, clone_note].into_iter().flatten().collect();
+    Holding {
+        timeline: Some(reader.cluster().timeline()),
+        revision: stats.revision,
+        index: status.last_index.max(stats.applied_index),
+        term: status.last_term,
+        current_term: status.term,
+        keys: stats.keys,
+        unapplied: status.last_index.saturating_sub(stats.applied_index),
+        cluster_id: handle.identity().cluster_id,
+        uploaded_index: reader.backup().running().map_or(0, |(_, mark)| mark.index),
+        is_doubtful: !notes.is_empty(),
+        notes,
+        ..Holding::default()
+    }
+}
+
+/// Restarts the program with `exec`, so that no service manager is needed. For the files, this is the same as a crash.
+pub fn restart() -> std::io::Error {
+    let mut arguments = std::env::args_os();
+    // The file of this program may have been replaced or removed by an upgrade.
+    let program = std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());
+    Command::new(program).arg0(arguments.next().unwrap_or_default()).args(arguments).exec()
+}

@@ -1,0 +1,161 @@
+//! Tests which answers of the other members let a member bootstrap a cluster.
+
+use super::*;
+
+const CLUSTER: u64 = 7;
+const BOOTSTRAPS: BootstrapDecision = BootstrapDecision::Begin(FirstStart::InitialMember(InitialData::Empty));
+
+fn member(id: u64) -> Member {
+    Member { id, name: format!("m{id}"), peer_ur_ls: vec![format!("http://m{id}:2380")], ..Member::default() }
+}
+
+/// The poll of one of three initial members, after its listening period.
+fn poll(id: u64) -> BootstrapPoll {
+    let mut poll = BootstrapPoll::new(Member { id: 0, ..member(id) }, (1..=3).map(member).collect(), CLUSTER);
+    poll.set_objection(None);
+    poll
+}
+
+fn exchange(sender: &mut BootstrapPoll, receiver: &mut BootstrapPoll) {
+    let index = sender.peers.iter().position(|other| other.matches(&receiver.own)).unwrap();
+    let emptiness = sender.emptiness();
+    let reply = receiver.receive_request(&sender.own, emptiness.clone());
+    sender.receive_reply(index, emptiness.is_some(), Ok(reply));
+}
+
+fn running(id: u64, change: impl FnOnce(&mut RunningCluster)) -> Result<JoinReply, String> {
+    let mut cluster = RunningCluster {
+        cluster_id: CLUSTER,
+        member_id: id,
+        members: (1..=3).map(member).collect(),
+        ..RunningCluster::default()
+    };
+    change(&mut cluster);
+    Ok(JoinReply { name: format!("m{id}"), state: Some(State::Running(cluster)) })
+}
+
+#[test]
+fn all_must_be_empty_and_a_member_that_only_answers_bootstraps_too() {
+    let [mut one, mut two, mut three] = [1, 2, 3].map(poll);
+    exchange(&mut one, &mut two);
+    one.receive_reply(1, true, Err("no answer".to_owned()));
+    assert_eq!(one.decision(), BootstrapDecision::Wait);
+    assert!(one.reason().ends_with("m3=http://m3:2380: no answer"), "{}", one.reason());
+
+    exchange(&mut one, &mut three);
+    exchange(&mut two, &mut three);
+    assert_eq!([one, two, three].map(|poll| poll.decision()), [BOOTSTRAPS; 3]);
+}
+
+#[test]
+fn members_without_names_are_known_by_their_urls() {
+    let unnamed = |id| {
+        let initial_members =
+            (1..=3).map(|other| if other == id { member(id) } else { Member { name: String::new(), ..member(other) } });
+        let mut poll = BootstrapPoll::new(Member { id: 0, ..member(id) }, initial_members.collect(), CLUSTER);
+        poll.set_objection(None);
+        poll
+    };
+    let [mut one, mut two, mut three] = [1, 2, 3].map(unnamed);
+    exchange(&mut one, &mut two);
+
+    // The third member's record leads to the second.
+    one.receive_reply(1, true, Ok(two.receive_request(&one.own, one.emptiness())));
+    assert_eq!(one.decision(), BootstrapDecision::Wait);
+    assert!(one.reason().ends_with("; http://m3:2380: another member answers at this URL"), "{}", one.reason());
+
+    exchange(&mut one, &mut three);
+    exchange(&mut two, &mut three);
+    assert_eq!([one, two, three].map(|poll| poll.decision()), [BOOTSTRAPS; 3]);
+}
+
+#[test]
+fn a_member_that_has_fallen_silent_no_longer_counts_as_empty() {
+    let [mut one, mut two, mut three] = [1, 2, 3].map(poll);
+    exchange(&mut one, &mut two);
+    one.receive_reply(0, true, Err("no answer".to_owned()));
+    exchange(&mut one, &mut three);
+    assert_eq!(one.decision(), BootstrapDecision::Wait);
+}
+
+#[test]
+fn an_objection_of_one_member_stops_all() {
+    let [mut one, mut two, mut three] = [1, 2, 3].map(poll);
+    three.set_objection(Some("a backup".to_owned()));
+    exchange(&mut one, &mut two);
+    for other in [&mut one, &mut two] {
+        exchange(other, &mut three);
+        exchange(&mut three, other);
+    }
+    assert!(one.reason().ends_with("waits: a backup"));
+    assert!([one, two, three].iter().all(|poll| poll.decision() == BootstrapDecision::Wait));
+}
+
+#[test]
+fn empty_members_do_not_outvote_one_that_has_data() {
+    let [mut one, mut two] = [1, 2].map(poll);
+    exchange(&mut one, &mut two);
+    one.receive_reply(1, true, running(3, |_| {}));
+    assert_eq!(one.decision(), BootstrapDecision::Wait);
+    one.receive_reply(1, true, Err("no answer".to_owned()));
+    assert_eq!(one.decision(), BootstrapDecision::Wait);
+
+    one.receive_reply(1, true, running(3, |cluster| cluster.is_unelected = true));
+    assert_eq!(one.decision(), BOOTSTRAPS);
+    one.receive_reply(1, true, running(3, |cluster| (cluster.is_unelected, cluster.has_initial_data) = (true, true)));
+    assert_eq!(one.decision(), BootstrapDecision::Begin(FirstStart::InitialMember(InitialData::FromSnapshot)));
+}
+
+#[test]
+fn a_member_that_connected_to_one_of_them_stops_all() {
+    let [mut one, mut two, mut three] = [1, 2, 3].map(poll);
+    one.receive_connection(member(4).peer_ur_ls);
+    exchange(&mut two, &mut one);
+    exchange(&mut one, &mut three);
+    exchange(&mut two, &mut three);
+    assert!([one, two, three].iter().all(|poll| poll.decision() == BootstrapDecision::Wait));
+}
+
+#[test]
+fn members_with_other_settings_do_not_bootstrap() {
+    let [mut one, mut two, mut three] = [1, 2, 3].map(poll);
+    three.cluster_id += 1;
+    exchange(&mut one, &mut two);
+    exchange(&mut one, &mut three);
+    assert_eq!(one.decision(), BootstrapDecision::Wait);
+
+    let mut fourth = poll(4);
+    for other in [&mut one, &mut two, &mut poll(3)] {
+        exchange(&mut fourth, other);
+    }
+    assert_eq!(fourth.decision(), BootstrapDecision::Wait);
+}
+
+#[test]
+fn a_member_that_was_added_by_hand_takes_its_id_unless_it_has_run() {
+    let added = |cluster: &mut RunningCluster| cluster.members.push(Member { name: String::new(), ..member(4) });
+    let mut fourth = poll(4);
+    for id in 1..=3 {
+        assert_eq!(fourth.decision(), BootstrapDecision::Wait, "member {id} is silent");
+        fourth.receive_reply(id as usize - 1, true, running(id, added));
+    }
+    assert!(matches!(fourth.decision(), BootstrapDecision::Begin(FirstStart::Added { member_id: 4, .. })));
+    fourth.receive_reply(1, true, running(2, |cluster| cluster.heard.push(4)));
+    assert_eq!(fourth.decision(), BootstrapDecision::Wait);
+}
+
+#[test]
+fn a_member_asks_to_join_only_when_it_cannot_bootstrap() {
+    let [mut one, mut two, mut three] = [1, 2, 3].map(poll);
+    exchange(&mut one, &mut two);
+    assert!(!one.wants_to_join());
+
+    one.receive_reply(0, true, running(2, |cluster| cluster.is_unelected = true));
+    assert!(!one.wants_to_join());
+
+    one.receive_reply(0, true, running(2, |_| {}));
+    exchange(&mut one, &mut three);
+    assert!(one.wants_to_join());
+    assert_eq!(one.decision(), BootstrapDecision::Wait);
+    assert!(poll(4).wants_to_join(), "a member that the flags do not name can only join");
+}

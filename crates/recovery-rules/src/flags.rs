@@ -1,0 +1,51 @@
+//! The flags of `quorate recover`, as far as the rules need them.
+
+use crate::member_report::MemberReport;
+
+/// The flags that affect a decision.
+#[derive(Clone, Debug, Default)]
+pub struct RecoveryFlags {
+    /// `--from`.
+    pub from: Option<String>,
+    /// Whether `--to` is given.
+    pub has_target: bool,
+    /// Whether `--to` names an earlier state than the backup's end.
+    pub goes_back: bool,
+    /// `--lost`.
+    pub lost: Vec<String>,
+    /// `--fence`: the clusters that may be stopped although they serve.
+    pub fenced: Vec<u64>,
+    /// `--lock-pause`.
+    pub lock_pause_s: i64,
+    /// `--drill`.
+    pub is_drill: bool,
+    /// `--undo`.
+    pub is_undo: bool,
+}
+
+impl RecoveryFlags {
+    /// Whether `--fence` allows the recovery to stop the cluster with this id.
+    pub fn fences(&self, fence_id: u64) -> bool {
+        fence_id != 0 && self.fenced.contains(&fence_id)
+    }
+
+    /// Whether the operator wants other data than the newest, or a copy. There is no other reason to replace a cluster that
+    /// serves.
+    pub fn wants_change(&self) -> bool {
+        self.from.is_some() || self.has_target || self.is_drill || self.is_undo
+    }
+
+    /// Treats the members that `--lost` names as unreachable, so that none of them joins just because it happens to answer. A
+    /// member with a leader keeps its report, which refuses the recovery, unless this is a drill or `--fence` names its
+    /// cluster.
+    pub fn without_lost(&self, mut reports: Vec<MemberReport>) -> Vec<MemberReport> {
+        for member in
+            reports.iter_mut().filter(|member| member.answer.is_ok() && self.lost.contains(&member.member.name))
+        {
+            if !member.has_leader() || self.is_drill || self.fences(member.fence_id()) {
+                member.answer = Err("it answers, but is left out, because --lost names it".to_owned());
+            }
+        }
+        reports
+    }
+}

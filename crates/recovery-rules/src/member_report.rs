@@ -1,0 +1,126 @@
+//! The members' reports to `quorate recover`, and what they say about each other.
+
+use quorate_proto::etcdserverpb::Member;
+use quorate_proto::quoratepb::{Holding, RecoveryReply, Succession, Timeline};
+use quorate_store::meta::timeline::TimelineId;
+
+/// Members with data connect to one that has started within this time, s.
+const LISTENING_S: i64 = 2;
+
+/// A member, with its reply or the reason why there is none.
+#[derive(Clone, Debug)]
+pub struct MemberReport {
+    /// The member's name, and the URLs at which it was called.
+    pub member: Member,
+    pub answer: Result<RecoveryReply, String>,
+}
+
+impl MemberReport {
+    pub fn name(&self) -> &str {
+        &self.member.name
+    }
+
+    pub fn reply(&self) -> Option<&RecoveryReply> {
+        self.answer.as_ref().ok()
+    }
+
+    pub fn holding(&self) -> Option<&Holding> {
+        self.reply()?.holding.as_ref()
+    }
+
+    /// The timeline of the member's data. The id is 0 if it has none.
+    pub fn timeline(&self) -> Timeline {
+        self.holding().and_then(|holding| holding.timeline).unwrap_or_default()
+    }
+
+    /// The member's id, or 0 if it does not answer or has no data.
+    pub fn id(&self) -> u64 {
+        self.reply().and_then(|reply| reply.member.as_ref()).map_or(0, |member| member.id)
+    }
+
+    /// The id by which `--fence` names the member's cluster, or 0 if it has none.
+    pub fn fence_id(&self) -> u64 {
+        self.holding().map_or(0, |holding| fence_id(self.timeline().id, holding.cluster_id))
+    }
+
+    /// The members that this member knows of.
+    pub fn member_list(&self) -> &[Member] {
+        self.reply().map_or(&[], |reply| &reply.members)
+    }
+
+    /// What was replaced by the recovery that began the member's timeline.
+    pub fn succession(&self) -> Succession {
+        self.reply().and_then(|reply| reply.succession.clone()).unwrap_or_default()
+    }
+
+    /// Whether the member is a replica, according to its data or its flag.
+    pub fn is_replica(&self) -> bool {
+        self.reply().and_then(|reply| reply.member.as_ref()).is_some_and(|member| member.is_replica)
+    }
+
+    pub fn is_auto(&self) -> bool {
+        self.reply().is_some_and(|reply| reply.is_auto)
+    }
+
+    pub fn is_fenced(&self) -> bool {
+        self.reply().is_some_and(|reply| reply.is_superseded)
+    }
+
+    pub fn has_leader(&self) -> bool {
+        self.reply().is_some_and(|reply| reply.has_leader)
+    }
+
+    /// Whether the member's timeline has replaced that of `other`.
+    pub fn has_replaced(&self, other: &Self) -> bool {
+        self.succession().timelines.iter().any(|replaced| replaced.id == other.timeline().id)
+    }
+
+    /// Whether this member has data that does not belong to the cluster of `member`.
+    pub fn is_foreign_to(&self, member: &Self) -> bool {
+        let is_listed = member.member_list().iter().any(|listed| listed.id == self.id());
+        self.holding()
+            .zip(member.holding())
+            .is_some_and(|(its, own)| !is_listed || !identity(its).may_equal(identity(own)))
+    }
+}
+
+/// Returns the id by which `--fence` names a cluster: that of its timeline, if it has one. Each recovery changes it, so a command
+/// that is typed again cannot stop the cluster that it has made.
+pub fn fence_id(timeline: u64, cluster_id: u64) -> u64 {
+    if timeline == 0 { cluster_id } else { timeline }
+}
+
+/// Returns the last entry that the data has applied, and so knows to be committed.
+pub fn committed(holding: &Holding) -> u64 {
+    holding.index.saturating_sub(holding.unapplied)
+}
+
+pub(crate) fn identity(holding: &Holding) -> TimelineId {
+    TimelineId::of(&holding.timeline.unwrap_or_default(), committed(holding))
+}
+
+/// Returns the members' names in order.
+pub fn names<'a>(members: impl IntoIterator<Item = &'a MemberReport>, separator: &str) -> String {
+    let mut names: Vec<&str> = members.into_iter().map(MemberReport::name).collect();
+    names.sort_unstable();
+    names.join(separator)
+}
+
+/// The members with data that a serving cluster does not count among its own.
+pub fn foreign_members<'a>(reports: &'a [MemberReport], serving: &MemberReport) -> Vec<&'a MemberReport> {
+    reports.iter().filter(|other| other.is_foreign_to(serving)).collect()
+}
+
+/// The members that could join a serving cluster by themselves, and that are not in its member list.
+pub fn unregistered_members<'a>(reports: &'a [MemberReport], serving: &MemberReport) -> Vec<&'a MemberReport> {
+    let is_listed = |member: &MemberReport| serving.member_list().iter().any(|listed| listed.name == member.name());
+    reports.iter().filter(|member| serving.is_auto() && member.is_auto() && !is_listed(member)).collect()
+}
+
+/// Whether the reports show a stable state. A minority may still follow a leader that has just gone. And a member without data
+/// needs its listening period to learn of members that its configuration does not name, such as replicas.
+pub fn is_settled(reports: &[MemberReport]) -> bool {
+    let followers = reports.iter().filter(|member| member.has_leader()).count();
+    let is_listening = |reply: &RecoveryReply| reply.holding.is_none() && reply.leaderless_s < LISTENING_S;
+    followers > reports.len() / 2 || followers == 0 && !reports.iter().filter_map(MemberReport::reply).any(is_listening)
+}
