@@ -8,22 +8,19 @@ use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::path::Path;
 use object_store::{BackoffConfig, ClientOptions, ObjectStore, RetryConfig};
 use quorate_backup::storage::StorageError;
-use quorate_go_compat::quote;
 use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Returns the client of the bucket in `SCHEME://REST`, and the directory in that bucket. It sends no request yet.
 pub(crate) fn open(scheme: &str, rest: &str, purpose: Purpose) -> Result<(Arc<dyn ObjectStore>, Path), StorageError> {
-    let refused = |reason: &str| {
-        Err(StorageError::Refused(format!("{}: {reason}", quote(format!("{scheme}://{rest}").as_bytes()))))
-    };
+    let url = format!("{scheme}://{rest}");
     let (bucket, directory) = rest.split_once('/').unwrap_or((rest, ""));
     if bucket.is_empty() {
-        return refused("a bucket is missing");
+        return Err(StorageError::MissingBucket { url });
     }
     if !bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:$".contains(&byte)) {
-        return refused("the name of a bucket has only letters, digits, dots and hyphens");
+        return Err(StorageError::InvalidBucket { url });
     }
     let root = Path::parse(directory.trim_matches('/')).map_err(|error| errors::refused("the URL", &error))?;
 
@@ -56,7 +53,7 @@ pub(crate) fn open(scheme: &str, rest: &str, purpose: Purpose) -> Result<(Arc<dy
             let builder = builder.with_container_name(bucket).with_retry(retry).with_client_options(options("AZURE"));
             builder.with_http_connector(Connector).build().map(|store| Arc::new(store) as _)
         }
-        _ => return refused("say s3://, gs://, az:// or file://"),
+        _ => return Err(StorageError::UnknownScheme { url }),
     };
     Ok((built.map_err(|error| errors::refused(&format!("{scheme}://{bucket}"), &error))?, root))
 }
@@ -69,12 +66,12 @@ fn amazon() -> Result<AmazonS3Builder, StorageError> {
     let has_scheme =
         |endpoint: &str| ["http://", "https://"].iter().any(|scheme| endpoint.to_lowercase().starts_with(scheme));
     if endpoint.as_deref().is_some_and(|endpoint| !has_scheme(endpoint)) {
-        return Err(StorageError::Refused("AWS_ENDPOINT must begin with https:// or http://".to_owned()));
+        return Err(StorageError::EndpointWithoutScheme);
     }
 
     // Errors repeat the endpoint, and S3 takes no password there.
     if endpoint.as_deref().is_some_and(|endpoint| endpoint.contains('@')) {
-        return Err(StorageError::Refused("AWS_ENDPOINT must hold no user or password".to_owned()));
+        return Err(StorageError::EndpointWithCredentials);
     }
 
     // Object Lock needs a checksum. Some other storages refuse one, so there the operator asks for it.

@@ -23,14 +23,12 @@ impl Directory {
     /// To write, the directory must be empty or hold backups: a user who may start a backup must not fill any other directory.
     pub(crate) fn open(path: &str, purpose: Purpose) -> Result<(Self, LocalFileSystem), StorageError> {
         if !path.starts_with('/') {
-            return Err(StorageError::Refused(format!("{path}: a directory needs its whole path, from / on")));
+            return Err(StorageError::RelativePath { path: path.to_owned() });
         }
         let names = names_in(Path::new(path)).map_err(|error| errors::from_io(path, &error))?;
         let is_ours = |name: &String| name == "lost+found" || name == NOTICES || series_id_of(name).is_some();
         if purpose == Purpose::Upload && !names.is_empty() && !names.iter().any(is_ours) {
-            return Err(StorageError::Refused(format!(
-                "{path}: this directory holds other things; make an empty one for backups"
-            )));
+            return Err(StorageError::ForeignDirectory { path: path.to_owned() });
         }
 
         let store = LocalFileSystem::new_with_prefix(path).map_err(|error| errors::from_object_store(path, &error))?;

@@ -200,7 +200,7 @@ impl Destination {
         match self.store.get_range(&self.path(name)?, 0..SMALL_BYTES_MAX).await {
             Ok(bytes) => Ok(Some(bytes)),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
-            // No range of an empty object can be read.
+            // No range of an empty object can be read. The library reveals the status 416 only in its message.
             Err(error) if error.to_string().contains("Range Not Satisfiable") => Ok(Some(Bytes::new())),
             Err(error) => Err(read_error(error)),
         }
@@ -215,16 +215,13 @@ impl Destination {
 
         let (mut objects, mut bytes) = (Vec::new(), 0);
         // A storage may answer with empty pages for ever.
-        let stalled = |_| StorageError::Unavailable("cannot list: the listing does not end".to_owned());
+        let stalled = |_| StorageError::ListingStalled;
         while let Some(object) = timeout(LISTING_STALL_TIMEOUT, listing.next()).await.map_err(stalled)? {
             let object = object.map_err(|error| errors::from_object_store("cannot list", &error))?;
             bytes +=
                 size_of::<ObjectInfo>() + object.location.as_ref().len() + object.e_tag.as_ref().map_or(0, String::len);
             if bytes > LISTING_BYTES_MAX {
-                return Err(StorageError::Refused(
-                    "cannot list: the destination holds too many objects; give backups a directory of their own"
-                        .to_owned(),
-                ));
+                return Err(StorageError::TooManyObjects);
             }
             objects.extend(self.listed(object));
         }

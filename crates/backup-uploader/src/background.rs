@@ -1,6 +1,7 @@
 //! Uploads bases and prunes expired objects, in parallel with the upload of the log.
 
 use super::BackupService;
+use super::error::BaseJobError;
 use quorate_backup::base;
 use quorate_backup::chunk::ChunkEncoder;
 use quorate_backup::retention::{PruneJob, PruneReport};
@@ -17,7 +18,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 
 /// The result of a background job.
 enum JobResult {
-    Base(Result<(), String>),
+    Base(Result<(), BaseJobError>),
     Pruning(Result<PruneReport, StorageError>),
 }
 
@@ -39,9 +40,7 @@ impl BackgroundJobs {
         match self.running.as_mut().map(oneshot::Receiver::try_recv) {
             None => {}
             Some(Err(TryRecvError::Empty)) => return,
-            Some(Err(TryRecvError::Closed)) => {
-                self.finish(JobResult::Base(Err("its thread has failed".to_owned())), worker, input)
-            }
+            Some(Err(TryRecvError::Closed)) => self.finish(JobResult::Base(Err(BaseJobError::Panicked)), worker, input),
             Some(Ok(result)) => self.finish(result, worker, input),
         }
 
@@ -53,11 +52,11 @@ impl BackgroundJobs {
         let (backup, runtime, series) = (backup.clone(), runtime.clone(), worker.series().clone());
         let work = move || match pruning {
             Some(pruning) => JobResult::Pruning(prune(&pruning)),
-            None => JobResult::Base(upload_base(&backup, &runtime, &series).map_err(|error| format!("{error:#}"))),
+            None => JobResult::Base(upload_base(&backup, &runtime, &series)),
         };
         match spawn_low_priority("backup-copy", work) {
             Ok(running) => self.running = Some(running),
-            Err(error) => self.finish(JobResult::Base(Err(error.to_string())), worker, input),
+            Err(error) => self.finish(JobResult::Base(Err(BaseJobError::Spawn(error))), worker, input),
         }
     }
 
@@ -66,9 +65,9 @@ impl BackgroundJobs {
         match result {
             JobResult::Base(outcome) => {
                 if let Err(error) = &outcome {
-                    tracing::warn!(error, "cannot copy the store to the backup; trying again");
+                    tracing::warn!(error = error.to_string(), "cannot copy the store to the backup; trying again");
                 }
-                worker.record_base(input, outcome);
+                worker.record_base(input, outcome.map_err(Into::into));
             }
             JobResult::Pruning(outcome) => {
                 let failure = outcome.as_ref().map_or_else(Some, |pruned| pruned.failure.as_ref());
@@ -84,7 +83,7 @@ impl BackgroundJobs {
     }
 }
 
-fn upload_base(backup: &BackupService, runtime: &Handle, series: &BackupSeries) -> anyhow::Result<()> {
+fn upload_base(backup: &BackupService, runtime: &Handle, series: &BackupSeries) -> Result<(), BaseJobError> {
     let (started, storage) = (Instant::now(), open(&series.url, Purpose::Upload)?);
     let point_in_time = runtime.block_on(backup.handle.point_in_time())?;
     let key = backup.member.key.as_ref().map(|key| key.for_id(series.key_id));

@@ -2,6 +2,7 @@
 //! results.
 
 use super::BackupService;
+use super::error::DestinationError;
 use quorate_backup::names;
 use quorate_backup_storage::{DestinationClient, Purpose};
 use quorate_datadir::disk::free_bytes;
@@ -126,13 +127,13 @@ impl BackupService {
 
     /// Withdraws a notice that was left in a destination while this cluster did not poll it. The cluster is about to start its
     /// backup there, so it evidently serves.
-    pub(super) async fn withdraw_notice(&self, url: &str) -> Result<(), String> {
+    pub(super) async fn withdraw_notice(&self, url: &str) -> Result<(), DestinationError> {
         let (destination, timeline) = (url.to_owned(), self.timeline());
         let withdrawn = spawn_blocking(move || {
             fence_notice::withdraw(&DestinationClient::new(&destination, Purpose::Upload), timeline)
         })
         .await;
-        if withdrawn.map_err(|error| error.to_string())?.map_err(|error| error.to_string())? {
+        if withdrawn?.map_err(DestinationError::Notice)? {
             tracing::warn!(
                 url,
                 "another cluster was recovered from this one's backup while that was stopped. This one goes on: if that was no \

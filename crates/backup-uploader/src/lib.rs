@@ -4,13 +4,16 @@
 //! decides what is uploaded, and by which member. No client waits for the backup, even if the backup destination fails.
 
 mod background;
+mod error;
 mod fence_watcher;
 mod preflight;
 mod series;
 mod upload_thread;
 
-pub use series::{SeriesError, start, stop};
+pub use error::{DestinationError, SeriesError, Shortfall, UploadDelay};
+pub use series::{start, stop};
 
+use quorate_backup::storage::StorageError;
 use quorate_backup::upload::{LocalMember, StopReason};
 use quorate_datadir::layout::DataDirectories;
 use quorate_member::LogHold;
@@ -41,10 +44,9 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns whether a destination has a base in a series whose manifest `is_own` accepts. A series without a manifest may be any
 /// cluster's, so it counts, too.
-pub fn has_backup_of(url: &str, is_own: impl Fn(&BackupManifest) -> bool) -> Result<bool, String> {
-    let storage = quorate_backup_storage::open(url, quorate_backup_storage::Purpose::Upload)
-        .map_err(|error| error.to_string())?;
-    let all_series = quorate_backup::catalog::list_all(&storage).map_err(|error| error.to_string())?;
+pub fn has_backup_of(url: &str, is_own: impl Fn(&BackupManifest) -> bool) -> Result<bool, StorageError> {
+    let storage = quorate_backup_storage::open(url, quorate_backup_storage::Purpose::Upload)?;
+    let all_series = quorate_backup::catalog::list_all(&storage)?;
     Ok(all_series.iter().any(|stored| !stored.bases.is_empty() && stored.manifest.as_ref().is_none_or(&is_own)))
 }
 

@@ -2,10 +2,10 @@
 //! describes the check.
 
 use super::BackupService;
+use super::error::DestinationError;
 use quorate_backup::key::id_of;
-use quorate_backup::preflight;
-use quorate_backup::storage::{ObjectStorage, StorageError};
-use quorate_backup::upload::truncate_problem;
+use quorate_backup::preflight::{self, PreflightError};
+use quorate_backup::storage::ObjectStorage;
 use quorate_backup_storage::{Purpose, open};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::command::Operation;
@@ -20,7 +20,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A member ignores a check that is older than this, as it may find one when it starts, s.
 const AGE_S_MAX: i64 = 60;
 
-const REPLACED: &str = "another backup is being started at the same time";
 /// The pause before a replaced check is repeated. The other check is over by then, since members take part within a second.
 const REPLACED_PAUSE: Duration = Duration::from_secs(2);
 
@@ -32,17 +31,17 @@ pub(super) async fn run_on_all_members(
     backup: &BackupService,
     url: &str,
     directory: String,
-) -> Result<PreflightReports, String> {
+) -> Result<PreflightReports, DestinationError> {
     let outcome = attempt(backup, url, directory.clone()).await;
     // A leader that follows its flag may begin a check of its own at the same time.
-    if !outcome.as_ref().is_err_and(|error| error == REPLACED) {
+    if !matches!(outcome, Err(DestinationError::Replaced)) {
         return outcome;
     }
     tokio::time::sleep(REPLACED_PAUSE).await;
     attempt(backup, url, directory).await
 }
 
-async fn attempt(backup: &BackupService, url: &str, directory: String) -> Result<PreflightReports, String> {
+async fn attempt(backup: &BackupService, url: &str, directory: String) -> Result<PreflightReports, DestinationError> {
     let (id, unix_s) = (rand::random::<u64>().max(1), backup.handle.unix_s());
     let trial = BackupTrial { id, url: url.to_owned(), directory, unix_s, reports: Vec::new() };
     with_storage(&trial, preflight::begin).await?;
@@ -53,15 +52,15 @@ async fn attempt(backup: &BackupService, url: &str, directory: String) -> Result
     outcome
 }
 
-async fn collect(backup: &BackupService, trial: &BackupTrial) -> Result<PreflightReports, String> {
+async fn collect(backup: &BackupService, trial: &BackupTrial) -> Result<PreflightReports, DestinationError> {
     let BackupService { handle, peers, member: own, .. } = backup;
-    handle.propose(None, Operation::BackupTrial(Box::new(trial.clone()))).await.map_err(|error| error.to_string())?;
+    handle.propose(None, Operation::BackupTrial(Box::new(trial.clone()))).await?;
     backup.poll_now.notify_one();
 
     let deadline = Instant::now() + REPORT_TIMEOUT;
     loop {
         let newest = handle.reader().backup().state.trial.filter(|newest| newest.id == trial.id);
-        let reports = newest.ok_or(REPLACED)?.reports;
+        let reports = newest.ok_or(DestinationError::Replaced)?.reports;
         let report_of = |member: &Member| reports.iter().find(|report| report.member == member.id).cloned();
         let is_connected = |member: &Member| member.id == own.id || peers.active_since(member.id).is_some();
 
@@ -89,7 +88,7 @@ pub(super) async fn run_for_member(backup: Arc<BackupService>, trial: BackupTria
         with_storage(&trial, move |storage, trial| preflight::run_for_member(storage, trial, member)).await.err();
     let in_use = handle.reader().backup().running().map_or(0, |(series, _)| series.key_id);
     let key = backup.member.key.as_ref().map(|key| key.for_id(in_use));
-    let (problem, key_id) = (problem.unwrap_or_default(), id_of(key.as_ref()));
+    let (problem, key_id) = (problem.map(|error| error.to_string()).unwrap_or_default(), id_of(key.as_ref()));
     let report = BackupReport {
         subject: trial.id,
         member,
@@ -106,9 +105,8 @@ pub(super) async fn run_for_member(backup: Arc<BackupService>, trial: BackupTria
 /// Runs `work` on the destination of a check, on a thread that may block.
 async fn with_storage(
     trial: &BackupTrial,
-    work: impl FnOnce(&dyn ObjectStorage, &BackupTrial) -> Result<(), StorageError> + Send + 'static,
-) -> Result<(), String> {
+    work: impl FnOnce(&dyn ObjectStorage, &BackupTrial) -> Result<(), PreflightError> + Send + 'static,
+) -> Result<(), DestinationError> {
     let trial = trial.clone();
-    let done = tokio::task::spawn_blocking(move || work(&open(&trial.url, Purpose::Upload)?, &trial)).await;
-    done.map_err(|error| error.to_string())?.map_err(|error| truncate_problem(&error.to_string()))
+    Ok(tokio::task::spawn_blocking(move || work(&open(&trial.url, Purpose::Upload)?, &trial)).await??)
 }

@@ -2,9 +2,9 @@
 //!
 //! A request changes only what it names. Retention, encryption and lineage pass from each series to the next.
 
+use super::error::{SeriesError, Shortfall, UploadDelay};
 use super::preflight::{self, PreflightReports};
 use super::{BackupService, POLL_INTERVAL};
-use quorate_backup::key::describe;
 use quorate_backup::upload::is_contested;
 use quorate_backup::{catalog, names, retention};
 use quorate_backup_storage::{Purpose, open};
@@ -25,17 +25,8 @@ const UPLOAD_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The pause after the destination of `--quorate-backup-to` has failed its preflight check.
 const MOVE_RETRY_PAUSE: Duration = Duration::from_secs(30);
 
-/// Why a request to start or stop the backup fails.
-pub enum SeriesError {
-    /// The request lacks something.
-    Invalid(&'static str),
-    /// The cluster or the destination does not allow it.
-    Impossible(String),
-    Call(CallError),
-}
-
 /// The series to propose, and a problem that the caller must report although the change is made.
-pub(crate) type SeriesChange = (BackupSeries, Option<String>);
+pub(crate) type SeriesChange = (BackupSeries, Option<Shortfall>);
 
 /// The newest series and its mark. The series names its lineage, or none if that may be another cluster's.
 fn current(backup: &BackupService) -> (BackupSeries, BackupMark) {
@@ -61,12 +52,12 @@ async fn require_level(backup: &BackupService) -> Result<(), CallError> {
 
 /// The series for `ctl backup start`. With the same destination and key, the running one goes on.
 pub async fn start(backup: &BackupService, request: BackupRequest) -> Result<SeriesChange, SeriesError> {
-    require_level(backup).await.map_err(SeriesError::Call)?;
+    require_level(backup).await?;
     let (last, mark) = current(backup);
     let names_destination = !request.url.is_empty();
     let url = if names_destination { request.url } else { last.url.clone() };
     if url.is_empty() {
-        return Err(SeriesError::Invalid("say where to: s3://, gs://, az:// or a directory"));
+        return Err(SeriesError::NoDestination);
     }
 
     // The flag counts as followed, so that it does not take the backup back to its own destination.
@@ -80,25 +71,21 @@ pub async fn start(backup: &BackupService, request: BackupRequest) -> Result<Ser
     let next = successor(&last, &url, backup.handle.unix_s());
     let outcome =
         preflight::run_on_all_members(backup, &url, names::directory(if may_continue { &last } else { &next })).await;
-    let outcome = outcome.map_err(|error| SeriesError::Impossible(unusable("this member", &error.to_string())))?;
-    let key_id = common_key(&outcome).map_err(SeriesError::Impossible)?;
+    let outcome = outcome.map_err(SeriesError::OwnCheckFailed)?;
+    let key_id = common_key(&outcome)?;
     let is_shared = has_moved(&outcome, &mark) || is_overtaken(&last, &url).await;
     let (may_continue, next) =
         (may_continue && !is_shared, if is_shared { BackupSeries { lineage: next.run, ..next } } else { next });
 
     if key_id == 0 && last.encrypted && !request.unencrypted {
-        let text = "the backup is encrypted, but the members have no key. Start them with --quorate-backup-key-file, or add \
-            --unencrypted";
-        return Err(SeriesError::Impossible(text.to_owned()));
+        return Err(SeriesError::KeyMissing);
     }
     if key_id != 0 && request.unencrypted {
-        return Err(SeriesError::Impossible(
-            "the members have a key: start them without --quorate-backup-key-file".to_owned(),
-        ));
+        return Err(SeriesError::KeyUnwanted);
     }
 
     if last.run == 0 || last.url != url {
-        backup.withdraw_notice(&url).await.map_err(|error| SeriesError::Impossible(unusable("this member", &error)))?;
+        backup.withdraw_notice(&url).await.map_err(SeriesError::OwnCheckFailed)?;
     }
 
     // A series of release 0.2.0 names no key, but its uploader has one that fits unless it reports a problem.
@@ -108,14 +95,9 @@ pub async fn start(backup: &BackupService, request: BackupRequest) -> Result<Ser
     } else {
         last.key_id == key_id
     };
-    let silent: Vec<&str> =
-        outcome.iter().filter(|(_, report)| report.is_none()).map(|(name, _)| name.as_str()).collect();
-    let shortfall = (!silent.is_empty()).then(|| {
-        format!(
-            "the backup runs, but {} did not prove that it can use the destination. Run this again when it is back",
-            silent.join(", ")
-        )
-    });
+    let silent: Vec<String> =
+        outcome.iter().filter(|(_, report)| report.is_none()).map(|(name, _)| name.clone()).collect();
+    let shortfall = (!silent.is_empty()).then_some(Shortfall::Unchecked { members: silent });
     Ok((with_key(if may_continue && is_same_key { last } else { next }, key_id), shortfall))
 }
 
@@ -138,56 +120,48 @@ async fn is_overtaken(last: &BackupSeries, url: &str) -> bool {
         .any(|stored| stored.lineage() == lineage && stored.directory > latest_own)
 }
 
-fn unusable(member: &str, problem: &str) -> String {
-    let is_read_only = problem.to_lowercase().contains("read-only file system");
-    let advice = if is_read_only { ". Under systemd, add the directory to the service's ReadWritePaths=" } else { "" };
-    format!("{member} cannot use the destination: {problem}{advice}")
-}
-
 /// The key of the members that answered, if all can use the destination and have the same.
-fn common_key(outcome: &PreflightReports) -> Result<u64, String> {
+fn common_key(outcome: &PreflightReports) -> Result<u64, SeriesError> {
     let reports: Vec<_> = outcome.iter().filter_map(|(name, report)| Some((name, report.as_ref()?))).collect();
     if let Some((name, report)) = reports.iter().find(|(_, report)| !report.problem.is_empty()) {
-        return Err(unusable(&format!("member {name}"), &report.problem));
+        return Err(SeriesError::MemberCheckFailed { member: name.to_string(), problem: report.problem.clone() });
     }
 
-    let key_id = reports.first().ok_or("no member could test the destination in time")?.1.key_id;
+    let key_id = reports.first().ok_or(SeriesError::NoReports)?.1.key_id;
     if reports.iter().any(|(_, report)| report.key_id != key_id) {
-        let keys: Vec<_> =
-            reports.iter().map(|(name, report)| format!("{name} has {}", describe(report.key_id))).collect();
-        return Err(format!("the members need the same --quorate-backup-key-file: {}", keys.join(", ")));
+        let keys = reports.iter().map(|(name, report)| (name.to_string(), report.key_id));
+        return Err(SeriesError::KeysDiffer(keys.collect()));
     }
     Ok(key_id)
 }
 
 /// The series for `ctl backup stop`, once the changes so far are uploaded.
 pub async fn stop(backup: &BackupService) -> Result<SeriesChange, SeriesError> {
-    require_level(backup).await.map_err(SeriesError::Call)?;
+    require_level(backup).await?;
     let (reader, deadline) = (backup.handle.reader(), Instant::now() + LAST_UPLOAD_TIMEOUT);
     let index = reader.boundary().index;
     let shortfall = loop {
         let view = reader.backup();
         let Some((series, mark)) = view.running() else {
-            return Err(SeriesError::Impossible("no backup is running".to_owned()));
+            return Err(SeriesError::NotRunning);
         };
         // The backup of another cluster lacks nothing of its own.
         if mark.is_taken_over {
             break None;
         }
         if mark.proven.is_some() && (mark.index >= index || view.is_covered_by(mark)) {
-            break verify_end(series, mark.index)
-                .await
-                .err()
-                .map(|cause| format!("the backup has stopped, but {cause}"));
+            break verify_end(series, mark.index).await.err();
         }
         if !mark.problem.is_empty() || Instant::now() >= deadline {
-            let lacks = if mark.proven.is_some() {
-                format!("the changes after revision {}", mark.revision)
+            let cause = if mark.problem.is_empty() {
+                UploadDelay::Timeout
             } else {
-                "a copy of the store".to_owned()
+                UploadDelay::Reported(mark.problem.clone())
             };
-            let cause = if mark.problem.is_empty() { "the upload took too long" } else { &mark.problem };
-            break Some(format!("the backup has stopped, but it lacks {lacks}: {cause}"));
+            break Some(match mark.proven {
+                Some(_) => Shortfall::ChangesMissing { revision: mark.revision, cause },
+                None => Shortfall::NoBase(cause),
+            });
         }
         tokio::time::sleep(UPLOAD_POLL_INTERVAL).await;
     };
@@ -195,14 +169,13 @@ pub async fn stop(backup: &BackupService) -> Result<SeriesChange, SeriesError> {
 }
 
 /// Checks that the stored objects can restore the entry `index`. No member checks a series after its end.
-async fn verify_end(series: &BackupSeries, index: u64) -> Result<(), String> {
+async fn verify_end(series: &BackupSeries, index: u64) -> Result<(), Shortfall> {
     let (url, directory) = (series.url.clone(), names::directory(series));
     let listed =
         tokio::task::spawn_blocking(move || catalog::list_series(&open(&url, Purpose::Upload)?, &directory)).await;
-    let stored =
-        listed.map_err(|error| error.to_string())?.map_err(|error| format!("this member cannot check it: {error}"))?;
+    let stored = listed.map_err(Shortfall::Task)?.map_err(Shortfall::Unlisted)?;
     let is_there = stored.restorable_ranges().last().is_some_and(|range| range.last >= index);
-    is_there.then_some(()).ok_or_else(|| "objects of it are missing; `quorate backup list` shows the rest".to_owned())
+    is_there.then_some(()).ok_or(Shortfall::ObjectsMissing)
 }
 
 /// Makes the leader start the backup that `--quorate-backup-to` names, once. It does not overrule a later change of the backup.
@@ -227,10 +200,17 @@ pub(super) async fn follow_flag(backup: Arc<BackupService>) {
 
             match follow_flag_once(&backup).await {
                 Ok(()) => backup.wake(),
-                Err(error) if error == logged => {}
                 Err(error) => {
-                    tracing::warn!(url = backup.settings.to.as_str(), error, "cannot start the continuous backup yet");
-                    logged = error;
+                    // The same line is logged only once in a row.
+                    let error = error.to_string();
+                    if error != logged {
+                        tracing::warn!(
+                            url = backup.settings.to.as_str(),
+                            error,
+                            "cannot start the continuous backup yet"
+                        );
+                        logged = error;
+                    }
                 }
             }
         }
@@ -238,7 +218,7 @@ pub(super) async fn follow_flag(backup: Arc<BackupService>) {
     }
 }
 
-async fn follow_flag_once(backup: &BackupService) -> Result<(), String> {
+async fn follow_flag_once(backup: &BackupService) -> Result<(), CallError> {
     let (last, url) = (current(backup).0, &backup.settings.to);
     let is_moving = *url != last.url;
     let is_due = backup.handle.is_leader() && *url != last.flag_url;
@@ -246,7 +226,7 @@ async fn follow_flag_once(backup: &BackupService) -> Result<(), String> {
         return Ok(());
     }
 
-    require_level(backup).await.map_err(|error| error.to_string())?;
+    require_level(backup).await?;
     let mut series = last.clone();
     if is_moving {
         series = successor(&last, url, backup.handle.unix_s());
@@ -254,8 +234,12 @@ async fn follow_flag_once(backup: &BackupService) -> Result<(), String> {
         // A destination that does not work never replaces a running backup. If none runs, the series starts anyway, so that the
         // status and the metrics show the problem.
         let outcome = preflight::run_on_all_members(backup, url, names::directory(&series)).await;
+        let problem = match &outcome {
+            Ok(reports) => common_key(reports).err().map(|error| error.to_string()),
+            Err(error) => Some(error.to_string()),
+        };
         if last.run != 0
-            && let Err(problem) = outcome.as_ref().map_err(String::clone).and_then(common_key)
+            && let Some(problem) = problem
         {
             tracing::warn!(
                 url = url.as_str(),
@@ -282,11 +266,7 @@ async fn follow_flag_once(backup: &BackupService) -> Result<(), String> {
 
     // A change that a client has made meanwhile takes precedence.
     if current(backup).0 == last {
-        backup
-            .handle
-            .propose(None, Operation::BackupSeries(Box::new(series)))
-            .await
-            .map_err(|error| error.to_string())?;
+        backup.handle.propose(None, Operation::BackupSeries(Box::new(series))).await?;
     }
     Ok(())
 }

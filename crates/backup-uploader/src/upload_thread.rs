@@ -79,7 +79,7 @@ fn run_series(backup: &Arc<BackupService>, runtime: &Handle, series: BackupSerie
             (Some(reason), false) => {
                 let final_reason = if worker.is_series_running(&view) { reason } else { StopReason::SeriesEnded };
                 if let Err(error) = worker.finish(final_reason, input, &view, &storage) {
-                    tracing::warn!(error, "cannot upload the last changes to the backup");
+                    tracing::warn!(error = error.to_string(), "cannot upload the last changes to the backup");
                 }
                 return reason;
             }

@@ -6,6 +6,7 @@ use quorate_go_compat::saved;
 use rand::Rng;
 use rand::rngs::StdRng;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, Nonce, UnboundKey};
+use thiserror::Error;
 
 /// Separates this use of a secret from all others.
 const CONTEXT: &str = "quorate backup, key of all pieces, version 1";
@@ -16,6 +17,14 @@ const SECRET_BYTES_MIN: usize = 32;
 pub(crate) const SALT_BYTES: usize = 32;
 /// Length of the authentication tag or checksum that ends each chunk.
 pub(crate) const TAG_BYTES: usize = 16;
+
+/// Why the contents of a key file are no key.
+#[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
+pub enum KeyError {
+    /// The secret could be guessed.
+    #[error("the key has {length} characters; it needs {SECRET_BYTES_MIN}, at random")]
+    TooShort { length: usize },
+}
 
 /// The key of a backup.
 #[derive(Clone)]
@@ -28,10 +37,10 @@ pub struct Key {
 impl Key {
     /// Derives the key from the contents of a key file. Surrounding white space, a byte order mark and UTF-16 make no
     /// difference.
-    pub fn of(contents: &[u8]) -> Result<Self, String> {
+    pub fn of(contents: &[u8]) -> Result<Self, KeyError> {
         let raw = contents.trim_ascii();
         if raw.len() < SECRET_BYTES_MIN {
-            return Err(format!("the key has {} characters; it needs {SECRET_BYTES_MIN}, at random", raw.len()));
+            return Err(KeyError::TooShort { length: raw.len() });
         }
 
         let text = saved::text(contents);

@@ -4,6 +4,24 @@
 use crate::storage::{ObjectStorage, StorageError};
 use bytes::Bytes;
 use quorate_proto::quoratepb::BackupTrial;
+use thiserror::Error;
+
+/// Why a member fails the check.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum PreflightError {
+    /// A call to the storage failed.
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    /// The member does not find the initiating member's object.
+    #[error("it does not find what another member wrote there: all members need the same directory or bucket")]
+    NotShared,
+    /// The member's own object is not listed, or has other contents.
+    #[error("it does not get back what it wrote there")]
+    WriteLost,
+    /// The member's own object can still be read after its removal.
+    #[error("what it removes stays there")]
+    RemovalIgnored,
+}
 
 /// The name of the object that the initiating member leaves for the others.
 fn marker_name(trial: &BackupTrial) -> String {
@@ -14,28 +32,22 @@ fn contents(name: &str) -> Bytes {
     Bytes::copy_from_slice(name.as_bytes())
 }
 
-fn failed(text: &str) -> Result<(), StorageError> {
-    Err(StorageError::Refused(text.to_owned()))
-}
-
 /// Leaves the object that all members must find.
-pub fn begin(storage: &dyn ObjectStorage, trial: &BackupTrial) -> Result<(), StorageError> {
-    storage.put(&marker_name(trial), contents(&marker_name(trial)))
+pub fn begin(storage: &dyn ObjectStorage, trial: &BackupTrial) -> Result<(), PreflightError> {
+    Ok(storage.put(&marker_name(trial), contents(&marker_name(trial)))?)
 }
 
 /// Runs the check for one member.
-pub fn run_for_member(storage: &dyn ObjectStorage, trial: &BackupTrial, member: u64) -> Result<(), StorageError> {
+pub fn run_for_member(storage: &dyn ObjectStorage, trial: &BackupTrial, member: u64) -> Result<(), PreflightError> {
     if storage.get(&marker_name(trial))? != Some(contents(&marker_name(trial))) {
-        return failed(
-            "it does not find what another member wrote there: all members need the same directory or bucket",
-        );
+        return Err(PreflightError::NotShared);
     }
 
     test_writes(storage, &trial.directory, &format!("{:016x}-{member:x}", trial.id))
 }
 
 /// Writes, lists, reads and removes a test object in the subdirectory `trial` of a series.
-pub(crate) fn test_writes(storage: &dyn ObjectStorage, directory: &str, name: &str) -> Result<(), StorageError> {
+pub(crate) fn test_writes(storage: &dyn ObjectStorage, directory: &str, name: &str) -> Result<(), PreflightError> {
     let name = format!("{directory}/trial/{name}");
     storage.put(&name, contents(&name))?;
     let listed = storage.list(&format!("{directory}/trial"));
@@ -43,12 +55,12 @@ pub(crate) fn test_writes(storage: &dyn ObjectStorage, directory: &str, name: &s
     storage.remove(std::slice::from_ref(&name))?;
 
     if !listed?.iter().any(|object| object.name == name) || read? != Some(contents(&name)) {
-        return failed("it does not get back what it wrote there");
+        return Err(PreflightError::WriteLost);
     }
-    if storage.get(&name)?.is_some() { failed("what it removes stays there") } else { Ok(()) }
+    if storage.get(&name)?.is_some() { Err(PreflightError::RemovalIgnored) } else { Ok(()) }
 }
 
 /// Removes what [`begin`] left.
-pub fn end(storage: &dyn ObjectStorage, trial: &BackupTrial) -> Result<(), StorageError> {
-    storage.remove(&[marker_name(trial)])
+pub fn end(storage: &dyn ObjectStorage, trial: &BackupTrial) -> Result<(), PreflightError> {
+    Ok(storage.remove(&[marker_name(trial)])?)
 }

@@ -10,6 +10,8 @@ use crate::time_cutoff::{self, TimeCutoff};
 use quorate_go_compat::Timestamp;
 use quorate_store::meta::times::after;
 use std::collections::BTreeSet;
+use std::fmt;
+use thiserror::Error;
 
 /// How long a series may continue after the next series of its cluster has begun, s.
 const SERIES_OVERLAP_S_MAX: i64 = 5;
@@ -18,6 +20,69 @@ const SERIES_OVERLAP_S_MAX: i64 = 5;
 pub const WRONG_CLOCKS: &str =
     "The members' clocks were set back, so this time is uncertain. Check the result, or name a revision.";
 
+/// A restore point, as error messages name it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RevisionAt {
+    /// The store's revision.
+    pub revision: i64,
+    /// The time, s since 1970.
+    pub unix_s: i64,
+}
+
+impl fmt::Display for RevisionAt {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "revision {} at {}", self.revision, format_time(self.unix_s))
+    }
+}
+
+/// A series among which the user must choose.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SeriesChoice {
+    /// The name of the series' directory.
+    pub directory: String,
+    /// The result of [`describe_owner`].
+    pub owner: String,
+    /// The newest restore point of the series, if it has any.
+    pub end: Option<RevisionAt>,
+}
+
+/// Why there is no plan for a restore point.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum PlanError {
+    /// No series has a usable base.
+    #[error("there is no whole copy of a store")]
+    NoBase,
+    /// No series' name begins with the requested prefix.
+    #[error("there is no whole copy of a store in backup series {prefix}")]
+    NoSuchSeries { prefix: String },
+    /// The restore point could be that of more than one cluster. `flag` selects one of the `choices`.
+    #[error("several clusters have backed up to this destination. Choose:{}", list_choices(flag, choices))]
+    SeveralClusters { flag: &'static str, choices: Vec<SeriesChoice> },
+    /// The restore point is earlier than the backup.
+    #[error("the oldest restore point is {oldest}")]
+    TooEarly { oldest: RevisionAt },
+    /// The restore point lies between two restorable ranges.
+    #[error("the backup has a gap between {earlier} and {later}")]
+    InGap { earlier: RevisionAt, later: RevisionAt },
+    /// The end was requested, and the usable objects do not reach the newest upload.
+    #[error(
+        "the newest part of the backup is missing, damaged or still on its way: it leads only to {newest}. --to={} restores that",
+        newest.revision
+    )]
+    EndMissing { newest: RevisionAt },
+    /// The restore point is later than the backup.
+    #[error("the backup leads only to {newest}")]
+    TooLate { newest: RevisionAt },
+}
+
+fn list_choices(flag: &str, choices: &[SeriesChoice]) -> String {
+    let line = |SeriesChoice { directory, owner, end }: &SeriesChoice| {
+        let end = end.map_or_else(String::new, |end| format!(", up to {end}"));
+        format!("\n  {flag}={directory}  {owner}{end}")
+    };
+    choices.iter().map(line).collect()
+}
+
 /// A request for one restore point of a backup.
 #[derive(Clone, Debug)]
 pub struct Selector {
@@ -25,6 +90,8 @@ pub struct Selector {
     pub target: Target,
     /// A prefix of the series' name. An empty prefix matches every series.
     pub series_prefix: String,
+    /// The flag with which the user sets `series_prefix`, for error messages.
+    pub series_flag: &'static str,
     /// The current time, s since 1970.
     pub now_s: i64,
     /// Objects that a plan must avoid, because an earlier attempt failed on them.
@@ -70,20 +137,16 @@ impl RestorePlan {
 impl Selector {
     /// Creates a selector that searches all series.
     pub fn new(target: Target, now_s: i64) -> Self {
-        Self { target, series_prefix: String::new(), now_s, excluded: BTreeSet::new() }
+        Self { target, series_prefix: String::new(), series_flag: "--order", now_s, excluded: BTreeSet::new() }
     }
 
-    /// Plans a restore from the newest series that has the restore point. The error is a message for the user.
-    pub fn plan(&self, all_series: &[StoredSeries]) -> Result<RestorePlan, String> {
+    /// Plans a restore from the newest series that has the restore point.
+    pub fn plan(&self, all_series: &[StoredSeries]) -> Result<RestorePlan, PlanError> {
         let all_series: Vec<&StoredSeries> =
             all_series.iter().filter(|series| series.directory.starts_with(&self.series_prefix)).collect();
         let Some(&newest) = all_series.last() else {
-            let of_series = if self.series_prefix.is_empty() {
-                String::new()
-            } else {
-                format!(" in backup series {}", self.series_prefix)
-            };
-            return Err(format!("there is no whole copy of a store{of_series}"));
+            let prefix = self.series_prefix.clone();
+            return Err(if prefix.is_empty() { PlanError::NoBase } else { PlanError::NoSuchSeries { prefix } });
         };
 
         // A later series has later changes, so the end is never that of an earlier one.
@@ -108,11 +171,8 @@ impl Selector {
         let is_unrelated =
             self.target == Target::End && began_empty && all_series.iter().any(|series| series.lineage() != lineage);
         if is_ambiguous || is_unrelated || has_concurrent_cluster(&all_series, lineage, self.now_s) {
-            let choices: String = all_series
-                .iter()
-                .map(|series| format!("\n  --order={}  {}{}", series.directory, describe_owner(series), end_of(series)))
-                .collect();
-            return Err(format!("several clusters have backed up to this destination. Choose:{choices}"));
+            let choices = all_series.iter().copied().map(choice_of).collect();
+            return Err(PlanError::SeveralClusters { flag: self.series_flag, choices });
         }
 
         let plan = found.ok_or_else(|| self.explain(&all_series))?;
@@ -188,7 +248,7 @@ impl Selector {
     }
 
     /// Names the restore points that are nearest to the wanted one.
-    fn explain(&self, all_series: &[&StoredSeries]) -> String {
+    fn explain(&self, all_series: &[&StoredSeries]) -> PlanError {
         let restorable_ranges: Vec<RestorableRange> =
             all_series.iter().flat_map(|series| self.usable(&series.without_damaged()).restorable_ranges()).collect();
         let is_earlier = |range: &&RestorableRange| match self.target {
@@ -196,19 +256,16 @@ impl Selector {
             Target::Revision(wanted) => range.revision < wanted,
             Target::Time(wanted) => range.until_s < wanted,
         };
-        let earlier = restorable_ranges.iter().rfind(is_earlier);
-        let earlier = earlier.map(|range| (range.revision, restore_point(range.revision, range.until_s)));
+        let earlier = restorable_ranges.iter().rfind(is_earlier).map(end_of);
         let later = restorable_ranges.iter().find(|range| !is_earlier(range));
-        let later = later.map(|range| restore_point(range.from.revision, range.since_s()));
+        let later = later.map(|range| RevisionAt { revision: range.from.revision, unix_s: range.since_s() });
 
         match (earlier, later) {
-            (None, None) => "there is no whole copy of a store".to_owned(),
-            (None, Some(later)) => format!("the oldest restore point is {later}"),
-            (Some((_, earlier)), Some(later)) => format!("the backup has a gap between {earlier} and {later}"),
-            (Some((revision, earlier)), None) if self.target == Target::End => format!(
-                "the newest part of the backup is missing, damaged or still on its way: it leads only to {earlier}. --to={revision} restores that"
-            ),
-            (Some((_, earlier)), None) => format!("the backup leads only to {earlier}"),
+            (None, None) => PlanError::NoBase,
+            (None, Some(oldest)) => PlanError::TooEarly { oldest },
+            (Some(earlier), Some(later)) => PlanError::InGap { earlier, later },
+            (Some(newest), None) if self.target == Target::End => PlanError::EndMissing { newest },
+            (Some(newest), None) => PlanError::TooLate { newest },
         }
     }
 }
@@ -273,18 +330,18 @@ pub fn describe_owner(series: &StoredSeries) -> String {
     }
 }
 
-fn end_of(series: &StoredSeries) -> String {
-    let last = series.without_damaged().restorable_ranges().pop();
-    last.map_or_else(String::new, |range| format!(", up to {}", restore_point(range.revision, range.until_s)))
+fn choice_of(series: &StoredSeries) -> SeriesChoice {
+    let end = series.without_damaged().restorable_ranges().last().map(end_of);
+    SeriesChoice { directory: series.directory.clone(), owner: describe_owner(series), end }
+}
+
+fn end_of(range: &RestorableRange) -> RevisionAt {
+    RevisionAt { revision: range.revision, unix_s: range.until_s }
 }
 
 /// Formats a time in the form that `--to` accepts.
 pub fn format_time(unix_s: i64) -> String {
     Timestamp::of_unix_s(unix_s).to_seconds()
-}
-
-fn restore_point(revision: i64, unix_s: i64) -> String {
-    format!("revision {revision} at {}", format_time(unix_s))
 }
 
 #[cfg(test)]
@@ -301,7 +358,7 @@ mod tests {
         series
     }
 
-    fn base_for(all_series: &[StoredSeries], target: Target) -> Result<u64, String> {
+    fn base_for(all_series: &[StoredSeries], target: Target) -> Result<u64, PlanError> {
         Selector::new(target, 10_000).plan(all_series).map(|plan| plan.base.index)
     }
 
@@ -317,10 +374,20 @@ mod tests {
         );
 
         for target in [Target::Revision(44), Target::Time(302), Target::Time(450)] {
-            assert!(base_for(&all_series, target).unwrap_err().contains("gap between revision 30"), "{target:?}");
+            assert!(
+                base_for(&all_series, target).unwrap_err().to_string().contains("gap between revision 30"),
+                "{target:?}"
+            );
         }
-        assert!(base_for(&all_series, Target::Time(100)).unwrap_err().contains("oldest restore point is revision 10"));
-        assert!(base_for(&all_series, Target::Revision(61)).unwrap_err().contains("leads only to revision 60"));
+        assert!(
+            base_for(&all_series, Target::Time(100))
+                .unwrap_err()
+                .to_string()
+                .contains("oldest restore point is revision 10")
+        );
+        assert!(
+            base_for(&all_series, Target::Revision(61)).unwrap_err().to_string().contains("leads only to revision 60")
+        );
     }
 
     #[test]
@@ -330,11 +397,11 @@ mod tests {
         let without = |name: ObjectName| [whole.filtered(|path| path != name.path(DIRECTORY))];
         assert_eq!(base_for(&without(base(20)), Target::End), Ok(10));
         for (lost, left) in [(log(21, 30), "--to=20"), (log(31, 40), "--to=30")] {
-            assert!(base_for(&without(lost), Target::End).unwrap_err().contains(left));
+            assert!(base_for(&without(lost), Target::End).unwrap_err().to_string().contains(left));
         }
 
         let begun = with_manifest(series_in(LATER, &[log(45, 50)]), 1, 500);
-        assert!(base_for(&[whole, begun], Target::End).unwrap_err().contains("--to=40"));
+        assert!(base_for(&[whole, begun], Target::End).unwrap_err().to_string().contains("--to=40"));
     }
 
     #[test]
@@ -368,7 +435,7 @@ mod tests {
         assert_eq!(end(&[parent(499), child.clone()], 510), Ok(50));
         assert!(end(&[parent(509), child], 510).is_err(), "the parent still runs");
         let unrelated = second(|manifest| manifest.began_empty = true);
-        assert!(end(&[parent(200), unrelated], 90_000).unwrap_err().contains("up to revision 10"));
+        assert!(end(&[parent(200), unrelated], 90_000).unwrap_err().to_string().contains("up to revision 10"));
     }
 
     #[test]
@@ -447,15 +514,15 @@ mod tests {
                 9_000,
             ),
         ];
-        assert!(base_for(&restored, Target::Revision(10)).unwrap_err().contains("several clusters"));
+        assert!(base_for(&restored, Target::Revision(10)).unwrap_err().to_string().contains("several clusters"));
 
         let both = [first(600), second.clone()];
-        assert!(base_for(&both, Target::End).unwrap_err().contains("several clusters"));
+        assert!(base_for(&both, Target::End).unwrap_err().to_string().contains("several clusters"));
         let chosen = Selector { series_prefix: DIRECTORY.to_owned(), ..Selector::new(Target::End, 10_000) };
         assert_eq!(chosen.plan(&both).unwrap().base.index, 10);
 
         let forked = [first(600), with_manifest(series_in(LATER, &[base(50)]), 1, 9_000)];
-        assert!(base_for(&forked, Target::End).unwrap_err().contains("several clusters"));
+        assert!(base_for(&forked, Target::End).unwrap_err().to_string().contains("several clusters"));
 
         let not_heard_of_yet = Selector::new(Target::End, 510).plan(&[first(490), second]);
         assert!(not_heard_of_yet.is_err());

@@ -3,6 +3,7 @@
 //! Every implementation must make an object appear atomically, and must allow it to be overwritten.
 
 use bytes::Bytes;
+use quorate_go_compat::quote;
 use std::ops::Range;
 use thiserror::Error;
 
@@ -12,13 +13,50 @@ pub const SMALL_BYTES_MAX: u64 = 1 << 20;
 /// Why a call to the object store failed. No such error says that an object is damaged: only its bytes can show that.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum StorageError {
-    /// The storage is down, busy or out of reach. The next attempt may succeed.
+    /// The storage is down, busy or out of reach. The text names the operation, and has the error of the client library or the
+    /// operating system.
     #[error("{0}")]
     Unavailable(String),
-    /// The call fails until an operator acts: a setting or a permission is wrong, the destination is full, or the object is
-    /// archived.
+    /// A setting or a permission is wrong, the destination is full, or the object is archived. The text is as in `Unavailable`.
     #[error("{0}")]
     Refused(String),
+    /// The URL has no bucket.
+    #[error("{}: a bucket is missing", quote(url.as_bytes()))]
+    MissingBucket { url: String },
+    /// The bucket's name has a character that no provider allows.
+    #[error("{}: the name of a bucket has only letters, digits, dots and hyphens", quote(url.as_bytes()))]
+    InvalidBucket { url: String },
+    /// The URL's scheme is that of no known provider.
+    #[error("{}: say s3://, gs://, az:// or file://", quote(url.as_bytes()))]
+    UnknownScheme { url: String },
+    /// The S3 endpoint is not an HTTP URL.
+    #[error("AWS_ENDPOINT must begin with https:// or http://")]
+    EndpointWithoutScheme,
+    /// The S3 endpoint has credentials, which error messages would repeat.
+    #[error("AWS_ENDPOINT must hold no user or password")]
+    EndpointWithCredentials,
+    /// The path of a directory is not absolute.
+    #[error("{path}: a directory needs its whole path, from / on")]
+    RelativePath { path: String },
+    /// A directory that is to be written is neither empty nor a backup destination.
+    #[error("{path}: this directory holds other things; make an empty one for backups")]
+    ForeignDirectory { path: String },
+    /// A listing brings no further objects, and does not end.
+    #[error("cannot list: the listing does not end")]
+    ListingStalled,
+    /// A listing needs more memory than it may take.
+    #[error("cannot list: the destination holds too many objects; give backups a directory of their own")]
+    TooManyObjects,
+    /// An object that was just written cannot be read back.
+    #[error("the destination does not keep what is written to it")]
+    WriteLost,
+}
+
+impl StorageError {
+    /// Whether the call fails until an operator acts. Otherwise the next attempt may succeed.
+    pub fn is_permanent(&self) -> bool {
+        !matches!(self, Self::Unavailable(_) | Self::ListingStalled | Self::WriteLost)
+    }
 }
 
 /// An object in a listing.

@@ -4,7 +4,9 @@
 
 use std::fmt;
 
+use quorate_datadir::from_backup::RestoreError;
 use quorate_etcd_files::bbolt::FileError;
+use quorate_go_compat::io_text::with_causes;
 use quorate_net::client::channel_error::ChannelError;
 use quorate_net::grpc::status::{Code, Status};
 
@@ -58,6 +60,12 @@ impl Failure {
 impl From<anyhow::Error> for Failure {
     fn from(error: anyhow::Error) -> Self {
         Self::new(SERVER, format!("{error:#}"))
+    }
+}
+
+impl From<RestoreError> for Failure {
+    fn from(error: RestoreError) -> Self {
+        Self::failed(with_causes(&error))
     }
 }
 

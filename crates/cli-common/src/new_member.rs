@@ -75,4 +75,5 @@ pub fn cluster(values: &Values) -> Result<NewCluster, String> {
         values.text("name"),
         values.text("initial-advertise-peer-urls"),
     )
+    .map_err(|error| error.to_string())
 }

@@ -1,6 +1,6 @@
 //! A point in time as a user specifies it: a revision or a timestamp.
 
-use quorate_backup::target::{Target, neither, parse_restore_time};
+use quorate_backup::target::{Target, TargetError, parse_restore_time};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The value of a flag that takes a revision or a time.
@@ -12,17 +12,17 @@ pub enum Point {
 
 impl Point {
     /// Parses a revision or a time. The error shows the accepted forms.
-    pub fn read(text: &str) -> Result<Self, String> {
+    pub fn read(text: &str) -> Result<Self, TargetError> {
         match Target::parse(text, since_1970())? {
             Target::Revision(revision) => Ok(Self::Revision(revision)),
             Target::Time(unix_s) => Ok(Self::Time { unix_s }),
-            Target::End => Err(neither(text)),
+            Target::End => Err(TargetError::Unrecognized(text.to_owned())),
         }
     }
 }
 
 /// Reads "10m", "10m ago", "-10m" or a time with its zone.
-pub fn unix_s(text: &str) -> Result<i64, String> {
+pub fn unix_s(text: &str) -> Result<i64, TargetError> {
     parse_restore_time(text, since_1970())
 }
 

@@ -7,12 +7,12 @@ use crate::point::{Point, now_s, since_1970};
 use crate::progress::Progress;
 use anyhow::Context;
 use quorate_backup::key::Key;
-use quorate_backup::restore::{BackupReader, ReachedPoint};
+use quorate_backup::restore::{BackupReader, ReachedPoint, ReadError};
 use quorate_backup::restore_plan::Selector;
-use quorate_backup::target::Target;
+use quorate_backup::target::{Target, TargetError};
 use quorate_backup_storage::{Purpose, open};
 use quorate_datadir::disk::{Durability, RealDisk};
-use quorate_datadir::from_backup::{RestoreOutcome, RestorePoint};
+use quorate_datadir::from_backup::{RestoreError, RestoreOutcome, RestorePoint};
 use quorate_datadir::layout::{REVISION_LOG, STORE};
 use quorate_etcd_files::export::Export;
 use quorate_go_compat::flags::{Flag, Hint, Kind, Values};
@@ -52,7 +52,7 @@ impl From<Point> for Target {
 }
 
 /// Returns the restore point that `--to` names.
-pub fn target(text: &str) -> Result<Target, String> {
+pub fn target(text: &str) -> Result<Target, TargetError> {
     Target::parse(text, since_1970())
 }
 
@@ -66,10 +66,13 @@ pub fn key(values: &Values) -> anyhow::Result<Option<Key>> {
     Key::of(&contents).map(Some).map_err(|reason| anyhow::anyhow!("{file}: {reason}"))
 }
 
-/// Opens a backup, and finds the objects from which a restore point is restored. `series` is the beginning of the name of
-/// a backup series, or empty for any series.
-pub fn find(url: &str, series: &str, target: Target, key: Option<Key>) -> anyhow::Result<RestorePoint> {
-    let selector = Selector { series_prefix: series.to_owned(), ..Selector::new(target, now_s()) };
+/// Opens a backup, and finds the objects from which a restore point is restored. `series` is the value of the flag `--order`: the
+/// beginning of the name of a backup series, or empty for any series.
+pub fn find(url: &str, series: &str, target: Target, key: Option<Key>) -> Result<RestorePoint, RestoreError> {
+    find_with(url, Selector { series_prefix: series.to_owned(), ..Selector::new(target, now_s()) }, key)
+}
+
+fn find_with(url: &str, selector: Selector, key: Option<Key>) -> Result<RestorePoint, RestoreError> {
     RestorePoint::find(Box::new(open(url, Purpose::Read)?), selector, key)
 }
 
@@ -98,24 +101,24 @@ impl Drop for Directory {
 impl Restored {
     /// Restores a point in time for one of `ctl`'s commands.
     pub async fn at(target: Target, values: &Values) -> anyhow::Result<(Self, RestoreOutcome)> {
-        let (url, series, key) =
-            (values.text("backup").to_owned(), values.text("backup-order").to_owned(), key(values)?);
-        let restored = tokio::task::spawn_blocking(move || Self::of(&mut find(&url, &series, target, key)?)).await?;
-        restored.map_err(|error| anyhow::anyhow!("{}", format!("{error:#}").replace("--order=", "--backup-order=")))
+        let (url, key) = (values.text("backup").to_owned(), key(values)?);
+        let series_prefix = values.text("backup-order").to_owned();
+        let selector = Selector { series_prefix, series_flag: "--backup-order", ..Selector::new(target, now_s()) };
+        Ok(tokio::task::spawn_blocking(move || Self::of(&mut find_with(&url, selector, key)?)).await??)
     }
 
     /// Restores what was found.
-    pub fn of(found: &mut RestorePoint) -> anyhow::Result<(Self, RestoreOutcome)> {
+    pub fn of(found: &mut RestorePoint) -> Result<(Self, RestoreOutcome), RestoreError> {
         found.restore(&mut |note| eprintln!("{note}"), |source| {
             let mut progress = Progress::of_bytes();
-            Self::restore_into_temp(source, &mut |bytes| progress.report_of(bytes, source.base().bytes))
+            Ok(Self::restore_into_temp(source, &mut |bytes| progress.report_of(bytes, source.base().bytes))?)
         })
     }
 
     fn restore_into_temp(
         source: &BackupReader<'_>,
         progress: &mut dyn FnMut(u64),
-    ) -> anyhow::Result<(Self, ReachedPoint)> {
+    ) -> Result<(Self, ReachedPoint), ReadError> {
         let name = format!("quorate-backup-{}-{:08x}", std::process::id(), rand::random::<u32>());
         let directory = Directory(std::env::temp_dir().join(name));
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::new(&directory.0, Durability::Unsynced));

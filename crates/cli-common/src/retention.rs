@@ -11,18 +11,26 @@ pub const KEEP_HOURLY: Flag =
 pub const KEEP_DAILY: Flag =
     Flag::new("keep-daily", Kind::Duration, "Retention of the last restore point of each day (initially 8760h)");
 
+/// Why the retention flags are refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RetentionError {
+    /// A period is negative.
+    #[error("--{flag} must not be negative")]
+    Negative { flag: &'static str },
+}
+
 /// The retention periods that the flags give, s.
 #[derive(Clone, Copy, Debug)]
 pub struct RetentionFlags([Option<i64>; 3]);
 
 impl RetentionFlags {
-    /// Parses the flags. The error is a message for the user.
-    pub fn read(values: &Values) -> Result<Self, String> {
+    /// Parses the flags.
+    pub fn read(values: &Values) -> Result<Self, RetentionError> {
         let mut given = [None; 3];
         for (seconds, name) in given.iter_mut().zip(["keep", "keep-hourly", "keep-daily"]) {
             // A negative duration reads as zero, which would remove everything.
             if values.given(name).is_some_and(|text| text.starts_with('-')) {
-                return Err(format!("--{name} must not be negative"));
+                return Err(RetentionError::Negative { flag: name });
             }
             *seconds =
                 values.is_given(name).then(|| i64::try_from(values.duration(name).as_secs()).unwrap_or(i64::MAX));

@@ -30,7 +30,7 @@ fn copy(source: &DataDirectories, target: &DataDirectories) -> anyhow::Result<()
     let name = if name.is_empty() { NAME_DEFAULT } else { &name };
     let cluster: Vec<String> = urls.iter().map(|url| format!("{name}={url}")).collect();
     let token = token(&source.data);
-    let cluster = NewCluster::parse(&cluster.join(","), &token, name, &urls.join(",")).map_err(anyhow::Error::msg)?;
+    let cluster = NewCluster::parse(&cluster.join(","), &token, name, &urls.join(","))?;
     member.copy(target, &cluster, Default::default(), &mut |_| {}).map(drop)
 }
 

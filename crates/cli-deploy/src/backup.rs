@@ -38,7 +38,8 @@ impl Wanted {
 
         let read = |file: &str| {
             let key = std::fs::read(path(file)).map_err(|error| io_text::reason(&error));
-            key.and_then(|key| Key::of(&key).map(|_| key)).map_err(|reason| anyhow!("--backup-key={file}: {reason}"))
+            key.and_then(|key| Key::of(&key).map(|_| key).map_err(|error| error.to_string()))
+                .map_err(|reason| anyhow!("--backup-key={file}: {reason}"))
         };
         Ok(Self { url: url.map(str::to_owned), key: values.given("backup-key").map(read).transpose()? })
     }

@@ -42,7 +42,8 @@ pub(super) fn recover(values: &Values) -> Result<(), Failure> {
     }
     let members: Vec<String> = urls.split(',').map(|url| format!("{name}={url}")).collect();
     let token = values.text("initial-cluster-token");
-    let cluster = NewCluster::parse(&members.join(","), token, &name, &urls).map_err(Failure::failed)?;
+    let cluster = NewCluster::parse(&members.join(","), token, &name, &urls)
+        .map_err(|error| Failure::failed(error.to_string()))?;
     let directories = directories(values, &format!("{name}.recovered"));
     ensure_vacant(&directories)?;
 

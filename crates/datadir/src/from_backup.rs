@@ -8,12 +8,33 @@ use crate::layout::DataDirectories;
 use quorate_backup::catalog::{StoredSeries, list_all};
 use quorate_backup::key::Key;
 use quorate_backup::restore::{BackupReader, ReachedPoint, ReadError};
-use quorate_backup::restore_plan::{RestorePlan, Selector, WRONG_CLOCKS, describe_owner, format_time};
-use quorate_backup::storage::ObjectStorage;
+use quorate_backup::restore_plan::{PlanError, RestorePlan, Selector, WRONG_CLOCKS, describe_owner, format_time};
+use quorate_backup::storage::{ObjectStorage, StorageError};
 use quorate_go_compat::counted;
+use quorate_go_compat::io_text::with_causes;
 use quorate_store::meta::timeline::TimelineStart;
 use quorate_store::store::Store;
 use std::cell::{Cell, RefCell};
+
+/// Why a restore from a backup fails.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// The backup cannot be listed.
+    #[error(transparent)]
+    Listing(#[from] StorageError),
+    /// The backup does not have the restore point.
+    #[error(transparent)]
+    Plan(#[from] PlanError),
+    /// The planned objects cannot be read or applied.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// An object has failed, and the other objects do not lead to the restore point.
+    #[error("{}; without it, {plan_error}", with_causes(read_error))]
+    NoAlternative { read_error: Box<ReadError>, plan_error: PlanError },
+    /// The data directory cannot be built.
+    #[error(transparent)]
+    Directory(anyhow::Error),
+}
 
 /// A restore point that was found in a backup.
 pub struct RestorePoint {
@@ -67,9 +88,9 @@ impl RestoreOutcome {
 
 impl RestorePoint {
     /// Finds the objects from which a restore point is restored.
-    pub fn find(storage: Box<dyn ObjectStorage>, selector: Selector, key: Option<Key>) -> anyhow::Result<Self> {
+    pub fn find(storage: Box<dyn ObjectStorage>, selector: Selector, key: Option<Key>) -> Result<Self, RestoreError> {
         let all_series = list_all(&*storage)?;
-        let plan = selector.plan(&all_series).map_err(anyhow::Error::msg)?;
+        let plan = selector.plan(&all_series)?;
         Ok(Self { storage, all_series, key, selector, plan, accepts_differences: false })
     }
 
@@ -90,27 +111,26 @@ impl RestorePoint {
     pub fn restore<T>(
         &mut self,
         warn: &mut dyn FnMut(String),
-        mut attempt: impl FnMut(&BackupReader<'_>) -> anyhow::Result<(T, ReachedPoint)>,
-    ) -> anyhow::Result<(T, RestoreOutcome)> {
+        mut attempt: impl FnMut(&BackupReader<'_>) -> Result<(T, ReachedPoint), RestoreError>,
+    ) -> Result<(T, RestoreOutcome), RestoreError> {
         loop {
             let source = self.source();
             let error = match attempt(&source) {
                 Ok((restored, reached)) => return Ok((restored, RestoreOutcome { plan: self.plan.clone(), reached })),
-                Err(error) => error,
+                Err(RestoreError::Read(error)) => error,
+                Err(error) => return Err(error),
             };
-            let Some(faulty_object) = error.downcast_ref().and_then(|error| source.faulty_object(error)) else {
-                return Err(error);
-            };
+            let Some(faulty_object) = source.faulty_object(&error) else { return Err(error.into()) };
 
             // The restore point stays that of the same series.
             self.selector.series_prefix.clone_from(&self.plan.series.directory);
             self.selector.excluded.insert(faulty_object);
             match self.selector.plan(&self.all_series) {
                 Ok(plan) => self.plan = RestorePlan { other_cluster_note: self.plan.other_cluster_note.take(), ..plan },
-                Err(_) if matches!(error.downcast_ref(), Some(ReadError::Differs(_))) => return Err(error),
-                Err(reason) => anyhow::bail!("{error:#}; without it, {reason}"),
+                Err(_) if matches!(error, ReadError::Differs(_)) => return Err(error.into()),
+                Err(plan_error) => return Err(RestoreError::NoAlternative { read_error: Box::new(error), plan_error }),
             }
-            warn(format!("{error:#}; trying an older copy of the store, or other objects"));
+            warn(format!("{}; trying an older copy of the store, or other objects", with_causes(&error)));
         }
     }
 
@@ -122,7 +142,7 @@ impl RestorePoint {
         timeline_start: TimelineStart,
         warn: &mut dyn FnMut(String),
         progress: &mut dyn FnMut(u64, Option<u64>),
-    ) -> anyhow::Result<(Built, RestoreOutcome)> {
+    ) -> Result<(Built, RestoreOutcome), RestoreError> {
         // An old restore point must not bring an old retention back.
         let mut lineages =
             self.plan.series.manifest.as_ref().map_or_else(Vec::new, |manifest| manifest.ancestors.clone());
@@ -150,7 +170,11 @@ impl RestorePoint {
                         clears_corrupt_alarms: false,
                     },
                 ))
-            })?;
+            });
+
+            // `build` passes the errors of the two steps above through unchanged.
+            let built =
+                built.map_err(|error| error.downcast().map_or_else(RestoreError::Directory, RestoreError::Read))?;
             Ok((built, reached.get()))
         })
     }

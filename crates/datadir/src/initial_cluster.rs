@@ -19,11 +19,44 @@ pub struct NewCluster {
     pub cluster_id: u64,
 }
 
+/// Why the flags describe no cluster. The messages are etcdutl's.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InitialClusterError {
+    /// A URL is invalid. The text is the URL parser's.
+    #[error("{0}")]
+    InvalidUrl(String),
+    /// `--initial-cluster` does not list this member.
+    #[error("couldn't find local name {name:?} in the initial cluster configuration")]
+    NameNotListed { name: String },
+    /// `--initial-cluster` lists URLs for this member that it does not advertise.
+    #[error(
+        "--initial-cluster has {} but missing from --initial-advertise-peer-urls={} ({})",
+        named_urls(name, missing),
+        advertised.join(","),
+        difference(advertised, listed)
+    )]
+    NotAdvertised { name: String, missing: Vec<String>, advertised: Vec<String>, listed: Vec<String> },
+    /// This member advertises URLs that `--initial-cluster` does not list for it.
+    #[error(
+        "--initial-advertise-peer-urls has {} but missing from --initial-cluster={}",
+        missing.join(","),
+        named_urls(name, advertised)
+    )]
+    NotListed { name: String, missing: Vec<String>, advertised: Vec<String> },
+    /// A URL occurs twice in `cluster`, which is the sorted value of the flag.
+    #[error("initial cluster {cluster} has duplicate url")]
+    DuplicateUrl { cluster: String },
+}
+
+fn named_urls(name: &str, urls: &[String]) -> String {
+    urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(",")
+}
+
 /// URLs of one member, checked and sorted.
-fn checked(urls: &[&str]) -> Result<Vec<String>, String> {
+fn checked(urls: &[&str]) -> Result<Vec<String>, InitialClusterError> {
     let mut sorted = Vec::with_capacity(urls.len());
     for url in urls.iter().map(|url| url.trim()) {
-        urls::parse(url)?;
+        urls::parse(url).map_err(InitialClusterError::InvalidUrl)?;
         sorted.push(url.to_owned());
     }
     sorted.sort();
@@ -50,9 +83,7 @@ fn pairs(cluster: &BTreeMap<&str, Vec<String>>) -> String {
 impl NewCluster {
     /// Parses a list such as `a=http://x:1,a=http://x:2,b=http://y:1`. `name` and `advertised` are this member's name
     /// and peer URLs.
-    ///
-    /// The error is etcdutl's message.
-    pub fn parse(cluster: &str, token: &str, name: &str, advertised: &str) -> Result<Self, String> {
+    pub fn parse(cluster: &str, token: &str, name: &str, advertised: &str) -> Result<Self, InitialClusterError> {
         let advertised = checked(&advertised.split(',').collect::<Vec<_>>())?;
         let mut listed: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for pair in cluster.split(',').filter(|pair| !pair.is_empty()) {
@@ -64,33 +95,28 @@ impl NewCluster {
             named.insert(name, checked(&urls)?);
         }
         let Some(own) = named.get(name) else {
-            return Err(format!("couldn't find local name {name:?} in the initial cluster configuration"));
+            return Err(InitialClusterError::NameNotListed { name: name.to_owned() });
         };
         let without = |urls: &[String], known: &[String]| -> Vec<String> {
             urls.iter().filter(|url| !known.contains(url)).cloned().collect()
         };
-        let of_own = |urls: &[String]| urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(",");
         let is_same = urls::are_equal(own, &advertised);
         let missing = without(own, &advertised);
         if !missing.is_empty() && !is_same {
-            return Err(format!(
-                "--initial-cluster has {} but missing from --initial-advertise-peer-urls={} ({})",
-                of_own(&missing),
-                advertised.join(","),
-                difference(&advertised, own)
-            ));
+            return Err(InitialClusterError::NotAdvertised {
+                name: name.to_owned(),
+                missing,
+                advertised,
+                listed: own.clone(),
+            });
         }
         let missing = without(&advertised, own);
         if !missing.is_empty() && !is_same {
-            return Err(format!(
-                "--initial-advertise-peer-urls has {} but missing from --initial-cluster={}",
-                missing.join(","),
-                of_own(&advertised)
-            ));
+            return Err(InitialClusterError::NotListed { name: name.to_owned(), missing, advertised });
         }
         let mut seen = BTreeSet::new();
         if !named.values().flatten().all(|url| seen.insert(url)) {
-            return Err(format!("initial cluster {} has duplicate url", pairs(&named)));
+            return Err(InitialClusterError::DuplicateUrl { cluster: pairs(&named) });
         }
         let own_id = member_id(own, token);
         let mut members: Vec<Member> = named
@@ -123,7 +149,7 @@ mod tests {
     #[test]
     fn refusals_are_etcdutls() {
         let refusal = |cluster: &str, name: &str, advertised: &str| {
-            NewCluster::parse(cluster, "t", name, advertised).expect_err("refused")
+            NewCluster::parse(cluster, "t", name, advertised).expect_err("refused").to_string()
         };
         assert_eq!(
             refusal("a=http://x:1", "b", "http://x:1"),

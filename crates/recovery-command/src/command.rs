@@ -1,9 +1,9 @@
 //! The steps of `quorate recover`: it queries the members, lets `quorate-recovery-rules` make a plan, and carries the plan out.
 
+use super::error::CommandError;
 use super::options::{self, HELP, Options};
 use super::rpc_client::RecoveryClient;
 use super::terminal::{self, print_line, print_lines, printable};
-use anyhow::{Context, anyhow, bail, ensure};
 use futures::future::join_all;
 use quorate_backup::target::Target;
 use quorate_proto::etcdserverpb::Member;
@@ -12,8 +12,10 @@ use quorate_proto::quoratepb::{Destination, Inquiry, RecoveryPlan, RecoverySourc
 use quorate_recovery_rules::compare::sample_indexes;
 use quorate_recovery_rules::liveness::LivenessProbe;
 use quorate_recovery_rules::member_report::{MemberReport, foreign_members, is_settled, names, unregistered_members};
+use quorate_recovery_rules::peer_error::PeerError;
 use quorate_recovery_rules::plan::{self, BACKUP, Candidate, Plan};
 use quorate_recovery_rules::preconditions::{self, RecoveryAction, ensure_quorum_lost};
+use quorate_recovery_rules::refusal::UnusableBackup;
 use quorate_recovery_rules::{summary, votes};
 use quorate_store::meta::members::is_plain_learner;
 use std::io::Write;
@@ -49,14 +51,14 @@ pub fn main(arguments: &[String]) -> i32 {
     };
 
     let run = || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        runtime.block_on(async {
-            let client = RecoveryClient::new(&config, &options.flags).context("peer TLS")?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        runtime.map_err(CommandError::Runtime)?.block_on(async {
+            let client = RecoveryClient::new(&config, &options.flags).map_err(CommandError::PeerTls)?;
             Recovery { client, options }.run().await
         })
     };
     let Err(error) = run() else { return 0 };
-    let _ = writeln!(std::io::stderr(), "Error: {}", printable(&format!("{error:#}")));
+    let _ = writeln!(std::io::stderr(), "Error: {}", printable(&error.to_string()));
     1
 }
 
@@ -66,7 +68,7 @@ struct Recovery {
 }
 
 impl Recovery {
-    async fn run(&self) -> anyhow::Result<()> {
+    async fn run(&self) -> Result<(), CommandError> {
         let flags = &self.options.flags;
         let found = self.collect_reports_until(&[], SETTLE_TIMEOUT, is_settled).await;
         let reports = flags.without_lost(found.clone());
@@ -114,8 +116,7 @@ impl Recovery {
         };
         let reports = flags.without_lost(self.collect_reports_until(&reports, RESTART_TIMEOUT, are_back).await);
         let serving = reports.iter().find(|member| member.name() == builder.name() && member.has_leader());
-        let serving = serving
-            .with_context(|| format!("{} has stopped again. Start it, and repeat this command", builder.name()))?;
+        let serving = serving.ok_or_else(|| CommandError::StoppedAgain { member: builder.name().to_owned() })?;
         self.join_remaining(&reports, serving).await
     }
 
@@ -138,7 +139,7 @@ impl Recovery {
 
     /// Has a member inspect the backup or the snapshot file, and prints the result. Returns `None` if no member knows of a
     /// backup.
-    async fn inspect_backup<'a>(&self, reports: &'a [MemberReport]) -> Result<Option<Candidate<'a>>, String> {
+    async fn inspect_backup<'a>(&self, reports: &'a [MemberReport]) -> Result<Option<Candidate<'a>>, UnusableBackup> {
         let Options { flags, to, series, .. } = &self.options;
         let is_url_or_path = |from: &&String| from.contains('/') && reports.iter().all(|member| member.name() != *from);
         // A member with data knows where the backup went, even if that is not in its flags.
@@ -177,21 +178,16 @@ impl Recovery {
             }
         }
         print_lines(first_failure.map(|failure| format!("{BACKUP}: {failure}")));
-        Err(format!("{destination} cannot be used"))
+        Err(UnusableBackup { destination: destination.clone() })
     }
 
     /// Shows and returns the data that the members have put aside in their last recovery.
-    async fn inspect_kept<'a>(&self, reports: &'a [MemberReport]) -> anyhow::Result<Vec<Candidate<'a>>> {
+    async fn inspect_kept<'a>(&self, reports: &'a [MemberReport]) -> Result<Vec<Candidate<'a>>, CommandError> {
         let source = RecoverySource { is_kept: true, ..RecoverySource::default() };
         let mut kept = Vec::new();
         for member in reports.iter().filter(|member| member.timeline().is_recovery && !member.is_fenced()) {
             let reply = self.client.call(&member.member, Some(Step::Inspect(source.clone()))).await;
-            let failed = |reason| {
-                anyhow!(
-                    "{} cannot read the data that it keeps: {reason}. Name it in --lost to go on without",
-                    member.name()
-                )
-            };
+            let failed = |error| CommandError::KeptDataUnreadable { member: member.name().to_owned(), error };
             if let Some(holding) = reply.map_err(failed)?.inspected {
                 print_lines(summary::data(&format!("{} keeps", member.name()), &holding));
                 kept.push(Candidate { member, source: Some(source.clone()), holding });
@@ -201,7 +197,7 @@ impl Recovery {
     }
 
     /// Probes the old cluster, builds the new timeline, and restarts the building member on it.
-    async fn begin(&self, reports: &[MemberReport], plan: &Plan<'_>) -> anyhow::Result<()> {
+    async fn begin(&self, reports: &[MemberReport], plan: &Plan<'_>) -> Result<(), CommandError> {
         let (flags, builder) = (&self.options.flags, plan.chosen.member);
         let prober = plan.prober();
         let claim = Inquiry { claim: self.client.run_id(), ..plan.probe_request.clone() };
@@ -235,34 +231,34 @@ impl Recovery {
         if !wait.is_zero() {
             probe.ensure_silent(&self.probe_destinations(prober, &plan.probe_request).await?)?;
         }
-        self.switch(builder, Step::Begin(true)).await
+        let switched = self.switch(builder, Step::Begin(true)).await;
+        switched.map_err(|error| CommandError::SwitchFailed { member: builder.name().to_owned(), error })
     }
 
     async fn probe_destinations(
         &self,
         prober: &MemberReport,
         probe_request: &Inquiry,
-    ) -> anyhow::Result<Vec<Destination>> {
+    ) -> Result<Vec<Destination>, CommandError> {
         if probe_request.urls.is_empty() {
             return Ok(Vec::new());
         }
         let reply = self.client.call(&prober.member, Some(Step::Inquire(probe_request.clone()))).await;
-        let failed = |reason| anyhow!("{} cannot look at the backup: {reason}. Nothing was changed", prober.name());
+        let failed = |error| CommandError::ProbeFailed { member: prober.name().to_owned(), error };
         Ok(reply.map_err(failed)?.destinations)
     }
 
     /// Returns when the member has built the new timeline beside its data.
-    async fn prepare(&self, builder: &MemberReport, instructions: RecoveryPlan) -> anyhow::Result<()> {
-        let failed =
-            |reason: String| anyhow!("{} cannot prepare the data: {reason}. Nothing was changed", builder.name());
+    async fn prepare(&self, builder: &MemberReport, instructions: RecoveryPlan) -> Result<(), CommandError> {
+        let failed = |error| CommandError::PrepareFailed { member: builder.name().to_owned(), error };
         let (mut step, mut reported) = (Some(Step::Prepare(instructions)), Instant::now());
         loop {
             let reply = self.client.call(&builder.member, step.take()).await.map_err(failed)?;
             let job = reply.job.filter(|job| job.run == self.client.run_id());
-            let job = job.ok_or_else(|| failed("it has restarted, or joined a cluster".to_owned()))?;
+            let job = job.ok_or_else(|| CommandError::JobLost { member: builder.name().to_owned() })?;
             if job.is_ready || !job.failure.is_empty() {
                 print_lines(job.notes);
-                return if job.is_ready { Ok(()) } else { Err(failed(job.failure)) };
+                return if job.is_ready { Ok(()) } else { Err(failed(PeerError::Refused(job.failure))) };
             }
 
             if reported.elapsed() >= PROGRESS_INTERVAL {
@@ -273,7 +269,7 @@ impl Recovery {
         }
     }
 
-    async fn ensure_still_lost(&self, earlier: &[MemberReport]) -> anyhow::Result<()> {
+    async fn ensure_still_lost(&self, earlier: &[MemberReport]) -> Result<(), CommandError> {
         let found = self.client.collect_reports(earlier).await;
         ensure_quorum_lost(&found, &self.options.flags)?;
 
@@ -281,18 +277,15 @@ impl Recovery {
         for (then, now) in earlier.iter().zip(&found).filter(|(then, _)| then.answer.is_ok()) {
             let job = now.reply().and_then(|reply| reply.job.as_ref());
             let has_moved_on = now.holding().is_some() && now.timeline().first_term != then.timeline().first_term;
-            ensure!(
-                !has_moved_on && job.is_none_or(|job| job.run == self.client.run_id()),
-                "another recovery is under way on {}. This one changed nothing",
-                now.name()
-            );
+            if has_moved_on || job.is_some_and(|job| job.run != self.client.run_id()) {
+                return Err(CommandError::ConcurrentRecovery { member: now.name().to_owned() });
+            }
         }
         Ok(())
     }
 
-    async fn switch(&self, member: &MemberReport, step: Step) -> anyhow::Result<()> {
-        let reply = self.client.call(&member.member, Some(step)).await;
-        let reply = reply.map_err(|reason| anyhow!("{}: {reason}", member.name()))?;
+    async fn switch(&self, member: &MemberReport, step: Step) -> Result<(), PeerError> {
+        let reply = self.client.call(&member.member, Some(step)).await?;
         if !reply.kept_in.is_empty() {
             print_line(&format!("{} keeps its old data in {}", member.name(), reply.kept_in));
         }
@@ -300,7 +293,7 @@ impl Recovery {
     }
 
     /// Returns when the builder leads the new timeline. Until its restart, it may still have a leader in the old one.
-    async fn await_leader(&self, builder: &MemberReport) -> anyhow::Result<()> {
+    async fn await_leader(&self, builder: &MemberReport) -> Result<(), CommandError> {
         let deadline = Instant::now() + START_TIMEOUT;
         loop {
             let now =
@@ -309,14 +302,14 @@ impl Recovery {
                 return Ok(());
             }
             if Instant::now() >= deadline {
-                bail!("{} does not serve yet. Look at its log, and repeat this command when it does", builder.name());
+                return Err(CommandError::StartTimeout { member: builder.name().to_owned() });
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Finishes an earlier recovery, whose cluster serves: makes the members that were left behind join it.
-    async fn finish_earlier(&self, reports: &[MemberReport], serving: &MemberReport) -> anyhow::Result<()> {
+    async fn finish_earlier(&self, reports: &[MemberReport], serving: &MemberReport) -> Result<(), CommandError> {
         let foreign_members = foreign_members(reports, serving);
         let question = if foreign_members.is_empty() {
             let list = names(unregistered_members(reports, serving), ", ");
@@ -340,20 +333,21 @@ impl Recovery {
     }
 
     /// Has the members with old data set it aside, and waits until all members that answer have joined.
-    async fn join_remaining(&self, reports: &[MemberReport], serving: &MemberReport) -> anyhow::Result<()> {
-        let unfinished = |reason: String| anyhow!("{reason}. {} serves; repeat this command", serving.name());
+    async fn join_remaining(&self, reports: &[MemberReport], serving: &MemberReport) -> Result<(), CommandError> {
         let voters = votes::after_joining(reports, serving);
         for invited in votes::invited(unregistered_members(reports, serving), &voters) {
-            let name = invited.name.clone();
+            let member = invited.name.clone();
             let answer = self.client.call(&serving.member, Some(Step::Invite(invited))).await;
-            answer.map_err(|reason| unfinished(format!("cannot add {name}: {reason}")))?;
+            answer.map_err(|error| CommandError::InviteFailed { member, error, serving: serving.name().to_owned() })?;
         }
 
         // They switch at the same time, or the first one could rejoin the old quorum that the others still form.
-        let switches =
-            foreign_members(reports, serving).into_iter().map(|foreign| self.switch(foreign, Step::GiveWay(true)));
-        let switched = join_all(switches).await.into_iter().collect::<anyhow::Result<()>>();
-        switched.map_err(|error| unfinished(error.to_string()))?;
+        let foreign = foreign_members(reports, serving);
+        let switched = join_all(foreign.iter().map(|member| self.switch(member, Step::GiveWay(true)))).await;
+        for (member, result) in foreign.iter().zip(switched) {
+            let (member, serving) = (member.name().to_owned(), serving.name().to_owned());
+            result.map_err(|error| CommandError::RejoinFailed { member, error, serving })?;
+        }
 
         let deadline = Instant::now() + JOIN_TIMEOUT;
         let mut waiting: Vec<&MemberReport> = reports.iter().filter(|member| member.answer.is_ok()).collect();

@@ -13,6 +13,7 @@
 //! step 5, also for members that return later.
 
 mod command;
+mod error;
 mod options;
 mod rpc_client;
 mod rpc_handler;

@@ -1,5 +1,6 @@
 //! The command line of `quorate recover`: its own flags, among those of a member.
 
+use super::error::OptionsError;
 use quorate_backup::target::Target;
 use quorate_go_compat::parse_duration;
 use quorate_recovery_rules::flags::RecoveryFlags;
@@ -71,7 +72,7 @@ pub(super) struct Options {
 }
 
 /// Reads the command line and the member's configuration. Returns `None` if the command line asks for help.
-pub(super) fn read(arguments: &[String]) -> Result<Option<(Options, Config)>, String> {
+pub(super) fn read(arguments: &[String]) -> Result<Option<(Options, Config)>, OptionsError> {
     let (options, mut settings) = split(arguments)?;
     let environment = quorate_server_config::environment();
     if settings.is_empty() && !environment.iter().any(|(name, _)| name == "ETCD_CONFIG_FILE" || name == "ETCD_NAME") {
@@ -82,14 +83,14 @@ pub(super) fn read(arguments: &[String]) -> Result<Option<(Options, Config)>, St
         };
     }
 
-    match quorate_server_config::parse(&settings, &environment).map_err(|error| error.to_string())? {
+    match quorate_server_config::parse(&settings, &environment)? {
         Parsed::Run(config) => Ok(Some((options, *config))),
         Parsed::Help | Parsed::Version => Ok(None),
     }
 }
 
 /// Returns the command's own flags, and all other words.
-fn split(arguments: &[String]) -> Result<(Options, Vec<String>), String> {
+fn split(arguments: &[String]) -> Result<(Options, Vec<String>), OptionsError> {
     let (mut options, mut others) = (Options::default(), Vec::new());
     let mut flags = RecoveryFlags { lock_pause_s: LOCK_PAUSE_S, ..RecoveryFlags::default() };
     let mut words = arguments.iter();
@@ -97,7 +98,7 @@ fn split(arguments: &[String]) -> Result<(Options, Vec<String>), String> {
         let (name, attached) = word.split_once('=').map_or((word.as_str(), None), |(name, value)| (name, Some(value)));
         let mut value = || {
             let value = attached.or_else(|| words.next().map(String::as_str));
-            value.filter(|value| !value.is_empty()).ok_or_else(|| format!("{name} needs a value"))
+            value.filter(|value| !value.is_empty()).ok_or_else(|| OptionsError::MissingValue { flag: name.to_owned() })
         };
         match name {
             "--from" => flags.from = Some(value()?.to_owned()),
@@ -108,16 +109,15 @@ fn split(arguments: &[String]) -> Result<(Options, Vec<String>), String> {
             "--order" => options.series = value()?.to_owned(),
             "--lost" => flags.lost.extend(value()?.split(',').map(str::to_owned)),
             "--lock-pause" => {
-                flags.lock_pause_s = parse_duration(value()?)?.min(LOCK_PAUSE_MAX).as_secs().cast_signed()
+                let pause = parse_duration(value()?).map_err(OptionsError::InvalidLockPause)?;
+                flags.lock_pause_s = pause.min(LOCK_PAUSE_MAX).as_secs().cast_signed();
             }
             "--fence" => {
                 let id = u64::from_str_radix(value()?, 16);
-                flags
-                    .fenced
-                    .push(id.map_err(|_| "--fence needs an ID in hexadecimal digits, as the refusal prints it")?);
+                flags.fenced.push(id.map_err(|_| OptionsError::InvalidFenceId)?);
             }
             "--dry-run" | "--yes" | "--drill" | "--undo" if attached.is_some() => {
-                return Err(format!("{name} takes no value"));
+                return Err(OptionsError::UnexpectedValue { flag: name.to_owned() });
             }
             "--drill" => flags.is_drill = true,
             "--undo" => flags.is_undo = true,
@@ -129,7 +129,7 @@ fn split(arguments: &[String]) -> Result<(Options, Vec<String>), String> {
 
     (flags.has_target, flags.goes_back) = (options.to.is_some(), options.to.is_some_and(|to| to != Target::End));
     if flags.is_undo && (flags.has_target || flags.is_drill) {
-        return Err("--undo takes the data from before the last recovery, so --to and --drill do not apply".to_owned());
+        return Err(OptionsError::UndoConflict);
     }
     Ok((Options { flags, ..options }, others))
 }

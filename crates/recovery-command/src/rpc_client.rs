@@ -3,12 +3,13 @@
 use futures::future::join_all;
 use prost::Message;
 use quorate_member::peer::{RECOVERY_PATH, Token, post};
-use quorate_net::tls::{Protocol, TlsDialer};
+use quorate_net::tls::{Protocol, TlsDialer, TlsError};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::recovery_request::Step;
 use quorate_proto::quoratepb::{RecoveryReply, RecoveryRequest, RecoverySource};
 use quorate_recovery_rules::flags::RecoveryFlags;
 use quorate_recovery_rules::member_report::MemberReport;
+use quorate_recovery_rules::peer_error::PeerError;
 use quorate_server_config::Config;
 use quorate_store::meta::members::share_url;
 use std::cell::RefCell;
@@ -34,7 +35,7 @@ pub(super) struct RecoveryClient {
 }
 
 impl RecoveryClient {
-    pub(super) fn new(config: &Config, flags: &RecoveryFlags) -> anyhow::Result<Self> {
+    pub(super) fn new(config: &Config, flags: &RecoveryFlags) -> Result<Self, TlsError> {
         let member = |name: &String, urls: &Vec<String>| Member {
             name: name.clone(),
             peer_ur_ls: urls.clone(),
@@ -88,7 +89,7 @@ impl RecoveryClient {
     }
 
     /// Calls one member. Without a step, the member only reports its state. A step that it refuses is an error.
-    pub(super) async fn call(&self, member: &Member, step: Option<Step>) -> Result<RecoveryReply, String> {
+    pub(super) async fn call(&self, member: &Member, step: Option<Step>) -> Result<RecoveryReply, PeerError> {
         let timeout = match step {
             Some(_) => STEP_TIMEOUT,
             None if self.lost.contains(&member.name) => LOST_TIMEOUT,
@@ -97,7 +98,7 @@ impl RecoveryClient {
         let sample_indexes = self.sample_indexes.borrow().clone();
         let request = RecoveryRequest { step, sample_indexes, ..self.request.clone() }.encode_to_vec();
         let reply: RecoveryReply = post(&member.peer_ur_ls, RECOVERY_PATH, request, &self.dialer, timeout).await?;
-        if reply.refusal.is_empty() { Ok(reply) } else { Err(reply.refusal) }
+        if reply.refusal.is_empty() { Ok(reply) } else { Err(PeerError::Refused(reply.refusal)) }
     }
 
     /// Collects the reports of the configured members, and then of the members that those reports name. If there are `earlier`

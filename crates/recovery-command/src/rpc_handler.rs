@@ -3,6 +3,7 @@
 //! Invariant: a member that knows a leader takes no step that changes its data directory, unless the operator has named its
 //! cluster in `--fence`.
 
+use super::error::StepError;
 use super::source;
 use parking_lot::Mutex;
 use quorate_datadir::switch;
@@ -133,7 +134,7 @@ impl RecoveryHandler {
             None => Ok(()),
             Some(Step::Begin(false)) => self.cancel(request.run),
             Some(Step::Invite(member)) => invite(handle.filter(|_| reply.is_auto), member).await,
-            Some(_) if reply.has_leader && !is_fenced => Err("it has a leader, so a quorum serves".to_owned()),
+            Some(_) if reply.has_leader && !is_fenced => Err(StepError::HasLeader),
             Some(Step::Inspect(source)) => {
                 let work =
                     move |config: &Config| source::inspect(config, &source, &request.sample_indexes, applied_index);
@@ -152,7 +153,7 @@ impl RecoveryHandler {
             job.polled_at = if job.report.run == request.run { Instant::now() } else { job.polled_at };
             reply.job = (job.polled_at.elapsed() < ABANDONED_AFTER).then(|| job.report.clone());
         }
-        RecoveryReply { refusal: done.err().unwrap_or_default(), ..reply }
+        RecoveryReply { refusal: done.err().map(|error| error.to_string()).unwrap_or_default(), ..reply }
     }
 
     fn describe(&self, handle: Option<&MemberHandle>, members: Vec<Member>) -> RecoveryReply {
@@ -190,23 +191,20 @@ impl RecoveryHandler {
     /// Runs work that waits for a disk or an object store on a thread of its own, one piece of work at a time.
     async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
-        work: impl FnOnce(&Config) -> anyhow::Result<T> + Send + 'static,
-    ) -> Result<T, String> {
-        let permit = self.inspecting.clone().acquire_owned().await.map_err(|error| error.to_string())?;
+        work: impl FnOnce(&Config) -> Result<T, StepError> + Send + 'static,
+    ) -> Result<T, StepError> {
+        let permit = self.inspecting.clone().acquire_owned().await.expect("the semaphore is never closed");
         let handler = self.clone();
-        let work = move || (work(&handler.config).map_err(|error| format!("{error:#}")), permit).0;
-        spawn_low_priority("recovery", work)
-            .map_err(|error| error.to_string())?
-            .await
-            .map_err(|error| error.to_string())?
+        let work = move || (work(&handler.config), permit).0;
+        spawn_low_priority("recovery", work).map_err(StepError::Spawn)?.await.map_err(StepError::Panicked)?
     }
 
-    fn prepare(self: &Arc<Self>, run: u64, plan: RecoveryPlan, last_index: Option<u64>) -> Result<(), String> {
+    fn prepare(self: &Arc<Self>, run: u64, plan: RecoveryPlan, last_index: Option<u64>) -> Result<(), StepError> {
         let mut state = self.state.lock();
         if state.is_switching
             || state.job.as_ref().is_some_and(|job| job.is_running() || job.polled_at.elapsed() < ABANDONED_AFTER)
         {
-            return Err("another recovery is under way there, or was interrupted a moment ago".to_owned());
+            return Err(StepError::JobExists);
         }
 
         let handler = self.clone();
@@ -216,51 +214,49 @@ impl RecoveryHandler {
             };
             match source::prepare(&handler.config, &plan, &mut |progress| report(&|job| job.progress = progress)) {
                 Ok(notes) => report(&|job| (job.is_ready, job.notes) = (true, notes.clone())),
-                Err(error) => report(&|job| job.failure = format!("{error:#}")),
+                Err(error) => report(&|job| job.failure = error.to_string()),
             }
         };
-        spawn_low_priority("recovery", work).map_err(|error| error.to_string())?;
+        spawn_low_priority("recovery", work).map_err(StepError::Spawn)?;
         tracing::warn!("preparing a new timeline for `quorate recover`; the present data is not changed");
         state.job =
             Some(Job { report: RecoveryJob { run, ..RecoveryJob::default() }, polled_at: Instant::now(), last_index });
         Ok(())
     }
 
-    fn cancel(&self, run: u64) -> Result<(), String> {
+    fn cancel(&self, run: u64) -> Result<(), StepError> {
         let mut state = self.state.lock();
         if state.is_switching || state.job.take_if(|job| job.report.run == run && !job.is_running()).is_none() {
             return Ok(());
         }
-        switch::discard(&self.config.directories).map_err(|error| format!("{error:#}"))
+        switch::discard(&self.config.directories).map_err(StepError::data_directory)
     }
 
-    fn begin(&self, run: u64, last_index: Option<u64>) -> Result<String, String> {
+    fn begin(&self, run: u64, last_index: Option<u64>) -> Result<String, StepError> {
         let mut state = self.state.lock();
         match state.job.as_ref().filter(|job| job.report.run == run && job.report.is_ready) {
-            None => Err("it does not have the prepared data. Repeat this command".to_owned()),
-            Some(job) if job.last_index != last_index => {
-                Err("its log has changed meanwhile. Repeat this command".to_owned())
-            }
+            None => Err(StepError::NotPrepared),
+            Some(job) if job.last_index != last_index => Err(StepError::LogChanged),
             Some(_) => self.switch(&mut state),
         }
     }
 
-    fn set_data_aside(&self) -> Result<String, String> {
+    fn set_data_aside(&self) -> Result<String, StepError> {
         let mut state = self.state.lock();
         if self.config.cluster.initial_cluster_state != InitialClusterState::Auto {
-            return Err("it cannot join by itself: restart it with --initial-cluster-state=auto".to_owned());
+            return Err(StepError::NotAuto);
         }
         if state.is_switching || state.job.as_ref().is_some_and(Job::is_running) {
-            return Err("another recovery is under way there".to_owned());
+            return Err(StepError::Busy);
         }
-        switch::discard(&self.config.directories).map_err(|error| format!("{error:#}"))?;
+        switch::discard(&self.config.directories).map_err(StepError::data_directory)?;
         self.switch(&mut state)
     }
 
     /// Schedules the switch of the data directory, and restarts this program. Returns where the current data will be kept.
-    fn switch(&self, state: &mut State) -> Result<String, String> {
+    fn switch(&self, state: &mut State) -> Result<String, StepError> {
         let stamp = Timestamp::of(SystemTime::now()).for_file_name();
-        let kept = switch::schedule(&self.config.directories, &stamp).map_err(|error| format!("{error:#}"))?;
+        let kept = switch::schedule(&self.config.directories, &stamp).map_err(StepError::data_directory)?;
         let kept =
             kept.map(|kept| std::path::absolute(&kept).unwrap_or(kept).display().to_string()).unwrap_or_default();
         state.is_switching = true;
@@ -277,10 +273,10 @@ impl RecoveryHandler {
 
 /// Adds a learner for a member that is about to start without data. The cluster then connects to it, and so is found even if the
 /// member's settings name only machines that are lost.
-async fn invite(handle: Option<&MemberHandle>, invited: Member) -> Result<(), String> {
+async fn invite(handle: Option<&MemberHandle>, invited: Member) -> Result<(), StepError> {
     let handle = handle.filter(|handle| handle.reader().cluster().timeline().is_recovery);
-    let handle = handle.ok_or("it is no member of a recovered cluster with --initial-cluster-state=auto")?;
-    invited.peer_ur_ls.iter().try_for_each(|url| parse_url(url).map(drop))?;
+    let handle = handle.ok_or(StepError::CannotInvite)?;
+    invited.peer_ur_ls.iter().try_for_each(|url| parse_url(url).map(drop)).map_err(StepError::InvalidPeerUrl)?;
 
     let change = MemberChange {
         member: Some(source::placeholder(&invited)),
@@ -291,7 +287,7 @@ async fn invite(handle: Option<&MemberHandle>, invited: Member) -> Result<(), St
     };
     match handle.propose(None, Operation::MemberChange(change)).await {
         Ok(_) | Err(CallError::Store(Error::PeerUrlExists)) => Ok(()),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(StepError::Call(error)),
     }
 }
 

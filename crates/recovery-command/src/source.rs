@@ -1,8 +1,8 @@
 //! A member's work on the data of a recovery: it inspects a backup, and builds the new timeline. Both may take long.
 
-use anyhow::{Context, ensure};
+use super::error::StepError;
 use quorate_backup::catalog::{StoredSeries, list_all};
-use quorate_backup::key::{describe, has_id, id_of};
+use quorate_backup::key::{has_id, id_of};
 use quorate_backup::restore_plan::{Selector, describe_owner};
 use quorate_backup::target::Target;
 use quorate_backup_storage::{DestinationClient, Purpose, open};
@@ -40,22 +40,21 @@ pub fn next_series(config: &Config, url: Option<String>) -> NextSeries {
     NextSeries { run: rand::random::<u64>().max(1), unix_s: now_s(), url, flag_url: config.backup.to.clone() }
 }
 
-fn find(config: &Config, source: &RecoverySource, purpose: Purpose) -> anyhow::Result<RestorePoint> {
+fn find(config: &Config, source: &RecoverySource, purpose: Purpose) -> Result<RestorePoint, StepError> {
     let target = match (source.revision, source.unix_s) {
         (0, 0) => Target::End,
         (0, unix_s) => Target::Time(unix_s),
         (revision, _) => Target::Revision(revision),
     };
     let selector = Selector { series_prefix: source.series.clone(), ..Selector::new(target, now_s()) };
-    RestorePoint::find(Box::new(open(&source.destination, purpose)?), selector, config.backup.key()?)
+    Ok(RestorePoint::find(Box::new(open(&source.destination, purpose)?), selector, config.backup.key()?)?)
 }
 
-fn is_snapshot_file(source: &RecoverySource) -> anyhow::Result<bool> {
+fn is_snapshot_file(source: &RecoverySource) -> Result<bool, StepError> {
     let is_snapshot_file = Path::new(&source.destination).is_absolute() && Path::new(&source.destination).is_file();
-    ensure!(
-        !is_snapshot_file || (source.revision, source.unix_s) == (0, 0),
-        "a snapshot file has only one restore point, so --to does not apply"
-    );
+    if is_snapshot_file && (source.revision, source.unix_s) != (0, 0) {
+        return Err(StepError::TargetOfSnapshotFile);
+    }
     Ok(is_snapshot_file)
 }
 
@@ -66,7 +65,7 @@ pub(super) fn inspect(
     source: &RecoverySource,
     indexes: &[u64],
     applied_index: u64,
-) -> anyhow::Result<Option<Holding>> {
+) -> Result<Option<Holding>, StepError> {
     let indexes = &indexes[..indexes.len().min(SAMPLES_MAX)];
     if source.is_kept {
         Ok(open_kept(config)?.map(|kept| kept.holding()))
@@ -78,13 +77,17 @@ pub(super) fn inspect(
 }
 
 /// Opens the data that the last recovery has put aside, if there is any.
-fn open_kept(config: &Config) -> anyhow::Result<Option<Survivor>> {
+fn open_kept(config: &Config) -> Result<Option<Survivor>, StepError> {
     let Some(kept) = switch::kept(&config.directories) else { return Ok(None) };
 
     // The store alone may be much older than the log.
-    ensure!(kept.has_log(), "the log of {} is missing", kept.data.display());
-    let survivor = recover::open_stopped(&kept)?;
-    ensure!(survivor.has_whole_log(), "the log of {} is damaged", kept.data.display());
+    if !kept.has_log() {
+        return Err(StepError::KeptLogMissing(kept.data));
+    }
+    let survivor = recover::open_stopped(&kept).map_err(StepError::data_directory)?;
+    if !survivor.has_whole_log() {
+        return Err(StepError::KeptLogDamaged(kept.data));
+    }
     Ok(Some(survivor))
 }
 
@@ -128,9 +131,9 @@ pub(super) fn probe_destinations(config: &Config, probe_request: &Inquiry) -> Ve
 }
 
 /// Describes the newest end of the backup that holds the wanted restore point. Of a file it only checks that it can be opened.
-fn inspect_backup(config: &Config, source: &RecoverySource, indexes: &[u64]) -> anyhow::Result<Holding> {
+fn inspect_backup(config: &Config, source: &RecoverySource, indexes: &[u64]) -> Result<Holding, StepError> {
     if is_snapshot_file(source)? {
-        std::fs::File::open(&source.destination).context("the member's user cannot read it")?;
+        std::fs::File::open(&source.destination).map_err(StepError::SnapshotFileUnreadable)?;
         return Ok(Holding::default());
     }
 
@@ -139,11 +142,7 @@ fn inspect_backup(config: &Config, source: &RecoverySource, indexes: &[u64]) -> 
     let (manifest, own_key) = (found.plan.series.manifest.as_ref(), id_of(found.key.as_ref()));
     if let Some(needed) = manifest.map(|manifest| manifest.key_id).filter(|&needed| !has_id(found.key.as_ref(), needed))
     {
-        anyhow::bail!(
-            "the backup has {}, and the member has {} (--quorate-backup-key-file)",
-            describe(needed),
-            describe(own_key)
-        );
+        return Err(StepError::OtherKey { needed, own: own_key });
     }
 
     let (index, term, revision) = found.source().end()?;
@@ -180,32 +179,21 @@ pub(super) fn prepare(
     config: &Config,
     plan: &RecoveryPlan,
     progress: &mut dyn FnMut(u64),
-) -> anyhow::Result<Vec<String>> {
+) -> Result<Vec<String>, StepError> {
     let (directories, mut notes) = (config.directories.clone(), Vec::new());
-    switch::discard(&directories)?;
+    switch::discard(&directories).map_err(StepError::data_directory)?;
     let prepared = switch::prepared(&directories);
     let known = known_series(config, plan);
     let timeline_start = |url| plan::timeline_start(plan, &known, next_series(config, url));
 
+    let copy = |survivor: Survivor, progress: &mut dyn FnMut(u64)| {
+        let cluster = new_cluster(config, plan, survivor.cluster_id());
+        survivor.copy(&prepared, &cluster, timeline_start(None), progress).map_err(StepError::data_directory)
+    };
+
     let built = match &plan.source {
-        None => {
-            let survivor = open_in_use(&directories)?;
-            survivor.copy(
-                &prepared,
-                &new_cluster(config, plan, survivor.cluster_id()),
-                timeline_start(None),
-                progress,
-            )?
-        }
-        Some(source) if source.is_kept => {
-            let survivor = open_kept(config)?.context("it keeps no data from before a recovery")?;
-            survivor.copy(
-                &prepared,
-                &new_cluster(config, plan, survivor.cluster_id()),
-                timeline_start(None),
-                progress,
-            )?
-        }
+        None => copy(open_in_use(&directories).map_err(StepError::data_directory)?, progress)?,
+        Some(source) if source.is_kept => copy(open_kept(config)?.ok_or(StepError::NoKeptData)?, progress)?,
         Some(source) if is_snapshot_file(source)? => restore(
             Path::new(&source.destination),
             &prepared,
@@ -216,7 +204,8 @@ pub(super) fn prepare(
                 ..timeline_start(None)
             },
             progress,
-        )?,
+        )
+        .map_err(StepError::data_directory)?,
         Some(source) => {
             let mut found = find(config, source, Purpose::Read)?;
             let cluster = new_cluster(

@@ -1,6 +1,6 @@
 //! Prints the lines of `quorate recover`, and asks the operator.
 
-use anyhow::ensure;
+use super::error::CommandError;
 use std::io::{IsTerminal, Write};
 
 /// Prints a line. A terminal that is gone must not end the recovery half-way.
@@ -18,24 +18,21 @@ pub(super) fn printable(text: &str) -> String {
 }
 
 /// Fails if a confirmation is needed, and there is no terminal to ask on. `assumes_yes` is `--yes`.
-pub(super) fn ensure_can_confirm(assumes_yes: bool) -> anyhow::Result<()> {
-    ensure!(
-        assumes_yes || std::io::stdin().is_terminal(),
-        "cannot ask for confirmation, because standard input is not a terminal: give --yes to continue. Nothing was changed"
-    );
-    Ok(())
+pub(super) fn ensure_can_confirm(assumes_yes: bool) -> Result<(), CommandError> {
+    if assumes_yes || std::io::stdin().is_terminal() { Ok(()) } else { Err(CommandError::NoTerminal) }
 }
 
 /// Fails unless the operator agrees.
-pub(super) fn confirm(assumes_yes: bool, question: &str) -> anyhow::Result<()> {
+pub(super) fn confirm(assumes_yes: bool, question: &str) -> Result<(), CommandError> {
     ensure_can_confirm(assumes_yes)?;
     if assumes_yes {
         return Ok(());
     }
 
     let mut answer = String::new();
-    write!(std::io::stdout(), "{question} [y/N] ").and_then(|()| std::io::stdout().flush())?;
-    std::io::stdin().read_line(&mut answer)?;
-    ensure!(matches!(answer.trim(), "y" | "Y" | "yes"), "nothing was changed");
-    Ok(())
+    write!(std::io::stdout(), "{question} [y/N] ")
+        .and_then(|()| std::io::stdout().flush())
+        .map_err(CommandError::Terminal)?;
+    std::io::stdin().read_line(&mut answer).map_err(CommandError::Terminal)?;
+    if matches!(answer.trim(), "y" | "Y" | "yes") { Ok(()) } else { Err(CommandError::Declined) }
 }

@@ -10,6 +10,7 @@
 //!
 //! A report of having no data counts only if it is mutual. So when one member bootstraps, all others already have its report.
 
+use crate::peer_error::PeerError;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::join_reply::State;
 use quorate_proto::quoratepb::{Emptiness, JoinReply, RunningCluster};
@@ -47,10 +48,39 @@ pub enum BootstrapDecision {
     Wait,
 }
 
+/// Why a peer does not count as having no data.
+#[derive(Debug, thiserror::Error)]
+enum NoReport {
+    /// The first request has not returned.
+    #[error("no answer yet")]
+    NotPolled,
+    /// The reply has a state that this release does not know.
+    #[error("its answer is not understood")]
+    UnknownState,
+    /// The reply lists the polled peer among the others.
+    #[error("another member answers at this URL")]
+    WrongMember,
+    /// The peer has no data, but has not received this member's report.
+    #[error("it has no data either")]
+    NotMutual,
+    /// The peer would bootstrap a cluster with another id.
+    #[error("it has no data either, but another --initial-cluster or --initial-cluster-token")]
+    OtherCluster,
+    /// The request failed.
+    #[error(transparent)]
+    Failed(PeerError),
+    /// The reply comes from a member with this unexpected name.
+    #[error("the member there is named {0:?}")]
+    OtherName(String),
+    /// The peer has an objection to bootstrapping. The text is that peer's.
+    #[error("it has no data either, and waits: {0}")]
+    Waiting(String),
+}
+
 /// The latest known state of a peer.
 enum PeerStatus {
     /// There is no usable report, for this reason.
-    Unknown(String),
+    Unknown(NoReport),
     Empty,
     /// The peer is an initial member that has started, and has seen no election.
     Unelected {
@@ -142,12 +172,12 @@ impl BootstrapPoll {
     }
 
     /// Records a peer's reply. `is_mutual` says whether the request carried this member's own report of having no data.
-    pub fn receive_reply(&mut self, index: usize, is_mutual: bool, reply: Result<JoinReply, String>) {
+    pub fn receive_reply(&mut self, index: usize, is_mutual: bool, reply: Result<JoinReply, PeerError>) {
         let Peer { member, status } = &mut self.peers[index];
         let (name, state) = match reply {
             Ok(JoinReply { name, state: Some(state) }) => (name, state),
-            Ok(_) => return *status = PeerStatus::Unknown("its answer is not understood".to_owned()),
-            Err(failure) => return *status = PeerStatus::Unknown(failure),
+            Ok(_) => return *status = PeerStatus::Unknown(NoReport::UnknownState),
+            Err(failure) => return *status = PeerStatus::Unknown(NoReport::Failed(failure)),
         };
         let is_expected_member = member.id == 0 || member.name.is_empty() || member.name == name;
 
@@ -164,12 +194,10 @@ impl BootstrapPoll {
                 };
                 self.add_peers(members);
             }
-            _ if !is_expected_member => *status = PeerStatus::Unknown(format!("the member there is named {name:?}")),
+            _ if !is_expected_member => *status = PeerStatus::Unknown(NoReport::OtherName(name)),
             State::Empty(emptiness) if is_mutual => self.receive_emptiness(index, emptiness),
-            State::Empty(_) => *status = PeerStatus::Unknown("it has no data either".to_owned()),
-            State::Waiting(reason) => {
-                *status = PeerStatus::Unknown(format!("it has no data either, and waits: {reason}"))
-            }
+            State::Empty(_) => *status = PeerStatus::Unknown(NoReport::NotMutual),
+            State::Waiting(reason) => *status = PeerStatus::Unknown(NoReport::Waiting(reason)),
         }
     }
 
@@ -177,13 +205,11 @@ impl BootstrapPoll {
         let Peer { member, status } = &mut self.peers[index];
         // A member lists only the other members. So if the reply lists the peer that was polled, it came from another member.
         *status = if member.id != 0 && emptiness.members.iter().any(|other| other.id == member.id) {
-            PeerStatus::Unknown("another member answers at this URL".to_owned())
+            PeerStatus::Unknown(NoReport::WrongMember)
         } else if member.id == 0 || emptiness.cluster_id == self.cluster_id {
             PeerStatus::Empty
         } else {
-            PeerStatus::Unknown(
-                "it has no data either, but another --initial-cluster or --initial-cluster-token".to_owned(),
-            )
+            PeerStatus::Unknown(NoReport::OtherCluster)
         };
         self.add_peers(emptiness.members);
     }
@@ -256,7 +282,7 @@ impl BootstrapPoll {
     pub fn reason(&self) -> String {
         let states = self.peers.iter().filter_map(|Peer { member, status }| {
             let state = match status {
-                PeerStatus::Unknown(reason) => reason,
+                PeerStatus::Unknown(reason) => &reason.to_string(),
                 PeerStatus::Running(cluster) => &cluster.refusal,
                 PeerStatus::Empty | PeerStatus::Unelected { .. } => "it has no data either",
             };
@@ -281,7 +307,7 @@ impl BootstrapPoll {
 
 impl Peer {
     fn new(member: Member) -> Self {
-        Self { member, status: PeerStatus::Unknown("no answer yet".to_owned()) }
+        Self { member, status: PeerStatus::Unknown(NoReport::NotPolled) }
     }
 
     fn matches(&self, sender: &Member) -> bool {

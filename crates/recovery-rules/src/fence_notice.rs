@@ -93,7 +93,7 @@ fn deliver(storage: &dyn ObjectStorage, notice: &Notice, has_waited: bool) -> Re
 
     storage.put(&name, Bytes::from_static(text))?;
     if storage.get(&name)?.is_none_or(|found| found != text && found != WITHDRAWN) {
-        return Err(StorageError::Unavailable("the destination does not keep what is written to it".to_owned()));
+        return Err(StorageError::WriteLost);
     }
     storage.put(&receipt_name, Bytes::from_static(text))?;
     Ok(if text == CERTAIN { Delivery::Done } else { Delivery::AwaitingAnswer })

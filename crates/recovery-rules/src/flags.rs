@@ -1,6 +1,7 @@
 //! The flags of `quorate recover`, as far as the rules need them.
 
 use crate::member_report::MemberReport;
+use crate::peer_error::PeerError;
 
 /// The flags that affect a decision.
 #[derive(Clone, Debug, Default)]
@@ -43,7 +44,7 @@ impl RecoveryFlags {
             reports.iter_mut().filter(|member| member.answer.is_ok() && self.lost.contains(&member.member.name))
         {
             if !member.has_leader() || self.is_drill || self.fences(member.fence_id()) {
-                member.answer = Err("it answers, but is left out, because --lost names it".to_owned());
+                member.answer = Err(PeerError::NamedAsLost);
             }
         }
         reports

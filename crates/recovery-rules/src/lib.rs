@@ -34,8 +34,8 @@
 //! | Which members vote afterwards? | [`votes`] |
 //! | How does a cluster that was cut off learn of a recovery? | [`fence_notice`] |
 //!
-//! [`flags`] and [`member_report`] are the inputs. [`refusal`] and [`summary`] are the texts for the operator. The crate uses
-//! no clock, thread or socket, so the simulator runs all of it.
+//! [`flags`] and [`member_report`] are the inputs. [`refusal`], [`peer_error`] and [`summary`] have the texts for the operator.
+//! The crate uses no clock, thread or socket, so the simulator runs all of it.
 
 pub mod bootstrap;
 pub mod compare;
@@ -44,6 +44,7 @@ pub mod fencing;
 pub mod flags;
 pub mod liveness;
 pub mod member_report;
+pub mod peer_error;
 pub mod plan;
 pub mod preconditions;
 pub mod refusal;

@@ -9,7 +9,7 @@ use crate::fence_notice::{self, ANSWER_WAIT_MS, POLL_INTERVAL_MS};
 use crate::fencing::Certainty;
 use crate::flags::RecoveryFlags;
 use crate::member_report::{MemberReport, fence_id};
-use crate::refusal::Refusal;
+use crate::refusal::{Refusal, SignOfLife};
 use quorate_backup::catalog::{StoredSeries, list_all};
 use quorate_backup::storage::{ObjectStorage, StorageError};
 use quorate_backup::upload::{listing_interval_ms, send_probe};
@@ -166,15 +166,15 @@ impl<'a> LivenessProbe<'a> {
         Ok(())
     }
 
-    fn sign_of_life(&self, before: &LifeSign, after: &LifeSign) -> Option<&'static str> {
+    fn sign_of_life(&self, before: &LifeSign, after: &LifeSign) -> Option<SignOfLife> {
         // A survivor without a quorum may still upload what it has.
         let held = self.members_of(before.timeline).filter_map(MemberReport::holding).map(|holding| holding.index);
         if after.answer != before.answer {
-            Some("one of its members has answered")
+            Some(SignOfLife::AnsweredClaim)
         } else if after.index > held.fold(before.index, u64::max) {
-            Some("it uploads new changes")
+            Some(SignOfLife::NewEntries)
         } else if after.series != before.series || after.token_count > before.token_count {
-            Some("it keeps its backup up to date")
+            Some(SignOfLife::NewManifest)
         } else {
             None
         }

@@ -1,5 +1,6 @@
 //! The members' reports to `quorate recover`, and what they say about each other.
 
+use crate::peer_error::PeerError;
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{Holding, RecoveryReply, Succession, Timeline};
 use quorate_store::meta::timeline::TimelineId;
@@ -12,7 +13,7 @@ const LISTENING_S: i64 = 2;
 pub struct MemberReport {
     /// The member's name, and the URLs at which it was called.
     pub member: Member,
-    pub answer: Result<RecoveryReply, String>,
+    pub answer: Result<RecoveryReply, PeerError>,
 }
 
 impl MemberReport {

@@ -6,7 +6,7 @@ use crate::compare::compare;
 use crate::flags::RecoveryFlags;
 use crate::liveness::{LivenessProbe, related_timelines};
 use crate::member_report::MemberReport;
-use crate::refusal::Refusal;
+use crate::refusal::{Refusal, UnusableBackup};
 use crate::votes;
 use quorate_backup::catalog::StoredSeries;
 use quorate_go_compat::Timestamp;
@@ -66,7 +66,7 @@ pub struct Plan<'a> {
 pub fn recovery<'a>(
     reports: &'a [MemberReport],
     flags: &RecoveryFlags,
-    backup: Result<Option<Candidate<'a>>, String>,
+    backup: Result<Option<Candidate<'a>>, UnusableBackup>,
 ) -> Result<Plan<'a>, Refusal> {
     let mut candidates = current_data(reports);
     let has_survivor = !candidates.is_empty();

@@ -103,6 +103,7 @@ pub fn ensure_quorum_lost(found: &[MemberReport], flags: &RecoveryFlags) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::peer_error::PeerError;
     use quorate_proto::etcdserverpb::Member;
     use quorate_proto::quoratepb::{Holding, RecoveryReply, Replaced, Succession, Timeline};
 
@@ -122,19 +123,14 @@ mod tests {
                 can_inquire: true,
                 ..RecoveryReply::default()
             };
-            MemberReport {
-                member: own.clone(),
-                answer: if state == 's' { Err("no answer".to_owned()) } else { Ok(reply) },
-            }
+            MemberReport { member: own.clone(), answer: if state == 's' { Err(PeerError::NoUrl) } else { Ok(reply) } }
         };
         members.iter().zip(states.chars()).map(reports).collect()
     }
 
-    fn outcome(states: &str, flags: &RecoveryFlags) -> Result<(), String> {
+    fn outcome(states: &str, flags: &RecoveryFlags) -> Result<(), Refusal> {
         let found = cluster(states);
-        let checked =
-            choose_action(&flags.without_lost(found.clone()), flags).and_then(|_| ensure_quorum_lost(&found, flags));
-        checked.map_err(|refusal| refusal.to_string())
+        choose_action(&flags.without_lost(found.clone()), flags).and_then(|_| ensure_quorum_lost(&found, flags))
     }
 
     #[test]
@@ -150,7 +146,7 @@ mod tests {
             ("sss", "no member answers"),
             ("lll", "needs no recovery"),
         ] {
-            assert!(outcome(states, &RecoveryFlags::default()).unwrap_err().contains(reason), "{states}");
+            assert!(outcome(states, &RecoveryFlags::default()).unwrap_err().to_string().contains(reason), "{states}");
         }
     }
 
@@ -191,7 +187,7 @@ mod tests {
             assert_eq!(outcomes.map(|outcome| outcome.is_ok()), [false, false, true], "{flags:?}");
         }
 
-        assert!(outcome("lll", &back).unwrap_err().contains("--fence=0000000000000007"));
+        assert!(outcome("lll", &back).unwrap_err().to_string().contains("--fence=0000000000000007"));
         assert!(
             outcome("lll", &RecoveryFlags { fenced: vec![7], ..RecoveryFlags::default() }).is_err(),
             "nothing is to change"

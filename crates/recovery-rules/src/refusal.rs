@@ -3,6 +3,24 @@
 use crate::DRILL_ADVICE;
 use thiserror::Error;
 
+/// No member can read the backup or the snapshot file at `destination`.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[error("{destination} cannot be used")]
+pub struct UnusableBackup {
+    pub destination: String,
+}
+
+/// How a cluster has shown through its backup destination that it still serves.
+#[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
+pub enum SignOfLife {
+    #[error("one of its members has answered")]
+    AnsweredClaim,
+    #[error("it uploads new changes")]
+    NewEntries,
+    #[error("it keeps its backup up to date")]
+    NewManifest,
+}
+
 /// Why no recovery begins. Several names in one field are joined with commas.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum Refusal {
@@ -21,7 +39,7 @@ pub enum Refusal {
         "cluster {cluster_id:x} still serves: {sign} in {url}. {DRILL_ADVICE}. Otherwise repair the network, or add \
          --fence={id:016x} to stop that cluster and lose its newer writes. Nothing was changed"
     )]
-    ServesElsewhere { cluster_id: u64, url: String, sign: &'static str, id: u64 },
+    ServesElsewhere { cluster_id: u64, url: String, sign: SignOfLife, id: u64 },
     #[error("cannot read {url} any more, so the old cluster may have answered there: {failure}. Nothing was changed")]
     NoAnswerRead { url: String, failure: String },
     #[error(
@@ -57,9 +75,9 @@ pub enum Refusal {
     #[error("no member knows of a backup: give its URL with --from")]
     NoBackup,
     #[error("{0}")]
-    UnusableBackup(String),
+    UnusableBackup(UnusableBackup),
     #[error("{reason}, and may have newer data. To go on without it, add --from={name}")]
-    UnseenBackup { reason: String, name: String },
+    UnseenBackup { reason: UnusableBackup, name: String },
     #[error("{0} has no data, or does not answer")]
     EmptySource(String),
     #[error("--from={0} names no member. A backup needs its URL, and a file its whole path")]

@@ -66,6 +66,7 @@ pub fn include_replica(reports: &[MemberReport], voters: &BTreeSet<&str>) -> boo
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::peer_error::PeerError;
     use quorate_proto::quoratepb::{Holding, RecoveryReply};
 
     /// A letter for each member: `v` is a voter that answers, `s` a silent one, `r` a replica, and `R` one of high priority.
@@ -83,7 +84,7 @@ mod tests {
                 leader_priority: i64::from(state == 'R'),
                 ..RecoveryReply::default()
             };
-            MemberReport { member: own.clone(), answer: if state == 's' { Err(String::new()) } else { Ok(reply) } }
+            MemberReport { member: own.clone(), answer: if state == 's' { Err(PeerError::NoUrl) } else { Ok(reply) } }
         };
         let reports: Vec<MemberReport> = members.iter().zip(states.chars()).map(reports).collect();
         voters(&reports, [builder]).into_iter().collect()
@@ -103,7 +104,7 @@ mod tests {
         };
         let all = [
             reports(at("a"), vec![at("a"), placeholder(&at("b"), 5)]),
-            MemberReport { member: at("b"), answer: Err(String::new()) },
+            MemberReport { member: at("b"), answer: Err(PeerError::NoUrl) },
             reports(Member { id: 9, is_replica: true, ..at("r") }, vec![at("a"), at("b")]),
         ];
         assert_eq!(after_joining(&all, &all[0]), BTreeSet::from(["a", "b"]));

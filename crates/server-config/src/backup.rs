@@ -1,6 +1,6 @@
 //! The flags of the continuous backup.
 
-use quorate_backup::key::Key;
+use quorate_backup::key::{Key, KeyError};
 use std::path::PathBuf;
 
 /// Settings of the backup.
@@ -16,13 +16,24 @@ pub struct BackupSettings {
     pub can_rejoin: bool,
 }
 
+/// Why `--quorate-backup-key-file` gives no key.
+#[derive(Debug, thiserror::Error)]
+pub enum KeyFileError {
+    /// The file cannot be read.
+    #[error("cannot read {}: {error}", path.display())]
+    Unreadable { path: PathBuf, error: std::io::Error },
+    /// The file's contents are no key.
+    #[error("{}: {error}", path.display())]
+    Invalid { path: PathBuf, error: KeyError },
+}
+
 impl BackupSettings {
     /// Reads the key, if there is one.
-    pub fn key(&self) -> anyhow::Result<Option<Key>> {
+    pub fn key(&self) -> Result<Option<Key>, KeyFileError> {
         let Some(path) = &self.key_file else { return Ok(None) };
         let contents = quorate_go_compat::saved::read_bytes(path)
-            .map_err(|error| anyhow::anyhow!("cannot read {}: {error}", path.display()))?;
-        let key = Key::of(&contents).map_err(|reason| anyhow::anyhow!("{}: {reason}", path.display()))?;
+            .map_err(|error| KeyFileError::Unreadable { path: path.clone(), error })?;
+        let key = Key::of(&contents).map_err(|error| KeyFileError::Invalid { path: path.clone(), error })?;
         Ok(Some(key))
     }
 }

@@ -29,7 +29,7 @@ mod etcd_flags;
 #[cfg(test)]
 mod tests;
 
-pub use backup::BackupSettings;
+pub use backup::{BackupSettings, KeyFileError};
 pub use checks::Config;
 pub use cluster::{ClusterSettings, InitialClusterState};
 pub use cluster::{member_text, parse_cluster};

@@ -15,11 +15,12 @@ impl BackupControl for UploaderControl {
         Box::pin(async move {
             let prepared =
                 if request.action() == Action::Stop { stop(&self.0).await } else { start(&self.0, request).await };
-            prepared.map_err(|refusal| match refusal {
-                SeriesError::Invalid(text) => Status::new(Code::InvalidArgument, format!("quorate: {text}")),
-                SeriesError::Impossible(text) => Status::new(Code::FailedPrecondition, format!("quorate: {text}")),
+            let (series, shortfall) = prepared.map_err(|error| match error {
                 SeriesError::Call(error) => error.into(),
-            })
+                SeriesError::NoDestination => Status::new(Code::InvalidArgument, format!("quorate: {error}")),
+                _ => Status::new(Code::FailedPrecondition, format!("quorate: {error}")),
+            })?;
+            Ok((series, shortfall.map(|shortfall| shortfall.to_string())))
         })
     }
 

@@ -229,7 +229,7 @@ impl Inventory {
         };
 
         manifest::read(context.storage, context.directory)?;
-        if matches!(error, StorageError::Refused(_)) || failures + 1 >= FAILURES_MAX {
+        if error.is_permanent() || failures + 1 >= FAILURES_MAX {
             return Ok(Some(ObjectState::Unreadable(error)));
         }
         self.failing = Some((name.clone(), failures + 1));

@@ -6,6 +6,7 @@
 //! - All members of a cluster upload the same content, so two uploaders at once do no harm.
 //! - A cluster writes only while it owns the series (see `ownership`).
 
+mod error;
 mod inventory;
 mod log;
 mod ownership;
@@ -18,11 +19,11 @@ use crate::key::{self, Key};
 use crate::names;
 use crate::retention::{PruneJob, PruneReport};
 use crate::storage::{ObjectStorage, StorageError};
+pub use error::{BaseFailure, UploadError, problem_text};
 pub use ownership::{is_contested, send_probe};
 use quorate_consensus::wal::LogReader;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::{BackupMark, BackupSeries};
-use quorate_store::error::DiskError;
 use quorate_store::meta::backup::BackupView;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -35,8 +36,6 @@ pub use uploader::listing_interval_ms;
 const CHECK_INTERVAL_MS: u64 = 20_000;
 /// A proposal that has had no effect for this long counts as lost, ms.
 const PROPOSAL_TIMEOUT_MS: u64 = 2_000;
-/// The number of characters that are kept from the start of a long error message, and from its end, where the cause is.
-const PROBLEM_CHARS: (usize, usize) = (200, 400);
 
 /// The member that a [`SeriesWorker`] works for.
 #[derive(Clone)]
@@ -97,31 +96,6 @@ pub enum StopReason {
     Superseded,
 }
 
-/// Why a step failed.
-#[derive(Debug)]
-enum UploadError {
-    /// The step may succeed later. The text is for operators.
-    Transient(String),
-    /// The series' directory has no manifest, or an old one.
-    NotOwned,
-    /// Another cluster has written to the series' directory.
-    TakenOver,
-    /// The storage works, but this member's log lacks the next entries.
-    LogGap,
-}
-
-impl From<StorageError> for UploadError {
-    fn from(error: StorageError) -> Self {
-        Self::Transient(error.to_string())
-    }
-}
-
-impl From<DiskError> for UploadError {
-    fn from(error: DiskError) -> Self {
-        Self::Transient(format!("cannot read the member's own log: {error}"))
-    }
-}
-
 /// The inputs and tools that all steps of a tick share.
 struct Context<'a> {
     member: &'a LocalMember,
@@ -136,13 +110,13 @@ struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Why this member's key file keeps it from uploading.
-    fn key_problem(&self) -> Option<String> {
+    /// Fails if this member's key file does not match the series.
+    fn check_key(&self) -> Result<(), UploadError> {
         let (series, own) = (self.series, key::id_of(self.member.key.as_ref()));
         if series.encrypted == (own != 0) && (series.key_id == 0 || series.key_id == own) {
-            return None;
+            return Ok(());
         }
-        Some(other_key(own, (!series.encrypted || series.key_id != 0).then_some(series.key_id)))
+        Err(UploadError::OtherKey { own, needed: (!series.encrypted || series.key_id != 0).then_some(series.key_id) })
     }
 
     /// Returns the command that replaces the mark `current` with `mark`.
@@ -151,30 +125,6 @@ impl Context<'_> {
             if self.view.has_tokens { (current.sequence + 1, None) } else { (0, Some(self.series.clone())) };
         Operation::BackupMark(Box::new(BackupMark { sequence, series, ..mark }))
     }
-}
-
-/// The problem of a member with another key than the backup's. `needed` is `None` if release 0.2.0 did not note it.
-fn other_key(own: u64, needed: Option<u64>) -> String {
-    let backup = match needed {
-        Some(0) => "is not encrypted".to_owned(),
-        Some(needed) => format!("is encrypted with {}", key::describe(needed)),
-        None => "is encrypted with another".to_owned(),
-    };
-    format!(
-        "it has {} (--quorate-backup-key-file), but the backup {backup}. Give all members the same key; if it is a new one, run \
-         `quorate ctl backup start`",
-        key::describe(own)
-    )
-}
-
-/// Shortens an error text so that it can go into the replicated log.
-pub fn truncate_problem(text: &str) -> String {
-    let (characters, (head, tail)) = (text.chars().collect::<Vec<char>>(), PROBLEM_CHARS);
-    if characters.len() <= head + tail {
-        return text.to_owned();
-    }
-    let (head, tail) = (&characters[..head], &characters[characters.len() - tail..]);
-    format!("{} ... {}", String::from_iter(head), String::from_iter(tail))
 }
 
 enum Role {
@@ -261,7 +211,7 @@ impl SeriesWorker {
         input: TickInput,
         view: &BackupView,
         storage: &dyn ObjectStorage,
-    ) -> Result<(), String> {
+    ) -> Result<(), UploadError> {
         self.update_role(input, view);
         let Self { member, series, directory, mark, log, encoder, budget, role, .. } = &mut self;
         let mut context = Context { member, series, directory, view, input, storage, log, encoder, budget };
@@ -298,7 +248,7 @@ impl SeriesWorker {
     }
 
     /// Records the outcome of a base's upload. The base counts only once a listing shows it.
-    pub fn record_base(&mut self, input: TickInput, outcome: Result<(), String>) {
+    pub fn record_base(&mut self, input: TickInput, outcome: Result<(), BaseFailure>) {
         if let Some(uploader) = self.uploader() {
             uploader.record_base(input, outcome);
         }

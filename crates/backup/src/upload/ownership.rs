@@ -6,7 +6,7 @@
 //! compare the log objects after their first write of it. So if two clusters begin together, at least one notices the other.
 //! This needs no conditional writes, which directories and some object stores lack.
 
-use super::{Context, UploadError, other_key};
+use super::{Context, UploadError};
 use crate::catalog::{self, StoredSeries};
 use crate::key::id_of;
 use crate::manifest::{self, SILENCE_S_MAX};
@@ -21,14 +21,12 @@ pub(super) const TOKENS_MAX: usize = 16;
 
 /// How long a member that has moved waits for a new token in the manifest, which would show that it is a clone, ms.
 pub(super) const MOVED_WAIT_MS: u64 = 45_000;
-pub(super) const MOVED: &str =
-    "its data folder or its URLs have changed, so it may be a copy. It waits 45 s for a sign of the original";
-const AHEAD: &str = "the backup has changes that this cluster lacks. If it runs on a copy of another's data folder, \
-    `quorate ctl backup start` begins a separate backup";
 
 /// Whether a series may be another cluster's. The next series must then begin a new lineage.
 pub fn is_contested(mark: &BackupMark) -> bool {
-    mark.is_taken_over || [MOVED, AHEAD].contains(&mark.problem.as_str())
+    // A mark carries its problem only as text, and the members of every release must recognize these two.
+    let has_problem = |error: &UploadError| mark.problem == error.to_string();
+    mark.is_taken_over || [UploadError::Moved, UploadError::BackupAhead].iter().any(has_problem)
 }
 
 /// Checks that the cluster with this mark wrote the manifest. Fails with `NotOwned` if the manifest is missing or older than
@@ -50,7 +48,7 @@ pub(super) fn read_own_manifest(context: &Context<'_>, mark: &BackupMark) -> Res
     if manifest.key_id == own {
         Ok(manifest)
     } else {
-        Err(UploadError::Transient(other_key(own, Some(manifest.key_id))))
+        Err(UploadError::OtherKey { own, needed: Some(manifest.key_id) })
     }
 }
 
@@ -75,7 +73,7 @@ pub(super) fn compare_logs(context: &mut Context<'_>, listing: &StoredSeries, in
         }
         // A member that stops may have uploaded entries that this one applies in a moment.
         if last.index > context.view.applied.index {
-            return Err(UploadError::Transient(AHEAD.to_owned()));
+            return Err(UploadError::BackupAhead);
         }
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! A member that does not upload. It checks that it could, reports if not, and takes over when the uploader fails.
 
-use super::{CHECK_INTERVAL_MS, Context, PROPOSAL_TIMEOUT_MS, UploadError, ownership, truncate_problem};
+use super::{CHECK_INTERVAL_MS, Context, PROPOSAL_TIMEOUT_MS, UploadError, ownership, problem_text};
 use crate::key::id_of;
 use crate::preflight;
 use quorate_proto::quoratepb::command::Operation;
@@ -22,15 +22,12 @@ const WRITE_TEST_MS: u64 = 3_600_000;
 /// A manifest that is this many tokens behind the mark is not the one that the uploader writes.
 const TOKENS_BEHIND_MAX: u64 = 2;
 
-const APART: &str = "it does not find what the uploader wrote. Either the place was emptied, or the members do not share it: \
-    they all need the same directory or bucket";
-
 #[derive(Default)]
 pub(super) struct Standby {
     /// The uploader and its progress, and the time at which they last changed.
     observed: Option<((u64, u64, i64), u64)>,
-    /// Why this member could not upload, and whether that is because it sees another destination.
-    problem: Option<(String, bool)>,
+    /// Why this member could not upload.
+    problem: Option<UploadError>,
     check_ms: u64,
     /// The uploader's index and token count at the last check, and whether it was free of problems.
     checked: (u64, u64, bool),
@@ -83,18 +80,15 @@ impl Standby {
 
     fn check(&mut self, context: &Context<'_>, mark: &BackupMark) {
         self.expected_manifest = mark.proven.is_some();
-        let apart = || self.expected_manifest.then(|| (APART.to_owned(), true));
-        self.problem = match context
-            .key_problem()
-            .map_or_else(|| ownership::read_own_manifest(context, mark), |text| Err(UploadError::Transient(text)))
-        {
+        let not_shared = || self.expected_manifest.then_some(UploadError::NotShared);
+        self.problem = match context.check_key().and_then(|()| ownership::read_own_manifest(context, mark)) {
             Ok(manifest) if manifest.token_count + TOKENS_BEHIND_MAX <= mark.token_count && mark.problem.is_empty() => {
-                apart()
+                not_shared()
             }
-            Err(UploadError::NotOwned) => apart(),
-            Err(UploadError::Transient(text)) => Some((truncate_problem(&text), false)),
+            Err(UploadError::NotOwned) => not_shared(),
             // The uploader deals with another cluster.
-            Ok(_) | Err(UploadError::TakenOver | UploadError::LogGap) => None,
+            Ok(_) | Err(UploadError::TakenOver) => None,
+            Err(error) => Some(error),
         };
 
         // A replica never uploads, so without this test it would first write during a recovery.
@@ -105,19 +99,22 @@ impl Standby {
                 &format!("replica-{:x}", context.member.id),
             ) {
                 Ok(()) => self.write_test_ms = context.input.now_ms + WRITE_TEST_MS,
-                Err(error) => {
-                    self.problem = Some((truncate_problem(&format!("it cannot write to the backup: {error}")), false))
-                }
+                Err(error) => self.problem = Some(UploadError::WriteTest(error)),
             }
         }
         self.check_ms = context.input.now_ms + if self.problem.is_some() { RECHECK_MS } else { CHECK_INTERVAL_MS };
+    }
+
+    /// Whether this member reaches the destination, but does not find there what the uploader wrote.
+    fn is_apart(&self) -> bool {
+        matches!(self.problem, Some(UploadError::NotShared))
     }
 
     fn should_take_over(&self, context: &mut Context<'_>, mark: &BackupMark, waited_ms: u64) -> bool {
         let timeout_ms = match mark {
             _ if context.input.is_replica => return false,
             BackupMark { member: 0, .. } => 0,
-            _ if matches!(self.problem, Some((_, false))) => return false,
+            _ if self.problem.is_some() && !self.is_apart() => return false,
             _ if context.input.is_uploader_gone => TIMEOUT_GONE_MS,
             BackupMark { problem, .. } if !problem.is_empty() => TIMEOUT_PROBLEM_MS,
             _ => TIMEOUT_MS,
@@ -139,9 +136,9 @@ impl Standby {
         let is_current = match (reported, &self.problem) {
             (Some(reported), _) if reported.home != context.member.location_hash => false,
             (Some(reported), None) => reported.problem.is_empty(),
-            (Some(reported), Some((_, is_apart))) => {
+            (Some(reported), Some(_)) => {
                 !reported.problem.is_empty()
-                    && reported.is_apart == *is_apart
+                    && reported.is_apart == self.is_apart()
                     && context.input.unix_s.abs_diff(reported.unix_s) * 1_000 < CHECK_INTERVAL_MS
             }
             _ => false,
@@ -150,7 +147,7 @@ impl Standby {
             return None;
         }
 
-        let (problem, is_apart) = self.problem.clone().unwrap_or_default();
+        let (problem, is_apart) = (self.problem.as_ref().map(problem_text).unwrap_or_default(), self.is_apart());
         let (subject, member, key_id) = (context.series.run, context.member.id, id_of(context.member.key.as_ref()));
         let report = BackupReport {
             subject,

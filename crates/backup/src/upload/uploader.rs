@@ -4,10 +4,10 @@
 
 use super::inventory::{Coverage, Inventory};
 use super::log::LogUpload;
-use super::ownership::{self, MOVED, MOVED_WAIT_MS, TOKENS_MAX};
+use super::ownership::{self, MOVED_WAIT_MS, TOKENS_MAX};
 use super::{
-    CHECK_INTERVAL_MS, Context, LocalMember, PROPOSAL_TIMEOUT_MS, StopReason, TickInput, TickOutput, UploadError,
-    other_key, truncate_problem,
+    BaseFailure, CHECK_INTERVAL_MS, Context, LocalMember, PROPOSAL_TIMEOUT_MS, StopReason, TickInput, TickOutput,
+    UploadError, problem_text,
 };
 use crate::catalog::{self, RestorableRange, StoredSeries};
 use crate::chunk::ChunkError;
@@ -17,7 +17,6 @@ use crate::names::{self, BaseName, ObjectName};
 use crate::object::{PART_BYTES, ReadBack};
 use crate::retention::{self, PruneJob, PruneReport};
 use crate::storage::StorageError;
-use quorate_go_compat::counted;
 use quorate_proto::quoratepb::{BackupCopy, BackupManifest, BackupMark, BackupRetention, BackupSeries};
 use quorate_store::meta::backup::{record_set_back, record_unwatched};
 use quorate_store::store::EMPTY_FINGERPRINT;
@@ -46,14 +45,13 @@ const DAMAGED_MAX: usize = 1_024;
 
 /// How long an uploader with a gap in its log waits for another member to take over, ms.
 const LOG_GAP_WAIT_MS: u64 = 15_000;
-const LOG_GAP: &str = "its log lacks entries that another member may have";
 
 /// Exponential back-off for one kind of work.
 #[derive(Default)]
 struct Backoff {
     next_ms: u64,
     failures: u32,
-    problem: Option<String>,
+    problem: Option<UploadError>,
 }
 
 impl Backoff {
@@ -67,8 +65,8 @@ impl Backoff {
     }
 
     /// Records a failure. The first one is not reported, because an object may have been pruned while it was read.
-    fn fail(&mut self, now_ms: u64, problem: &str) {
-        self.problem = (self.failures > 0).then(|| truncate_problem(problem));
+    fn fail(&mut self, now_ms: u64, error: UploadError) {
+        self.problem = (self.failures > 0).then_some(error);
         self.back_off(now_ms, RETRY_MS);
     }
 }
@@ -103,7 +101,7 @@ pub(super) struct Uploader {
     checks: Backoff,
     uploads: Backoff,
     bases: Backoff,
-    prune_problem: Option<String>,
+    prune_problem: Option<UploadError>,
     /// When the last pruning began, and its retention.
     last_pruning: Option<(u64, BackupRetention)>,
     /// The time of the last proposal, and the mark that it was to replace.
@@ -149,8 +147,8 @@ impl Uploader {
 
         self.detect_clock_jumps(context);
         self.current_unix_s = context.input.stale_since_s.unwrap_or(context.input.unix_s);
-        let (problem, is_behind) = match context.key_problem().map_or_else(|| Ok(self.step(context, mark)), Err) {
-            Err(problem) => (Some(problem), false),
+        let (problem, is_behind) = match context.check_key().map(|()| self.step(context, mark)) {
+            Err(error) => (Some(problem_text(&error)), false),
             Ok(Ok(is_behind)) => (self.problem(), is_behind),
             Ok(Err(TakenOver)) => {
                 // The store accepts this only if no mark came since, so a member that is behind cannot end its own cluster's
@@ -167,8 +165,9 @@ impl Uploader {
             self.progress.problem = problem.unwrap_or_default();
         }
         let failed_base = self.bases.problem.as_ref().filter(|_| self.progress.base_index != 0);
-        let warning = failed_base.or(self.prune_problem.as_ref()).cloned();
-        self.progress.warning = warning.or_else(|| self.unreadable_text()).unwrap_or_default();
+        let warning = failed_base.or(self.prune_problem.as_ref()).map(problem_text);
+        self.progress.warning =
+            warning.or_else(|| self.unreadable_objects().as_ref().map(problem_text)).unwrap_or_default();
 
         TickOutput { proposal: self.next_mark(context, mark).map(|next| context.proposal(mark, next)), is_behind }
     }
@@ -191,18 +190,16 @@ impl Uploader {
         self.progress.checked_unix_s = self.progress.checked_unix_s.min(unix_s);
     }
 
-    fn unreadable_text(&self) -> Option<String> {
-        let (_, error) = self.inventory.unreadable().next()?;
-        let objects = counted(self.inventory.unreadable().count() as u64, "object");
-        Some(truncate_problem(&format!(
-            "the storage does not give {objects}, so some older moments cannot be restored now: {error}"
-        )))
+    fn unreadable_objects(&self) -> Option<UploadError> {
+        let (_, first) = self.inventory.unreadable().next()?;
+        Some(UploadError::UnreadableObjects { count: self.inventory.unreadable().count() as u64, first: first.clone() })
     }
 
+    /// The text of the mark's `problem`, if the newest changes cannot be restored.
     fn problem(&self) -> Option<String> {
         let failed_base = self.bases.problem.as_ref().filter(|_| self.progress.base_index == 0);
         let failure = self.checks.problem.as_ref().or(self.uploads.problem.as_ref()).or(failed_base);
-        failure.cloned().or_else(|| self.moved_until_ms.map(|_| MOVED.to_owned()))
+        failure.or(self.moved_until_ms.and(Some(&UploadError::Moved))).map(problem_text)
     }
 
     /// The mark to propose, if it is time for one.
@@ -267,17 +264,16 @@ impl Uploader {
         of: fn(&mut Self) -> &mut Backoff,
     ) -> Result<(), TakenOver> {
         match failure {
-            UploadError::Transient(problem) => of(self).fail(now_ms, &problem),
-            UploadError::LogGap => of(self).fail(now_ms, LOG_GAP),
             UploadError::NotOwned => {
                 self.next_listing_ms = 0;
-                of(self).fail(now_ms, "the storage does not keep what is written to it");
+                of(self).fail(now_ms, UploadError::ManifestLost);
             }
             UploadError::TakenOver => {
                 (self.owns_series, self.has_valid_listing, self.next_listing_ms) = (false, false, 0);
-                self.checks.fail(now_ms, "another cluster writes to this backup");
+                self.checks.fail(now_ms, failure);
                 return Err(TakenOver);
             }
+            _ => of(self).fail(now_ms, failure),
         }
         Ok(())
     }
@@ -496,24 +492,12 @@ impl Uploader {
         reason: StopReason,
         context: &mut Context<'_>,
         mark: &BackupMark,
-    ) -> Result<(), String> {
-        if let Some(problem) = context.key_problem().or_else(|| self.moved_until_ms.map(|_| MOVED.to_owned())) {
-            return Err(problem);
-        }
-        self.upload_rest(reason, context, mark).map_err(|failure| match failure {
-            UploadError::Transient(problem) => problem,
-            UploadError::LogGap => LOG_GAP.to_owned(),
-            UploadError::NotOwned => "the backup is not in its place".to_owned(),
-            UploadError::TakenOver => "another cluster writes to this backup".to_owned(),
-        })
-    }
-
-    fn upload_rest(
-        &mut self,
-        reason: StopReason,
-        context: &mut Context<'_>,
-        mark: &BackupMark,
     ) -> Result<(), UploadError> {
+        context.check_key()?;
+        if self.moved_until_ms.is_some() {
+            return Err(UploadError::Moved);
+        }
+
         while !context.view.is_covered_by(&self.progress) && self.upload(context, mark)? {}
         if !self.owns_series {
             return Ok(());
@@ -563,11 +547,11 @@ impl Uploader {
             && self.needs_base()
     }
 
-    pub(super) fn record_base(&mut self, input: TickInput, outcome: Result<(), String>) {
+    pub(super) fn record_base(&mut self, input: TickInput, outcome: Result<(), BaseFailure>) {
         // The back-off also follows a success, in case the storage loses or damages every base.
         self.bases.back_off(input.now_ms, BASE_RETRY_MS);
         self.last_pruning.take_if(|_| outcome.is_ok());
-        self.bases.problem = outcome.err().map(|error| truncate_problem(&format!("cannot copy the store: {error}")));
+        self.bases.problem = outcome.err().map(UploadError::Base);
         self.next_listing_ms = 0;
     }
 
@@ -577,7 +561,7 @@ impl Uploader {
             self.next_listing_ms = if pruned.objects > 0 { 0 } else { self.next_listing_ms };
             pruned.failure
         });
-        self.prune_problem = failure.map(|error| truncate_problem(&format!("old objects cannot be removed: {error}")));
+        self.prune_problem = failure.map(UploadError::Pruning);
     }
 }
 
@@ -606,7 +590,7 @@ fn check_unnamed_key(context: &Context<'_>, listing: &StoredSeries) -> Result<()
     let mut read_back = ReadBack::new(listing.object(ObjectName::Base(base)).clone(), context.member.key.clone());
     match read_back.step(context.storage, PART_BYTES)? {
         Some(Err(ChunkError::WrongKey | ChunkError::OtherKey { .. })) => {
-            Err(UploadError::Transient(other_key(id_of(context.member.key.as_ref()), None)))
+            Err(UploadError::OtherKey { own: id_of(context.member.key.as_ref()), needed: None })
         }
         _ => Ok(()),
     }

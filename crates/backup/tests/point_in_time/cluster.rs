@@ -6,7 +6,7 @@ use quorate_backup::chunk::ChunkEncoder;
 use quorate_backup::health::Health;
 use quorate_backup::key::{Key, id_of};
 use quorate_backup::memory_storage::{Fault, MemoryStorage};
-use quorate_backup::restore::{BackupReader, ReachedPoint};
+use quorate_backup::restore::{BackupReader, ReachedPoint, ReadError};
 use quorate_backup::restore_plan::Selector;
 use quorate_backup::target::Target;
 use quorate_backup::upload::{self, SeriesWorker, TickInput};
@@ -28,6 +28,7 @@ use quorate_testing::{MemoryDisk, SeededRandom};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::sync::Arc;
 
 const REVLOG: RevLogConfig = RevLogConfig { segment_bytes: 4 << 10, buffer_bytes: 512 };
@@ -287,7 +288,7 @@ impl TestCluster {
         if worker.wants_base(input) {
             let encoder = &mut ChunkEncoder { key: member.key.clone(), random: StdRng::seed_from_u64(seed) };
             let written = base::write(storage, &self.series, CLUSTER_ID, &store.point_in_time(), self.unix_s, encoder);
-            worker.record_base(input, written.map(drop).map_err(|error| error.to_string()));
+            worker.record_base(input, written.map(drop).map_err(Into::into));
         }
         proposal
     }
@@ -320,7 +321,7 @@ impl TestCluster {
     }
 
     /// Restores as the command does: without the objects that turn out to be damaged.
-    pub(crate) fn restore_store(&self, target: Target) -> Result<(Store, ReachedPoint), String> {
+    pub(crate) fn restore_store(&self, target: Target) -> Result<(Store, ReachedPoint), Box<dyn Error>> {
         let (all_series, mut selector) =
             (list_all(&self.storage).expect("it lists"), Selector::new(target, self.unix_s));
         loop {
@@ -328,15 +329,15 @@ impl TestCluster {
             let source = BackupReader::new(&self.storage, self.series.encrypted.then(key), &plan);
             match source.restore(Arc::new(MemoryDisk::new()), "store", StoreConfig { revlog: REVLOG }, &mut |_| {}) {
                 Ok(restored) => return Ok(restored),
-                Err(error) => match source.faulty_object(&error).filter(|_| !error.to_string().contains("differs")) {
+                Err(error) => match source.faulty_object(&error).filter(|_| !matches!(error, ReadError::Differs(_))) {
                     Some(name) => drop(selector.excluded.insert(name)),
-                    None => return Err(error.to_string()),
+                    None => return Err(error.into()),
                 },
             }
         }
     }
 
-    pub(crate) fn restore(&self, target: Target) -> Result<StoreState, String> {
+    pub(crate) fn restore(&self, target: Target) -> Result<StoreState, Box<dyn Error>> {
         let (store, reached) = self.restore_store(target)?;
         let stats = store.reader().stats();
         assert_eq!((reached.index, reached.revision), (stats.applied_index, stats.revision));

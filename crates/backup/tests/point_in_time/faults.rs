@@ -97,7 +97,7 @@ fn a_member_that_may_lag_dates_no_change_back() {
     cluster.advance(3, &mut random);
 
     cluster.assert_restored("the end has the changes");
-    assert_eq!(cluster.restore(Target::Time(then_s)).map(|known| known.digest), Ok(before));
+    assert_eq!(cluster.restore(Target::Time(then_s)).unwrap().digest, before);
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn an_upload_under_a_clock_that_is_behind_dates_no_change_back() {
 
         cluster.ahead_s = -behind_s;
         write_changes(&mut cluster, &mut random, 2);
-        assert_eq!(cluster.restore(Target::Time(then_s)).map(|known| known.digest), Ok(before), "{behind_s} s behind");
+        assert_eq!(cluster.restore(Target::Time(then_s)).unwrap().digest, before, "{behind_s} s behind");
     }
 }
 
@@ -129,11 +129,11 @@ fn clocks_that_fall_back_into_an_idle_time_bring_no_later_write() {
         write_changes(&mut cluster, &mut random, 5);
         cluster.advance(idle_s + 400, &mut random);
 
-        assert_eq!(cluster.restore(Target::Time(then_s)).map(|known| known.digest), Ok(before), "{idle_s} s");
+        assert_eq!(cluster.restore(Target::Time(then_s)).unwrap().digest, before, "{idle_s} s");
         let plan = Selector::new(Target::Time(then_s), cluster.unix_s).plan(&[cluster.stored_series()]);
         assert_eq!(plan.unwrap().warning.as_deref(), Some(WRONG_CLOCKS));
         let end = cluster.restore(Target::Time(then_s + idle_s / 2 + 30));
-        assert_eq!(end.map(|known| known.digest), Ok(cluster.newest().digest));
+        assert_eq!(end.unwrap().digest, cluster.newest().digest);
     }
 }
 

@@ -100,11 +100,9 @@ fn whatever_happens_to_the_objects_status_tells_the_truth_and_the_backup_recover
             assert_eq!(cluster.health().problem, None, "{case}");
             cluster.assert_restored(&case);
             for revision in [cluster.mark().proven.unwrap().revision, cluster.newest().revision] {
-                assert_eq!(
-                    cluster.restore(Target::Revision(revision)).map(|found| found.revision),
-                    Ok(revision),
-                    "{case}"
-                );
+                let found =
+                    cluster.restore(Target::Revision(revision)).unwrap_or_else(|error| panic!("{case}: {error}"));
+                assert_eq!(found.revision, revision, "{case}");
             }
             write_changes(&mut cluster, &mut random, 2);
         }

@@ -26,7 +26,7 @@ pub(crate) async fn start(run: Invocation) -> Result<(), Failure> {
         [url] => url.clone(),
         _ => return Err(Failure::arguments("backup start takes one URL")),
     };
-    let given = RetentionFlags::read(&run.values).map_err(Failure::arguments)?;
+    let given = RetentionFlags::read(&run.values).map_err(|error| Failure::arguments(error.to_string()))?;
     let unencrypted = run.values.is_set("unencrypted");
     ask(run, BackupRequest { action: Action::Start as i32, url, retention: None, unencrypted }, Some(given)).await
 }

@@ -45,7 +45,8 @@ pub(crate) async fn history(mut run: Invocation) -> Result<(), Failure> {
 }
 
 async fn from_backup(mut run: Invocation, key: Bytes) -> Result<(), Failure> {
-    let at = run.values.given("at").map(Point::read).transpose().map_err(Failure::arguments)?;
+    let at =
+        run.values.given("at").map(Point::read).transpose().map_err(|error| Failure::arguments(error.to_string()))?;
     let printer = printer(&*run.settings()?);
     let (restored, outcome) = Restored::at(at.map_or(Target::End, Target::from), &run.values).await?;
     quorate_cli_common::restored::print_notes(&outcome);

@@ -19,7 +19,7 @@ pub(crate) async fn revision(mut run: Invocation) -> Result<(), Failure> {
     let [] = run.exactly("revision takes no arguments")?;
     let wanted = match run.values.text("at") {
         "" => None,
-        text => Some(unix_s(text).map_err(Failure::arguments)?),
+        text => Some(unix_s(text).map_err(|error| Failure::arguments(error.to_string()))?),
     };
     let (mut client, _) = run.client().await?;
     let revision = match wanted {
@@ -34,7 +34,7 @@ pub(crate) async fn revision(mut run: Invocation) -> Result<(), Failure> {
 /// # Errors
 /// The text is neither a revision nor a time.
 pub(crate) fn point(text: &str) -> Result<Point, Failure> {
-    Point::read(text).map_err(Failure::arguments)
+    Point::read(text).map_err(|error| Failure::arguments(error.to_string()))
 }
 
 /// The revision that a point stands for.

@@ -41,7 +41,7 @@ fn find_restore_point(values: &Values, words: usize) -> Result<RestorePoint, Fai
     if values.words.len() != words {
         return Err(Failure::arguments(DESTINATION_MISSING));
     }
-    let target = target(values.text("to")).map_err(Failure::arguments)?;
+    let target = target(values.text("to")).map_err(|error| Failure::arguments(error.to_string()))?;
     Ok(find(&values.words[0], values.text("order"), target, key(values)?)?)
 }
 

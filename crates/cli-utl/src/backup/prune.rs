@@ -17,7 +17,7 @@ use quorate_proto::quoratepb::BackupRetention;
 const FOREVER: BackupRetention = BackupRetention { all_s: i64::MAX, hourly_s: i64::MAX, daily_s: i64::MAX };
 
 pub(super) fn prune(values: &Values) -> Result<(), Failure> {
-    let given = RetentionFlags::read(values).map_err(Failure::arguments)?;
+    let given = RetentionFlags::read(values).map_err(|error| Failure::arguments(error.to_string()))?;
     let ((storage, all_series), now_s) = (open_and_list(values)?, now_s());
     let chosen: Vec<&StoredSeries> =
         all_series.iter().filter(|series| series.directory.starts_with(values.text("order"))).collect();

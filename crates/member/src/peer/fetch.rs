@@ -7,6 +7,7 @@ use prost::Message;
 use quorate_go_compat::urls::parse as parse_url;
 use quorate_net::client::http1::{FetchError, Fetched, ask, exchange};
 use quorate_net::tls::TlsDialer;
+use quorate_recovery_rules::peer_error::PeerError;
 use std::time::Duration;
 
 /// POSTs a message to a member. Returns the reply at the first URL that gives one, or what went wrong at the last.
@@ -16,22 +17,20 @@ pub async fn post<Reply: Message + Default>(
     message: Vec<u8>,
     dialer: &TlsDialer,
     timeout: Duration,
-) -> Result<Reply, String> {
-    let mut failure = "it has no usable peer URL".to_owned();
+) -> Result<Reply, PeerError> {
+    let mut failure = PeerError::NoUrl;
     for address in urls.iter().filter_map(|url| parse_url(url).ok()) {
         let request = Request::post(path).body(Full::from(message.clone())).expect("a path of this program");
         failure = match ask(&address, request, dialer, timeout).await {
             Ok(answer) if answer.status == StatusCode::OK => match Reply::decode(answer.body) {
                 Ok(reply) => return Ok(reply),
-                Err(_) => "what answers there is no peer port of Quorate".to_owned(),
+                Err(_) => PeerError::Undecodable,
             },
             Ok(answer) if answer.status == StatusCode::FORBIDDEN => {
-                String::from_utf8_lossy(&answer.body).trim().to_owned()
+                PeerError::Forbidden(String::from_utf8_lossy(&answer.body).trim().to_owned())
             }
-            Ok(answer) => {
-                format!("it answers {}, and is no running member of Quorate, or of an older release", answer.status)
-            }
-            Err(error) => format!("no answer ({error})"),
+            Ok(answer) => PeerError::UnexpectedStatus(answer.status.to_string()),
+            Err(error) => PeerError::Unreachable(error.to_string()),
         };
     }
     Err(failure)

@@ -23,7 +23,7 @@ fn exchange(sender: &mut BootstrapPoll, receiver: &mut BootstrapPoll) {
     sender.receive_reply(index, emptiness.is_some(), Ok(reply));
 }
 
-fn running(id: u64, change: impl FnOnce(&mut RunningCluster)) -> Result<JoinReply, String> {
+fn running(id: u64, change: impl FnOnce(&mut RunningCluster)) -> Result<JoinReply, PeerError> {
     let mut cluster = RunningCluster {
         cluster_id: CLUSTER,
         member_id: id,
@@ -38,9 +38,9 @@ fn running(id: u64, change: impl FnOnce(&mut RunningCluster)) -> Result<JoinRepl
 fn all_must_be_empty_and_a_member_that_only_answers_bootstraps_too() {
     let [mut one, mut two, mut three] = [1, 2, 3].map(poll);
     exchange(&mut one, &mut two);
-    one.receive_reply(1, true, Err("no answer".to_owned()));
+    one.receive_reply(1, true, Err(PeerError::Unreachable("timeout".to_owned())));
     assert_eq!(one.decision(), BootstrapDecision::Wait);
-    assert!(one.reason().ends_with("m3=http://m3:2380: no answer"), "{}", one.reason());
+    assert!(one.reason().ends_with("m3=http://m3:2380: no answer (timeout)"), "{}", one.reason());
 
     exchange(&mut one, &mut three);
     exchange(&mut two, &mut three);
@@ -73,7 +73,7 @@ fn members_without_names_are_known_by_their_urls() {
 fn a_member_that_has_fallen_silent_no_longer_counts_as_empty() {
     let [mut one, mut two, mut three] = [1, 2, 3].map(poll);
     exchange(&mut one, &mut two);
-    one.receive_reply(0, true, Err("no answer".to_owned()));
+    one.receive_reply(0, true, Err(PeerError::Unreachable("timeout".to_owned())));
     exchange(&mut one, &mut three);
     assert_eq!(one.decision(), BootstrapDecision::Wait);
 }
@@ -97,7 +97,7 @@ fn empty_members_do_not_outvote_one_that_has_data() {
     exchange(&mut one, &mut two);
     one.receive_reply(1, true, running(3, |_| {}));
     assert_eq!(one.decision(), BootstrapDecision::Wait);
-    one.receive_reply(1, true, Err("no answer".to_owned()));
+    one.receive_reply(1, true, Err(PeerError::Unreachable("timeout".to_owned())));
     assert_eq!(one.decision(), BootstrapDecision::Wait);
 
     one.receive_reply(1, true, running(3, |cluster| cluster.is_unelected = true));

@@ -10,10 +10,47 @@ use quorate_proto::quoratepb::{JoinReply, JoinRequest, RunningCluster};
 use quorate_server_config::{ClusterSettings, InitialClusterState};
 use quorate_store::error::Error;
 use quorate_store::meta::feature_level::FeatureLevel;
-use quorate_store::meta::members::{Membership, share_url};
+use quorate_store::meta::members::{JoinConflict, Membership, share_url};
 use quorate_store::store::EMPTY_FINGERPRINT;
 use std::sync::Arc;
 use tokio::sync::Mutex;
+
+/// Why a member does not add the sender. The sender logs the text under this member's name.
+#[derive(Debug, thiserror::Error)]
+enum AdmissionError {
+    #[error(
+        "it has data, but no leader: start the other members. If most of them or their data are gone for good, run `quorate recover`, \
+         with --drill if this is a copy"
+    )]
+    NoLeader,
+    #[error("it is a follower")]
+    NotLeader,
+    #[error(
+        "it leads, but runs without --initial-cluster-state=auto: give all members that flag, or use `quorate ctl member add`"
+    )]
+    NotAuto,
+    /// The sender has only polled, and asks to be added once it knows that a cluster runs.
+    #[error("it leads, and is asked for a place next")]
+    NotRequested,
+    #[error("it is adding another member")]
+    Busy,
+    /// The sender's release does not understand the cluster's feature level.
+    #[error("{}", .0.requirement())]
+    OldRelease(FeatureLevel),
+    #[error(
+        "a recovery has given this member's vote to a replica. Run `quorate recover` to go back (docs/sites.md), or start it \
+         with --quorate-replica. A copy for staging needs `quorate recover --drill`"
+    )]
+    VoteReassigned,
+    #[error(transparent)]
+    Conflict(#[from] JoinConflict),
+    #[error("member {0:x} has this name and still answers: stop it, or give this member another --name")]
+    PredecessorAlive(u64),
+    #[error("another learner must be promoted or removed first (see `quorate ctl member list` and --max-learners)")]
+    TooManyLearners,
+    #[error(transparent)]
+    Call(#[from] CallError),
+}
 
 struct Admitter {
     handle: MemberHandle,
@@ -47,7 +84,7 @@ impl Admitter {
     async fn answer(&self, sender: Member, request: &JoinRequest) -> RunningCluster {
         let (admitted_id, refusal) = match self.add(sender, request).await {
             Ok(id) => (id, String::new()),
-            Err(refusal) => (0, refusal),
+            Err(refusal) => (0, refusal.to_string()),
         };
 
         let (identity, reader) = (self.handle.identity(), self.handle.reader());
@@ -65,19 +102,19 @@ impl Admitter {
     }
 
     /// Adds the sender as a learner, and returns its new id.
-    async fn add(&self, sender: Member, request: &JoinRequest) -> Result<u64, String> {
+    async fn add(&self, sender: Member, request: &JoinRequest) -> Result<u64, AdmissionError> {
         self.ensure_can_admit()?;
         if !request.wants_place && !request.wants_replica_place {
-            return Err("it leads, and is asked for a place next".to_owned());
+            return Err(AdmissionError::NotRequested);
         }
 
-        let _adding = self.adding.try_lock().map_err(|_| "it is adding another member".to_owned())?;
-        self.handle.read_barrier().await.map_err(|error| error.to_string())?;
+        let _adding = self.adding.try_lock().map_err(|_| AdmissionError::Busy)?;
+        self.handle.read_barrier().await?;
 
         let (membership, cluster_level) =
             (self.handle.reader().cluster().membership(), self.handle.reader().cluster().feature_level());
         if FeatureLevel(request.level) < cluster_level {
-            return Err(cluster_level.requirement());
+            return Err(AdmissionError::OldRelease(cluster_level));
         }
 
         // A recovery gives votes to replicas, whose flags stay as they were.
@@ -103,20 +140,15 @@ impl Admitter {
 
         self.ensure_not_displaced(&joiner, &membership)?;
 
-        let join_plan =
-            membership.plan_join(&joiner, self.learners_max, cluster_level).map_err(|conflict| conflict.to_string())?;
+        let join_plan = membership.plan_join(&joiner, self.learners_max, cluster_level)?;
         if let Some(id) = join_plan.predecessors.iter().find(|&&id| self.is_reachable(id)) {
-            return Err(format!(
-                "member {id:x} has this name and still answers: stop it, or give this member another --name"
-            ));
+            return Err(AdmissionError::PredecessorAlive(*id));
         }
 
         for change in membership.abandoned_rejoins(|id| self.is_reachable(id)).into_iter().chain(join_plan.changes) {
             self.handle.propose(None, Operation::MemberChange(change)).await.map_err(|error| match error {
-                CallError::Store(Error::TooManyLearners) => {
-                    "another learner must be promoted or removed first (see `quorate ctl member list` and --max-learners)".to_owned()
-                }
-                error => error.to_string(),
+                CallError::Store(Error::TooManyLearners) => AdmissionError::TooManyLearners,
+                error => error.into(),
             })?;
         }
         let predecessors: Vec<String> = join_plan.predecessors.iter().map(|id| format!("{id:x}")).collect();
@@ -130,31 +162,23 @@ impl Admitter {
     }
 
     /// Refuses a vote to a member of a lost site, because the quorum would then need both sites.
-    fn ensure_not_displaced(&self, joiner: &Member, membership: &Membership) -> Result<(), &'static str> {
+    fn ensure_not_displaced(&self, joiner: &Member, membership: &Membership) -> Result<(), AdmissionError> {
         let displaced = self.handle.reader().cluster().succession().displaced;
         let is_known = membership.iter().any(|member| member.name == joiner.name);
         if displaced.contains(&joiner.name) && !joiner.is_replica && !is_known {
-            return Err(
-                "a recovery has given this member's vote to a replica. Run `quorate recover` to go back (docs/sites.md), or start it \
-                 with --quorate-replica. A copy for staging needs `quorate recover --drill`",
-            );
+            return Err(AdmissionError::VoteReassigned);
         }
         Ok(())
     }
 
-    fn ensure_can_admit(&self) -> Result<(), &'static str> {
+    fn ensure_can_admit(&self) -> Result<(), AdmissionError> {
         let status = self.handle.status();
         if status.leader == 0 {
-            Err(
-                "it has data, but no leader: start the other members. If most of them or their data are gone for good, run `quorate recover`, \
-                 with --drill if this is a copy",
-            )
+            Err(AdmissionError::NoLeader)
         } else if status.leader != status.id {
-            Err("it is a follower")
+            Err(AdmissionError::NotLeader)
         } else if !self.is_open {
-            Err(
-                "it leads, but runs without --initial-cluster-state=auto: give all members that flag, or use `quorate ctl member add`",
-            )
+            Err(AdmissionError::NotAuto)
         } else {
             Ok(())
         }

@@ -12,6 +12,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use prost::Message;
+use quorate_backup::storage::StorageError;
 use quorate_backup_uploader::has_backup_of;
 use quorate_member::peer::{JOIN_PATH, Token, Trust, post};
 use quorate_net::listen::Listener;
@@ -26,6 +27,7 @@ use quorate_server_config::{Config, Finding};
 use quorate_store::meta::feature_level::FeatureLevel;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot::error::RecvError;
 use tokio::time::{Instant, sleep};
 
 /// Members that the flags do not name connect twice a second. A member listens for so long before it believes that there are none.
@@ -42,6 +44,17 @@ const BACKUP_PAUSE: Duration = Duration::from_secs(5);
 /// The least and the most time between two lines about the wait.
 const LOG_PAUSE_MIN: Duration = Duration::from_secs(1);
 const LOG_PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// Why a member cannot find out whether the backup holds its cluster.
+#[derive(Debug, thiserror::Error)]
+enum ListingError {
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+    #[error(transparent)]
+    Spawn(#[from] std::io::Error),
+    #[error(transparent)]
+    Panicked(#[from] RecvError),
+}
 
 /// The ports on which a member answers while it waits.
 pub(crate) struct Ports {
@@ -175,15 +188,14 @@ async fn backup_objection(url: &str, cluster_id: u64, token_hash: u64) -> Option
 async fn backup_has_cluster(
     url: &str,
     is_own: impl Fn(&BackupManifest) -> bool + Send + 'static,
-) -> Result<bool, String> {
+) -> Result<bool, ListingError> {
     if url.is_empty() {
         return Ok(false);
     }
 
     let url = url.to_owned();
-    let listing =
-        spawn_low_priority("backup", move || has_backup_of(&url, is_own)).map_err(|error| error.to_string())?;
-    listing.await.map_err(|error| error.to_string())?
+    let listing = spawn_low_priority("backup", move || has_backup_of(&url, is_own))?;
+    Ok(listing.await??)
 }
 
 /// Returns whether the backup shows that a single node with `--initial-cluster-state=new` is not new. A node that came from etcd
@@ -200,7 +212,7 @@ pub(crate) async fn has_lost_its_data(config: &Config) -> bool {
     };
     backup_has_cluster(&config.backup.to, is_own).await.unwrap_or_else(|error| {
         tracing::warn!(
-            error,
+            error = error.to_string(),
             "cannot see whether the backup holds this cluster's data; starting a new cluster, as the flags say"
         );
         false

@@ -5,6 +5,7 @@ use super::machine::{CLUSTER_ID, Disk, configured};
 use quorate_proto::quoratepb::join_reply::State;
 use quorate_proto::quoratepb::{Checkpoint, JoinReply, RunningCluster};
 use quorate_recovery_rules::bootstrap::{BootstrapDecision, BootstrapPoll, FirstStart};
+use quorate_recovery_rules::peer_error::PeerError;
 
 impl World {
     pub(super) fn poll_for_bootstrap(&mut self) {
@@ -69,6 +70,10 @@ impl World {
                 JoinReply { name: self.machines[asked].member.name.clone(), state: Some(State::Running(cluster)) }
             }
         });
-        self.poll(index).receive_reply(other, is_mutual, reply.ok_or_else(|| "no answer".to_owned()));
+        self.poll(index).receive_reply(
+            other,
+            is_mutual,
+            reply.ok_or_else(|| PeerError::Unreachable("no route".to_owned())),
+        );
     }
 }

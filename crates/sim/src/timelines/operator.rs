@@ -12,9 +12,10 @@ use quorate_recovery_rules::fencing::FencingDecision;
 use quorate_recovery_rules::flags::RecoveryFlags;
 use quorate_recovery_rules::liveness::{LivenessProbe, probe_destination};
 use quorate_recovery_rules::member_report::{MemberReport, foreign_members, unregistered_members};
+use quorate_recovery_rules::peer_error::PeerError;
 use quorate_recovery_rules::plan::{self, Candidate, Plan};
 use quorate_recovery_rules::preconditions::{RecoveryAction, choose_action, ensure_quorum_lost};
-use quorate_recovery_rules::refusal::Refusal;
+use quorate_recovery_rules::refusal::{Refusal, UnusableBackup};
 use quorate_recovery_rules::votes;
 use quorate_store::meta::timeline::{NextSeries, begin};
 
@@ -130,7 +131,7 @@ impl World {
         let count = if self.machines[index].zone == Zone::Staging { 3 } else { 5 };
         let ask = |member: Member| {
             let answer = self.find(index, &member.name).map(|asked| self.describe(asked, indexes));
-            MemberReport { member, answer: answer.ok_or_else(|| "no answer".to_owned()) }
+            MemberReport { member, answer: answer.ok_or_else(|| PeerError::Unreachable("no route".to_owned())) }
         };
         (1..=count).map(configured).map(ask).collect()
     }
@@ -174,7 +175,7 @@ impl World {
         index: usize,
         reports: &'a [MemberReport],
         indexes: &[u64],
-    ) -> Result<Option<Candidate<'a>>, String> {
+    ) -> Result<Option<Candidate<'a>>, UnusableBackup> {
         if reports.iter().filter_map(MemberReport::reply).all(|reply| reply.backup_url.is_empty()) {
             return Ok(None);
         }
@@ -183,7 +184,7 @@ impl World {
             self.find(index, member.name()).is_some_and(|at| self.destination.open(self.machines[at].zone).is_some())
         };
         let found = reports.iter().find(can_read).zip(self.destination.series.values().next_back());
-        let (member, series) = found.ok_or("the backup cannot be used")?;
+        let (member, series) = found.ok_or_else(|| UnusableBackup { destination: "the backup".to_owned() })?;
         let holding = Holding { unix_s: series.unix_s, is_doubtful: series.has_ended, ..series.data.holding(indexes) };
         let source = RecoverySource { destination: URL.to_owned(), ..RecoverySource::default() };
         Ok(Some(Candidate { member, source: Some(source), holding: self.planted(holding) }))

@@ -132,7 +132,7 @@ impl World {
         if worker.wants_base(input) {
             let encoder = &mut ChunkEncoder { key: None, random: StdRng::seed_from_u64(seed) };
             let written = base::write(&storage, &series, 1, &process.apply_loop.store.point_in_time(), unix_s, encoder);
-            worker.record_base(input, written.map(drop).map_err(|error| error.to_string()));
+            worker.record_base(input, written.map(drop).map_err(Into::into));
         }
         if let Some(operation) = proposal {
             self.tell(member, command(operation));
@@ -187,7 +187,7 @@ impl World {
         let refused = |reason: String| if is_promised { Err(failed(reason)) } else { Ok(0) };
         let plan = match Selector::new(target, 0).plan(all_series) {
             Ok(plan) => plan,
-            Err(reason) => return refused(reason),
+            Err(error) => return refused(error.to_string()),
         };
         let source = BackupReader::new(&self.backups.storage, None, &plan);
         let store =
