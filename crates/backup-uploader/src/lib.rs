@@ -8,6 +8,7 @@ mod error;
 mod fence_watcher;
 mod preflight;
 mod series;
+mod series_rules;
 mod upload_thread;
 
 pub use error::{DestinationError, SeriesError, Shortfall, UploadDelay};
@@ -205,5 +206,57 @@ pub fn log_to_retain(view: &BackupView, hold_bytes: u64, free_bytes: u64) -> (u6
     match view.running() {
         Some((_, mark)) => (mark.index + 1, hold_bytes.min(free_bytes / 2)),
         None => (u64::MAX, 0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_backup::manifest;
+    use quorate_backup::names::{self, BaseName, ObjectName};
+    use quorate_backup::storage::ObjectStorage;
+    use quorate_backup_storage::{Purpose, open};
+    use quorate_proto::quoratepb::{BackupMark, BackupSeries, BackupState};
+
+    #[test]
+    fn the_log_after_the_mark_is_retained_within_the_flag_and_half_of_the_free_space() {
+        let view = |run| {
+            let series = Some(BackupSeries { run, ..BackupSeries::default() });
+            let mark = Some(BackupMark { index: 40, ..BackupMark::default() });
+            BackupView { state: BackupState { series, mark, ..BackupState::default() }, ..BackupView::default() }
+        };
+        assert_eq!(log_to_retain(&view(1), 1_000, 5_000), (41, 1_000));
+        assert_eq!(log_to_retain(&view(1), 1_000, 600), (41, 300));
+        assert_eq!(log_to_retain(&view(0), 1_000, 5_000), (u64::MAX, 0));
+    }
+
+    #[test]
+    fn a_destination_holds_a_cluster_if_it_has_a_base_that_may_be_the_clusters() {
+        let root = std::env::temp_dir().join(format!("quorate-has-backup-{}", std::process::id()));
+        let url = root.to_str().unwrap();
+        let holds = |cluster_id: u64| has_backup_of(url, |manifest| manifest.cluster_id == cluster_id);
+        assert!(holds(7).is_err(), "a missing directory is not an empty one");
+
+        std::fs::create_dir(&root).unwrap();
+        let storage = open(url, Purpose::Upload).unwrap();
+        let directory = names::directory(&BackupSeries { run: 1, ..BackupSeries::default() });
+        manifest::write(&storage, &directory, &BackupManifest { cluster_id: 7, ..BackupManifest::default() }).unwrap();
+        assert_eq!(holds(7), Ok(false));
+
+        let base = ObjectName::Base(BaseName { index: 1, revision: 1, unix_s: 1 });
+        storage.put(&base.path(&directory), "base".into()).unwrap();
+        assert_eq!([holds(7), holds(8)], [Ok(true), Ok(false)]);
+
+        storage.remove(&[names::manifest(&directory)]).unwrap();
+        assert_eq!(holds(8), Ok(true));
+        std::fs::remove_dir_all(&root).unwrap();
+    }
+
+    #[test]
+    fn the_location_hash_changes_with_the_directory_and_with_the_urls() {
+        let hash = |directory: &str, url: &str| location_hash(Path::new(directory), &[&[url.to_owned()]]);
+        assert_ne!(hash("/absent/a", "http://a:2380"), hash("/absent/b", "http://a:2380"));
+        assert_ne!(hash("/absent/a", "http://a:2380"), hash("/absent/a", "http://b:2380"));
+        assert_eq!(hash("/", "http://a:2380"), hash("/.", "http://a:2380"));
     }
 }

@@ -3,6 +3,7 @@
 
 use super::BackupService;
 use super::error::DestinationError;
+use super::series_rules::PreflightReports;
 use quorate_backup::key::id_of;
 use quorate_backup::preflight::{self, PreflightError};
 use quorate_backup::storage::ObjectStorage;
@@ -22,9 +23,6 @@ const AGE_S_MAX: i64 = 60;
 
 /// The pause before a replaced check is repeated. The other check is over by then, since members take part within a second.
 const REPLACED_PAUSE: Duration = Duration::from_secs(2);
-
-/// Each member's name, and its report unless it did not answer.
-pub(super) type PreflightReports = Vec<(String, Option<BackupReport>)>;
 
 /// Runs the check, and returns when all connected members have reported. An error is a failure of this member.
 pub(super) async fn run_on_all_members(

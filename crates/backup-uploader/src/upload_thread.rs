@@ -111,17 +111,22 @@ fn tick_input(backup: &BackupService, mark: &BackupMark, begun: Instant) -> Tick
     let (own_id, leader, members) =
         (backup.member.id, backup.handle.status().leader, backup.handle.reader().cluster().members());
     let (replicas, members): (Vec<_>, Vec<_>) = members.into_iter().partition(|member| member.is_replica);
-    let rank_key = |id: u64| (id == leader, id);
     let is_there = members.iter().any(|member| member.id == mark.member);
     TickInput {
         now_ms: u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX),
         unix_s: backup.handle.unix_s(),
         stale_since_s: backup.stale_since_s(),
-        rank: members.iter().filter(|member| rank_key(member.id) < rank_key(own_id)).count() as u64,
+        rank: takeover_rank(members.iter().map(|member| member.id), own_id, leader),
         is_alone: members.len() == 1,
         is_replica: replicas.iter().any(|replica| replica.id == own_id),
         is_uploader_gone: mark.member != own_id && (!is_there || backup.peers.active_since(mark.member).is_none()),
     }
+}
+
+/// Returns how many of the members `ids` take over the upload before `own_id` does.
+fn takeover_rank(ids: impl Iterator<Item = u64>, own_id: u64, leader: u64) -> u64 {
+    let rank_key = |id: u64| (id == leader, id);
+    ids.filter(|&id| rank_key(id) < rank_key(own_id)).count() as u64
 }
 
 /// Logs how a mark differs from the one before.
@@ -146,5 +151,25 @@ fn log_change(own_id: u64, before: Option<&BackupMark>, mark: &BackupMark) {
         ),
         (false, true) => tracing::info!(member, index = mark.index, "the backup is uploaded again"),
         _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn followers_take_over_by_id_and_the_leader_last() {
+        let ranks = |leader| [1, 2, 3].map(|own_id| takeover_rank(1..=3, own_id, leader));
+        assert_eq!([ranks(0), ranks(1), ranks(2)], [[0, 1, 2], [2, 0, 1], [0, 2, 1]]);
+    }
+
+    /// Otherwise a superseded member would make a last upload when its process stops.
+    #[test]
+    fn the_first_reason_to_stop_counts() {
+        let signal = StopSignal::default();
+        signal.send(StopReason::Superseded);
+        signal.send(StopReason::MemberStops);
+        assert_eq!(signal.wait(Duration::ZERO), Some(StopReason::Superseded));
     }
 }

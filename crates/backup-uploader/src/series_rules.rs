@@ -1,0 +1,194 @@
+//! Decides which series follows from a request to start or stop the backup. It does no I/O: `series` supplies the results of that.
+//!
+//! A request changes only what it names. Retention, encryption and lineage pass from each series to the next.
+
+use super::error::{SeriesError, Shortfall, UploadDelay};
+use quorate_backup::catalog::StoredSeries;
+use quorate_backup::upload::is_contested;
+use quorate_backup::{names, retention};
+use quorate_proto::quoratepb::{BackupMark, BackupReport, BackupRequest, BackupSeries, BackupState};
+use quorate_store::meta::backup::{self, BackupView};
+
+/// Each member's name, and its report on a preflight check unless it did not answer.
+pub(super) type PreflightReports = Vec<(String, Option<BackupReport>)>;
+
+/// Returns the newest series and its mark. The series names its lineage, or none if that may be another cluster's.
+pub(super) fn current(state: BackupState) -> (BackupSeries, BackupMark) {
+    let (series, mark) = (state.series.unwrap_or_default(), state.mark.unwrap_or_default());
+    (BackupSeries { lineage: if is_contested(&mark) { 0 } else { names::lineage(&series) }, ..series }, mark)
+}
+
+/// Returns the series after `last`, with the id `run`, at the destination `url`.
+pub(super) fn successor(last: &BackupSeries, url: &str, run: u64, unix_s: i64) -> BackupSeries {
+    let next = backup::successor(last, run, unix_s);
+    BackupSeries { url: url.to_owned(), retention: last.retention.or(Some(retention::DEFAULT)), ..next }
+}
+
+fn with_key(series: BackupSeries, key_id: u64) -> BackupSeries {
+    BackupSeries { encrypted: key_id != 0, key_id, ..series }
+}
+
+/// A request of `ctl backup start`, applied to the current state.
+pub(super) struct Start {
+    /// The current series, with the request's retention.
+    last: BackupSeries,
+    mark: BackupMark,
+    /// The series that replaces `last` unless that continues.
+    next: BackupSeries,
+    request: BackupRequest,
+}
+
+impl Start {
+    /// `flag_url` is this member's `--quorate-backup-to`. `run` and `unix_s` are the id and the time for a new series.
+    pub(super) fn new(
+        state: BackupState,
+        request: BackupRequest,
+        flag_url: &str,
+        run: u64,
+        unix_s: i64,
+    ) -> Result<Self, SeriesError> {
+        let (last, mark) = current(state);
+        let url = if request.url.is_empty() { last.url.clone() } else { request.url.clone() };
+        if url.is_empty() {
+            return Err(SeriesError::NoDestination);
+        }
+
+        // The flag counts as followed, so that it does not take the backup back to its own destination.
+        let flag_url = if last.flag_url.is_empty() { flag_url.to_owned() } else { last.flag_url.clone() };
+        let last = BackupSeries { retention: request.retention.or(last.retention), flag_url, ..last };
+        Ok(Self { next: successor(&last, &url, run, unix_s), last, mark, request })
+    }
+
+    /// The destination at which the backup is to run.
+    pub(super) fn url(&self) -> &str {
+        &self.next.url
+    }
+
+    /// Whether the backup does not run at that destination yet.
+    pub(super) fn is_new_destination(&self) -> bool {
+        self.last.run == 0 || self.last.url != self.url()
+    }
+
+    fn may_continue(&self) -> bool {
+        !self.is_new_destination() && self.last.lineage != 0
+    }
+
+    /// Returns the series if the request changes only its retention. That needs no preflight check.
+    pub(super) fn retention_change(&self) -> Option<BackupSeries> {
+        let BackupRequest { url, retention, unencrypted, .. } = &self.request;
+        (self.may_continue() && url.is_empty() && retention.is_some() && !unencrypted).then(|| self.last.clone())
+    }
+
+    /// The directory in which the members run the preflight check.
+    pub(super) fn preflight_directory(&self) -> String {
+        names::directory(if self.may_continue() { &self.last } else { &self.next })
+    }
+
+    /// Whether the last uploader has another data directory or other URLs now. It may be a clone, whose original continues the
+    /// lineage.
+    pub(super) fn has_uploader_moved(&self, reports: &PreflightReports) -> bool {
+        let (mark, mut reports) = (&self.mark, reports.iter().filter_map(|(_, report)| report.as_ref()));
+        mark.home != 0 && reports.any(|report| report.member == mark.member && report.home != mark.home)
+    }
+
+    /// Whether the destination has a later series of the lineage than this cluster's last. A clone or its original has made it.
+    pub(super) fn is_overtaken(&self, all_series: &[StoredSeries]) -> bool {
+        let latest_own = names::directory(&BackupSeries { run: u64::MAX, ..self.last.clone() });
+        all_series.iter().any(|stored| stored.lineage() == self.last.lineage && stored.directory > latest_own)
+    }
+
+    /// Returns the series to propose, for members that have the key `key_id`. With the same destination and key, the running
+    /// series continues. If the lineage `is_shared` with another cluster, a new lineage begins.
+    pub(super) fn series(&self, key_id: u64, is_shared: bool) -> Result<BackupSeries, SeriesError> {
+        let Self { last, mark, next, request } = self;
+        if key_id == 0 && last.encrypted && !request.unencrypted {
+            return Err(SeriesError::KeyMissing);
+        }
+        if key_id != 0 && request.unencrypted {
+            return Err(SeriesError::KeyUnwanted);
+        }
+
+        // A series of release 0.2.0 names no key, but its uploader has one that fits unless it reports a problem.
+        let is_unnamed = last.encrypted && last.key_id == 0;
+        let is_same_key = if is_unnamed {
+            key_id != 0 && mark.problem.is_empty() && mark.proven.is_some()
+        } else {
+            last.key_id == key_id
+        };
+
+        let series = if is_shared {
+            BackupSeries { lineage: next.run, ..next.clone() }
+        } else if self.may_continue() && is_same_key {
+            last.clone()
+        } else {
+            next.clone()
+        };
+        Ok(with_key(series, key_id))
+    }
+}
+
+/// Returns the key id of the members that answered, if all can use the destination and have the same key.
+pub(super) fn common_key(reports: &PreflightReports) -> Result<u64, SeriesError> {
+    let reports: Vec<_> = reports.iter().filter_map(|(name, report)| Some((name, report.as_ref()?))).collect();
+    if let Some((name, report)) = reports.iter().find(|(_, report)| !report.problem.is_empty()) {
+        return Err(SeriesError::MemberCheckFailed { member: name.to_string(), problem: report.problem.clone() });
+    }
+
+    let key_id = reports.first().ok_or(SeriesError::NoReports)?.1.key_id;
+    if reports.iter().any(|(_, report)| report.key_id != key_id) {
+        let keys = reports.iter().map(|(name, report)| (name.to_string(), report.key_id));
+        return Err(SeriesError::KeysDiffer(keys.collect()));
+    }
+    Ok(key_id)
+}
+
+/// Names the members that did not answer the preflight check, if there are any.
+pub(super) fn unchecked_members(reports: &PreflightReports) -> Option<Shortfall> {
+    let members = Vec::from_iter(reports.iter().filter(|(_, report)| report.is_none()).map(|(name, _)| name.clone()));
+    (!members.is_empty()).then_some(Shortfall::Unchecked { members })
+}
+
+/// Encrypts a series that `--quorate-backup-to` starts, if any member has a key. Only `ctl backup start` replaces a key or ends
+/// the encryption.
+pub(super) fn with_first_key(series: BackupSeries, reports: &PreflightReports, own_key_id: u64) -> BackupSeries {
+    let reported = reports.iter().filter_map(|(_, report)| Some(report.as_ref()?.key_id));
+    match reported.chain([own_key_id]).find(|&key_id| key_id != 0) {
+        Some(key_id) if series.key_id == 0 => with_key(series, key_id),
+        _ => series,
+    }
+}
+
+/// The next step of `ctl backup stop`.
+#[derive(Debug)]
+pub(super) enum StopStep {
+    /// The last changes are still being uploaded.
+    Wait,
+    /// All is uploaded. Stop after a check that the destination lists it.
+    Verify,
+    /// Stop without a check.
+    Stop(Option<Shortfall>),
+}
+
+/// Decides the next step of a stop that was requested at the log entry `index`. `mark` is that of the running series in `view`.
+pub(super) fn stop_step(view: &BackupView, mark: &BackupMark, index: u64, is_overdue: bool) -> StopStep {
+    // A series that another cluster has taken over gets no further upload from this one.
+    if mark.is_taken_over {
+        return StopStep::Stop(None);
+    }
+    if mark.proven.is_some() && (mark.index >= index || view.is_covered_by(mark)) {
+        return StopStep::Verify;
+    }
+
+    let cause = match mark.problem.is_empty() {
+        true if !is_overdue => return StopStep::Wait,
+        true => UploadDelay::Timeout,
+        false => UploadDelay::Reported(mark.problem.clone()),
+    };
+    StopStep::Stop(Some(match mark.proven {
+        Some(_) => Shortfall::ChangesMissing { revision: mark.revision, cause },
+        None => Shortfall::NoBase(cause),
+    }))
+}
+
+#[cfg(test)]
+mod tests;
