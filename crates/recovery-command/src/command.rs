@@ -140,27 +140,9 @@ impl Recovery {
     /// Has a member inspect the backup or the snapshot file, and prints the result. Returns `None` if no member knows of a
     /// backup.
     async fn inspect_backup<'a>(&self, reports: &'a [MemberReport]) -> Result<Option<Candidate<'a>>, UnusableBackup> {
-        let Options { flags, to, series, .. } = &self.options;
-        let is_url_or_path = |from: &&String| from.contains('/') && reports.iter().all(|member| member.name() != *from);
-        // A member with data knows where the backup went, even if that is not in its flags.
-        let mut knowing: Vec<&MemberReport> = reports.iter().collect();
-        knowing.sort_by_key(|member| std::cmp::Reverse(member.holding().map(|holding| (holding.term, holding.index))));
-        let mut known = knowing.iter().filter_map(|member| member.reply()).map(|reply| &reply.backup_url);
-        let destination = flags.from.as_ref().filter(is_url_or_path).or_else(|| known.find(|url| !url.is_empty()));
-        let Some(destination) = destination else { return Ok(None) };
+        let Some(source) = backup_source(&self.options, reports) else { return Ok(None) };
+        let destination = source.destination.clone();
 
-        let (revision, unix_s) = match to {
-            Some(Target::Revision(revision)) => (*revision, 0),
-            Some(Target::Time(unix_s)) => (0, (*unix_s).max(1)),
-            Some(Target::End) | None => (0, 0),
-        };
-        let source = RecoverySource {
-            destination: destination.clone(),
-            series: series.clone(),
-            revision,
-            unix_s,
-            is_kept: false,
-        };
         let mut first_failure = None;
         for member in reports.iter().filter(|member| member.answer.is_ok()) {
             match self.client.call(&member.member, Some(Step::Inspect(source.clone()))).await {
@@ -178,7 +160,7 @@ impl Recovery {
             }
         }
         print_lines(first_failure.map(|failure| format!("{BACKUP}: {failure}")));
-        Err(UnusableBackup { destination: destination.clone() })
+        Err(UnusableBackup { destination })
     }
 
     /// Shows and returns the data that the members have put aside in their last recovery.
@@ -368,5 +350,75 @@ impl Recovery {
             print_line("Members can only join by themselves if all run with --initial-cluster-state=auto.");
         }
         Ok(())
+    }
+}
+
+/// Returns the backup or the snapshot file to inspect: the one that `--from` names, or else the backup of the member with the newest
+/// data that knows of one.
+fn backup_source(options: &Options, reports: &[MemberReport]) -> Option<RecoverySource> {
+    let Options { flags, to, series, .. } = options;
+    let is_url_or_path = |from: &&String| from.contains('/') && reports.iter().all(|member| member.name() != *from);
+    // A member with data knows where the backup went, even if that is not in its flags.
+    let mut knowing: Vec<&MemberReport> = reports.iter().collect();
+    knowing.sort_by_key(|member| std::cmp::Reverse(member.holding().map(|holding| (holding.term, holding.index))));
+    let mut known = knowing.iter().filter_map(|member| member.reply()).map(|reply| &reply.backup_url);
+    let destination = flags.from.as_ref().filter(is_url_or_path).or_else(|| known.find(|url| !url.is_empty()))?;
+
+    let (revision, unix_s) = match to {
+        Some(Target::Revision(revision)) => (*revision, 0),
+        Some(Target::Time(unix_s)) => (0, (*unix_s).max(1)),
+        Some(Target::End) | None => (0, 0),
+    };
+    Some(RecoverySource { destination: destination.clone(), series: series.clone(), revision, unix_s, is_kept: false })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proto::quoratepb::{Holding, RecoveryReply};
+
+    /// `last_entry` is the term and the index of the member's data, if it has any.
+    fn report(name: &str, backup_url: &str, last_entry: Option<(u64, u64)>) -> MemberReport {
+        let holding = last_entry.map(|(term, index)| Holding { term, index, ..Holding::default() });
+        let reply = RecoveryReply { holding, backup_url: backup_url.to_owned(), ..RecoveryReply::default() };
+        MemberReport { member: Member { name: name.to_owned(), ..Member::default() }, answer: Ok(reply) }
+    }
+
+    fn destination(from: Option<&str>, reports: &[MemberReport]) -> Option<String> {
+        let mut options = Options::default();
+        options.flags.from = from.map(str::to_owned);
+        backup_source(&options, reports).map(|source| source.destination)
+    }
+
+    #[test]
+    fn the_member_with_the_newest_data_says_where_the_backup_is() {
+        let reports = [
+            report("empty", "/flag", None),
+            report("longer", "/old", Some((2, 90))),
+            report("newer", "/moved", Some((3, 50))),
+            report("newest", "", Some((3, 60))),
+        ];
+        assert_eq!(destination(None, &reports).as_deref(), Some("/moved"));
+        assert_eq!(destination(None, &reports[..1]).as_deref(), Some("/flag"));
+        assert_eq!(destination(None, &reports[3..]), None);
+    }
+
+    #[test]
+    fn from_names_a_destination_only_if_it_is_a_url_or_path_and_no_members_name() {
+        let reports = [report("site/m1", "/known", None)];
+        for (from, wanted) in [("s3://b/p", "s3://b/p"), ("/a.db", "/a.db"), (BACKUP, "/known"), ("site/m1", "/known")]
+        {
+            assert_eq!(destination(Some(from), &reports).as_deref(), Some(wanted), "{from}");
+        }
+    }
+
+    #[test]
+    fn the_time_0_is_not_mistaken_for_the_end() {
+        let point = |to| {
+            let options = Options { to: Some(to), ..Options::default() };
+            backup_source(&options, &[report("m1", "/known", None)]).map(|source| (source.revision, source.unix_s))
+        };
+        let targets = [Target::End, Target::Revision(5), Target::Time(70), Target::Time(0)];
+        assert_eq!(targets.map(point), [(0, 0), (5, 0), (0, 70), (0, 1)].map(Some));
     }
 }

@@ -19,6 +19,8 @@ mod rpc_client;
 mod rpc_handler;
 mod source;
 mod terminal;
+#[cfg(test)]
+mod testing;
 
 pub use command::main;
 pub use options::{FLAGS, HELP};

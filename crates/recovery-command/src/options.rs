@@ -73,15 +73,9 @@ pub(super) struct Options {
 
 /// Reads the command line and the member's configuration. Returns `None` if the command line asks for help.
 pub(super) fn read(arguments: &[String]) -> Result<Option<(Options, Config)>, OptionsError> {
-    let (options, mut settings) = split(arguments)?;
+    let (options, words) = split(arguments, SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())?;
     let environment = quorate_server_config::environment();
-    if settings.is_empty() && !environment.iter().any(|(name, _)| name == "ETCD_CONFIG_FILE" || name == "ETCD_NAME") {
-        settings = match environment.iter().find(|(name, _)| name == SETTINGS_VARIABLE) {
-            Some((_, words)) => words.split_whitespace().map(str::to_owned).collect(),
-            None if Path::new(PACKAGE_SETTINGS).exists() => vec![format!("--config-file={PACKAGE_SETTINGS}")],
-            None => Vec::new(),
-        };
-    }
+    let settings = member_flags(words, &environment, Path::new(PACKAGE_SETTINGS).exists());
 
     match quorate_server_config::parse(&settings, &environment)? {
         Parsed::Run(config) => Ok(Some((options, *config))),
@@ -89,8 +83,20 @@ pub(super) fn read(arguments: &[String]) -> Result<Option<(Options, Config)>, Op
     }
 }
 
-/// Returns the command's own flags, and all other words.
-fn split(arguments: &[String]) -> Result<(Options, Vec<String>), OptionsError> {
+/// Returns the member's flags: the `words` of the command line, or a default if nothing configures a member.
+fn member_flags(words: Vec<String>, environment: &[(String, String)], has_package_settings: bool) -> Vec<String> {
+    if !words.is_empty() || environment.iter().any(|(name, _)| name == "ETCD_CONFIG_FILE" || name == "ETCD_NAME") {
+        return words;
+    }
+    match environment.iter().find(|(name, _)| name == SETTINGS_VARIABLE) {
+        Some((_, flags)) => flags.split_whitespace().map(str::to_owned).collect(),
+        None if has_package_settings => vec![format!("--config-file={PACKAGE_SETTINGS}")],
+        None => Vec::new(),
+    }
+}
+
+/// Returns the command's own flags, and all other words. `now` is the time since 1970.
+fn split(arguments: &[String], now: Duration) -> Result<(Options, Vec<String>), OptionsError> {
     let (mut options, mut others) = (Options::default(), Vec::new());
     let mut flags = RecoveryFlags { lock_pause_s: LOCK_PAUSE_S, ..RecoveryFlags::default() };
     let mut words = arguments.iter();
@@ -102,10 +108,7 @@ fn split(arguments: &[String]) -> Result<(Options, Vec<String>), OptionsError> {
         };
         match name {
             "--from" => flags.from = Some(value()?.to_owned()),
-            "--to" => {
-                options.to =
-                    Some(Target::parse(value()?, SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())?)
-            }
+            "--to" => options.to = Some(Target::parse(value()?, now)?),
             "--order" => options.series = value()?.to_owned(),
             "--lost" => flags.lost.extend(value()?.split(',').map(str::to_owned)),
             "--lock-pause" => {
@@ -132,4 +135,101 @@ fn split(arguments: &[String]) -> Result<(Options, Vec<String>), OptionsError> {
         return Err(OptionsError::UndoConflict);
     }
     Ok((Options { flags, ..options }, others))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::words;
+
+    fn parse(line: &str) -> Result<(Options, Vec<String>), OptionsError> {
+        split(&words(line), Duration::from_secs(10_000))
+    }
+
+    fn flags(line: &str) -> RecoveryFlags {
+        parse(line).unwrap().0.flags
+    }
+
+    #[test]
+    fn own_flags_are_taken_out_from_among_those_of_the_member() {
+        let (options, others) =
+            parse("--name m1 --from m2 --yes --data-dir=/d --order=2026 --dry-run --drill").unwrap();
+        assert_eq!(others, ["--name", "m1", "--data-dir=/d"]);
+        assert_eq!((options.flags.from.as_deref(), options.series.as_str()), (Some("m2"), "2026"));
+        assert!(options.assumes_yes && options.is_dry_run && options.flags.is_drill && !options.flags.is_undo);
+
+        let (options, _) = parse("").unwrap();
+        assert!(!options.assumes_yes && !options.is_dry_run && !options.flags.wants_change());
+    }
+
+    #[test]
+    fn lost_members_and_fenced_clusters_accumulate() {
+        let flags = flags("--lost=a,b --fence=00000000000000ff --lost c --fence 10");
+        assert_eq!(flags.lost, ["a", "b", "c"]);
+        assert_eq!(flags.fenced, [255, 16]);
+    }
+
+    #[test]
+    fn only_a_target_before_the_end_goes_back() {
+        for (line, to, goes_back) in [
+            ("", None, false),
+            ("--to=end", Some(Target::End), false),
+            ("--to=12", Some(Target::Revision(12)), true),
+            ("--to=1h", Some(Target::Time(6_400)), true),
+        ] {
+            let (options, _) = parse(line).unwrap();
+            assert_eq!((options.to, options.flags.has_target, options.flags.goes_back), (to, to.is_some(), goes_back));
+        }
+    }
+
+    #[test]
+    fn the_lock_pause_has_a_default_and_a_maximum() {
+        let pauses =
+            ["", "--lock-pause=0s", "--lock-pause=2m", "--lock-pause=100h"].map(|line| flags(line).lock_pause_s);
+        assert_eq!(pauses, [60, 0, 120, 86_400]);
+    }
+
+    #[test]
+    fn wrong_flags_are_refused() {
+        let conflict = "--undo takes the data from before the last recovery, so --to and --drill do not apply";
+        for (line, message) in [
+            ("--from", "--from needs a value"),
+            ("--lost=", "--lost needs a value"),
+            ("--yes=false", "--yes takes no value"),
+            ("--fence=m1", "--fence needs an ID in hexadecimal digits, as the refusal prints it"),
+            ("--lock-pause=5", "time: missing unit in duration \"5\""),
+            ("--to=0", "\"0\" is no revision and no time: say \"10m ago\" or \"2026-12-24T10:15:00Z\""),
+            ("--undo --to=end", conflict),
+            ("--drill --undo", conflict),
+        ] {
+            assert_eq!(parse(line).unwrap_err().to_string(), message, "{line}");
+        }
+    }
+
+    #[test]
+    fn every_flag_that_completion_offers_is_parsed_and_has_help() {
+        for flag in FLAGS {
+            let line = if flag.ends_with('=') { format!("{flag}0") } else { (*flag).to_owned() };
+            // A value that is refused shows that the flag is known, too.
+            assert_eq!(parse(&line).map(|(_, others)| others).unwrap_or_default(), [""; 0], "{flag}");
+            assert!(HELP.contains(&format!("\n  {flag}")), "{flag}");
+        }
+    }
+
+    #[test]
+    fn the_default_configuration_applies_only_if_no_member_is_configured() {
+        let variable = |name: &str| (name.to_owned(), "--name=a  --data-dir=/d".to_owned());
+        let ours = [variable(SETTINGS_VARIABLE)];
+        assert_eq!(member_flags(words("--name=b"), &ours, true), ["--name=b"]);
+        for name in ["ETCD_NAME", "ETCD_CONFIG_FILE"] {
+            assert!(
+                member_flags(Vec::new(), &[variable(SETTINGS_VARIABLE), variable(name)], true).is_empty(),
+                "{name}"
+            );
+        }
+
+        assert_eq!(member_flags(Vec::new(), &ours, true), ["--name=a", "--data-dir=/d"]);
+        assert_eq!(member_flags(Vec::new(), &[], true), ["--config-file=/etc/quorate/quorate.yaml"]);
+        assert!(member_flags(Vec::new(), &[], false).is_empty());
+    }
 }

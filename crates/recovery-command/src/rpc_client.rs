@@ -36,27 +36,9 @@ pub(super) struct RecoveryClient {
 
 impl RecoveryClient {
     pub(super) fn new(config: &Config, flags: &RecoveryFlags) -> Result<Self, TlsError> {
-        let member = |name: &String, urls: &Vec<String>| Member {
-            name: name.clone(),
-            peer_ur_ls: urls.clone(),
-            ..Member::default()
-        };
         let own = member(&config.cluster.name, &config.cluster.initial_advertise_peer_urls);
-        let proof = Token::new(&config.cluster.initial_cluster_token).prove(&own);
-
-        // This machine's member comes first, so that it does the work where any could.
-        let mut configured: Vec<Member> = config
-            .cluster
-            .initial_cluster
-            .iter()
-            .chain(&config.cluster.initial_replicas)
-            .map(|(name, urls)| member(name, urls))
-            .collect();
-        if !config.cluster.given_peer_urls.is_empty() {
-            configured.retain(|listed| listed.name != own.name);
-            configured.push(own.clone());
-        }
-        configured.sort_by_key(|listed| listed.name != own.name);
+        let (proof, configured) =
+            (Token::new(&config.cluster.initial_cluster_token).prove(&own), configured_members(config));
 
         let (run, fenced) = (rand::random::<u64>().max(1), flags.fenced.clone());
         let request = RecoveryRequest { member: Some(own), proof, run, fenced, ..RecoveryRequest::default() };
@@ -129,6 +111,23 @@ impl RecoveryClient {
     }
 }
 
+fn member(name: &str, urls: &[String]) -> Member {
+    Member { name: name.to_owned(), peer_ur_ls: urls.to_vec(), ..Member::default() }
+}
+
+/// Returns the members that a configuration names. This machine's member comes first, so that it does the work where any could.
+fn configured_members(config: &Config) -> Vec<Member> {
+    let cluster = &config.cluster;
+    let listed = cluster.initial_cluster.iter().chain(&cluster.initial_replicas);
+    let mut members: Vec<Member> = listed.map(|(name, urls)| member(name, urls)).collect();
+    if !cluster.given_peer_urls.is_empty() {
+        members.retain(|listed| listed.name != cluster.name);
+        members.push(member(&cluster.name, &cluster.initial_advertise_peer_urls));
+    }
+    members.sort_by_key(|listed| listed.name != cluster.name);
+    members
+}
+
 /// Adds a member under the name that it gives itself.
 fn add(reports: &mut Vec<MemberReport>, mut new: MemberReport) {
     if let Some(own) = new.reply().and_then(|reply| reply.member.clone()) {
@@ -138,4 +137,36 @@ fn add(reports: &mut Vec<MemberReport>, mut new: MemberReport) {
         new.member.name = new.member.peer_ur_ls.join("|");
     }
     reports.push(new);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::config;
+
+    #[test]
+    fn this_machines_member_is_called_first_and_at_its_given_url() {
+        let members = |more: &str| {
+            let cluster = "--initial-cluster=a=http://a:1,b=http://b:1 --quorate-initial-replicas=r=http://r:1";
+            let members = configured_members(&config(&format!("{cluster} {more}")));
+            Vec::from_iter(members.iter().map(|member| format!("{}={}", member.name, member.peer_ur_ls.join(","))))
+        };
+        assert_eq!(members("--name=b"), ["b=http://b:1", "a=http://a:1", "r=http://r:1"]);
+        assert_eq!(
+            members("--name=b --initial-advertise-peer-urls=http://moved:1"),
+            ["b=http://moved:1", "a=http://a:1", "r=http://r:1"]
+        );
+        assert_eq!(members("--name=unlisted"), ["a=http://a:1", "b=http://b:1", "r=http://r:1"]);
+    }
+
+    #[test]
+    fn a_member_is_reported_under_its_own_name_or_else_under_its_urls() {
+        let urls = ["http://a:1".to_owned(), "http://a:2".to_owned()];
+        let reply = RecoveryReply { member: Some(member("own", &[])), ..RecoveryReply::default() };
+        let mut reports = Vec::new();
+        for (name, answer) in [("listed", Ok(reply)), ("listed", Err(PeerError::NoUrl)), ("", Err(PeerError::NoUrl))] {
+            add(&mut reports, MemberReport { member: member(name, &urls), answer });
+        }
+        assert_eq!(Vec::from_iter(reports.iter().map(MemberReport::name)), ["own", "listed", "http://a:1|http://a:2"]);
+    }
 }

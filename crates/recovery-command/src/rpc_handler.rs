@@ -16,7 +16,9 @@ use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::command::Operation;
 use quorate_proto::quoratepb::member_change::Action;
 use quorate_proto::quoratepb::recovery_request::Step;
-use quorate_proto::quoratepb::{Holding, MemberChange, RecoveryJob, RecoveryPlan, RecoveryReply, RecoveryRequest};
+use quorate_proto::quoratepb::{
+    BackupSeries, Holding, MemberChange, RecoveryJob, RecoveryPlan, RecoveryReply, RecoveryRequest,
+};
 use quorate_recovery_rules::DRILL_ADVICE;
 use quorate_recovery_rules::member_report::{committed, fence_id};
 use quorate_server_config::{Config, InitialClusterState};
@@ -163,11 +165,6 @@ impl RecoveryHandler {
             config.cluster.initial_advertise_peer_urls.clone(),
         );
         let series = handle.and_then(|handle| handle.reader().backup().state.series);
-        // A drill has its original's flag, which it does not follow.
-        let is_foreign =
-            series.as_ref().is_some_and(|series| series.url.is_empty() && series.flag_url == config.backup.to);
-        let flag_url = if is_foreign { String::new() } else { config.backup.to.clone() };
-        let series = series.filter(|series| !series.url.is_empty());
         let status = handle.map(MemberHandle::status).unwrap_or_default();
         let is_replica = config.cluster.is_replica || status.is_replica;
         RecoveryReply {
@@ -181,10 +178,7 @@ impl RecoveryHandler {
             is_auto: config.cluster.initial_cluster_state == InitialClusterState::Auto,
             can_inquire: true,
             succession: handle.map(|handle| handle.reader().cluster().succession()),
-            is_backup_running: series.as_ref().is_some_and(|series| series.run != 0),
-            configured_backup_url: flag_url.clone(),
-            backup_url: series.map_or(flag_url, |series| series.url),
-            ..RecoveryReply::default()
+            ..backup_report(series, &config.backup.to)
         }
     }
 
@@ -271,6 +265,21 @@ impl RecoveryHandler {
     }
 }
 
+/// Returns a reply that says only where a member's backup is, from the `series` in its data and its `--quorate-backup-to`.
+fn backup_report(series: Option<BackupSeries>, flag_url: &str) -> RecoveryReply {
+    // A drill has its original's flag, which it does not follow.
+    let is_foreign = series.as_ref().is_some_and(|series| series.url.is_empty() && series.flag_url == flag_url);
+    let flag_url = if is_foreign { String::new() } else { flag_url.to_owned() };
+
+    let series = series.filter(|series| !series.url.is_empty());
+    RecoveryReply {
+        is_backup_running: series.as_ref().is_some_and(|series| series.run != 0),
+        configured_backup_url: flag_url.clone(),
+        backup_url: series.map_or(flag_url, |series| series.url),
+        ..RecoveryReply::default()
+    }
+}
+
 /// Adds a learner for a member that is about to start without data. The cluster then connects to it, and so is found even if the
 /// member's settings name only machines that are lost.
 async fn invite(handle: Option<&MemberHandle>, invited: Member) -> Result<(), StepError> {
@@ -330,4 +339,84 @@ pub fn restart() -> std::io::Error {
     // The file of this program may have been replaced or removed by an upgrade.
     let program = std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());
     Command::new(program).arg0(arguments.next().unwrap_or_default()).args(arguments).exec()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::TempDirectory;
+
+    const RUN: u64 = 5;
+    const AUTO: &str = "--initial-cluster-state=auto";
+
+    /// Returns a handler with a job of [`RUN`] that began at the log index 10. Its data directory cannot be created, so that no test
+    /// can schedule a switch, which would restart the process.
+    fn handler_with_job(directory: &TempDirectory, flags: &str, is_ready: bool) -> Arc<RecoveryHandler> {
+        let config = directory.config(flags);
+        std::fs::write(&config.directories.data, "").unwrap();
+
+        let handler = RecoveryHandler::new(&config);
+        let report = RecoveryJob { run: RUN, is_ready, ..RecoveryJob::default() };
+        handler.state.lock().job = Some(Job { report, polled_at: Instant::now(), last_index: Some(10) });
+        handler
+    }
+
+    #[test]
+    fn a_member_offers_the_destination_of_its_data_before_that_of_its_flag() {
+        let offer = |series: Option<(u64, &str, &str)>| {
+            let series = series.map(|(run, url, flag_url)| BackupSeries {
+                run,
+                url: url.to_owned(),
+                flag_url: flag_url.to_owned(),
+                ..BackupSeries::default()
+            });
+            let reply = backup_report(series, "/flag");
+            ([reply.backup_url, reply.configured_backup_url].join(" "), reply.is_backup_running)
+        };
+        assert_eq!(offer(None), ("/flag /flag".to_owned(), false));
+        assert_eq!(offer(Some((1, "/moved", "/flag"))), ("/moved /flag".to_owned(), true));
+        assert_eq!(offer(Some((0, "/stopped", ""))), ("/stopped /flag".to_owned(), false));
+        assert_eq!(offer(Some((0, "", ""))), ("/flag /flag".to_owned(), false), "a restored member");
+        assert_eq!(offer(Some((0, "", "/flag"))), (" ".to_owned(), false), "a drill");
+    }
+
+    #[test]
+    fn a_switch_needs_the_finished_job_of_the_same_run_and_an_unchanged_log() {
+        let directory = TempDirectory::new("begin");
+        let running = handler_with_job(&directory, AUTO, false);
+        assert!(matches!(running.begin(RUN, Some(10)), Err(StepError::NotPrepared)));
+
+        let ready = handler_with_job(&directory, AUTO, true);
+        assert!(matches!(ready.begin(RUN + 1, Some(10)), Err(StepError::NotPrepared)));
+        assert!(matches!(ready.begin(RUN, Some(11)), Err(StepError::LogChanged)));
+        assert!(matches!(ready.begin(RUN, Some(10)), Err(StepError::DataDirectory(_))));
+        assert!(!ready.state.lock().is_switching);
+    }
+
+    #[test]
+    fn a_job_keeps_other_runs_out_until_its_own_run_cancels_it() {
+        let directory = TempDirectory::new("cancel");
+        let running = handler_with_job(&directory, AUTO, false);
+        assert!(matches!(running.set_data_aside(), Err(StepError::Busy)));
+        running.cancel(RUN).unwrap();
+        assert!(running.state.lock().job.is_some(), "its thread still writes");
+
+        let ready = handler_with_job(&directory, AUTO, true);
+        ready.cancel(RUN + 1).unwrap();
+        assert!(matches!(ready.prepare(RUN + 1, RecoveryPlan::default(), None), Err(StepError::JobExists)));
+        ready.cancel(RUN).unwrap();
+        assert!(ready.state.lock().job.is_none());
+    }
+
+    #[test]
+    fn a_member_that_cannot_rejoin_keeps_its_data_and_says_why() {
+        let directory = TempDirectory::new("rejoin");
+        let handler = handler_with_job(&directory, "--name=m1", true);
+        let request = RecoveryRequest { step: Some(Step::GiveWay(true)), ..RecoveryRequest::default() };
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+
+        let reply = runtime.block_on(handler.answer(request, None, Vec::new()));
+        assert_eq!(reply.refusal, "it cannot join by itself: restart it with --initial-cluster-state=auto");
+        assert_eq!((reply.member.unwrap().name.as_str(), reply.is_auto, reply.holding), ("m1", false, None));
+    }
 }

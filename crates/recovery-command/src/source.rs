@@ -300,3 +300,80 @@ fn result_lines(config: &Config, built: &Built, lock_pause_s: i64) -> Vec<String
     });
     lines
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{TempDirectory, config};
+
+    fn source_at(path: &Path) -> RecoverySource {
+        RecoverySource { destination: path.to_str().unwrap().to_owned(), ..RecoverySource::default() }
+    }
+
+    #[test]
+    fn a_snapshot_file_has_one_restore_point_and_an_empty_backup_none() {
+        let directory = TempDirectory::new("sources");
+        let (file, backup) = (directory.0.join("snapshot.db"), directory.0.join("backup"));
+        std::fs::write(&file, "").unwrap();
+        std::fs::create_dir(&backup).unwrap();
+        let inspected = |source| inspect(&directory.config(""), &source, &[], 0);
+
+        assert_eq!(inspected(source_at(&file)).unwrap(), Some(Holding::default()));
+        assert!(matches!(
+            inspected(RecoverySource { revision: 5, ..source_at(&file) }),
+            Err(StepError::TargetOfSnapshotFile)
+        ));
+        assert_eq!(inspected(source_at(&backup)).unwrap_err().to_string(), "there is no whole copy of a store");
+    }
+
+    #[test]
+    fn kept_data_is_not_offered_without_its_log() {
+        let directory = TempDirectory::new("kept");
+        let (config, source) = (directory.config(""), RecoverySource { is_kept: true, ..RecoverySource::default() });
+        assert_eq!(inspect(&config, &source, &[], 0).unwrap(), None);
+
+        let kept = config.directories.data.join("before-recovery-1");
+        std::fs::create_dir_all(kept.join("member/store/1")).unwrap();
+        assert!(matches!(inspect(&config, &source, &[], 0), Err(StepError::KeptLogMissing(path)) if path == kept));
+    }
+
+    #[test]
+    fn the_building_member_is_the_only_voter_and_no_old_member_id_returns() {
+        let invited = |id, is_replica| Member { id, is_replica, ..Member::default() };
+        let plan = RecoveryPlan { invited: vec![invited(1, false), invited(2, true)], ..RecoveryPlan::default() };
+        let cluster = new_cluster(&config("--name=m1"), &plan, 7);
+
+        let (learners, voters): (Vec<&Member>, Vec<&Member>) =
+            cluster.members.iter().partition(|member| member.is_learner);
+        assert!(matches!(voters[..], [voter] if voter.id == cluster.member_id && voter.name == "m1"));
+        assert_eq!((learners.len(), learners.iter().filter(|learner| learner.is_replica).count()), (2, 1));
+        assert!(cluster.members.iter().all(|member| member.id > 2));
+    }
+
+    #[test]
+    fn only_a_drill_changes_the_cluster_id() {
+        let config = config("");
+        let cluster_id = |is_drill, known| {
+            new_cluster(&config, &RecoveryPlan { is_drill, ..RecoveryPlan::default() }, known).cluster_id
+        };
+        assert_eq!([cluster_id(false, 7), cluster_id(false, 0)], [7, config.cluster.first_members().1]);
+        assert_ne!(cluster_id(true, 7), 7);
+    }
+
+    #[test]
+    fn a_snapshot_file_gets_the_members_cluster_id_or_that_of_the_newest_backup_with_the_token() {
+        let series = |cluster_id, cluster_token_hash| {
+            let manifest = Some(BackupManifest { cluster_id, cluster_token_hash, ..BackupManifest::default() });
+            StoredSeries { manifest, ..StoredSeries::default() }
+        };
+        let own = Token::new("secret").hash();
+        let known = [series(1, own), series(2, own), series(3, Token::new("other").hash()), series(4, 0)];
+        let id = |flags, cluster_id| {
+            cluster_of_file(&config(flags), &RecoveryPlan { cluster_id, ..RecoveryPlan::default() }, &known)
+        };
+
+        assert_eq!(id("--initial-cluster-token=secret", 9), 9);
+        assert_eq!(id("--initial-cluster-token=secret", 0), 2);
+        assert_eq!(id("", 0), 0, "the default token identifies no cluster");
+    }
+}

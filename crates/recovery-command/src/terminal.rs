@@ -36,3 +36,13 @@ pub(super) fn confirm(assumes_yes: bool, question: &str) -> Result<(), CommandEr
     std::io::stdin().read_line(&mut answer).map_err(CommandError::Terminal)?;
     if matches!(answer.trim(), "y" | "Y" | "yes") { Ok(()) } else { Err(CommandError::Declined) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_from_another_machine_cannot_control_the_terminal() {
+        assert_eq!(printable("m\u{1b}[2J\r\nnäme"), "m?[2J?\nnäme");
+    }
+}
