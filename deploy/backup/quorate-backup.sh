@@ -4,7 +4,8 @@
 #   quorate-backup.sh DIRECTORY [KEEP]
 #
 # The backup is DIRECTORY/quorate-TIME.db, with the time in UTC. After a success the script deletes all but the newest
-# KEEP (14) of these files. After a failure it exits with a non-zero code, and keeps the older backups.
+# KEEP (14) of these files, and no file with another name.
+# After a failure it exits with a non-zero code, and keeps the older backups.
 #
 # `quorate ctl` reads the member's address and credentials from the environment: ETCDCTL_ENDPOINTS (one member),
 # ETCDCTL_CACERT, ETCDCTL_CERT, ETCDCTL_KEY, ETCDCTL_USER. If authentication is enabled, the user must be root.
@@ -46,9 +47,13 @@ mv --no-target-directory "$part" "$file"
 sync "$folder"
 echo "saved $file"
 
-# The names sort by time, and the shell sorts them.
-backups=("$folder"/quorate-*.db)
-for ((i = 0; i < ${#backups[@]} - keep; i++)); do
-  rm "${backups[i]}"
-  echo "deleted ${backups[i]}"
+# Only the names that this script gives count, and the shell sorts those by time. The new backup is never deleted,
+# even if a clock that was ahead has left later names.
+older=()
+for backup in "$folder"/quorate-*.db; do
+  if [[ ${backup##*/} =~ ^quorate-[0-9]{8}T[0-9]{6}\.[0-9]{3}Z\.db$ && $backup != "$file" ]]; then older+=("$backup"); fi
+done
+for ((i = 0; i < ${#older[@]} - (keep - 1); i++)); do
+  rm "${older[i]}"
+  echo "deleted ${older[i]}"
 done

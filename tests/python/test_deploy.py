@@ -389,6 +389,22 @@ def test_backup(tmp_path: pathlib.Path, programs: pathlib.Path, member: harness.
             assert sorted(folder.iterdir()) == kept, what
 
 
+def test_backup_keeps_the_new_snapshot(tmp_path: pathlib.Path, programs: pathlib.Path, member: harness.Server) -> None:
+    """Files with similar names are not backups, and a name from the future does not displace the new one."""
+    foreign = {"quorate-snapshot-20200101.db", "quorate-2020.db", "quorate-20200101T000000.000Z.copy.db"}
+    future = "quorate-29990101T000000.000Z.db"
+    folder = tmp_path / "backups"
+    folder.mkdir()
+    for name in [*foreign, future, "quorate-29980101T000000.000Z.db"]:
+        (folder / name).touch()
+
+    variables = {"ETCDCTL_ENDPOINTS": f"http://{member.endpoint}", "PATH": f"{programs}:{os.environ['PATH']}"}
+    done = run(backup_command(folder, keep=2), **variables)
+    assert done.returncode == 0, done.stderr
+    (saved,) = re.findall(r"^saved .*/(.*)$", done.stdout, flags=re.MULTILINE)
+    assert {path.name for path in folder.iterdir()} == {*foreign, future, saved}
+
+
 def test_statefulset(tmp_path: pathlib.Path, programs: pathlib.Path) -> None:
     """Three members start with the command line of the pods, and the probes find them ready."""
     documents = list(yaml.safe_load_all((DEPLOY / "kubernetes/statefulset.yaml").read_text()))
