@@ -6,10 +6,10 @@ use quorate_cli_common::failure::NO_ANSWER;
 
 /// The error for a compacted revision.
 const COMPACTED: &str = "mvcc: required revision has been compacted";
-/// The same for a command that was given no `--rev`.
+/// The hint for that error if the command was given no `--rev`.
 const COMPACTED_MEANWHILE: &str = "that part of the history was compacted. If you restart a command that follows changes, it begins with the current keys";
 
-/// Parts of the reasons why no member answers, the more special ones first, and what helps.
+/// Substrings of connection errors, each with its hint. The more specific ones come first.
 const UNREACHABLE: &[(&[&str], &str)] = &[
     (&["connection refused"], "start a member with `quorate server`, or name those of your cluster with --endpoints"),
     (&["no such file or directory"], "no member listens on that socket: check its path in --endpoints"),
@@ -54,17 +54,17 @@ const UNREACHABLE: &[(&[&str], &str)] = &[
 ];
 
 /// The advice for every other reason.
-const SILENT: &str = "check the address and the firewall, and read the member's log: a starting member serves requests only after it has joined its cluster";
+const NO_RESPONSE: &str = "check the address and the firewall, and read the member's log: a starting member serves requests only after it has joined its cluster";
 
-/// The advice if a member is reached, but the time of the command is over.
-const TOO_LATE: &str = "the cluster has no quorum, or this member hangs or is overloaded. `quorate ctl endpoint status -w table` with all members in \
+/// The hint if a member is reachable, but the command times out.
+const TIMED_OUT: &str = "the cluster has no quorum, or this member hangs or is overloaded. `quorate ctl endpoint status -w table` with all members in \
      --endpoints shows which are up, and whether one leads. A write may still have been applied";
 
 /// The advice for a response that is a web page with an error, and not gRPC.
 const NOT_A_MEMBER: &str = "a load balancer or proxy answered in place of a member: check that its members are up and that it \
      passes gRPC on, or name the members themselves in --endpoints";
 
-/// Ends of etcd's texts, the more special ones first, and what helps.
+/// etcd's error texts after `etcdserver: `, each with its hint. The more specific ones come first.
 const ADVICE: &[(&str, &str)] = &[
     (
         "re-configuration failed due to not enough started members",
@@ -140,10 +140,10 @@ pub(super) fn advice(message: &str, names_revision: bool) -> Option<&'static str
         // The reason stands behind the endpoints, whose names may hold any word.
         let reason = rest.split_once(": ").map_or(rest, |(_, reason)| reason);
         let known = UNREACHABLE.iter().find(|(parts, _)| parts.iter().any(|part| reason.contains(part)));
-        return Some(known.map_or(SILENT, |&(_, advice)| advice));
+        return Some(known.map_or(NO_RESPONSE, |&(_, advice)| advice));
     }
     if message.ends_with("context deadline exceeded") {
-        return Some(TOO_LATE);
+        return Some(TIMED_OUT);
     }
     if message.starts_with("rpc error: ") && message.contains("HTTP status ") {
         return Some(NOT_A_MEMBER);
@@ -178,7 +178,7 @@ mod tests {
             advice("etcdserver: request timed out, possibly due to connection lost"),
             advice("etcdserver: request timed out")
         );
-        assert_eq!(advice("context deadline exceeded"), Some(TOO_LATE));
+        assert_eq!(advice("context deadline exceeded"), Some(TIMED_OUT));
         assert_eq!(advice("etcdserver: key is not provided"), None);
     }
 

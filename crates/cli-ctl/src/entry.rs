@@ -50,7 +50,7 @@ fn finish(selection: Selection<Action>, program: &'static str, arguments: &[Stri
         Selection::Refuse(refusal) => {
             eprint!("{refusal}");
             // For `config diff`, the usual code means that the keys differ.
-            return if is_config_diff(program, arguments) { config::TROUBLE } else { failure::SERVER };
+            return if is_config_diff(program, arguments) { config::DIFF_EXIT_ERROR } else { failure::SERVER };
         }
     };
     match result {
@@ -79,14 +79,14 @@ fn is_config_diff(program: &'static str, arguments: &[String]) -> bool {
 }
 
 fn run(action: &Action, invocation: Invocation) -> Result<(), Failure> {
-    // What is renewed must not wait for somebody to read what is printed: tasks have a thread of their own.
+    // Spawned tasks get their own thread, so that a blocked write to the output cannot delay lease renewals.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build()
         .map_err(|error| Failure::failed(format!("cannot start: {error}")))?;
     let result = runtime.block_on(action.start(invocation));
-    // A thread that still waits for a line of input must not hold up the end.
+    // A thread that still waits for a line of input must not delay the exit.
     runtime.shutdown_background();
     quorate_cli_common::notice::flush();
     result

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::client::{Call, Client, check_names};
-use super::settings::{self, Settings, World};
+use super::settings::{self, Environment, Settings};
 use quorate_cli_common::command_line::tree::{AsyncAction, Command};
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::password;
@@ -32,14 +32,14 @@ pub(crate) struct Invocation {
 }
 
 impl Invocation {
-    /// The words that are no flags.
+    /// Returns the positional arguments.
     pub(crate) fn words(&self) -> &[String] {
         &self.values.words
     }
 
-    /// The words of a command that takes a fixed number of them; `refusal` is the error for another number.
-    pub(crate) fn exactly<const N: usize>(&self, refusal: &str) -> Result<[String; N], Failure> {
-        self.words().to_vec().try_into().map_err(|_| Failure::arguments(refusal))
+    /// Returns the positional arguments if there are exactly `N`, and otherwise fails with `usage_error`.
+    pub(crate) fn exact_arguments<const N: usize>(&self, usage_error: &str) -> Result<[String; N], Failure> {
+        self.words().to_vec().try_into().map_err(|_| Failure::arguments(usage_error))
     }
 
     /// Reads the global flags.
@@ -47,12 +47,12 @@ impl Invocation {
     /// # Errors
     /// As [`Settings::read`].
     pub(crate) fn settings(&mut self) -> Result<Arc<Settings>, Failure> {
-        let world = World {
+        let environment = Environment {
             variable: &|variable| std::env::var(variable).ok(),
-            ask: &password::ask,
+            prompt: &password::ask,
             discover: &|discovery| discovery.endpoints(look_up),
         };
-        let mut settings = Settings::read(&mut self.values, &world)?;
+        let mut settings = Settings::read(&mut self.values, &environment)?;
         settings.speaks_plainly = self.program == OWN_PROGRAM;
         settings.gives_up_early = settings.speaks_plainly && !self.values.is_given("command-timeout");
         warn_of_unknown_variables(&self.values);
@@ -85,9 +85,9 @@ impl Invocation {
         Ok((Client::waiting(&settings, deadline).await?, printer(&settings)))
     }
 
-    /// Sends the one request of a command about users or roles, if its `names` are text; gives the reply and a printer
-    /// for it.
-    pub(crate) async fn ask_about<R: Call>(
+    /// Checks that `names` are valid UTF-8, and sends the only request of a command about users or roles. Returns the
+    /// reply and a printer for it.
+    pub(crate) async fn send_auth_request<R: Call>(
         &mut self,
         names: &[&str],
         request: R,
@@ -98,7 +98,7 @@ impl Invocation {
     }
 }
 
-/// Says which variables look like flags and are none, in the form of the log lines of etcd's client.
+/// Warns of `ETCDCTL_` variables that match no flag, in the log format of etcd's client.
 fn warn_of_unknown_variables(values: &Values) {
     for (name, value) in std::env::vars_os() {
         let (name, value) = (name.to_string_lossy(), value.to_string_lossy());

@@ -14,12 +14,12 @@ use quorate_store::kv::range::prefix_end;
 
 use crate::action::pages::range_of;
 use crate::client::{Client, connect_any};
-use crate::settings::{Settings, World};
+use crate::settings::{Environment, Settings};
 use quorate_dns::look_up;
 use quorate_net::client::target::Endpoints;
 
 /// How long a shell waits for the cluster, unless `--command-timeout` is given.
-const TIME_LIMIT: Duration = Duration::from_secs(2);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of keys in one page, and the size of the reply.
 const PAGE_KEYS: i64 = 200;
 const PAGE_BYTES_MAX: usize = 1 << 20;
@@ -29,16 +29,16 @@ const ENTRIES_MAX: usize = 400;
 
 /// Returns the words that the cluster has for an inquiry.
 pub(crate) fn words(Inquiry { lookup, mut values, typed }: Inquiry<'_>) -> Vec<String> {
-    let world = World {
+    let environment = Environment {
         variable: &|variable| std::env::var(variable).ok(),
-        ask: &|_| Err(Failure::input("a completion does not ask for a password")),
+        prompt: &|_| Err(Failure::input("a completion does not ask for a password")),
         discover: &|discovery| discovery.endpoints(look_up),
     };
-    let Ok(settings) = Settings::read(&mut values, &world) else { return Vec::new() };
+    let Ok(settings) = Settings::read(&mut values, &environment) else { return Vec::new() };
     let settings = Arc::new(Settings { receive_bytes_max: PAGE_BYTES_MAX, ..settings.quiet() });
-    let limit = if values.is_given("command-timeout") { settings.command_timeout } else { TIME_LIMIT };
+    let limit = if values.is_given("command-timeout") { settings.command_timeout } else { DEFAULT_TIMEOUT };
 
-    let ask = async {
+    let query = async {
         let mut client = client(&settings).await?;
         if lookup == Lookup::Key {
             return keys(&mut client, &word::bytes(typed)).await;
@@ -48,7 +48,7 @@ pub(crate) fn words(Inquiry { lookup, mut values, typed }: Inquiry<'_>) -> Vec<S
     };
 
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return Vec::new() };
-    let words = runtime.block_on(async { tokio::time::timeout(limit, ask).await });
+    let words = runtime.block_on(async { tokio::time::timeout(limit, query).await });
     // A thread that still waits for a name server must not hold up the shell.
     runtime.shutdown_background();
     words.ok().flatten().unwrap_or_default()

@@ -14,9 +14,9 @@ use quorate_net::client::tls::{Tls, TlsFiles, Verification};
 
 /// The variables' prefix.
 const VARIABLE_PREFIX: &str = "ETCDCTL_";
-/// What a request may have in bytes if `--max-request-bytes` is not given.
+/// The request size limit if `--max-request-bytes` is not given.
 const REQUEST_BYTES_DEFAULT: usize = 2 * 1024 * 1024;
-/// What a response may have in bytes if `--max-recv-bytes` is not given: as much as gRPC's framing lets through.
+/// The response size limit if `--max-recv-bytes` is not given. It is the most that gRPC's framing allows.
 const RECEIVE_BYTES_DEFAULT: usize = i32::MAX as usize;
 
 /// The flags that every command takes.
@@ -92,43 +92,44 @@ pub(crate) struct Settings {
     pub(crate) keepalive_timeout: Duration,
     pub(crate) request_bytes_max: usize,
     pub(crate) receive_bytes_max: usize,
-    /// How to speak TLS where the endpoint leaves the choice; None for plain.
+    /// The TLS settings for endpoints whose scheme does not decide, or `None` for plain text.
     pub tls: Option<Tls>,
     pub(crate) identity: Identity,
     /// Whether to suppress the messages about failed connections.
     pub(crate) is_quiet: bool,
-    /// Whether a failed connection is explained in a plain sentence, instead of etcdctl's message.
+    /// Whether the program runs as `quorate ctl` and not as etcdctl. It then explains a failed connection in a plain
+    /// sentence instead of etcdctl's log line, and its watches request progress notifications.
     pub(crate) speaks_plainly: bool,
     /// Whether a command fails early if connections are refused. This holds if the user gave no timeout.
     pub(crate) gives_up_early: bool,
 }
 
 /// The environment, terminal and DNS that reading the flags needs. Tests replace them.
-pub(crate) struct World<'world> {
+pub(crate) struct Environment<'a> {
     /// A variable's value.
-    pub variable: &'world dyn Fn(&str) -> Option<String>,
-    /// Asks the user for the password, showing this.
-    pub ask: &'world dyn Fn(&str) -> Result<String, Failure>,
+    pub variable: &'a dyn Fn(&str) -> Option<String>,
+    /// Shows a prompt, and reads a password.
+    pub prompt: &'a dyn Fn(&str) -> Result<String, Failure>,
     /// The endpoints that a domain lists.
-    pub(crate) discover: &'world dyn Fn(&Discovery) -> Result<Vec<String>, String>,
+    pub(crate) discover: &'a dyn Fn(&Discovery) -> Result<Vec<String>, String>,
 }
 
 impl Settings {
-    /// Reads the global flags of a command line, after adding what variables say of those not given.
+    /// Reads the global flags. A flag that is not given takes its value from its environment variable.
     ///
     /// # Errors
     /// A flag given twice (as flag and variable), an unknown output form, half a key pair, an unreadable file, a domain
     /// without records.
-    pub(crate) fn read(values: &mut Values, world: &World<'_>) -> Result<Self, Failure> {
-        add_environment(values, world.variable)?;
+    pub(crate) fn read(values: &mut Values, environment: &Environment<'_>) -> Result<Self, Failure> {
+        add_environment(values, environment.variable)?;
         if values.is_set("debug") {
-            list(values);
+            print_debug_flags(values);
         }
-        let endpoints = endpoints(values, world.discover)?;
+        let endpoints = endpoints(values, environment.discover)?;
         let files = tls_files(values)?;
         let secret = (values.text("user"), values.text("password"));
         let identity = match values.text("auth-jwt-token") {
-            "" => identity(secret.0, secret.1, || (world.ask)("Password: "))?,
+            "" => identity(secret.0, secret.1, || (environment.prompt)("Password: "))?,
             token => Identity::Token(token.to_owned()),
         };
         let format = Format::read(values.text("write-out"))?;
@@ -197,18 +198,18 @@ fn add_environment(values: &mut Values, environment: &dyn Fn(&str) -> Option<Str
 }
 
 /// Prints every setting to standard error, for `--debug`.
-fn list(values: &Values) {
+fn print_debug_flags(values: &Values) {
     let mut flags = values.inherited.clone();
     flags.sort_by_key(|flag| flag.name);
     for flag in flags {
-        // As etcdctl writes a value, however it was given.
+        // Each value is normalized as etcdctl prints it.
         let value = match flag.kind {
             Kind::Texts => format!("[{}]", values.list(flag.name).join(",")),
             Kind::Bool => values.is_set(flag.name).to_string(),
             Kind::Int => values.int(flag.name).to_string(),
             Kind::Duration => {
                 let text = values.text(flag.name);
-                // Read as no time at all, but shown as it was meant.
+                // A negative duration counts as zero, but is printed with its sign.
                 let (sign, amount) = text.strip_prefix('-').map_or(("", text), |amount| ("-", amount));
                 format!("{sign}{}", parse_duration(amount).map(duration_text).unwrap_or_default())
             }
@@ -242,7 +243,7 @@ fn tls_files(values: &Values) -> Result<TlsFiles, Failure> {
         path => Ok(path.to_owned()),
     };
     let is_verified = !values.is_set("insecure-skip-tls-verify");
-    // Records that name plain endpoints are not to be trusted with the server's name either.
+    // With insecure discovery, the domain is not used as the TLS server name either.
     let server_name = if values.is_set("insecure-discovery") { "" } else { values.text("discovery-srv") };
     Ok(TlsFiles {
         cert: file("cert")?,
@@ -270,13 +271,13 @@ pub(crate) fn tls(files: &TlsFiles, is_plain: bool) -> Result<Option<Tls>, Failu
 pub(crate) fn identity(
     user: &str,
     password: &str,
-    ask: impl FnOnce() -> Result<String, Failure>,
+    prompt: impl FnOnce() -> Result<String, Failure>,
 ) -> Result<Identity, Failure> {
     let (name, password) = match user.split_once(':') {
         _ if user.is_empty() => return Ok(Identity::Nobody),
         _ if !password.is_empty() => (user, password.to_owned()),
         Some((name, password)) => (name, password.to_owned()),
-        None => (user, ask()?),
+        None => (user, prompt()?),
     };
     if name.is_empty() || password.is_empty() {
         return Ok(Identity::Nobody);
@@ -300,8 +301,8 @@ mod tests {
             "plain.example.com" => Ok(vec!["http://m1.example.com.:2".to_owned()]),
             domain => Err(format!("lookup {domain}")),
         };
-        let ask = |_: &str| Ok("asked".to_owned());
-        Settings::read(&mut values, &World { variable: &variable, ask: &ask, discover: &discover })
+        let prompt = |_: &str| Ok("asked".to_owned());
+        Settings::read(&mut values, &Environment { variable: &variable, prompt: &prompt, discover: &discover })
     }
 
     #[test]

@@ -12,8 +12,8 @@ use quorate_go_compat::flags::Flag;
 use quorate_net::version::ETCD;
 
 /// `version`
-pub(crate) async fn version(run: Invocation) -> Result<(), Failure> {
-    if run.program == OWN_PROGRAM {
+pub(crate) async fn version(invocation: Invocation) -> Result<(), Failure> {
+    if invocation.program == OWN_PROGRAM {
         write_out(format!("quorate version: {}\n", env!("CARGO_PKG_VERSION")).as_bytes())?;
     }
     write_out(format!("etcdctl version: {ETCD}\nAPI version: {API_VERSION}\n").as_bytes())
@@ -27,8 +27,8 @@ pub(crate) async fn options(_: Invocation) -> Result<(), Failure> {
 }
 
 /// `help`
-pub(crate) async fn help(run: Invocation) -> Result<(), Failure> {
-    match help_topic(run.root, run.program, run.words()) {
+pub(crate) async fn help(invocation: Invocation) -> Result<(), Failure> {
+    match help_topic(invocation.root, invocation.program, invocation.words()) {
         Ok(text) => write_out(text.as_bytes()),
         Err(UnknownTopic(text)) => {
             eprint!("{text}");

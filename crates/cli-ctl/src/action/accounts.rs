@@ -19,10 +19,10 @@ use quorate_cli_common::print::write_out;
 const ROOT: &str = "root";
 const WRONG_PASSWORD: &str = "etcdserver: authentication failed";
 /// Refusals that only a cluster with authentication gives.
-const NO_RIGHTS: [&str; 3] =
+const AUTH_REQUIRED_ERRORS: [&str; 3] =
     ["etcdserver: user name is empty", "etcdserver: user name not found", "etcdserver: permission denied"];
 
-/// A user, and the role of its name.
+/// A user, and the role that has the same name.
 #[derive(Debug, PartialEq)]
 struct Account {
     name: String,
@@ -31,10 +31,10 @@ struct Account {
 }
 
 /// `auth apply`
-pub(crate) async fn apply(mut run: Invocation) -> Result<(), Failure> {
-    let [path] = run.exactly("auth apply needs the file with the users")?;
-    let settings = run.settings()?;
-    if run.values.is_set("unless-enabled") && is_enabled(&settings).await? {
+pub(crate) async fn apply(mut invocation: Invocation) -> Result<(), Failure> {
+    let [path] = invocation.exact_arguments("auth apply needs the file with the users")?;
+    let settings = invocation.settings()?;
+    if invocation.values.is_set("unless-enabled") && is_enabled(&settings).await? {
         return write_out(b"Authentication is on already\n");
     }
 
@@ -108,16 +108,16 @@ pub(crate) async fn apply(mut run: Invocation) -> Result<(), Failure> {
     write_out(format!("Authentication is on, with the users {}\n", names.join(", ")).as_bytes())
 }
 
-/// Whether authentication is on. It needs no user.
+/// Returns whether authentication is enabled. The caller need not be logged in.
 async fn is_enabled(settings: &Arc<Settings>) -> Result<bool, Failure> {
     match Client::new(settings).await?.ask(pb::AuthStatusRequest {}).await {
         Ok(status) => Ok(status.enabled),
-        Err(error) if NO_RIGHTS.iter().any(|text| error.message.starts_with(text)) => Ok(true),
+        Err(error) if AUTH_REQUIRED_ERRORS.iter().any(|text| error.message.starts_with(text)) => Ok(true),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Setting a password ends the user's tokens, also if it is the same one.
+/// Tests the password with a login. Setting a password revokes the user's tokens, even if the password is unchanged.
 async fn has_password(client: &mut Client, account: &Account) -> Result<bool, Failure> {
     match client.ask(pb::AuthenticateRequest { name: account.name.clone(), password: account.password.clone() }).await {
         Ok(_) => Ok(true),
@@ -126,7 +126,7 @@ async fn has_password(client: &mut Client, account: &Account) -> Result<bool, Fa
     }
 }
 
-/// Grants first, so that a client never loses a right that it has before and after.
+/// Grants before it revokes, so that a client never loses a permission that both the old and the new set contain.
 async fn set_permissions(client: &mut Client, account: &Account) -> Result<(), Failure> {
     let role = || account.name.clone();
     let present = client.ask(pb::AuthRoleGetRequest { role: role() }).await?.perm;
@@ -157,7 +157,7 @@ fn read_text(path: &str) -> Result<String, String> {
     saved::read(word::os_string(path)).map_err(|error| format!("open {path}: {}", io_text::reason(&error)))
 }
 
-/// The accounts of a file. Root comes last, since a new password ends this client's own login.
+/// Parses the accounts of a file. Root comes last, since changing its password revokes this client's own token.
 fn parse(text: &str, read: impl Fn(&str) -> Result<String, String>) -> Result<Vec<Account>, String> {
     // A `Value` keeps only the last of a repeated user or field, which would drop permissions.
     check_json(text)?;

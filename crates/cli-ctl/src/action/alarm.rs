@@ -10,20 +10,20 @@ use quorate_cli_common::failure::Failure;
 use quorate_cli_common::print::Printable;
 
 /// `alarm list`
-pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
-    let [] = run.exactly("alarm list command accepts no arguments")?;
-    let (mut client, printer) = run.client().await?;
+pub(crate) async fn list(mut invocation: Invocation) -> Result<(), Failure> {
+    let [] = invocation.exact_arguments("alarm list command accepts no arguments")?;
+    let (mut client, printer) = invocation.client().await?;
     let reply = client.ask(request(AlarmAction::Get, pb::AlarmMember::default())).await?;
     printer.print(Printable::AlarmList(&reply))
 }
 
 /// `alarm disarm`
-pub(crate) async fn disarm(mut run: Invocation) -> Result<(), Failure> {
-    let [] = run.exactly("alarm disarm command accepts no arguments")?;
-    let (mut client, printer) = run.client().await?;
+pub(crate) async fn disarm(mut invocation: Invocation) -> Result<(), Failure> {
+    let [] = invocation.exact_arguments("alarm disarm command accepts no arguments")?;
+    let (mut client, printer) = invocation.client().await?;
     let deadline = client.command_deadline();
     let raised = client.call(request(AlarmAction::Get, pb::AlarmMember::default()), deadline).await?;
-    // Without a header, as it stands for several replies.
+    // The response has no header, because it combines several replies.
     let mut cleared = pb::AlarmResponse::default();
     for alarm in raised.alarms {
         let reply = client.call(request(AlarmAction::Deactivate, alarm), deadline).await?;

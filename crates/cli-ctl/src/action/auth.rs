@@ -13,21 +13,21 @@ const ROOT: &str = "root";
 const ROOT_LACKS_ROLE: &str = "etcdserver: root user does not have root role";
 
 /// `auth status`
-pub(crate) async fn status(mut run: Invocation) -> Result<(), Failure> {
-    let [] = run.exactly("auth status command does not accept any arguments")?;
-    let (mut client, printer) = run.client().await?;
+pub(crate) async fn status(mut invocation: Invocation) -> Result<(), Failure> {
+    let [] = invocation.exact_arguments("auth status command does not accept any arguments")?;
+    let (mut client, printer) = invocation.client().await?;
     let reply = client.ask(pb::AuthStatusRequest {}).await?;
     printer.print(Printable::AuthStatus(&reply))
 }
 
 /// `auth enable`
-pub(crate) async fn enable(mut run: Invocation) -> Result<(), Failure> {
-    let [] = run.exactly("auth enable command does not accept any arguments")?;
-    let (mut client, _) = run.client().await?;
+pub(crate) async fn enable(mut invocation: Invocation) -> Result<(), Failure> {
+    let [] = invocation.exact_arguments("auth enable command does not accept any arguments")?;
+    let (mut client, _) = invocation.client().await?;
     let deadline = client.command_deadline();
     match client.call(pb::AuthEnableRequest {}, deadline).await {
         Err(error) if error.message == ROOT_LACKS_ROLE => {
-            give_root_its_role(&mut client, deadline).await?;
+            grant_root_role(&mut client, deadline).await?;
             client.call(pb::AuthEnableRequest {}, deadline).await?;
         }
         result => drop(result?),
@@ -35,17 +35,17 @@ pub(crate) async fn enable(mut run: Invocation) -> Result<(), Failure> {
     write_out(b"Authentication Enabled\n")
 }
 
-async fn give_root_its_role(client: &mut Client, deadline: Deadline) -> Result<(), CallError> {
-    // A role of this name that somebody made is not to be handed out unasked.
+async fn grant_root_role(client: &mut Client, deadline: Deadline) -> Result<(), CallError> {
+    // This fails if the role exists, so a role that another user created is never granted implicitly.
     client.call(pb::AuthRoleAddRequest { name: ROOT.to_owned() }, deadline).await?;
     let grant = pb::AuthUserGrantRoleRequest { user: ROOT.to_owned(), role: ROOT.to_owned() };
     client.call(grant, deadline).await.map(drop)
 }
 
 /// `auth disable`
-pub(crate) async fn disable(mut run: Invocation) -> Result<(), Failure> {
-    let [] = run.exactly("auth disable command does not accept any arguments")?;
-    let (mut client, _) = run.client().await?;
+pub(crate) async fn disable(mut invocation: Invocation) -> Result<(), Failure> {
+    let [] = invocation.exact_arguments("auth disable command does not accept any arguments")?;
+    let (mut client, _) = invocation.client().await?;
     client.ask(pb::AuthDisableRequest {}).await?;
     write_out(b"Authentication Disabled\n")
 }

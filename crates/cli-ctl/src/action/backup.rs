@@ -16,63 +16,68 @@ use quorate_cli_common::failure::Failure;
 use quorate_cli_common::print::write_out;
 use quorate_cli_common::retention::{RetentionFlags, describe};
 
-/// How long `start` and `stop` may take, unless a time was set. Both wait for the backup destination.
+/// The default timeout of `start` and `stop`. Both wait for the backup destination.
 const SERIES_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// `backup start`
-pub(crate) async fn start(run: Invocation) -> Result<(), Failure> {
-    let url = match run.words() {
+pub(crate) async fn start(invocation: Invocation) -> Result<(), Failure> {
+    let url = match invocation.words() {
         [] => String::new(),
         [url] => url.clone(),
         _ => return Err(Failure::arguments("backup start takes one URL")),
     };
-    let given = RetentionFlags::read(&run.values).map_err(|error| Failure::arguments(error.to_string()))?;
-    let unencrypted = run.values.is_set("unencrypted");
-    ask(run, BackupRequest { action: Action::Start as i32, url, retention: None, unencrypted }, Some(given)).await
+    let flags = RetentionFlags::read(&invocation.values).map_err(|error| Failure::arguments(error.to_string()))?;
+    let unencrypted = invocation.values.is_set("unencrypted");
+    send(invocation, BackupRequest { action: Action::Start as i32, url, retention: None, unencrypted }, Some(flags))
+        .await
 }
 
 /// `backup stop`
-pub(crate) async fn stop(run: Invocation) -> Result<(), Failure> {
-    ask(run, BackupRequest { action: Action::Stop as i32, ..BackupRequest::default() }, None).await
+pub(crate) async fn stop(invocation: Invocation) -> Result<(), Failure> {
+    send(invocation, BackupRequest { action: Action::Stop as i32, ..BackupRequest::default() }, None).await
 }
 
 /// `backup status`
-pub(crate) async fn status(run: Invocation) -> Result<(), Failure> {
-    ask(run, BackupRequest::default(), None).await
+pub(crate) async fn status(invocation: Invocation) -> Result<(), Failure> {
+    send(invocation, BackupRequest::default(), None).await
 }
 
-async fn ask(mut run: Invocation, mut request: BackupRequest, given: Option<RetentionFlags>) -> Result<(), Failure> {
+async fn send(
+    mut invocation: Invocation,
+    mut request: BackupRequest,
+    flags: Option<RetentionFlags>,
+) -> Result<(), Failure> {
     let action = request.action();
-    if action != Action::Start && !run.words().is_empty() {
+    if action != Action::Start && !invocation.words().is_empty() {
         return Err(Failure::arguments("this command takes no arguments"));
     }
-    let (mut client, _) = run.client().await?;
+    let (mut client, _) = invocation.client().await?;
 
-    // The status also shows soon whether anybody answers at all.
+    // The status request comes first and has the usual short timeout, so an unreachable cluster is reported early.
     let mut reply = client.ask(BackupRequest::default()).await?;
     if action != Action::Status {
-        let kept = reply.state.and_then(|state| state.series?.retention).unwrap_or(retention::DEFAULT);
-        request.retention = given.filter(|given| !given.is_empty()).map(|given| given.apply_to(kept));
-        let is_limited = run.values.is_given("command-timeout");
-        let deadline = if is_limited { client.command_deadline() } else { Some(Instant::now() + SERIES_TIMEOUT) };
+        let current = reply.state.and_then(|state| state.series?.retention).unwrap_or(retention::DEFAULT);
+        request.retention = flags.filter(|flags| !flags.is_empty()).map(|flags| flags.apply_to(current));
+        let has_timeout = invocation.values.is_given("command-timeout");
+        let deadline = if has_timeout { client.command_deadline() } else { Some(Instant::now() + SERIES_TIMEOUT) };
         reply = client.call(request, deadline).await?;
     }
 
-    write_out(told(&reply, action).as_bytes())?;
+    write_out(status_text(&reply, action).as_bytes())?;
     match reply.state.and_then(|state| state.mark) {
         Some(mark) if !mark.problem.is_empty() => Err(Failure::failed(mark.problem)),
         _ => Ok(()),
     }
 }
 
-fn told(reply: &BackupResponse, action: Action) -> String {
+fn status_text(reply: &BackupResponse, action: Action) -> String {
     let state = reply.state.clone().unwrap_or_default();
     let (series, mark) = (state.series.unwrap_or_default(), state.mark.unwrap_or_default());
     if series.url.is_empty() {
         return "There is no backup: `quorate ctl backup start URL` starts one.\n".to_owned();
     }
 
-    let mut lines = settings(&series, &mark);
+    let mut lines = configuration_lines(&series, &mark);
     if mark.revision > 0 {
         lines.push(format!(
             "Uploaded: revision {} of {}, by member {:x}",
@@ -82,24 +87,24 @@ fn told(reply: &BackupResponse, action: Action) -> String {
         ));
     }
     if series.run != 0 && action == Action::Status {
-        lines.extend(progress(reply, &mark));
+        lines.extend(progress_lines(reply, &mark));
     }
     lines.extend(reply.warnings.iter().map(|warning| format!("Warning: {warning}")));
     lines.iter().flat_map(|line| [line, "\n"]).collect()
 }
 
-/// What was ordered.
-fn settings(series: &BackupSeries, mark: &BackupMark) -> Vec<String> {
+/// Describes the configuration of the backup series.
+fn configuration_lines(series: &BackupSeries, mark: &BackupMark) -> Vec<String> {
     if series.run == 0 {
         return vec![format!("Backup to {}: stopped", series.url)];
     }
-    let seal = match (series.encrypted, series.key_id) {
+    let encryption = match (series.encrypted, series.key_id) {
         (false, _) => "not encrypted".to_owned(),
         (true, 0) => "encrypted".to_owned(),
         (true, key_id) => format!("encrypted with {}", key::describe(key_id)),
     };
     let mut lines = vec![
-        format!("Backup to {}: running since {}, {seal}", series.url, format_time(series.unix_s)),
+        format!("Backup to {}: running since {}, {encryption}", series.url, format_time(series.unix_s)),
         format!("Order: {}", names::directory(series)),
         format!("Kept: {}", describe(series.retention.unwrap_or(retention::DEFAULT))),
     ];
@@ -112,12 +117,12 @@ fn settings(series: &BackupSeries, mark: &BackupMark) -> Vec<String> {
     lines
 }
 
-/// What can be restored, and what is still on its way.
-fn progress(reply: &BackupResponse, mark: &BackupMark) -> Vec<String> {
+/// Describes the available restore points, and the changes that are not uploaded yet.
+fn progress_lines(reply: &BackupResponse, mark: &BackupMark) -> Vec<String> {
     if mark.is_taken_over {
         return Vec::new();
     }
-    // An uploader of release 0.2.0 reads nothing back.
+    // An uploader of release 0.2.0 does not verify its uploads.
     if mark.base_index == 0 || mark.proven.is_none() && mark.checked_unix_s != 0 {
         return vec!["Nothing can be restored yet: a copy of the store is needed first.".to_owned()];
     }
@@ -145,7 +150,7 @@ mod tests {
     use quorate_proto::quoratepb::{BackupCopy, BackupState};
 
     #[test]
-    fn the_state_is_told_in_words() {
+    fn the_status_text_describes_the_backup() {
         let series = BackupSeries {
             url: "/backup".to_owned(),
             run: 5,
@@ -166,7 +171,7 @@ mod tests {
         };
         let status = |mark: BackupMark, waiting_entries| {
             let state = Some(BackupState { series: Some(series.clone()), mark: Some(mark), ..BackupState::default() });
-            told(
+            status_text(
                 &BackupResponse { state, waiting_entries, waiting_since_unix_s: 90, unix_s: 95, warnings: Vec::new() },
                 Action::Status,
             )
@@ -190,6 +195,6 @@ Everything is uploaded.
             let text = status(unsafe_mark, 0);
             assert!(!text.contains("Everything is uploaded") && !text.contains("Can be restored"), "{text}");
         }
-        assert!(told(&BackupResponse::default(), Action::Status).starts_with("There is no backup"));
+        assert!(status_text(&BackupResponse::default(), Action::Status).starts_with("There is no backup"));
     }
 }

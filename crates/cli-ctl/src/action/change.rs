@@ -10,32 +10,37 @@ use quorate_proto::mvccpb::KeyValue;
 use super::make_mirror::put_or_delete;
 
 /// The most bytes of a value that are shown.
-const SHOWN_BYTES: usize = 64;
+const PREVIEW_BYTES_MAX: usize = 64;
 
-/// One key that is not as it should be.
+/// A key whose value differs from the desired one.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Change {
     pub(super) key: Bytes,
-    /// The value that it should have; `None`: it should not exist.
+    /// The desired value, or `None` if the key must be deleted.
     pub(super) wanted: Option<Bytes>,
-    /// Its value now, as it is shown; `None`: there is no such key.
-    pub(super) shown_now: Option<String>,
-    /// Its newest revision; 0: there is no such key.
+    /// The current value as it is printed, or `None` if the key does not exist.
+    pub(super) current_preview: Option<String>,
+    /// The key's `mod_revision`, or 0 if the key does not exist.
     pub(super) revision: i64,
 }
 
 impl Change {
-    pub(super) fn new(key: Bytes, wanted: Option<Bytes>, now: Option<&KeyValue>) -> Self {
-        Self { key, wanted, shown_now: now.map(|kv| shown(&kv.value)), revision: now.map_or(0, |kv| kv.mod_revision) }
+    pub(super) fn new(key: Bytes, wanted: Option<Bytes>, current: Option<&KeyValue>) -> Self {
+        Self {
+            key,
+            wanted,
+            current_preview: current.map(|kv| preview(&kv.value)),
+            revision: current.map_or(0, |kv| kv.mod_revision),
+        }
     }
 
     /// Describes the change. `creation` is the verb for a key that does not exist.
     pub(super) fn line(&self, creation: &str) -> String {
         let key = quote(&self.key);
-        match (&self.wanted, &self.shown_now) {
-            (Some(wanted), Some(now)) => format!("change  {key}: {now} -> {}\n", shown(wanted)),
-            (Some(wanted), None) => format!("{creation:7} {key}: {}\n", shown(wanted)),
-            (None, now) => format!("delete  {key}: {}\n", now.as_deref().unwrap_or_default()),
+        match (&self.wanted, &self.current_preview) {
+            (Some(wanted), Some(current)) => format!("change  {key}: {current} -> {}\n", preview(wanted)),
+            (Some(wanted), None) => format!("{creation:7} {key}: {}\n", preview(wanted)),
+            (None, current) => format!("delete  {key}: {}\n", current.as_deref().unwrap_or_default()),
         }
     }
 
@@ -63,10 +68,10 @@ pub(super) fn transaction(changes: &[Change]) -> pb::TxnRequest {
     }
 }
 
-/// A value on one line, cut when it is long.
-fn shown(value: &[u8]) -> String {
-    match value.get(..SHOWN_BYTES) {
-        Some(start) if value.len() > SHOWN_BYTES => format!("{}... ({} bytes)", quote(start), value.len()),
+/// Quotes a value on one line, and truncates a long one.
+fn preview(value: &[u8]) -> String {
+    match value.get(..PREVIEW_BYTES_MAX) {
+        Some(start) if value.len() > PREVIEW_BYTES_MAX => format!("{}... ({} bytes)", quote(start), value.len()),
         _ => quote(value),
     }
 }

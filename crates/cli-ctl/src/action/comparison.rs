@@ -10,7 +10,7 @@ use quorate_go_compat::{parse_int, quote, unquote_prefix};
 /// Reads a condition.
 ///
 /// # Errors
-/// What is wrong with the line.
+/// The line is not a valid comparison.
 pub(crate) fn parse(line: &str) -> Result<Compare, String> {
     let Some((target, rest)) = line.split_once('(') else { return Err(format!("malformed comparison: {line}")) };
     let parts = Parts::scan(rest);
@@ -27,7 +27,7 @@ pub(crate) fn parse(line: &str) -> Result<Compare, String> {
         "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number(10)?)),
         "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number(10)?)),
         "val" | "value" => (CompareTarget::Value, TargetUnion::Value(value.clone().into())),
-        // Leases are typed in hexadecimal wherever they are typed.
+        // All commands take lease IDs in hexadecimal.
         "lease" => (CompareTarget::Lease, TargetUnion::Lease(number(16)?)),
         unknown => return Err(format!("malformed comparison: {line} (unknown target {unknown})")),
     };
@@ -47,7 +47,7 @@ pub(crate) fn parse(line: &str) -> Result<Compare, String> {
     })
 }
 
-/// What stands behind the opening parenthesis, as far as it can be read.
+/// The parts after the opening parenthesis, up to the first syntax error.
 #[derive(Default)]
 struct Parts {
     key: Vec<u8>,

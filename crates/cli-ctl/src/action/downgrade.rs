@@ -10,24 +10,24 @@ use crate::invocation::Invocation;
 use quorate_cli_common::failure::Failure;
 
 /// `downgrade validate`
-pub(crate) async fn validate(run: Invocation) -> Result<(), Failure> {
-    let version = version(&run)?;
-    ask(run, DowngradeAction::Validate, "validate", version).await
+pub(crate) async fn validate(invocation: Invocation) -> Result<(), Failure> {
+    let version = version(&invocation)?;
+    send(invocation, DowngradeAction::Validate, "validate", version).await
 }
 
 /// `downgrade enable`
-pub(crate) async fn enable(run: Invocation) -> Result<(), Failure> {
-    let version = version(&run)?;
-    ask(run, DowngradeAction::Enable, "enable", version).await
+pub(crate) async fn enable(invocation: Invocation) -> Result<(), Failure> {
+    let version = version(&invocation)?;
+    send(invocation, DowngradeAction::Enable, "enable", version).await
 }
 
 /// `downgrade cancel`
-pub(crate) async fn cancel(run: Invocation) -> Result<(), Failure> {
-    ask(run, DowngradeAction::Cancel, "cancel", String::new()).await
+pub(crate) async fn cancel(invocation: Invocation) -> Result<(), Failure> {
+    send(invocation, DowngradeAction::Cancel, "cancel", String::new()).await
 }
 
-fn version(run: &Invocation) -> Result<String, Failure> {
-    match run.words() {
+fn version(invocation: &Invocation) -> Result<String, Failure> {
+    match invocation.words() {
         [] => Err(Failure::arguments("TARGET_VERSION not provided")),
         [version] if version.is_empty() => Err(Failure::arguments("target version not provided")),
         [version] => Ok(version.clone()),
@@ -35,8 +35,8 @@ fn version(run: &Invocation) -> Result<String, Failure> {
     }
 }
 
-async fn ask(mut run: Invocation, action: DowngradeAction, name: &str, version: String) -> Result<(), Failure> {
-    let (mut client, printer) = run.client().await?;
+async fn send(mut invocation: Invocation, action: DowngradeAction, name: &str, version: String) -> Result<(), Failure> {
+    let (mut client, printer) = invocation.client().await?;
     check_names(&[&version])?;
     let reply = client.ask(pb::DowngradeRequest { action: action.into(), version }).await?;
     printer.tell(&reply, &format!("Downgrade {name} success, cluster version {}", reply.version))

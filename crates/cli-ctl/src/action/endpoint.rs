@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::quoratepb::{RevisionAnswer, RevisionQuestion};
 use tokio::time::Instant;
 
-use super::member::MemberWord;
+use super::member::MemberArgument;
 use super::{alarm, warnings};
 use crate::client::{Call, Client, OWN_ERROR};
 use crate::invocation::OWN_PROGRAM;
@@ -24,14 +24,14 @@ use quorate_go_compat::duration_text;
 
 /// The shortest pause between two rounds of `health --watch`.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// What a server says to a user that may not read the key by which health is probed: it works.
+/// The error for a user that may not read the probe key. It still shows that the member is healthy.
 const PERMISSION_DENIED: &str = "etcdserver: permission denied";
 /// The beginning of the error for an endpoint that has an alarm, in etcd's words.
-const ALARMS: &str = "Active Alarm(s): ";
+const ALARMS_PREFIX: &str = "Active Alarm(s): ";
 
-/// The endpoints of the settings, or with `--cluster` those that the members advertise.
-async fn endpoints(run: &Invocation, settings: &Arc<Settings>) -> Result<Vec<String>, Failure> {
-    if !run.values.is_set("cluster") {
+/// Returns the configured endpoints, or with `--cluster` the client URLs that the members advertise.
+async fn endpoints(invocation: &Invocation, settings: &Arc<Settings>) -> Result<Vec<String>, Failure> {
+    if !invocation.values.is_set("cluster") {
         return Ok(settings.endpoints.clone());
     }
     let client = Client::new(settings).await;
@@ -43,16 +43,16 @@ async fn endpoints(run: &Invocation, settings: &Arc<Settings>) -> Result<Vec<Str
     Ok(members.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
 }
 
-/// The global flags of a command that takes `--cluster`: with it, what is wrong with them has the code of a refusal.
-fn settings(run: &mut Invocation) -> Result<Arc<Settings>, Failure> {
-    run.settings().map_err(|failure| match failure.code {
-        failure::ARGUMENTS if run.values.is_set("cluster") => Failure::failed(failure.message),
+/// Reads the global flags. With `--cluster`, an invalid flag gives the exit code of a server error.
+fn settings(invocation: &mut Invocation) -> Result<Arc<Settings>, Failure> {
+    invocation.settings().map_err(|failure| match failure.code {
+        failure::ARGUMENTS if invocation.values.is_set("cluster") => Failure::failed(failure.message),
         _ => failure,
     })
 }
 
-/// Asks one endpoint.
-async fn ask<Request: Call>(
+/// Sends a request to one endpoint.
+async fn call_endpoint<Request: Call>(
     settings: &Arc<Settings>,
     endpoint: &str,
     request: Request,
@@ -62,11 +62,11 @@ async fn ask<Request: Call>(
 }
 
 /// `endpoint health`
-pub(crate) async fn health(mut run: Invocation) -> Result<(), Failure> {
-    let settings = settings(&mut run)?;
-    let endpoints = endpoints(&run, &settings).await?;
+pub(crate) async fn health(mut invocation: Invocation) -> Result<(), Failure> {
+    let settings = settings(&mut invocation)?;
+    let endpoints = endpoints(&invocation, &settings).await?;
     let probes: FuturesUnordered<_> = endpoints.iter().map(|endpoint| probe(&settings, endpoint)).collect();
-    // In the order in which they answered.
+    // The results are in the order in which the endpoints answered.
     let healths: Vec<EndpointHealth> = probes.map(|(health, _)| health).collect().await;
     let printer = printer(&settings);
     if settings.format == Format::Simple {
@@ -87,18 +87,18 @@ pub(crate) async fn health(mut run: Invocation) -> Result<(), Failure> {
 }
 
 /// `health`: prints one verdict for all endpoints, and repeats it with `--watch`.
-pub(crate) async fn cluster_health(mut run: Invocation) -> Result<(), Failure> {
-    let settings = settings(&mut run)?;
-    let mut endpoints = endpoints(&run, &settings).await?;
-    let follows_members = run.values.is_set("cluster");
+pub(crate) async fn cluster_health(mut invocation: Invocation) -> Result<(), Failure> {
+    let settings = settings(&mut invocation)?;
+    let mut endpoints = endpoints(&invocation, &settings).await?;
+    let follows_members = invocation.values.is_set("cluster");
     let printer = printer(&settings);
     let mut interrupt = Interrupt::listen()?;
     let quiet = Arc::new(settings.quiet());
     let mut shown: Option<Vec<(String, bool)>> = None;
     loop {
         let probes = futures::future::join_all(endpoints.iter().map(|endpoint| {
-            // Why one cannot be reached is told as it goes down, and not in each round until it is back.
-            let was_down = shown.iter().flatten().any(|(known, is_well)| known == endpoint && !is_well);
+            // A connection error is logged when an endpoint goes down, and not again in each round.
+            let was_down = shown.iter().flatten().any(|(known, is_healthy)| known == endpoint && !is_healthy);
             probe(if was_down { &quiet } else { &settings }, endpoint)
         }));
         let listing = async { if follows_members { members(&quiet, &endpoints).await } else { None } };
@@ -113,44 +113,44 @@ pub(crate) async fn cluster_health(mut run: Invocation) -> Result<(), Failure> {
             continue;
         }
 
-        let mut healths = one_cluster(probed);
+        let mut healths = flag_foreign_members(probed);
         healths.extend(listed.iter().filter_map(unstarted_voter));
         let state: Vec<Option<&str>> = healths.iter().map(|health| health.error.as_deref()).collect();
-        let word = match state.iter().filter(|error| error.is_none()).count() {
+        let verdict = match state.iter().filter(|error| error.is_none()).count() {
             0 => "unhealthy",
             healthy if healthy < state.len() => "degraded",
             _ => "healthy",
         };
-        // Reasons name times and addresses; only who is well and who is not is news.
-        let news: Vec<_> = healths.iter().map(|health| (health.endpoint.clone(), health.error.is_none())).collect();
-        if shown.as_ref() != Some(&news) {
+        // Error texts contain times and addresses, so only a change between healthy and unhealthy prints a new report.
+        let current: Vec<_> = healths.iter().map(|health| (health.endpoint.clone(), health.error.is_none())).collect();
+        if shown.as_ref() != Some(&current) {
             printer.print(Printable::EndpointHealth(&healths))?;
-            for warning in warnings::gather(&quiet, &run.values, &answering(&healths)).await {
+            for warning in warnings::gather(&quiet, &invocation.values, &responsive_endpoints(&healths)).await {
                 eprintln!("{warning}");
             }
             if settings.format == Format::Simple {
-                write_out(format!("cluster is {word}\n").as_bytes())?;
+                write_out(format!("cluster is {verdict}\n").as_bytes())?;
             }
-            shown = Some(news);
+            shown = Some(current);
         }
-        if !run.values.is_set("watch") {
-            let failure = Failure::failed(format!("the cluster is {word}"));
-            return if word == "healthy" { Ok(()) } else { Err(failure) };
+        if !invocation.values.is_set("watch") {
+            let failure = Failure::failed(format!("the cluster is {verdict}"));
+            return if verdict == "healthy" { Ok(()) } else { Err(failure) };
         }
         tokio::select! {
-            () = tokio::time::sleep(run.values.duration("interval").max(INTERVAL_MIN)) => {}
+            () = tokio::time::sleep(invocation.values.duration("interval").max(INTERVAL_MIN)) => {}
             () = interrupt.wait() => return Ok(()),
         }
     }
 }
 
-/// Asks these endpoints for today's members. Returns `None` if no quorum answers.
+/// Fetches the current members from these endpoints. Returns `None` if no quorum answers.
 async fn members(settings: &Arc<Settings>, endpoints: &[String]) -> Option<Vec<pb::Member>> {
     let mut client = Client::of_endpoints(settings, endpoints.to_vec()).await.ok()?;
     Some(client.ask(pb::MemberListRequest { linearizable: true }).await.ok()?.members)
 }
 
-/// Such a member has no endpoint yet, but the quorum counts it.
+/// Reports a voter that has never started as unhealthy. It has no endpoint yet, but counts toward the quorum.
 fn unstarted_voter(member: &pb::Member) -> Option<EndpointHealth> {
     (member.client_ur_ls.is_empty() && !member.is_learner).then(|| EndpointHealth {
         endpoint: member.peer_ur_ls.join(","),
@@ -160,44 +160,45 @@ fn unstarted_voter(member: &pb::Member) -> Option<EndpointHealth> {
 }
 
 /// Returns the endpoints that can be asked for warnings. The cause of an alarm may be a quota that differs.
-fn answering(healths: &[EndpointHealth]) -> Vec<&str> {
+fn responsive_endpoints(healths: &[EndpointHealth]) -> Vec<&str> {
     let answers = |health: &&EndpointHealth| {
-        health.error.as_ref().is_none_or(|error| error.starts_with(ALARMS) || error.starts_with(OWN_ERROR))
+        health.error.as_ref().is_none_or(|error| error.starts_with(ALARMS_PREFIX) || error.starts_with(OWN_ERROR))
     };
     healths.iter().filter(answers).map(|health| health.endpoint.as_str()).collect()
 }
 
-/// Members of different clusters may each be well; who asks them together takes them for one. Most of them are right.
-fn one_cluster(probed: Vec<(EndpointHealth, Option<u64>)>) -> Vec<EndpointHealth> {
+/// Marks an endpoint as unhealthy if its cluster ID differs from the most common one. Each member may be healthy by
+/// itself, but a client of all these endpoints would treat them as one cluster.
+fn flag_foreign_members(probed: Vec<(EndpointHealth, Option<u64>)>) -> Vec<EndpointHealth> {
     let clusters: Vec<u64> = probed.iter().filter_map(|(_, cluster)| *cluster).collect();
     let count = |cluster: u64| clusters.iter().filter(|other| **other == cluster).count();
-    // Of several that are as large the first one, hence backwards.
-    let Some(usual) = clusters.iter().rev().copied().max_by_key(|cluster| count(*cluster)) else {
+    // `max_by_key` returns the last maximum, so the reversal lets the first cluster win a tie.
+    let Some(majority) = clusters.iter().rev().copied().max_by_key(|cluster| count(*cluster)) else {
         return probed.into_iter().map(|(health, _)| health).collect();
     };
-    let judge = |(health, cluster): (EndpointHealth, Option<u64>)| match cluster.filter(|cluster| *cluster != usual) {
+    let flag = |(health, cluster): (EndpointHealth, Option<u64>)| match cluster.filter(|cluster| *cluster != majority) {
         Some(other) => {
-            let error = format!("it is a member of another cluster, {other:x}; most are of {usual:x}");
+            let error = format!("it is a member of another cluster, {other:x}; most are of {majority:x}");
             EndpointHealth { error: Some(error), ..health }
         }
         None => health,
     };
-    probed.into_iter().map(judge).collect()
+    probed.into_iter().map(flag).collect()
 }
 
-/// Finds out whether an endpoint can read at its cluster's newest state and takes writes; then also which cluster that
-/// is.
+/// Tests whether an endpoint serves linearizable reads and accepts writes. For a healthy one, it also returns the
+/// cluster ID.
 async fn probe(settings: &Arc<Settings>, endpoint: &str) -> (EndpointHealth, Option<u64>) {
     let started = Instant::now();
-    let (cluster, error) = match ask_health(settings, endpoint).await {
+    let (cluster, error) = match check_health(settings, endpoint).await {
         Ok(cluster) => (Some(cluster), None),
         Err(error) => (None, Some(error)),
     };
     (EndpointHealth { endpoint: endpoint.to_owned(), took: started.elapsed(), error }, cluster)
 }
 
-/// The endpoint's cluster, or what is wrong.
-async fn ask_health(settings: &Arc<Settings>, endpoint: &str) -> Result<u64, String> {
+/// Returns the endpoint's cluster ID, or the reason why it is unhealthy.
+async fn check_health(settings: &Arc<Settings>, endpoint: &str) -> Result<u64, String> {
     let client = Client::of_endpoints(settings, vec![endpoint.to_owned()]).await;
     let mut client = client.map_err(|failure| failure.message)?;
     let deadline = client.command_deadline();
@@ -210,29 +211,30 @@ async fn ask_health(settings: &Arc<Settings>, endpoint: &str) -> Result<u64, Str
     let listed = listed.map_err(|_| "Unable to fetch the alarm list".to_owned())?;
 
     // etcd gives its status only to root.
-    let obstacles = client.call(pb::StatusRequest {}, deadline).await.ok().map(|status| status.errors);
-    hindrance(&listed.alarms, obstacles.as_deref()).map_or(Ok(listed.header.map_or(0, |header| header.cluster_id)), Err)
+    let status_errors = client.call(pb::StatusRequest {}, deadline).await.ok().map(|status| status.errors);
+    write_blocker(&listed.alarms, status_errors.as_deref())
+        .map_or(Ok(listed.header.map_or(0, |header| header.cluster_id)), Err)
 }
 
-/// Returns why a member takes no writes, given the cluster's alarms and the errors of its status. A member that names
-/// none is not hindered by the alarm of another one that repairs itself.
-fn hindrance(alarms: &[pb::AlarmMember], obstacles: Option<&[String]>) -> Option<String> {
-    if alarms.is_empty() || obstacles.is_some_and(<[String]>::is_empty) {
-        return obstacles?.iter().find(|error| error.starts_with(OWN_ERROR)).cloned();
+/// Returns why a member accepts no writes, given the cluster's alarms and the errors in its status. A member that
+/// reports no errors is not blocked by the alarm of another member that is repairing itself.
+fn write_blocker(alarms: &[pb::AlarmMember], status_errors: Option<&[String]>) -> Option<String> {
+    if alarms.is_empty() || status_errors.is_some_and(<[String]>::is_empty) {
+        return status_errors?.iter().find(|error| error.starts_with(OWN_ERROR)).cloned();
     }
     let names = alarms.iter().map(|alarm| format!("{} ", alarm.alarm().as_str_name()));
-    Some(format!("{ALARMS}{}", names.collect::<String>()))
+    Some(format!("{ALARMS_PREFIX}{}", names.collect::<String>()))
 }
 
 /// `endpoint status`
-pub(crate) async fn status(mut run: Invocation) -> Result<(), Failure> {
-    let settings = settings(&mut run)?;
+pub(crate) async fn status(mut invocation: Invocation) -> Result<(), Failure> {
+    let settings = settings(&mut invocation)?;
     let mut replies = Vec::new();
     let mut failed = false;
-    for endpoint in endpoints(&run, &settings).await? {
-        match ask(&settings, &endpoint, pb::StatusRequest {}).await {
+    for endpoint in endpoints(&invocation, &settings).await? {
+        match call_endpoint(&settings, &endpoint, pb::StatusRequest {}).await {
             Ok(mut reply) => {
-                if run.program == OWN_PROGRAM && settings.format == Format::Table {
+                if invocation.program == OWN_PROGRAM && settings.format == Format::Table {
                     reply.version.push_str(&release(&settings, &endpoint).await);
                 }
                 replies.push((endpoint, reply));
@@ -247,22 +249,22 @@ pub(crate) async fn status(mut run: Invocation) -> Result<(), Failure> {
     if failed { Err(Failure::failed("")) } else { Ok(()) }
 }
 
-/// What follows etcd's version where people read it: the release, if the server is ours.
+/// Returns the suffix for the version in the status table: Quorate's release, or nothing for another server.
 async fn release(settings: &Arc<Settings>, endpoint: &str) -> String {
-    match ask(settings, endpoint, RevisionQuestion { release: true, ..Default::default() }).await {
+    match call_endpoint(settings, endpoint, RevisionQuestion { release: true, ..Default::default() }).await {
         Ok(RevisionAnswer { release, .. }) if !release.is_empty() => format!(" (Quorate {release})"),
         _ => String::new(),
     }
 }
 
 /// `endpoint hashkv`
-pub(crate) async fn hash_kv(mut run: Invocation) -> Result<(), Failure> {
-    let settings = settings(&mut run)?;
-    let revision = run.values.int("rev");
+pub(crate) async fn hash_kv(mut invocation: Invocation) -> Result<(), Failure> {
+    let settings = settings(&mut invocation)?;
+    let revision = invocation.values.int("rev");
     let mut replies = Vec::new();
     let mut last_failure = None;
-    for endpoint in endpoints(&run, &settings).await? {
-        match ask(&settings, &endpoint, pb::HashKvRequest { revision }).await {
+    for endpoint in endpoints(&invocation, &settings).await? {
+        match call_endpoint(&settings, &endpoint, pb::HashKvRequest { revision }).await {
             Ok(reply) => replies.push((endpoint, reply)),
             Err(failure) => {
                 eprintln!("Failed to get the hash of endpoint {endpoint} ({})", failure.message);
@@ -275,12 +277,12 @@ pub(crate) async fn hash_kv(mut run: Invocation) -> Result<(), Failure> {
 }
 
 /// `defrag`
-pub(crate) async fn defragment(mut run: Invocation) -> Result<(), Failure> {
-    let settings = settings(&mut run)?;
+pub(crate) async fn defragment(mut invocation: Invocation) -> Result<(), Failure> {
+    let settings = settings(&mut invocation)?;
     let mut failed = false;
-    for endpoint in endpoints(&run, &settings).await? {
+    for endpoint in endpoints(&invocation, &settings).await? {
         let started = Instant::now();
-        let result = ask(&settings, &endpoint, pb::DefragmentRequest {}).await;
+        let result = call_endpoint(&settings, &endpoint, pb::DefragmentRequest {}).await;
         let took = duration_text(started.elapsed());
         match result {
             Ok(_) => {
@@ -298,10 +300,10 @@ pub(crate) async fn defragment(mut run: Invocation) -> Result<(), Failure> {
 }
 
 /// `move-leader`
-pub(crate) async fn move_leader(mut run: Invocation) -> Result<(), Failure> {
-    let [target] = run.words() else { return Err(Failure::arguments("move-leader command needs 1 argument")) };
-    let target = MemberWord::read(&run, target).map_err(Failure::arguments)?;
-    let settings = run.settings()?;
+pub(crate) async fn move_leader(mut invocation: Invocation) -> Result<(), Failure> {
+    let [target] = invocation.words() else { return Err(Failure::arguments("move-leader command needs 1 argument")) };
+    let target = MemberArgument::read(&invocation, target).map_err(Failure::arguments)?;
+    let settings = invocation.settings()?;
     if settings.endpoints.is_empty() {
         Client::new(&settings).await?;
     }
@@ -326,12 +328,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_alarm_hinders_a_member_unless_its_status_says_otherwise() {
+    fn an_alarm_blocks_writes_unless_the_member_reports_no_errors() {
         let alarms = [pb::AlarmMember { member_id: 1, alarm: pb::AlarmType::Corrupt as i32 }];
         let named = ["memberID:1 alarm:CORRUPT".to_owned()];
-        assert_eq!(hindrance(&alarms, Some(&[])), None);
-        for obstacles in [None, Some(&named[..])] {
-            assert_eq!(hindrance(&alarms, obstacles).as_deref(), Some("Active Alarm(s): CORRUPT "));
+        assert_eq!(write_blocker(&alarms, Some(&[])), None);
+        for status_errors in [None, Some(&named[..])] {
+            assert_eq!(write_blocker(&alarms, status_errors).as_deref(), Some("Active Alarm(s): CORRUPT "));
         }
     }
 }

@@ -23,48 +23,47 @@ use quorate_cli_common::print::{Format, Printable, Printer, write_out};
 use quorate_cli_common::restored::Restored;
 use quorate_cli_common::watch_reply::WatchReply;
 
-/// How often the server is asked whether that was all: it says nothing while it still reads.
-const QUESTION_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval between progress requests. The server does not answer them while the watch is still catching up.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// `history`
-pub(crate) async fn history(mut run: Invocation) -> Result<(), Failure> {
-    let [key] = run.words() else { return Err(Failure::arguments("history takes one key")) };
+pub(crate) async fn history(mut invocation: Invocation) -> Result<(), Failure> {
+    let [key] = invocation.words() else { return Err(Failure::arguments("history takes one key")) };
     let key = Bytes::from(word::bytes(key));
-    if !run.values.text("backup").is_empty() {
-        return from_backup(run, key).await;
+    if !invocation.values.text("backup").is_empty() {
+        return from_backup(invocation, key).await;
     }
-    if run.values.is_given("at") {
+    if invocation.values.is_given("at") {
         return Err(Failure::arguments("--at needs --backup"));
     }
 
-    let (mut client, printer) = run.client().await?;
-    match pages(&key, async |request| client.ask(request).await).await {
+    let (mut client, printer) = invocation.client().await?;
+    match read_pages(&key, async |request| client.ask(request).await).await {
         Err(CallError { code: Code::Unimplemented, .. }) => print(printer, &key, &by_watch(client, &key).await?),
         history => print(printer, &key, &history?),
     }
 }
 
-async fn from_backup(mut run: Invocation, key: Bytes) -> Result<(), Failure> {
-    let at =
-        run.values.given("at").map(Point::read).transpose().map_err(|error| Failure::arguments(error.to_string()))?;
-    let printer = printer(&*run.settings()?);
-    let (restored, outcome) = Restored::at(at.map_or(Target::End, Target::from), &run.values).await?;
+async fn from_backup(mut invocation: Invocation, key: Bytes) -> Result<(), Failure> {
+    let at = invocation.values.given("at").map(Point::read).transpose().map_err(|error| Failure::arguments(error.to_string()))?;
+    let printer = printer(&*invocation.settings()?);
+    let (restored, outcome) = Restored::at(at.map_or(Target::End, Target::from), &invocation.values).await?;
     quorate_cli_common::restored::print_notes(&outcome);
 
     let reader = restored.store().reader();
-    let history = pages(&key, async |request| reader.history(&request)).await.map_err(anyhow::Error::from)?;
+    let history = read_pages(&key, async |request| reader.history(&request)).await.map_err(anyhow::Error::from)?;
     print(printer, &key, &history)
 }
 
 /// Reads all pages, and returns the versions in the order of their revisions.
-async fn pages<E>(
+async fn read_pages<E>(
     key: &Bytes,
-    mut ask: impl AsyncFnMut(HistoryRequest) -> Result<HistoryResponse, E>,
+    mut fetch: impl AsyncFnMut(HistoryRequest) -> Result<HistoryResponse, E>,
 ) -> Result<HistoryResponse, E> {
     let request = HistoryRequest { key: key.clone(), ..HistoryRequest::default() };
-    let mut history = ask(request.clone()).await?;
+    let mut history = fetch(request.clone()).await?;
     while let Some(before) = history.versions.last().map(|oldest| oldest.revision).filter(|_| history.more) {
-        let page = ask(HistoryRequest { before, ..request.clone() }).await?;
+        let page = fetch(HistoryRequest { before, ..request.clone() }).await?;
         history.versions.extend(page.versions);
         history.more = page.more;
     }
@@ -101,7 +100,8 @@ async fn by_watch(mut client: Client, key: &Bytes) -> Result<HistoryResponse, Fa
     })
 }
 
-/// Reads the events of a key between two revisions, or says up to which revision they are compacted.
+/// Reads the events of a key between two revisions. The inner error is the compaction revision, if the start is
+/// compacted.
 async fn read(
     client: &Client,
     range: &pb::RangeRequest,
@@ -109,15 +109,15 @@ async fn read(
     end_revision: i64,
     events: &mut Vec<Event>,
 ) -> Result<Result<(), i64>, Failure> {
-    let (ask, questions) = broadcast::channel(1);
+    let (request_progress, progress_requests) = broadcast::channel(1);
     let create = pb::WatchCreateRequest { key: range.key.clone(), start_revision, ..Default::default() };
-    let mut watch = Watch::new(client.clone(), create).asked_by(questions);
+    let mut watch = Watch::new(client.clone(), create).asked_by(progress_requests);
     loop {
         let reply = tokio::select! {
             reply = watch.next() => reply,
-            () = sleep(QUESTION_INTERVAL) => {
-                // A question that still waits is as good as a new one.
-                let _ = ask.send(());
+            () = sleep(PROGRESS_INTERVAL) => {
+                // A pending request is as good as a new one.
+                let _ = request_progress.send(());
                 continue;
             }
         };
@@ -131,8 +131,8 @@ async fn read(
         if reply.events.is_empty() && is_complete {
             return Ok(Ok(()));
         }
-        let is_asked_for = |event: &Event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision <= end_revision);
-        events.extend(reply.events.into_iter().filter(is_asked_for));
+        let is_in_range = |event: &Event| event.kv.as_ref().is_some_and(|kv| kv.mod_revision <= end_revision);
+        events.extend(reply.events.into_iter().filter(is_in_range));
     }
 }
 

@@ -6,7 +6,7 @@
 
 mod builder;
 mod changes;
-mod ending;
+mod final_state;
 mod source;
 mod users;
 
@@ -20,9 +20,9 @@ use quorate_datadir::follow::FinalState;
 use tokio::sync::oneshot;
 
 use self::builder::Builder;
-use self::changes::Position;
+use self::changes::Progress;
 use self::source::Source;
-use self::users::Users;
+use self::users::AuthMonitor;
 use super::line::read_line;
 use super::revision;
 use crate::client::Client;
@@ -34,36 +34,37 @@ use quorate_cli_common::new_member::{cluster, directories, fingerprint_note, nex
 use quorate_cli_common::print::write_out;
 use quorate_go_compat::counted;
 
-/// The words that end the following.
+/// The line that the user types to finish the import.
 const CUT_OVER: &str = "cut over";
-/// Between two looks at etcd's revision and users.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Between two lines that say how far behind the directory is.
+/// The interval between polls of etcd's revision and users.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval between reports of the import's lag.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// When the following ends.
+/// When the import stops following etcd.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CutOver {
-    /// As soon as everything is there.
+    /// As soon as the copy has caught up.
     Now,
-    /// When the user types the words.
-    OnOrder,
+    /// When the user types [`CUT_OVER`].
+    OnCommand,
 }
 
 /// `import`
-pub(crate) async fn import(mut run: Invocation) -> Result<(), Failure> {
-    if !run.words().is_empty() {
+pub(crate) async fn import(mut invocation: Invocation) -> Result<(), Failure> {
+    if !invocation.words().is_empty() {
         return Err(Failure::arguments(
             "import takes no arguments: --endpoints names the etcd, --data-dir the new directory",
         ));
     }
-    let cluster = cluster(&run.values).map_err(Failure::failed)?;
-    let directories = directories(&run.values, &format!("{}.quorate", run.values.text("name")));
-    let cut_over = if run.values.is_set("now") { CutOver::Now } else { CutOver::OnOrder };
+    let cluster = cluster(&invocation.values).map_err(Failure::failed)?;
+    let directories = directories(&invocation.values, &format!("{}.quorate", invocation.values.text("name")));
+    let cut_over = if invocation.values.is_set("now") { CutOver::Now } else { CutOver::OnCommand };
     ensure_vacant(&directories)?;
 
-    // An etcd that was never reached is not waited for: the address or a certificate may be wrong.
-    let settings = Arc::new(Settings { is_quiet: true, speaks_plainly: true, ..Settings::clone(&*run.settings()?) });
+    // The first connection is not retried forever, because the address or a certificate may be wrong.
+    let settings =
+        Arc::new(Settings { is_quiet: true, speaks_plainly: true, ..Settings::clone(&*invocation.settings()?) });
     let mut client = Client::new(&settings).await?;
     client.connection(client.command_deadline()).await?;
     let mut source = Source::new(client);
@@ -74,14 +75,14 @@ pub(crate) async fn import(mut run: Invocation) -> Result<(), Failure> {
         end = copy_and_follow(&mut source, &mut builder, cut_over) => end,
         () = interrupt.wait() => Err(interrupted()),
     };
-    // After a second signal the next run removes what is left.
+    // A second signal exits at once. The next import removes the leftover files.
     let built = tokio::select! {
         built = builder.finish(end) => built?,
         () = interrupt.wait() => return Err(interrupted()),
     };
 
     let (revision, data) = (built.checkpoint.revision, directories.data.display());
-    let (note, next) = (fingerprint_note(&cluster, &built), next_step(&run.values, &directories));
+    let (note, next) = (fingerprint_note(&cluster, &built), next_step(&invocation.values, &directories));
     write_out(format!("Cut over at revision {revision}: {data} is ready.\n{note}{next}\n").as_bytes())?;
 
     // A client may have written at the last moment. If etcd is stopped by now, there is nothing to check.
@@ -99,57 +100,57 @@ async fn copy_and_follow(source: &mut Source, builder: &mut Builder, cut_over: C
     let download = builder.claimed().await?;
     let cluster_id = source.download(&download).await?;
     let backup = builder.copy().await?;
-    let users = Users::of(&backup, download, source).await?;
+    let users = AuthMonitor::of(&backup, download, source).await?;
 
     let advice = match cut_over {
         CutOver::Now => String::new(),
-        CutOver::OnOrder => format!(" When all clients have stopped writing to etcd, type: {CUT_OVER}"),
+        CutOver::OnCommand => format!(" When all clients have stopped writing to etcd, type: {CUT_OVER}"),
     };
     write_out(format!("Copied revision {}, and following.{advice}\n", backup.revision).as_bytes())?;
 
-    let position = Position::new(cluster_id, backup.revision);
-    let (following, looking) = (source.clone(), source.clone());
-    let ending = async {
-        if cut_over == CutOver::OnOrder {
-            ordered().await;
+    let progress = Progress::new(cluster_id, backup.revision);
+    let (watch_source, monitor_source) = (source.clone(), source.clone());
+    let final_state = async {
+        if cut_over == CutOver::OnCommand {
+            wait_for_cut_over().await;
         }
-        ending::find(source, &position, &users, &backup).await
+        final_state::read(source, &progress, &users, &backup).await
     };
     tokio::select! {
-        end = ending => end,
-        Err(failure) = changes::follow(following, &position, builder) => Err(failure),
-        Err(failure) = look(looking, &position, &users) => Err(failure),
+        end = final_state => end,
+        Err(failure) = changes::follow(watch_source, &progress, builder) => Err(failure),
+        Err(failure) = monitor(monitor_source, &progress, &users) => Err(failure),
         failure = builder.failed() => Err(failure),
     }
 }
 
-/// Notices changed users while clients still run, and reports the progress.
-async fn look(mut source: Source, position: &Position, users: &Users) -> Result<Infallible, Failure> {
+/// Detects changed users early, while clients still run, and reports the progress.
+async fn monitor(mut source: Source, progress: &Progress, users: &AuthMonitor) -> Result<Infallible, Failure> {
     let mut reported = Instant::now();
     loop {
-        tokio::time::sleep(LOOK_INTERVAL).await;
-        let look = async |client: &mut Client| {
-            let newest = position.look(client).await?.revision;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let attempt = async |client: &mut Client| {
+            let newest = progress.poll(client).await?.revision;
             users.check_if_due(client).await?;
             Ok(newest)
         };
-        let newest = source.persist("its revision and users", look).await?;
+        let newest = source.retry("its revision and users", attempt).await?;
 
         if reported.elapsed() >= REPORT_INTERVAL {
             reported = Instant::now();
-            eprintln!("at revision {}, {} behind", position.copied(), revisions(newest - position.copied()));
+            eprintln!("at revision {}, {} behind", progress.copied(), revisions(newest - progress.copied()));
         }
     }
 }
 
-/// Returns when the user types the words. Input that ends without them orders nothing.
-async fn ordered() {
-    let (order, ordered) = oneshot::channel();
+/// Returns when the user types [`CUT_OVER`]. It never returns if the input ends without that line.
+async fn wait_for_cut_over() {
+    let (sender, receiver) = oneshot::channel();
     std::thread::spawn(move || {
         let mut input = stdin().lock();
         while let Ok(line) = read_line(&mut input) {
             if line == CUT_OVER {
-                let _ = order.send(());
+                let _ = sender.send(());
                 return;
             }
             if !line.is_empty() && stdin().is_terminal() {
@@ -157,7 +158,7 @@ async fn ordered() {
             }
         }
     });
-    if ordered.await.is_err() {
+    if receiver.await.is_err() {
         std::future::pending().await
     }
 }

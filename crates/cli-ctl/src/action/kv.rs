@@ -26,58 +26,62 @@ use quorate_go_compat::{parse_int, quote};
 
 /// The key below all keys, and the range end above all keys.
 const ZERO: &[u8] = b"\0";
-/// How long a range delete that may be a slip waits for an interrupt.
-const SECOND_THOUGHTS: Duration = Duration::from_secs(2);
+/// How long a range delete without `--range` waits, so that the user can interrupt it.
+const RANGE_DELETE_DELAY: Duration = Duration::from_secs(2);
 
 /// `get`
-pub(crate) async fn get(run: Invocation) -> Result<(), Failure> {
-    get_as_of(run, None).await
+pub(crate) async fn get(invocation: Invocation) -> Result<(), Failure> {
+    get_as_of(invocation, None).await
 }
 
 /// `get` with `--at`
-pub(crate) async fn get_at(run: Invocation) -> Result<(), Failure> {
-    let at = match run.values.text("at") {
+pub(crate) async fn get_at(invocation: Invocation) -> Result<(), Failure> {
+    let at = match invocation.values.text("at") {
         "" => None,
-        _ if run.values.is_given("rev") => {
+        _ if invocation.values.is_given("rev") => {
             return Err(Failure::arguments("`--at` and `--rev` cannot be set at the same time, choose one"));
         }
         text => Some(point(text)?),
     };
-    if run.values.text("backup").is_empty() { get_as_of(run, at).await } else { get_from_backup(run, at).await }
+    if invocation.values.text("backup").is_empty() {
+        get_as_of(invocation, at).await
+    } else {
+        get_from_backup(invocation, at).await
+    }
 }
 
-/// Asks no member: there may be none any more.
-async fn get_from_backup(mut run: Invocation, at: Option<Point>) -> Result<(), Failure> {
-    let request = range_request(&run.values)?;
+/// Reads from a backup without contacting the cluster, which may be lost.
+async fn get_from_backup(mut invocation: Invocation, at: Option<Point>) -> Result<(), Failure> {
+    let request = range_request(&invocation.values)?;
     let at = at.or_else(|| (request.revision > 0).then_some(Point::Revision(request.revision)));
-    let printer = printer(&*run.settings()?);
-    let (restored, outcome) = Restored::at(at.map_or(Target::End, Target::from), &run.values).await?;
+    let printer = printer(&*invocation.settings()?);
+    let (restored, outcome) = Restored::at(at.map_or(Target::End, Target::from), &invocation.values).await?;
     quorate_cli_common::restored::print_notes(&outcome);
     let reply = restored.range(&pb::RangeRequest { revision: 0, ..request }).map_err(anyhow::Error::from)?;
-    print_range(&run, printer, &reply)
+    print_range(&invocation, printer, &reply)
 }
 
-async fn get_as_of(mut run: Invocation, at: Option<Point>) -> Result<(), Failure> {
-    let mut request = range_request(&run.values)?;
-    let (mut client, printer) = run.client().await?;
+async fn get_as_of(mut invocation: Invocation, at: Option<Point>) -> Result<(), Failure> {
+    let mut request = range_request(&invocation.values)?;
+    let (mut client, printer) = invocation.client().await?;
     if let Some(at) = at {
         request.revision = revision_of(at, &mut client).await?;
     }
     let deadline = client.command_deadline();
-    let reply = if run.values.is_set("stream") {
+    let reply = if invocation.values.is_set("stream") {
         range_stream(&mut client, request, deadline).await?
     } else {
         client.call(request, deadline).await?
     };
-    // What the server refuses is told before what cannot be shown.
-    print_range(&run, printer, &reply)
+    // The output flags are checked after the call, so that an error of the server takes precedence.
+    print_range(&invocation, printer, &reply)
 }
 
-fn print_range(run: &Invocation, printer: Printer, reply: &pb::RangeResponse) -> Result<(), Failure> {
-    if run.values.is_set("count-only") && printer.format != Format::Fields {
+fn print_range(invocation: &Invocation, printer: Printer, reply: &pb::RangeResponse) -> Result<(), Failure> {
+    if invocation.values.is_set("count-only") && printer.format != Format::Fields {
         return Err(Failure::arguments("--count-only is only for `--write-out=fields`"));
     }
-    let values_only = run.values.is_set("print-value-only");
+    let values_only = invocation.values.is_set("print-value-only");
     if values_only && printer.format != Format::Simple {
         return Err(Failure::arguments("print-value-only is only for `--write-out=simple`"));
     }
@@ -94,7 +98,7 @@ async fn range_stream(
     let mut parts = client.download(Method::RangeStream, &request, deadline).await?;
     let mut whole = pb::RangeResponse::default();
     while let Some(part) =
-        parts.next::<pb::RangeStreamResponse>().await.map_err(|fault| client.classify(fault, deadline))?
+        parts.next::<pb::RangeStreamResponse>().await.map_err(|error| client.classify(error, deadline))?
     {
         let Some(part) = part.range_response else { continue };
         whole.kvs.extend(part.kvs);
@@ -163,7 +167,7 @@ pub(crate) fn range_request(values: &Values) -> Result<pb::RangeRequest, Failure
     })
 }
 
-/// Reads the two flags that bound a revision; one that is not positive bounds nothing.
+/// Reads the two flags that bound a revision. A value of 0 or less means no bound.
 fn revisions(values: &Values, (min, max): (&str, &str), what: &str) -> Result<(i64, i64), Failure> {
     let (min, max) = (values.int(min), values.int(max).max(0));
     if max > 0 && min > max {
@@ -209,9 +213,9 @@ pub(crate) enum ValueSource {
 }
 
 /// `put`
-pub(crate) async fn put(mut run: Invocation) -> Result<(), Failure> {
-    let request = put_request(&run.values, ValueSource::StandardInput)?;
-    let (mut client, printer) = run.client().await?;
+pub(crate) async fn put(mut invocation: Invocation) -> Result<(), Failure> {
+    let request = put_request(&invocation.values, ValueSource::StandardInput)?;
+    let (mut client, printer) = invocation.client().await?;
     let reply = client.ask(request).await?;
     printer.print(Printable::Put(&reply))
 }
@@ -255,26 +259,26 @@ fn standard_input() -> Option<Vec<u8>> {
 }
 
 /// `del`
-pub(crate) async fn delete(mut run: Invocation) -> Result<(), Failure> {
-    let request = delete_request(&run.values)?;
-    allow_second_thoughts(&run.values);
-    let (mut client, printer) = run.client().await?;
+pub(crate) async fn delete(mut invocation: Invocation) -> Result<(), Failure> {
+    let request = delete_request(&invocation.values)?;
+    delay_range_delete(&invocation.values);
+    let (mut client, printer) = invocation.client().await?;
     let reply = client.ask(request).await?;
     printer.print(Printable::Delete(&reply))
 }
 
 /// Warns before a range is deleted without `--range`, and gives the user time to interrupt.
-pub(crate) fn allow_second_thoughts(values: &Values) {
+pub(crate) fn delay_range_delete(values: &Values) {
     if let [key, range_end] = values.words.as_slice()
         && !values.is_set("range")
     {
         let (key, range_end) = (quote(&word::bytes(key)), quote(&word::bytes(range_end)));
-        let seconds = SECOND_THOUGHTS.as_secs();
+        let seconds = RANGE_DELETE_DELAY.as_secs();
         eprintln!(
             "Warning: Keys between {key} and {range_end} will be deleted. Please interrupt the command within next \
                  {seconds} seconds to cancel. You can provide `--range` flag to avoid the delay."
         );
-        std::thread::sleep(SECOND_THOUGHTS);
+        std::thread::sleep(RANGE_DELETE_DELAY);
     }
 }
 

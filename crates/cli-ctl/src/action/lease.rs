@@ -14,66 +14,67 @@ use quorate_cli_common::failure::{self, CallError, Failure};
 use quorate_cli_common::print::{Format, Printable, write_out};
 use quorate_go_compat::{lease_text, parse_int};
 
-/// Replies that wait to be printed at the most.
+/// The most replies that are queued for printing.
 const REPLIES_MAX: usize = 1_000;
 
 /// `lease grant`
-pub(crate) async fn grant(mut run: Invocation) -> Result<(), Failure> {
-    let [ttl] = run.words() else { return Err(Failure::arguments("lease grant command needs TTL argument")) };
+pub(crate) async fn grant(mut invocation: Invocation) -> Result<(), Failure> {
+    let [ttl] = invocation.words() else { return Err(Failure::arguments("lease grant command needs TTL argument")) };
     let ttl = parse_int(ttl, 10).map_err(|reason| Failure::arguments(format!("bad TTL ({reason})")))?;
-    let (mut client, printer) = run.client().await?;
+    let (mut client, printer) = invocation.client().await?;
     let reply = client.ask(pb::LeaseGrantRequest { ttl, id: 0 }).await;
     let reply = reply.map_err(|error| Failure::failed(format!("failed to grant lease ({error})")))?;
     printer.print(Printable::LeaseGrant(&reply))
 }
 
 /// `lease revoke`
-pub(crate) async fn revoke(mut run: Invocation) -> Result<(), Failure> {
-    let lease = lease_word(&run, "lease revoke command needs 1 argument")?;
-    let (mut client, printer) = run.client().await?;
+pub(crate) async fn revoke(mut invocation: Invocation) -> Result<(), Failure> {
+    let lease = lease_argument(&invocation, "lease revoke command needs 1 argument")?;
+    let (mut client, printer) = invocation.client().await?;
     let reply = client.ask(pb::LeaseRevokeRequest { id: lease }).await;
     let reply = reply.map_err(|error| Failure::failed(format!("failed to revoke lease ({error})")))?;
     printer.print(Printable::Done(reply.header, &format!("lease {} revoked", lease_text(lease))))
 }
 
 /// `lease timetolive`
-pub(crate) async fn time_to_live(mut run: Invocation) -> Result<(), Failure> {
+pub(crate) async fn time_to_live(mut invocation: Invocation) -> Result<(), Failure> {
     let needs = "lease timetolive command needs lease ID as argument";
-    if run.words().len() != 1 {
+    if invocation.words().len() != 1 {
         return Err(Failure::arguments(needs));
     }
-    let (mut client, printer) = run.client().await?;
-    let lease = lease_word(&run, needs)?;
-    let with_keys = run.values.is_set("keys");
+    let (mut client, printer) = invocation.client().await?;
+    let lease = lease_argument(&invocation, needs)?;
+    let with_keys = invocation.values.is_set("keys");
     let reply = client
         .call_without_deadline(pb::LeaseTimeToLiveRequest { id: lease, keys: with_keys })
         .await
-        .map_err(unanswered)?;
+        .map_err(connection_failure)?;
     printer.print(Printable::LeaseTimeToLive { with_keys, reply: &reply })
 }
 
 /// `lease list`
-pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
-    let (mut client, printer) = run.client().await?;
-    let reply = client.call_without_deadline(pb::LeaseLeasesRequest {}).await.map_err(unanswered)?;
+pub(crate) async fn list(mut invocation: Invocation) -> Result<(), Failure> {
+    let (mut client, printer) = invocation.client().await?;
+    let reply = client.call_without_deadline(pb::LeaseLeasesRequest {}).await.map_err(connection_failure)?;
     printer.print(Printable::LeaseList(&reply))
 }
 
 /// `lease keep-alive`
-pub(crate) async fn keep_alive(mut run: Invocation) -> Result<(), Failure> {
-    let lease = lease_word(&run, "lease keep-alive command needs lease ID as argument")?;
-    let (client, printer) = run.client().await?;
-    if run.values.is_set("once") {
+pub(crate) async fn keep_alive(mut invocation: Invocation) -> Result<(), Failure> {
+    let lease = lease_argument(&invocation, "lease keep-alive command needs lease ID as argument")?;
+    let (client, printer) = invocation.client().await?;
+    if invocation.values.is_set("once") {
         let mut renewals = KeepAlive::new(client, lease);
-        let reply = renewals.renew(None).await.map_err(unanswered)?;
+        let reply = renewals.renew(None).await.map_err(connection_failure)?;
         if reply.ttl > 0 {
             return printer.print(Printable::LeaseKeepAlive(&reply));
         }
         return Err(Failure::new(failure::CONNECTION, NO_LEASE));
     }
     let (renewed, mut replies) = mpsc::channel(REPLIES_MAX);
-    // Apart from what prints: it would wait for a reader that stands still, and the lease would end.
-    let renewing = tokio::spawn(renew(client, lease, renewed, run.program != OWN_PROGRAM));
+    // Renewals run in their own task. Otherwise a stalled reader of the output would block them, and the lease would
+    // expire.
+    let renewing = tokio::spawn(renew(client, lease, renewed, invocation.program != OWN_PROGRAM));
     while let Some(reply) = replies.recv().await {
         printer.print(Printable::LeaseKeepAlive(&reply))?;
     }
@@ -84,48 +85,48 @@ pub(crate) async fn keep_alive(mut run: Invocation) -> Result<(), Failure> {
     }
 }
 
-/// Renews a lease until it is gone. Before the first reply its TTL is unknown, so silence proves nothing. Only etcdctl
-/// takes it for the end of the lease, which `silence_ends_it` asks for.
+/// Renews a lease until it is gone. Before the first reply the TTL is unknown, so a timeout does not prove that the
+/// lease has expired. Only etcdctl assumes that it has, which `timeout_means_expired` selects.
 async fn renew(
     client: Client,
     lease: i64,
     renewed: mpsc::Sender<pb::LeaseKeepAliveResponse>,
-    mut silence_ends_it: bool,
+    mut timeout_means_expired: bool,
 ) -> Result<(), Failure> {
-    let mut ttl = first_renewal_limit(client.settings().dial_timeout);
-    let mut ends = Instant::now() + ttl;
+    let mut ttl = first_renewal_timeout(client.settings().dial_timeout);
+    let mut expires_at = Instant::now() + ttl;
     let mut renewals = KeepAlive::new(client, lease);
     loop {
-        let reply = match renewals.renew_anywhere(ttl, ends).await {
+        let reply = match renewals.renew_anywhere(ttl, expires_at).await {
             Ok(reply) => reply,
-            // Nobody renewed it for as long as it lives.
-            Err(_) if silence_ends_it && Instant::now() >= ends => return Ok(()),
-            Err(error) => return Err(unanswered(error)),
+            // No renewal has succeeded for a whole TTL.
+            Err(_) if timeout_means_expired && Instant::now() >= expires_at => return Ok(()),
+            Err(error) => return Err(connection_failure(error)),
         };
         if reply.ttl <= 0 {
             return Ok(());
         }
         ttl = Duration::from_secs(reply.ttl.unsigned_abs());
-        ends = Instant::now() + ttl;
-        silence_ends_it = true;
-        // A reply that nobody has read for so long is not missed.
+        expires_at = Instant::now() + ttl;
+        timeout_means_expired = true;
+        // If the queue is full, the reply is dropped.
         let _ = renewed.try_send(reply);
         tokio::time::sleep(ttl / 3).await;
     }
 }
 
-/// etcdctl ends with the code for no connection when a question about leases or a renewal fails.
-fn unanswered(error: CallError) -> Failure {
+/// etcdctl exits with the code for a connection error when a lease lookup or a renewal fails.
+fn connection_failure(error: CallError) -> Failure {
     Failure::new(failure::CONNECTION, error.to_string())
 }
 
-/// How long a lease of unknown TTL is taken to live.
-fn first_renewal_limit(dial_timeout: Duration) -> Duration {
+/// Returns the TTL that is assumed until the first reply.
+fn first_renewal_timeout(dial_timeout: Duration) -> Duration {
     if dial_timeout.is_zero() { Duration::from_secs(5) } else { dial_timeout + Duration::from_secs(1) }
 }
 
-fn lease_word(run: &Invocation, missing: &str) -> Result<i64, Failure> {
-    let [lease] = run.words() else { return Err(Failure::arguments(missing)) };
+fn lease_argument(invocation: &Invocation, missing: &str) -> Result<i64, Failure> {
+    let [lease] = invocation.words() else { return Err(Failure::arguments(missing)) };
     parse_int(lease, 16)
         .map_err(|reason| Failure::arguments(format!("bad lease ID arg ({reason}), expecting ID in Hex")))
 }

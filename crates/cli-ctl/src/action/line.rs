@@ -9,7 +9,7 @@ use quorate_go_compat::word;
 
 /// Why a line could not be read or split.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum LineFault {
+pub(crate) enum LineError {
     /// The input ended before a line feed.
     #[error("EOF")]
     End,
@@ -25,11 +25,11 @@ pub(crate) enum LineFault {
 ///
 /// # Errors
 /// The input ended or failed.
-pub(crate) fn read_line(input: &mut impl BufRead) -> Result<String, LineFault> {
+pub(crate) fn read_line(input: &mut impl BufRead) -> Result<String, LineError> {
     let mut line = Vec::new();
-    input.read_until(b'\n', &mut line).map_err(|error| LineFault::Input(error.to_string()))?;
+    input.read_until(b'\n', &mut line).map_err(|error| LineError::Input(error.to_string()))?;
     if line.last() != Some(&b'\n') {
-        return Err(LineFault::End);
+        return Err(LineError::End);
     }
     Ok(word::from_bytes(&line).trim().to_owned())
 }
@@ -39,7 +39,7 @@ pub(crate) fn read_line(input: &mut impl BufRead) -> Result<String, LineFault> {
 ///
 /// # Errors
 /// A bad escape between double quotes.
-pub(crate) fn split(line: &str) -> Result<Vec<String>, LineFault> {
+pub(crate) fn split(line: &str) -> Result<Vec<String>, LineError> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();
     while let Some(first) = rest.chars().next() {
@@ -54,7 +54,7 @@ pub(crate) fn split(line: &str) -> Result<Vec<String>, LineFault> {
         };
         let (text, after) = rest.split_at(length);
         words.push(match first {
-            '"' => unquote_prefix(text).map(|(bytes, _)| word::from_bytes(&bytes)).ok_or(LineFault::Quoting)?,
+            '"' => unquote_prefix(text).map(|(bytes, _)| word::from_bytes(&bytes)).ok_or(LineError::Quoting)?,
             '\'' => text[1..length - 1].to_owned(),
             _ => text.to_owned(),
         });
@@ -83,7 +83,7 @@ mod tests {
         let mut input = b" get a \r\n\nput b".as_slice();
         assert_eq!(read_line(&mut input), Ok("get a".to_owned()));
         assert_eq!(read_line(&mut input), Ok(String::new()));
-        assert_eq!(read_line(&mut input), Err(LineFault::End));
+        assert_eq!(read_line(&mut input), Err(LineError::End));
     }
 
     #[test]
@@ -96,6 +96,6 @@ mod tests {
         check(r#"put "" '' x"#, &["put", "", "", "x"]);
         check("put `a` --prev-kv", &["put", "`a`", "--prev-kv"]);
         check("  ", &[]);
-        assert_eq!(split(r#"put "\q" 1"#), Err(LineFault::Quoting));
+        assert_eq!(split(r#"put "\q" 1"#), Err(LineError::Quoting));
     }
 }

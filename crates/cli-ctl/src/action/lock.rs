@@ -7,7 +7,7 @@
 //! - If it loses the lock later, it reports that before another client can have the lock, and stops its command.
 //!   etcdctl lets the command run on.
 
-use super::queue::{await_deletion, await_turn, leave};
+use super::queue::{acquire, await_deletion, leave};
 use crate::client::{Session, before};
 use crate::invocation::Invocation;
 use crate::invocation::OWN_PROGRAM;
@@ -23,31 +23,31 @@ use tokio::time::Instant;
 pub(crate) const SESSION_TTL_SECONDS: i64 = 60;
 
 /// `lock`
-pub(crate) async fn lock(mut run: Invocation) -> Result<(), Failure> {
-    let [name, command @ ..] = run.words() else {
+pub(crate) async fn lock(mut invocation: Invocation) -> Result<(), Failure> {
+    let [name, command @ ..] = invocation.words() else {
         let message = "lock takes a lock name argument and an optional command to execute";
         return Err(Failure::arguments(message));
     };
     let (name, command) = (name.clone(), command.to_vec());
-    let stops_command = run.program == OWN_PROGRAM;
-    let ttl_seconds = Some(run.values.int("ttl")).filter(|ttl| *ttl > 0).unwrap_or(SESSION_TTL_SECONDS);
-    let wait = run.values.is_given("wait").then(|| run.values.duration("wait"));
+    let stops_command = invocation.program == OWN_PROGRAM;
+    let ttl_seconds = Some(invocation.values.int("ttl")).filter(|ttl| *ttl > 0).unwrap_or(SESSION_TTL_SECONDS);
+    let wait = invocation.values.is_given("wait").then(|| invocation.values.duration("wait"));
 
-    // A command that may wait only so long does not wait for ever for the cluster either.
+    // `--wait` also bounds the wait for the cluster.
     let deadline = wait.and_then(|wait| Instant::now().checked_add(wait));
-    let (client, printer) = run.waiting_client(wait).await?;
-    let last = deadline.and_then(|deadline| deadline.checked_add(client.settings().command_timeout));
-    let mut session = before(last, Session::start(client, ttl_seconds)).await??;
+    let (client, printer) = invocation.waiting_client(wait).await?;
+    let final_deadline = deadline.and_then(|deadline| deadline.checked_add(client.settings().command_timeout));
+    let mut session = before(final_deadline, Session::start(client, ttl_seconds)).await??;
     let mut interrupt = if stops_command { Interrupt::listen_for_all()? } else { Interrupt::listen()? };
-    let turn = tokio::select! {
-        turn = before(last, await_turn(&name, &mut session, "", deadline)) => turn.unwrap_or_else(|late| Err(late.into())),
+    let acquired = tokio::select! {
+        acquired = before(final_deadline, acquire(&name, &mut session, "", deadline)) => acquired.unwrap_or_else(|late| Err(late.into())),
         () = interrupt.wait() => Err(canceled()),
     };
 
-    let result = match turn {
+    let result = match acquired {
         Ok(Some((place, own))) if command.is_empty() => match printer.print(Printable::Get(&own)) {
             Ok(()) => hold(&mut session, &mut interrupt, &place, stops_command, expired()).await,
-            unread => unread,
+            print_error => print_error,
         },
         Ok(Some((place, _))) => {
             run_command(&mut session, &place, &command, stops_command.then(|| (&mut interrupt, expired()))).await
@@ -55,7 +55,7 @@ pub(crate) async fn lock(mut run: Invocation) -> Result<(), Failure> {
         Ok(None) => Err(Failure::failed("mutex: session is expired")),
         Err(failure) => Err(failure),
     };
-    // The lease ends by itself if this fails.
+    // The lease expires by itself if this fails.
     let _ = session.close().await;
     result
 }
@@ -66,29 +66,29 @@ pub(crate) fn canceled() -> Failure {
 }
 
 /// Waits until the lock is lost, and returns why. `expired` is the failure for the end of the session.
-async fn loss(session: &mut Session, place: &Place, heeds_key: bool, expired: Failure) -> Failure {
+async fn wait_for_loss(session: &mut Session, place: &Place, watches_key: bool, expired: Failure) -> Failure {
     let deletion = await_deletion(session, place.clone());
     tokio::select! {
         () = session.lost() => expired,
-        is_lease_gone = deletion, if heeds_key => match is_lease_gone {
+        is_lease_gone = deletion, if watches_key => match is_lease_gone {
             Ok(true) => expired,
-            Err(unseen) => unseen,
+            Err(watch_failure) => watch_failure,
             Ok(false) => Failure::failed(format!("{} was deleted, so another client may have taken over", word::from_bytes(&place.key))),
         },
     }
 }
 
-/// Keeps the lock until interrupted. Without `heeds_key`, the deletion of its key goes unnoticed, as under etcdctl.
+/// Keeps the lock until interrupted. Without `watches_key`, the deletion of its key goes unnoticed, as under etcdctl.
 pub(super) async fn hold(
     session: &mut Session,
     interrupt: &mut Interrupt,
     place: &Place,
-    heeds_key: bool,
+    watches_key: bool,
     expired: Failure,
 ) -> Result<(), Failure> {
     tokio::select! {
         () = interrupt.wait() => Ok(leave(&mut session.client(), place).await?),
-        lost = loss(session, place, heeds_key, expired) => Err(lost),
+        lost = wait_for_loss(session, place, watches_key, expired) => Err(lost),
     }
 }
 
@@ -106,8 +106,8 @@ pub(super) async fn run_command(
     let ran = match stops {
         Some((interrupt, expired)) => {
             let mut lost = None;
-            let over = async { lost = Some(loss(session, place, true, expired).await) };
-            let ran = child::supervise(command, &variables, async || interrupt.next().await, over).await;
+            let lock_lost = async { lost = Some(wait_for_loss(session, place, true, expired).await) };
+            let ran = child::supervise(command, &variables, async || interrupt.next().await, lock_lost).await;
             if let Some(lost) = lost {
                 return Err(lost);
             }
@@ -120,7 +120,7 @@ pub(super) async fn run_command(
         // The command has already run, so a failed release does not change the exit code.
         eprintln!("{key} will be released when its lease expires: {}", error.message);
     }
-    ran.map(drop).map_err(|fault| Failure::new(fault.code, fault.message))
+    ran.map(drop).map_err(|error| Failure::new(error.code, error.message))
 }
 
 fn expired() -> Failure {

@@ -10,14 +10,14 @@ use quorate_cli_common::print::write_out;
 use quorate_go_compat::parse_int;
 
 /// `compaction`
-pub(crate) async fn compact(mut run: Invocation) -> Result<(), Failure> {
-    let [revision] = run.words() else { return Err(Failure::arguments("compaction command needs 1 argument")) };
+pub(crate) async fn compact(mut invocation: Invocation) -> Result<(), Failure> {
+    let [revision] = invocation.words() else { return Err(Failure::arguments("compaction command needs 1 argument")) };
     let revision = parse_int(revision, 10).map_err(Failure::failed)?;
-    let physical = run.values.is_set("physical");
-    let (mut client, _) = run.client().await?;
-    // Waiting for the data to be gone takes as long as it takes, unless a time was set.
-    let is_limited = !physical || run.values.is_given("command-timeout");
-    let deadline = if is_limited { client.command_deadline() } else { None };
+    let physical = invocation.values.is_set("physical");
+    let (mut client, _) = invocation.client().await?;
+    // A physical compaction can take long, so it has a timeout only if the user gives one.
+    let has_timeout = !physical || invocation.values.is_given("command-timeout");
+    let deadline = if has_timeout { client.command_deadline() } else { None };
     client.call(pb::CompactionRequest { revision, physical }, deadline).await?;
     write_out(format!("compacted revision {revision}\n").as_bytes())
 }

@@ -26,41 +26,44 @@ use quorate_net::client::tls::TlsFiles;
 
 /// How often the number of copied changes is shown.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
-/// How servers and clients refuse a transaction of which a part would be taken.
+/// Parts of the errors with which a server or client refuses a transaction for its size.
 const TOO_MUCH: [&str; 3] = ["request is too large", "too many operations in txn request", "message larger than max"];
 /// Returns whether a transaction was refused for its size, so that a smaller one may succeed.
 pub(super) fn is_too_much(error: &CallError) -> bool {
     TOO_MUCH.iter().any(|text| error.message.contains(text))
 }
 
-/// The key that is read for nothing but the revision, where no prefix names one.
+/// The key that is read to get the current revision if the prefix is empty.
 const PROBE_KEY: &[u8] = b"foo";
 
 /// `make-mirror`
-pub(crate) async fn make_mirror(mut run: Invocation) -> Result<(), Failure> {
-    let [destination] = run.exactly("make-mirror takes one destination argument")?;
-    let values = &run.values;
-    let ask = || password::ask("Destination Password: ");
-    let identity = identity(values.text("dest-user"), values.text("dest-password"), ask)?;
+pub(crate) async fn make_mirror(mut invocation: Invocation) -> Result<(), Failure> {
+    let [destination] = invocation.exact_arguments("make-mirror takes one destination argument")?;
+    let values = &invocation.values;
+    let prompt = || password::ask("Destination Password: ");
+    let identity = identity(values.text("dest-user"), values.text("dest-password"), prompt)?;
     let tls = tls(&destination_files(values), values.is_set("dest-insecure-transport"))?;
-    let mut renaming =
-        Renaming { prefix: word::bytes(values.text("prefix")), destination: word::bytes(values.text("dest-prefix")) };
+    let mut mapping = PrefixMapping {
+        prefix: word::bytes(values.text("prefix")),
+        destination: word::bytes(values.text("dest-prefix")),
+    };
     let keeps_no_prefix = values.is_set("no-dest-prefix");
     let operations_max = usize::try_from(values.uint("max-txn-ops")).unwrap_or(usize::MAX);
     let start_revision = (values.int("rev") - 1).max(0);
-    let settings = run.settings()?;
+    let settings = invocation.settings()?;
     let destination = Client::new(&Arc::new(settings.of_cluster(vec![destination], tls, identity))).await?;
     let source = Client::new(&settings).await?;
-    if keeps_no_prefix && !renaming.destination.is_empty() {
+    if keeps_no_prefix && !mapping.destination.is_empty() {
         let message = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
         return Err(Failure::arguments(message));
     }
-    // As etcdctl has it, a start in the past takes the prefix off unless one is given: only a whole copy keeps it.
-    if start_revision == 0 && !keeps_no_prefix && renaming.destination.is_empty() {
-        renaming.destination.clone_from(&renaming.prefix);
+    // As in etcdctl, the destination prefix defaults to the source prefix only for a full copy. With `--rev`, it
+    // defaults to none.
+    if start_revision == 0 && !keeps_no_prefix && mapping.destination.is_empty() {
+        mapping.destination.clone_from(&mapping.prefix);
     }
     let copied = AtomicI64::new(0);
-    let mut mirror = Mirror { source, destination, renaming, operations_max, copied: &copied, is_one_cluster: false };
+    let mut mirror = Mirror { source, destination, mapping, operations_max, copied: &copied, is_one_cluster: false };
     tokio::select! {
         result = mirror.run(start_revision) => result,
         result = report(&copied) => result,
@@ -79,14 +82,14 @@ async fn report(copied: &AtomicI64) -> Result<(), Failure> {
     }
 }
 
-/// What a key is called at the destination.
+/// Maps a source key to its key at the destination.
 #[derive(Debug)]
-struct Renaming {
+struct PrefixMapping {
     prefix: Vec<u8>,
     destination: Vec<u8>,
 }
 
-impl Renaming {
+impl PrefixMapping {
     fn rename(&self, key: &[u8]) -> Bytes {
         let rest = key.strip_prefix(self.prefix.as_slice()).unwrap_or(key);
         [self.destination.as_slice(), rest].concat().into()
@@ -97,7 +100,7 @@ impl Renaming {
         copy.starts_with(&self.prefix)
     }
 
-    /// Whether that can happen.
+    /// Returns whether any destination key can lie in the source range.
     fn overlaps(&self) -> bool {
         self.is_in_source(&self.destination) || self.prefix.starts_with(&self.destination)
     }
@@ -106,7 +109,7 @@ impl Renaming {
 struct Mirror<'run> {
     source: Client,
     destination: Client,
-    renaming: Renaming,
+    mapping: PrefixMapping,
     operations_max: usize,
     copied: &'run AtomicI64,
     /// Source and destination are one cluster, and a key may be copied into the range that is being copied.
@@ -114,14 +117,14 @@ struct Mirror<'run> {
 }
 
 impl Mirror<'_> {
-    /// Copies all keys, unless a revision to start behind is given, and then every change.
+    /// Copies all keys if `start_revision` is 0, and then forwards every later change.
     async fn run(&mut self, start_revision: i64) -> Result<(), Failure> {
-        if self.renaming.overlaps() && is_same_cluster(&mut self.destination, &mut self.source).await? {
+        if self.mapping.overlaps() && is_same_cluster(&mut self.destination, &mut self.source).await? {
             self.is_one_cluster = true;
-            self.ensure_outside(&self.renaming.destination)?;
+            self.ensure_outside(&self.mapping.destination)?;
         }
         let revision = if start_revision == 0 { self.copy_all().await? } else { start_revision };
-        let (key, range_end) = range_of(&self.renaming.prefix);
+        let (key, range_end) = range_of(&self.mapping.prefix);
         let create = pb::WatchCreateRequest { key, range_end, start_revision: revision + 1, ..Default::default() };
         let mut watch = Watch::new(self.source.clone(), create).keeping_up();
         loop {
@@ -137,7 +140,7 @@ impl Mirror<'_> {
 
     /// Refuses to write into the source range, where the copy would be copied again endlessly, or overwrite another key.
     fn ensure_outside(&self, copy: &[u8]) -> Result<(), Failure> {
-        if !self.is_one_cluster || !self.renaming.is_in_source(copy) {
+        if !self.is_one_cluster || !self.mapping.is_in_source(copy) {
             return Ok(());
         }
         let message = format!(
@@ -147,17 +150,17 @@ impl Mirror<'_> {
         Err(Failure::new(failure::FEATURE, message))
     }
 
-    /// Copies every key as it is at one revision; answers that revision.
+    /// Copies all keys at one revision, and returns that revision.
     async fn copy_all(&mut self) -> Result<i64, Failure> {
-        let probe = match self.renaming.prefix.as_slice() {
+        let probe = match self.mapping.prefix.as_slice() {
             b"" => PROBE_KEY,
             prefix => prefix,
         };
         let request = pb::RangeRequest { key: Bytes::copy_from_slice(probe), ..Default::default() };
         let revision = self.source.call(request, None).await?.header.unwrap_or_default().revision;
-        let mut pages = Pages::new(&self.renaming.prefix, revision);
+        let mut pages = Pages::new(&self.mapping.prefix, revision);
         while let Some(kv) = pages.next(&mut self.source).await? {
-            let (key, value) = (self.renaming.rename(&kv.key), kv.value);
+            let (key, value) = (self.mapping.rename(&kv.key), kv.value);
             self.ensure_outside(&key)?;
             self.write(pb::PutRequest { key, value, ..Default::default() }).await?;
             self.copied.fetch_add(1, Ordering::Relaxed);
@@ -165,20 +168,20 @@ impl Mirror<'_> {
         Ok(revision)
     }
 
-    /// Writes to the destination, for as long as it takes to be there: twice written is the same.
+    /// Writes to the destination, and retries without a deadline. The writes are idempotent.
     async fn write<R: Call + Clone>(&mut self, request: R) -> Result<(), CallError> {
         self.destination.insist(request, None).await.map(drop)
     }
 
     /// Makes changes in one transaction, or in as few as the destination takes.
     async fn apply(&mut self, events: &[Event]) -> Result<(), Failure> {
-        let mut waiting = vec![events];
-        while let Some(events) = waiting.pop() {
+        let mut pending = vec![events];
+        while let Some(events) = pending.pop() {
             let success = events.iter().map(|event| self.operation(event)).collect::<Result<_, _>>()?;
             match self.write(pb::TxnRequest { success, ..Default::default() }).await {
                 Err(error) if events.len() > 1 && is_too_much(&error) => {
                     let (first, rest) = events.split_at(events.len() / 2);
-                    waiting.extend([rest, first]);
+                    pending.extend([rest, first]);
                 }
                 written => {
                     written?;
@@ -191,7 +194,7 @@ impl Mirror<'_> {
 
     fn operation(&self, event: &Event) -> Result<pb::RequestOp, Failure> {
         let kv = event.kv.clone().unwrap_or_default();
-        let key = self.renaming.rename(&kv.key);
+        let key = self.mapping.rename(&kv.key);
         self.ensure_outside(&key)?;
         Ok(put_or_delete(key, (event.r#type() == EventType::Put).then_some(kv.value)))
     }
@@ -206,7 +209,7 @@ pub(super) fn put_or_delete(key: Bytes, value: Option<Bytes>) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-/// Cuts events into those that go into one transaction: of one revision, and at most `operations_max` (0: any number).
+/// Splits events into transactions. Each has events of one revision, and at most `operations_max` unless that is 0.
 fn batches(events: &[Event], operations_max: usize) -> Vec<&[Event]> {
     let operations_max = if operations_max == 0 { usize::MAX } else { operations_max };
     let revision = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
@@ -222,8 +225,8 @@ mod tests {
     #[test]
     fn keys_change_their_prefix() {
         let renamed = |prefix: &str, destination: &str, key: &str| {
-            let renaming = Renaming { prefix: prefix.into(), destination: destination.into() };
-            String::from_utf8(renaming.rename(key.as_bytes()).to_vec()).expect("UTF-8")
+            let mapping = PrefixMapping { prefix: prefix.into(), destination: destination.into() };
+            String::from_utf8(mapping.rename(key.as_bytes()).to_vec()).expect("UTF-8")
         };
         assert_eq!(renamed("", "", "a/b"), "a/b");
         assert_eq!(renamed("", "x/", "a/b"), "x/a/b");

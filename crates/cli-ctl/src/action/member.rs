@@ -13,67 +13,67 @@ use quorate_cli_common::print::Printable;
 use quorate_go_compat::parse_uint;
 
 /// `member add`
-pub(crate) async fn add(mut run: Invocation) -> Result<(), Failure> {
-    let name = match run.words() {
+pub(crate) async fn add(mut invocation: Invocation) -> Result<(), Failure> {
+    let name = match invocation.words() {
         [] => return Err(Failure::arguments("member name not provided")),
         [name] => name.clone(),
-        words => return Err(Failure::arguments(too_many(words))),
+        words => return Err(Failure::arguments(too_many_arguments(words))),
     };
-    let peer_urls = peer_urls(&run)?;
+    let peer_urls = peer_urls(&invocation)?;
     // Only `quorate ctl` knows the flag.
-    let auto_promote = run.values.is_given("auto-promote") && run.values.is_set("auto-promote");
-    let is_learner = run.values.is_set("learner") || auto_promote;
-    let (mut client, printer) = run.client().await?;
+    let auto_promote = invocation.values.is_given("auto-promote") && invocation.values.is_set("auto-promote");
+    let is_learner = invocation.values.is_set("learner") || auto_promote;
+    let (mut client, printer) = invocation.client().await?;
     check_urls(&peer_urls)?;
     let request = pb::MemberAddRequest { peer_ur_ls: peer_urls, is_learner, auto_promote, replaces: 0 };
     let reply = client.ask(request).await?;
     printer.print(Printable::MemberAdd { name: &name, reply: &reply })
 }
 
-/// What to say to too many words, among which there may be URLs whose flag was forgotten.
-fn too_many(words: &[String]) -> String {
+/// Returns the error for extra arguments, with a hint for each URL that may lack its flag.
+fn too_many_arguments(words: &[String]) -> String {
     let urls = words.iter().filter(|word| word.to_lowercase().starts_with("http"));
     let hints = urls.map(|url| format!(", did you mean --peer-urls={url}"));
     std::iter::once("too many arguments".to_owned()).chain(hints).collect()
 }
 
 /// `member list`
-pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
-    let consistency = run.values.text("consistency").to_owned();
+pub(crate) async fn list(mut invocation: Invocation) -> Result<(), Failure> {
+    let consistency = invocation.values.text("consistency").to_owned();
     let linearizable = match consistency.as_str() {
         "l" => true,
         "s" => false,
         // etcdctl names the default here, whatever was given.
         _ => return Err(Failure::new(failure::FEATURE, "unknown consistency flag \"l\"")),
     };
-    let (mut client, printer) = run.client().await?;
+    let (mut client, printer) = invocation.client().await?;
     let reply = client.ask(pb::MemberListRequest { linearizable }).await?;
     printer.print(Printable::MemberList(&reply))
 }
 
 /// `member promote`
-pub(crate) async fn promote(mut run: Invocation) -> Result<(), Failure> {
-    let member = member_word(&run)?;
-    let (mut client, printer) = run.client().await?;
+pub(crate) async fn promote(mut invocation: Invocation) -> Result<(), Failure> {
+    let member = member_argument(&invocation)?;
+    let (mut client, printer) = invocation.client().await?;
     let member = member.id(&mut client).await?;
     let pb::MemberPromoteResponse { header, members } = client.ask(pb::MemberPromoteRequest { id: member }).await?;
     printer.print(Printable::MemberChanged(member, "promoted in", &pb::MemberListResponse { header, members }))
 }
 
 /// `member remove`
-pub(crate) async fn remove(mut run: Invocation) -> Result<(), Failure> {
-    let member = member_word(&run)?;
-    let (mut client, printer) = run.client().await?;
+pub(crate) async fn remove(mut invocation: Invocation) -> Result<(), Failure> {
+    let member = member_argument(&invocation)?;
+    let (mut client, printer) = invocation.client().await?;
     let member = member.id(&mut client).await?;
     let pb::MemberRemoveResponse { header, members } = client.ask(pb::MemberRemoveRequest { id: member }).await?;
     printer.print(Printable::MemberChanged(member, "removed from", &pb::MemberListResponse { header, members }))
 }
 
 /// `member update`
-pub(crate) async fn update(mut run: Invocation) -> Result<(), Failure> {
-    let member = member_word(&run)?;
-    let peer_ur_ls = peer_urls(&run)?;
-    let (mut client, printer) = run.client().await?;
+pub(crate) async fn update(mut invocation: Invocation) -> Result<(), Failure> {
+    let member = member_argument(&invocation)?;
+    let peer_ur_ls = peer_urls(&invocation)?;
+    let (mut client, printer) = invocation.client().await?;
     check_urls(&peer_ur_ls)?;
     let member = member.id(&mut client).await?;
     let pb::MemberUpdateResponse { header, members } =
@@ -81,26 +81,26 @@ pub(crate) async fn update(mut run: Invocation) -> Result<(), Failure> {
     printer.print(Printable::MemberChanged(member, "updated in", &pb::MemberListResponse { header, members }))
 }
 
-fn member_word(run: &Invocation) -> Result<MemberWord, Failure> {
-    match run.words() {
-        [word] => MemberWord::read(run, word)
+fn member_argument(invocation: &Invocation) -> Result<MemberArgument, Failure> {
+    match invocation.words() {
+        [word] => MemberArgument::read(invocation, word)
             .map_err(|reason| Failure::arguments(format!("bad member ID arg ({reason}), expecting ID in Hex"))),
-        _ if run.program == OWN_PROGRAM => Err(Failure::arguments("the name or ID of one member is needed")),
+        _ if invocation.program == OWN_PROGRAM => Err(Failure::arguments("the name or ID of one member is needed")),
         _ => Err(Failure::arguments("member ID is not provided")),
     }
 }
 
 /// A member as the command line names it.
-pub(super) enum MemberWord {
+pub(super) enum MemberArgument {
     Id(u64),
     /// The member list decides whether the word is a name or an ID.
     NameOrId(String),
 }
 
-impl MemberWord {
+impl MemberArgument {
     /// Reads a word. Under the name etcdctl it must be a hexadecimal ID, and the error is that of Go's parser.
-    pub(super) fn read(run: &Invocation, word: &str) -> Result<Self, String> {
-        if run.program != OWN_PROGRAM {
+    pub(super) fn read(invocation: &Invocation, word: &str) -> Result<Self, String> {
+        if invocation.program != OWN_PROGRAM {
             return parse_uint(word, 16).map(Self::Id);
         }
         Ok(member_name::evident_id(word).map_or_else(|| Self::NameOrId(word.to_owned()), Self::Id))
@@ -126,8 +126,8 @@ pub(super) fn resolve(word: &str, members: &[pb::Member]) -> Result<u64, NameErr
 }
 
 /// The value of `--peer-urls`, which must be given.
-pub(super) fn peer_urls(run: &Invocation) -> Result<Vec<String>, Failure> {
-    let urls = run.values.texts("peer-urls");
+pub(super) fn peer_urls(invocation: &Invocation) -> Result<Vec<String>, Failure> {
+    let urls = invocation.values.texts("peer-urls");
     if urls.is_empty() { Err(Failure::arguments("member peer urls not provided")) } else { Ok(urls) }
 }
 

@@ -52,18 +52,18 @@ impl Pages {
     /// Returns the next key, or `None` after the last one.
     ///
     /// # Errors
-    /// The server's refusal, or no answer.
+    /// The server refuses the request, or does not answer.
     pub(crate) async fn next(&mut self, client: &mut Client) -> Result<Option<KeyValue>, CallError> {
-        self.next_of(async |range| client.call(range, None).await).await
+        self.next_with(async |range| client.call(range, None).await).await
     }
 
     /// Works like [`Self::next`], but gets the pages from a function instead of a client.
-    pub(crate) async fn next_of(
+    pub(crate) async fn next_with(
         &mut self,
-        ask: impl AsyncFnOnce(pb::RangeRequest) -> Result<pb::RangeResponse, CallError>,
+        fetch: impl AsyncFnOnce(pb::RangeRequest) -> Result<pb::RangeResponse, CallError>,
     ) -> Result<Option<KeyValue>, CallError> {
         if self.page.is_empty() && !self.is_at_end {
-            let reply = ask(self.range.clone()).await?;
+            let reply = fetch(self.range.clone()).await?;
             if self.range.revision == 0 {
                 self.range.revision = reply.header.unwrap_or_default().revision;
             }

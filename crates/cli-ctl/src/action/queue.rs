@@ -17,9 +17,9 @@ use quorate_go_compat::word;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-/// The pause after the cluster has refused to show a key to its holder.
+/// The retry delay after the cluster has refused to let a lock holder watch its key.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
-/// How long a holder asks why its key is gone.
+/// The timeout of the lease lookup that finds out why a holder's key is gone.
 const REASON_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Access for Client {
@@ -48,13 +48,13 @@ impl Changes for Watch {
     }
 }
 
-/// Joins the queue `name`, unless the session is already in it, and waits for its turn. Returns the place with its key
-/// and value, or `None` if the session has ended.
+/// Joins the queue `name`, unless the session is already in it, and waits until it holds the lock. Returns the queue
+/// entry and a read of its key, or `None` if the session has expired.
 ///
 /// # Errors
-/// The server's refusal, or no answer. Or another client still has the turn at the deadline. A turn that is free is
-/// taken even after the deadline.
-pub(crate) async fn await_turn(
+/// A call fails, or another client still holds the lock at the deadline. A free lock is acquired even after the
+/// deadline.
+pub(crate) async fn acquire(
     name: &str,
     session: &mut Session,
     value: &str,
@@ -74,17 +74,18 @@ pub(crate) async fn await_turn(
         Ok::<_, Failure>(own.map(|own| (place, own)))
     };
 
-    // The wait follows the renewals to another member. A place that hung at the old one would keep all later clients waiting.
-    let turn = tokio::select! {
-        turn = session.following(&wait_at) => turn?,
+    // The wait moves to the member that renews the lease. A wait that hung at the old member would block all later
+    // clients.
+    let acquired = tokio::select! {
+        acquired = session.following(&wait_at) => acquired?,
         () = session.lost() => None,
     };
 
-    // This process may have stood still since the server answered.
-    Ok(turn.filter(|_| session.is_certain()))
+    // This process may have been paused since the server answered.
+    Ok(acquired.filter(|_| session.is_certain()))
 }
 
-/// Waits until the key of a place is gone. Returns whether the session's lease is known to have expired, too.
+/// Waits until the key of a queue entry is deleted. Returns whether the session's lease is known to have expired, too.
 ///
 /// # Errors
 /// The cluster has refused to show the key for a whole TTL, so it may be gone unnoticed.
@@ -96,11 +97,11 @@ pub(crate) fn await_deletion(session: &Session, place: Place) -> impl Future<Out
             // A permission that a script revokes and grants again must not make the client lose its lock.
             let mut refused_since = None;
             loop {
-                let asked = Instant::now();
+                let started = Instant::now();
                 let Err(failure) = place.await_end(&mut client).await else { break };
                 let message = format!("cannot watch {}: {}", word::from_bytes(&place.key), failure.message);
-                match refused_since.filter(|_| asked.elapsed() < ttl) {
-                    Some(since) if asked >= since + ttl => return Err(Failure::failed(message)),
+                match refused_since.filter(|_| started.elapsed() < ttl) {
+                    Some(since) if started >= since + ttl => return Err(Failure::failed(message)),
                     Some(_) => {}
                     None => {
                         refused_since = Some(Instant::now());
@@ -120,7 +121,7 @@ pub(crate) fn await_deletion(session: &Session, place: Place) -> impl Future<Out
 /// Creates a key on a lease. An existing key stays unchanged, even if another client owns it.
 ///
 /// # Errors
-/// The server's refusal, or no answer.
+/// The server refuses the request, or does not answer.
 pub(crate) async fn take(client: &mut Client, key: Bytes, value: &str, lease: i64) -> Result<Place, CallError> {
     let reply = client.insist(Place::take(&key, word::bytes(value).into(), lease), None).await?;
     Ok(Place::taken(key, &reply).0)
@@ -129,7 +130,7 @@ pub(crate) async fn take(client: &mut Client, key: Bytes, value: &str, lease: i6
 /// Leaves the queue.
 ///
 /// # Errors
-/// The server's refusal, or no answer.
+/// The server refuses the request, or does not answer.
 pub(crate) async fn leave(client: &mut Client, place: &Place) -> Result<(), CallError> {
     client.insist(place.leave(), client.command_deadline()).await.map(drop)
 }

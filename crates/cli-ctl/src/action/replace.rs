@@ -19,25 +19,26 @@ use quorate_cli_common::failure::{CallError, Failure};
 use quorate_cli_common::member_name::NameError;
 use quorate_cli_common::print::{Printable, Printer};
 
-/// How long the old member may stay on the list once the new one has its vote.
-const SECOND_HALF_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a change is asked for again that is refused with this: a member judges by connections of five seconds.
+/// How long the old member may remain in the member list after the new one is promoted.
+const OLD_MEMBER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a membership change is retried after "unhealthy cluster". A member counts only peers that have been
+/// connected for five seconds.
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(15);
 const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
-/// How often the members are asked whether the new one has its vote.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
-/// How long nobody may answer: an election takes seconds, and a member that was removed can leave a call without an
-/// answer.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// The interval between polls of the member list, and between retries.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long polls may fail before the command gives up. An election takes seconds, and a removed member can leave a
+/// call unanswered.
+const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// `member replace`
-pub(crate) async fn replace(mut run: Invocation) -> Result<(), Failure> {
-    let [old, name] = run.words() else {
+pub(crate) async fn replace(mut invocation: Invocation) -> Result<(), Failure> {
+    let [old, name] = invocation.words() else {
         return Err(Failure::arguments("the name or ID of the old member and the name of the new one are needed"));
     };
     let (old, name) = (old.clone(), name.clone());
-    let peer_urls = peer_urls(&run)?;
-    let (resumes, timeout) = (run.values.is_set("resume"), run.values.duration("wait"));
+    let peer_urls = peer_urls(&invocation)?;
+    let (resumes, timeout) = (invocation.values.is_set("resume"), invocation.values.duration("wait"));
     if resumes && old == name {
         return Err(Failure::arguments(format!(
             "with --resume, {old:?} could be the old member or the new one. Give the ID of the old member, also if it was \
@@ -45,10 +46,10 @@ pub(crate) async fn replace(mut run: Invocation) -> Result<(), Failure> {
         )));
     }
 
-    let (mut client, printer) = run.client().await?;
+    let (mut client, printer) = invocation.client().await?;
     check_urls(&peer_urls)?;
     let list = client.ask(pb::MemberListRequest { linearizable: true }).await?;
-    let has_successor = list.members.iter().any(|member| has_one_of(member, &peer_urls));
+    let has_successor = list.members.iter().any(|member| has_any_peer_url(member, &peer_urls));
     let id = match resolve(&old, &list.members) {
         // The earlier run has removed the old member. No member has the ID 0.
         Err(NameError::Unknown { .. }) if resumes && has_successor => 0,
@@ -59,7 +60,7 @@ pub(crate) async fn replace(mut run: Invocation) -> Result<(), Failure> {
     Replacement { client, printer, id, name, peer_urls, resumes, timeout, cluster_id }.run(list).await
 }
 
-fn has_one_of(member: &pb::Member, peer_urls: &[String]) -> bool {
+fn has_any_peer_url(member: &pb::Member, peer_urls: &[String]) -> bool {
     member.peer_ur_ls.iter().any(|url| peer_urls.iter().any(|own| own.trim() == url))
 }
 
@@ -79,12 +80,14 @@ struct Replacement {
 impl Replacement {
     async fn run(mut self, list: pb::MemberListResponse) -> Result<(), Failure> {
         let old = list.members.iter().find(|member| member.id == self.id);
-        let holder = list.members.iter().find(|member| member.id != self.id && has_one_of(member, &self.peer_urls));
+        let holder =
+            list.members.iter().find(|member| member.id != self.id && has_any_peer_url(member, &self.peer_urls));
         if let Some(refusal) = holder.and_then(|holder| self.refusal(holder, old.is_some())) {
             return Err(Failure::failed(format!("{refusal}. Nothing was changed")));
         }
         if let Some(new) = holder.filter(|new| new.name.is_empty()) {
-            // It has yet to be started, and what it must be started with may be lost with the earlier run.
+            // The new member has not started yet. Its flags are printed again, since the output of the earlier run may
+            // be lost.
             let (header, member, members) = (list.header, Some(new.clone()), list.members.clone());
             let reply = pb::MemberAddResponse { header, member, members };
             self.printer.print(Printable::MemberAdd { name: &self.name, reply: &reply })?;
@@ -100,11 +103,11 @@ impl Replacement {
                 );
                 Err(Failure::failed(message))
             }
-            // An earlier run removed it, or the leader did.
-            (None, Some(new)) => self.wait_for_vote(new.id).await,
+            // An earlier run or the leader has removed the old member.
+            (None, Some(new)) => self.wait_for_promotion(new.id).await,
             (Some(_), Some(new)) => {
-                self.wait_for_vote(new.id).await?;
-                self.see_off(false).await
+                self.wait_for_promotion(new.id).await?;
+                self.finish_removal(false).await
             }
             (Some(old), None) if old.is_replica => Err(Failure::failed(format!(
                 "{:x} is a replica, and the new member would get a vote. Remove it with `member remove`, and start the new one with \
@@ -112,22 +115,22 @@ impl Replacement {
                 self.id
             ))),
             // A learner has no vote to hand on, and an address belongs to one member.
-            (Some(old), None) if old.is_learner || has_one_of(old, &self.peer_urls) => {
+            (Some(old), None) if old.is_learner || has_any_peer_url(old, &self.peer_urls) => {
                 self.client.reach_also(list.members.iter().flat_map(|member| &member.client_ur_ls));
                 self.remove().await?;
                 // The removed member may be the current endpoint and still answer briefly, but the next change must go
                 // to another.
-                while self.list_until_answered().await?.header.unwrap_or_default().member_id == self.id {
+                while self.poll_members_with_retry().await?.header.unwrap_or_default().member_id == self.id {
                     self.client.leave_endpoint();
-                    sleep(LOOK_INTERVAL).await;
+                    sleep(POLL_INTERVAL).await;
                 }
                 let new = self.add(0).await?;
-                self.wait_for_vote(new).await
+                self.wait_for_promotion(new).await
             }
             (Some(_), None) => {
                 let new = self.add(self.id).await?;
-                self.wait_for_vote(new).await?;
-                self.see_off(true).await
+                self.wait_for_promotion(new).await?;
+                self.finish_removal(true).await
             }
         }
     }
@@ -158,11 +161,12 @@ impl Replacement {
         })
     }
 
-    /// The members, by whichever of them answers: the one that goes may be the only one that was asked so far.
-    async fn look(&mut self) -> Result<pb::MemberListResponse, CallError> {
+    /// Fetches the member list, and adds all members as fallback endpoints. The old member may be the only endpoint so
+    /// far.
+    async fn poll_members(&mut self) -> Result<pb::MemberListResponse, CallError> {
         let list = self.client.ask(pb::MemberListRequest { linearizable: true }).await?;
         if list.header.unwrap_or_default().cluster_id != self.cluster_id {
-            // What members advertise, such as localhost, can lead to somebody else from here.
+            // From this machine, an advertised URL such as localhost can lead to another cluster.
             let message = "another cluster answers where a member should".to_owned();
             return Err(CallError { code: Code::Unavailable, message });
         }
@@ -170,11 +174,11 @@ impl Replacement {
         Ok(list)
     }
 
-    /// Looks until somebody answers.
-    async fn list_until_answered(&mut self) -> Result<pb::MemberListResponse, Failure> {
-        let until = Instant::now() + SILENCE_MAX;
+    /// Polls the member list until a member answers.
+    async fn poll_members_with_retry(&mut self) -> Result<pb::MemberListResponse, Failure> {
+        let until = Instant::now() + UNAVAILABLE_TIMEOUT;
         loop {
-            let error = match self.look().await {
+            let error = match self.poll_members().await {
                 Ok(list) => return Ok(list),
                 Err(error) => error,
             };
@@ -190,7 +194,7 @@ impl Replacement {
                 return Err(Failure::failed(message));
             }
             self.client.leave_endpoint();
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -198,17 +202,17 @@ impl Replacement {
     async fn add(&mut self, replaces: u64) -> Result<u64, Failure> {
         let peer_ur_ls = self.peer_urls.clone();
         let request = pb::MemberAddRequest { peer_ur_ls, is_learner: true, auto_promote: true, replaces };
-        let reply = change(&mut self.client, request).await?;
+        let reply = change_membership(&mut self.client, request).await?;
         self.printer.print(Printable::MemberAdd { name: &self.name, reply: &reply })?;
         Ok(reply.member.unwrap_or_default().id)
     }
 
     async fn remove(&mut self) -> Result<(), Failure> {
-        let list = match change(&mut self.client, pb::MemberRemoveRequest { id: self.id }).await {
+        let list = match change_membership(&mut self.client, pb::MemberRemoveRequest { id: self.id }).await {
             Ok(reply) => pb::MemberListResponse { header: reply.header, members: reply.members },
             // A member that is asked to remove itself can be cut off before it learns the outcome. The other members know it.
             Err(error) if matches!(error.code, Code::DeadlineExceeded | Code::Unavailable) => {
-                let list = self.list_until_answered().await?;
+                let list = self.poll_members_with_retry().await?;
                 if list.members.iter().any(|member| member.id == self.id) {
                     return Err(error.into());
                 }
@@ -219,18 +223,19 @@ impl Replacement {
         self.printer.print(Printable::MemberChanged(self.id, "removed from", &list))
     }
 
-    /// The new member has its vote. The old one goes by the same change, of which the second half may still be under
-    /// way. If it does not and the new one was added here, nobody else went for it (somebody promoted it, or the server
-    /// knows no replacements): then the old one is removed here.
-    async fn see_off(&mut self, was_added_here: bool) -> Result<(), Failure> {
-        let until = Instant::now() + SECOND_HALF_TIMEOUT;
+    /// Waits until the old member is gone, after the new one is promoted. The same configuration change removes the old
+    /// member, but its second phase may still be under way. If the old member stays and this run added the new one,
+    /// then no other member was removed in its place (a user promoted it, or the server does not support replacements).
+    /// In that case this function removes the old member.
+    async fn finish_removal(&mut self, was_added_here: bool) -> Result<(), Failure> {
+        let until = Instant::now() + OLD_MEMBER_REMOVAL_TIMEOUT;
         loop {
-            let list = self.list_until_answered().await?;
+            let list = self.poll_members_with_retry().await?;
             if list.members.iter().all(|member| member.id != self.id) {
                 return self.printer.print(Printable::MemberChanged(self.id, "removed from", &list));
             }
             if Instant::now() < until {
-                sleep(LOOK_INTERVAL).await;
+                sleep(POLL_INTERVAL).await;
                 continue;
             }
             if was_added_here {
@@ -246,12 +251,12 @@ impl Replacement {
     }
 
     /// Waits until the new member runs, holds the data and was promoted.
-    async fn wait_for_vote(&mut self, new: u64) -> Result<(), Failure> {
+    async fn wait_for_promotion(&mut self, new: u64) -> Result<(), Failure> {
         let name = &self.name;
         eprintln!("waiting until {name} ({new:x}) runs, holds the data and has its vote");
         let deadline = Instant::now() + self.timeout;
         loop {
-            let list = self.list_until_answered().await?;
+            let list = self.poll_members_with_retry().await?;
             match list.members.iter().find(|member| member.id == new) {
                 None => return Err(Failure::failed(format!("member {new:x} was removed meanwhile"))),
                 Some(member) if !member.is_learner && !member.name.is_empty() => return Ok(()),
@@ -265,18 +270,21 @@ impl Replacement {
                     );
                     return Err(Failure::failed(message));
                 }
-                Some(_) => sleep(LOOK_INTERVAL).await,
+                Some(_) => sleep(POLL_INTERVAL).await,
             }
         }
     }
 }
 
 /// Retries a membership change until the members have been connected long enough for the cluster to accept it.
-pub(super) async fn change<Request: Call>(client: &mut Client, request: Request) -> Result<Request::Reply, CallError> {
+pub(super) async fn change_membership<Request: Call>(
+    client: &mut Client,
+    request: Request,
+) -> Result<Request::Reply, CallError> {
     let until = Instant::now() + HEALTHY_TIMEOUT;
     loop {
         match client.ask(request.clone()).await {
-            Err(error) if error.message == UNHEALTHY && Instant::now() < until => sleep(LOOK_INTERVAL).await,
+            Err(error) if error.message == UNHEALTHY && Instant::now() < until => sleep(POLL_INTERVAL).await,
             answered => return answered,
         }
     }

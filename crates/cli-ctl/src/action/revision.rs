@@ -15,15 +15,15 @@ use quorate_cli_common::print::write_out;
 use quorate_go_compat::Timestamp;
 
 /// `revision`
-pub(crate) async fn revision(mut run: Invocation) -> Result<(), Failure> {
-    let [] = run.exactly("revision takes no arguments")?;
-    let wanted = match run.values.text("at") {
+pub(crate) async fn revision(mut invocation: Invocation) -> Result<(), Failure> {
+    let [] = invocation.exact_arguments("revision takes no arguments")?;
+    let wanted = match invocation.values.text("at") {
         "" => None,
         text => Some(unix_s(text).map_err(|error| Failure::arguments(error.to_string()))?),
     };
-    let (mut client, _) = run.client().await?;
+    let (mut client, _) = invocation.client().await?;
     let revision = match wanted {
-        Some(unix_s) => at(&mut client, unix_s).await?,
+        Some(unix_s) => revision_at(&mut client, unix_s).await?,
         None => newest(&mut client).await?,
     };
     write_out(format!("{revision}\n").as_bytes())
@@ -44,11 +44,11 @@ pub(crate) fn point(text: &str) -> Result<Point, Failure> {
 pub(crate) async fn revision_of(point: Point, client: &mut Client) -> Result<i64, Failure> {
     match point {
         Point::Revision(revision) => Ok(revision),
-        Point::Time { unix_s } => at(client, unix_s).await,
+        Point::Time { unix_s } => revision_at(client, unix_s).await,
     }
 }
 
-/// The newest revision, asked of a quorum.
+/// Returns the newest revision, with a linearizable read.
 pub(super) async fn newest(client: &mut Client) -> Result<i64, Failure> {
     let any = pb::RangeRequest { key: b"\0".as_slice().into(), count_only: true, ..Default::default() };
     Ok(client.ask(any).await?.header.unwrap_or_default().revision)
@@ -60,7 +60,7 @@ pub(super) async fn time_of(client: &mut Client, revision: i64) -> Option<i64> {
     Some(answer.unix_s).filter(|&unix_s| unix_s != 0)
 }
 
-async fn at(client: &mut Client, unix_s: i64) -> Result<i64, Failure> {
+async fn revision_at(client: &mut Client, unix_s: i64) -> Result<i64, Failure> {
     let message = match client.ask(RevisionQuestion { unix_s, ..Default::default() }).await? {
         RevisionAnswer { revision: revision @ 1.., .. } => return Ok(revision),
         RevisionAnswer { earlier_unix_s: earlier @ 1.., later_unix_s: later, .. } => format!(

@@ -13,36 +13,39 @@ use quorate_go_compat::word;
 use quorate_store::kv::range::prefix_end;
 
 /// `role add`
-pub(crate) async fn add(mut run: Invocation) -> Result<(), Failure> {
-    let [role] = run.exactly("role add command requires role name as its argument")?;
-    let (reply, printer) = run.ask_about(&[&role], pb::AuthRoleAddRequest { name: role.clone() }).await?;
+pub(crate) async fn add(mut invocation: Invocation) -> Result<(), Failure> {
+    let [role] = invocation.exact_arguments("role add command requires role name as its argument")?;
+    let (reply, printer) =
+        invocation.send_auth_request(&[&role], pb::AuthRoleAddRequest { name: role.clone() }).await?;
     printer.print(Printable::Done(reply.header, &format!("Role {role} created")))
 }
 
 /// `role delete`
-pub(crate) async fn delete(mut run: Invocation) -> Result<(), Failure> {
-    let [role] = run.exactly("role delete command requires role name as its argument")?;
-    let (reply, printer) = run.ask_about(&[&role], pb::AuthRoleDeleteRequest { role: role.clone() }).await?;
+pub(crate) async fn delete(mut invocation: Invocation) -> Result<(), Failure> {
+    let [role] = invocation.exact_arguments("role delete command requires role name as its argument")?;
+    let (reply, printer) =
+        invocation.send_auth_request(&[&role], pb::AuthRoleDeleteRequest { role: role.clone() }).await?;
     printer.print(Printable::Done(reply.header, &format!("Role {role} deleted")))
 }
 
 /// `role get`
-pub(crate) async fn get(mut run: Invocation) -> Result<(), Failure> {
-    let [role] = run.exactly("role get command requires role name as its argument")?;
-    let (reply, printer) = run.ask_about(&[&role], pb::AuthRoleGetRequest { role: role.clone() }).await?;
+pub(crate) async fn get(mut invocation: Invocation) -> Result<(), Failure> {
+    let [role] = invocation.exact_arguments("role get command requires role name as its argument")?;
+    let (reply, printer) =
+        invocation.send_auth_request(&[&role], pb::AuthRoleGetRequest { role: role.clone() }).await?;
     printer.print(Printable::RoleGet { role: &role, reply: &reply })
 }
 
 /// `role list`
-pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
-    let [] = run.exactly("role list command requires no arguments")?;
-    let (reply, printer) = run.ask_about(&[], pb::AuthRoleListRequest {}).await?;
+pub(crate) async fn list(mut invocation: Invocation) -> Result<(), Failure> {
+    let [] = invocation.exact_arguments("role list command requires no arguments")?;
+    let (reply, printer) = invocation.send_auth_request(&[], pb::AuthRoleListRequest {}).await?;
     printer.print(Printable::RoleList(&reply))
 }
 
 /// `role grant-permission`
-pub(crate) async fn grant(mut run: Invocation) -> Result<(), Failure> {
-    let [role, kind, key, range_end @ ..] = run.words() else {
+pub(crate) async fn grant(mut invocation: Invocation) -> Result<(), Failure> {
+    let [role, kind, key, range_end @ ..] = invocation.words() else {
         let message = "role grant command requires role name, permission type, and key [endkey] as its argument";
         return Err(Failure::arguments(message));
     };
@@ -52,21 +55,21 @@ pub(crate) async fn grant(mut run: Invocation) -> Result<(), Failure> {
         "READWRITE" => Type::Readwrite,
         _ => return Err(Failure::arguments(format!("invalid permission type: {kind}"))),
     };
-    let (key, range_end) = range(&run.values, key, range_end.first())?;
+    let (key, range_end) = range(&invocation.values, key, range_end.first())?;
     let permission = Permission { perm_type: allowed.into(), key: key.into(), range_end: range_end.into() };
     let role = role.clone();
     let request = pb::AuthRoleGrantPermissionRequest { name: role.clone(), perm: Some(permission) };
-    let (reply, printer) = run.ask_about(&[&role], request).await?;
+    let (reply, printer) = invocation.send_auth_request(&[&role], request).await?;
     printer.print(Printable::Done(reply.header, &format!("Role {role} updated")))
 }
 
 /// `role revoke-permission`
-pub(crate) async fn revoke(mut run: Invocation) -> Result<(), Failure> {
-    let [role, key, range_end @ ..] = run.words() else {
+pub(crate) async fn revoke(mut invocation: Invocation) -> Result<(), Failure> {
+    let [role, key, range_end @ ..] = invocation.words() else {
         let message = "role revoke-permission command requires role name and key [endkey] as its argument";
         return Err(Failure::arguments(message));
     };
-    let (first, range_end) = range(&run.values, key, range_end.first())?;
+    let (first, range_end) = range(&invocation.values, key, range_end.first())?;
     let what = match &range_end[..] {
         b"" => format!("key {key}"),
         end => format!("range {}", word::from_bytes(&simple::range(&word::bytes(key), end))),
@@ -74,14 +77,14 @@ pub(crate) async fn revoke(mut run: Invocation) -> Result<(), Failure> {
     let role = role.clone();
     let request =
         pb::AuthRoleRevokePermissionRequest { role: role.clone(), key: first.into(), range_end: range_end.into() };
-    let (reply, printer) = run.ask_about(&[&role], request).await?;
+    let (reply, printer) = invocation.send_auth_request(&[&role], request).await?;
     printer.print(Printable::Done(reply.header, &format!("Permission of {what} is revoked from role {role}")))
 }
 
 /// Reads the range of a permission. No key at all stands for the lowest key.
 fn range(values: &Values, key: &str, range_end: Option<&String>) -> Result<(Vec<u8>, Vec<u8>), Failure> {
     let (prefix, from_key) = (values.is_set("prefix"), values.is_set("from-key"));
-    // Behind no key, etcd's tool looks at no other end than those of the flags.
+    // Like etcdctl, this ignores a range end after an empty key. Only the flags can set one then.
     let range_end = range_end.filter(|_| !key.is_empty());
     if range_end.is_some() && (prefix || from_key) {
         let flag = if prefix { "--prefix" } else { "--from-key" };

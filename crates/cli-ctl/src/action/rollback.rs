@@ -25,20 +25,21 @@ use quorate_cli_common::print::write_out;
 use quorate_cli_common::restored::Restored;
 use quorate_go_compat::{counted, quote, word};
 
-/// Bytes of keys and values in one transaction, unless one key has more: servers take a little more by default.
+/// The most bytes of keys and values in one transaction, unless a single change is larger. The servers' default limit
+/// is a little higher.
 const TRANSACTION_BYTES: usize = 1 << 20;
 
 /// `rollback`
-pub(crate) async fn rollback(mut run: Invocation) -> Result<(), Failure> {
-    let [prefix] = run.words() else { return Err(Failure::arguments("rollback takes one prefix of keys")) };
+pub(crate) async fn rollback(mut invocation: Invocation) -> Result<(), Failure> {
+    let [prefix] = invocation.words() else { return Err(Failure::arguments("rollback takes one prefix of keys")) };
     let prefix = word::bytes(prefix);
-    let (point, is_trial) = (point(run.values.text("to"))?, run.values.is_set("dry-run"));
-    let (mut client, _) = run.client().await?;
-    let (revision, mut former) = match run.values.text("backup") {
-        "" => kept(&mut client, &prefix, point).await?,
-        _ => restored(&run, &mut client, &prefix, point).await?,
+    let (point, is_dry_run) = (point(invocation.values.text("to"))?, invocation.values.is_set("dry-run"));
+    let (mut client, _) = invocation.client().await?;
+    let (revision, mut earlier) = match invocation.values.text("backup") {
+        "" => from_cluster(&mut client, &prefix, point).await?,
+        _ => from_backup(&invocation, &mut client, &prefix, point).await?,
     };
-    let difference = Difference::read(&mut client, &prefix, &mut former).await?;
+    let difference = Difference::read(&mut client, &prefix, &mut earlier).await?;
     let lines: String = difference.changes.iter().map(|change| change.line("restore")).collect();
     write_out(lines.as_bytes())?;
     let left = match difference.on_leases {
@@ -46,27 +47,27 @@ pub(crate) async fn rollback(mut run: Invocation) -> Result<(), Failure> {
         count => format!("Left as they are, because on leases: {}.\n", counted(count as u64, "key")),
     };
     let total = difference.changes.len() as u64;
-    let end = if is_trial { "; nothing was written" } else { "" };
+    let end = if is_dry_run { "; nothing was written" } else { "" };
     write_out(format!("{} to write for revision {revision}{end}.\n{left}", counted(total, "key")).as_bytes())?;
-    if is_trial || total == 0 {
+    if is_dry_run || total == 0 {
         return Ok(());
     }
-    let (mut writing, mut written) =
-        Writing::default().write(&difference.changes, async |request| client.call(request, None).await).await;
+    let (mut progress, mut written) =
+        WriteProgress::default().write(&difference.changes, async |request| client.call(request, None).await).await;
     if written.is_ok() {
-        written = writing.write_large(&mut client).await;
+        written = progress.write_large(&mut client).await;
     }
 
     let (keys, transactions) =
-        (counted(writing.count as u64, "key"), counted(writing.revisions.len() as u64, "transaction"));
+        (counted(progress.count as u64, "key"), counted(progress.revisions.len() as u64, "transaction"));
     write_out(format!("Rolled back {keys} in {transactions}.\n").as_bytes())?;
     if let Err(error) = written {
         let message = format!("{error}; the rest was not written: check it with --dry-run, and try again");
         return Err(Failure::failed(message));
     }
     let reasons = [
-        ("another client changed in the meantime", &writing.overtaken),
-        ("above the members' --max-request-bytes", &writing.refused),
+        ("another client changed in the meantime", &progress.conflicts),
+        ("above the members' --max-request-bytes", &progress.refused),
     ];
     let named = |(reason, keys): (&str, &Vec<Bytes>)| {
         let names: Vec<String> = keys.iter().map(|key| quote(key)).collect();
@@ -78,11 +79,11 @@ pub(crate) async fn rollback(mut run: Invocation) -> Result<(), Failure> {
 
 /// Reads the next key. A page may take any time, but a cluster that does not serve is an error.
 async fn next_key(pages: &mut Pages, client: &mut Client) -> Result<Option<KeyValue>, CallError> {
-    pages.next_of(async |range| client.call_without_deadline(range).await).await
+    pages.next_with(async |range| client.call_without_deadline(range).await).await
 }
 
 /// The revision of a point, and the keys that the cluster had then.
-async fn kept(client: &mut Client, prefix: &[u8], point: Point) -> Result<(i64, Former), Failure> {
+async fn from_cluster(client: &mut Client, prefix: &[u8], point: Point) -> Result<(i64, EarlierKeys), Failure> {
     let revision = revision_of(point, client).await?;
     let unix_s = match point {
         Point::Time { unix_s } => Some(unix_s.min(now_s())),
@@ -93,23 +94,26 @@ async fn kept(client: &mut Client, prefix: &[u8], point: Point) -> Result<(i64, 
     let when = unix_s.map_or_else(String::new, |unix_s| format!(" as of {}", format_time(unix_s)));
     let whose = header.map_or_else(String::new, |header| format!(", of cluster {:x}", header.cluster_id));
     eprintln!("The values are those of revision {revision}{when}{whose}.");
-    Ok((revision, Former::Kept(Pages::new(prefix, revision))))
+    Ok((revision, EarlierKeys::Cluster(Pages::new(prefix, revision))))
 }
 
 /// Reads the earlier values from a backup. A rollback deletes the keys that a restore point lacks, so the restore point
 /// must be exactly the wanted one.
-async fn restored(
-    run: &Invocation,
+async fn from_backup(
+    invocation: &Invocation,
     client: &mut Client,
     prefix: &[u8],
     point: Point,
-) -> Result<(i64, Former), Failure> {
-    let (restored, outcome) = Restored::at(point.into(), &run.values).await?;
-    if let (Point::Time { .. }, Some(doubt)) = (point, &outcome.plan.warning) {
-        return Err(Failure::failed(format!("{doubt} Specify an earlier time, or --to={}", outcome.reached.revision)));
+) -> Result<(i64, EarlierKeys), Failure> {
+    let (restored, outcome) = Restored::at(point.into(), &invocation.values).await?;
+    if let (Point::Time { .. }, Some(warning)) = (point, &outcome.plan.warning) {
+        return Err(Failure::failed(format!(
+            "{warning} Specify an earlier time, or --to={}",
+            outcome.reached.revision
+        )));
     }
 
-    let (series, is_chosen) = (&outcome.plan.series, !run.values.text("backup-order").is_empty());
+    let (series, is_chosen) = (&outcome.plan.series, !invocation.values.text("backup-order").is_empty());
     if let (Some(manifest), Some(others), false) = (&series.manifest, &outcome.plan.other_cluster_note, is_chosen) {
         let own_id = client.ask(pb::MemberListRequest::default()).await?.header.unwrap_or_default().cluster_id;
         if manifest.cluster_id != own_id {
@@ -124,22 +128,22 @@ async fn restored(
 
     quorate_cli_common::restored::print_notes(&outcome);
     eprintln!("The values are those of {}.", outcome.restore_point());
-    Ok((outcome.reached.revision, Former::Restored(Pages::new(prefix, 0), Box::new(restored))))
+    Ok((outcome.reached.revision, EarlierKeys::Backup(Pages::new(prefix, 0), Box::new(restored))))
 }
 
-/// The keys as they were.
-enum Former {
-    /// The cluster still has them.
-    Kept(Pages),
-    /// A backup has them.
-    Restored(Pages, Box<Restored>),
+/// The source of the keys at the restore point.
+enum EarlierKeys {
+    /// The cluster's history.
+    Cluster(Pages),
+    /// A store that was restored from a backup.
+    Backup(Pages, Box<Restored>),
 }
 
-impl Former {
+impl EarlierKeys {
     async fn next(&mut self, client: &mut Client) -> Result<Option<KeyValue>, Failure> {
         let next = match self {
-            Self::Kept(pages) => next_key(pages, client).await,
-            Self::Restored(pages, restored) => pages.next_of(async |range| answer(restored, &range)).await,
+            Self::Cluster(pages) => next_key(pages, client).await,
+            Self::Backup(pages, restored) => pages.next_with(async |range| range_from_backup(restored, &range)).await,
         };
         next.map_err(|error| match error.is_of_compaction() {
             true => {
@@ -151,8 +155,8 @@ impl Former {
     }
 }
 
-/// Answers as a server would.
-fn answer(restored: &Restored, range: &pb::RangeRequest) -> Result<pb::RangeResponse, CallError> {
+/// Serves a range request from a restored backup.
+fn range_from_backup(restored: &Restored, range: &pb::RangeRequest) -> Result<pb::RangeResponse, CallError> {
     restored.range(range).map_err(|error| CallError { code: Code::DataLoss, message: error.to_string() })
 }
 
@@ -165,10 +169,10 @@ struct Difference {
 }
 
 impl Difference {
-    async fn read(client: &mut Client, prefix: &[u8], former: &mut Former) -> Result<Self, Failure> {
+    async fn read(client: &mut Client, prefix: &[u8], earlier: &mut EarlierKeys) -> Result<Self, Failure> {
         let mut difference = Self::default();
         let mut newest = Pages::new(prefix, 0);
-        let mut then = former.next(client).await?;
+        let mut then = earlier.next(client).await?;
         let mut now = next_key(&mut newest, client).await?;
         loop {
             let order = match (&then, &now) {
@@ -179,7 +183,7 @@ impl Difference {
             };
             let (mut before, mut after) = (None, None);
             if order.is_le() {
-                before = mem::replace(&mut then, former.next(client).await?);
+                before = mem::replace(&mut then, earlier.next(client).await?);
             }
             if order.is_ge() {
                 after = mem::replace(&mut now, next_key(&mut newest, client).await?);
@@ -200,30 +204,29 @@ impl Difference {
     }
 }
 
-/// Progress of the writing.
 #[derive(Default)]
-struct Writing {
+struct WriteProgress {
     count: usize,
     revisions: BTreeSet<i64>,
-    /// Keys that somebody changed since they were compared.
-    overtaken: Vec<Bytes>,
+    /// Keys that another client has changed since they were compared.
+    conflicts: Vec<Bytes>,
     /// Changes that are too large for a transaction.
     large: Vec<Change>,
     /// Keys that are too large even for a put.
     refused: Vec<Bytes>,
 }
 
-impl Writing {
-    /// Writes in as few transactions as the server takes. One in which a key was changed is divided until that key is
-    /// alone.
+impl WriteProgress {
+    /// Writes the changes in as few transactions as the server accepts. A transaction with a conflict is halved until
+    /// the conflicting key is alone.
     async fn write(
         mut self,
         changes: &[Change],
         mut commit: impl AsyncFnMut(pb::TxnRequest) -> Result<pb::TxnResponse, CallError>,
     ) -> (Self, Result<(), CallError>) {
-        let mut waiting: Vec<&[Change]> = batches(changes);
-        waiting.reverse();
-        while let Some(batch) = waiting.pop() {
+        let mut pending: Vec<&[Change]> = batches(changes);
+        pending.reverse();
+        while let Some(batch) = pending.pop() {
             match commit(transaction(batch)).await {
                 Ok(reply) if reply.succeeded => {
                     self.count += batch.len();
@@ -231,7 +234,7 @@ impl Writing {
                     continue;
                 }
                 Ok(_) if batch.len() == 1 => {
-                    self.overtaken.push(batch[0].key.clone());
+                    self.conflicts.push(batch[0].key.clone());
                     continue;
                 }
                 Err(error) if !is_too_much(&error) => return (self, Err(error)),
@@ -242,7 +245,7 @@ impl Writing {
                 _ => {}
             }
             let (first, rest) = batch.split_at(batch.len() / 2);
-            waiting.extend([rest, first]);
+            pending.extend([rest, first]);
         }
         (self, Ok(()))
     }
@@ -252,7 +255,7 @@ impl Writing {
         for change in mem::take(&mut self.large) {
             let read = pb::RangeRequest { key: change.key.clone(), keys_only: true, ..Default::default() };
             if client.ask(read).await?.kvs.first().map_or(0, |kv| kv.mod_revision) != change.revision {
-                self.overtaken.push(change.key);
+                self.conflicts.push(change.key);
                 continue;
             }
 
@@ -280,7 +283,7 @@ impl Writing {
     }
 }
 
-/// Cuts changes into those that one request can hold.
+/// Splits changes into batches that fit into one request.
 fn batches(changes: &[Change]) -> Vec<&[Change]> {
     let (mut batches, mut start, mut bytes) = (Vec::new(), 0, 0);
     for (position, change) in changes.iter().enumerate() {
@@ -322,12 +325,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_others_change_meanwhile_is_left_and_the_rest_is_written() {
+    async fn conflicting_keys_are_skipped_and_the_rest_is_written() {
         let changes: Vec<Change> = (0..20_u8)
             .map(|number| Change {
                 key: vec![number].into(),
                 wanted: Some(Bytes::new()),
-                shown_now: None,
+                current_preview: None,
                 revision: number.into(),
             })
             .collect();
@@ -347,10 +350,10 @@ mod tests {
             let header = Some(pb::ResponseHeader { revision, ..Default::default() });
             Ok(pb::TxnResponse { header, succeeded, ..Default::default() })
         };
-        let (writing, result) = Writing::default().write(&changes, commit).await;
-        assert_eq!((result, writing.count), (Ok(()), 18));
-        assert_eq!(writing.overtaken, [vec![5], vec![17]]);
-        assert_eq!(writing.revisions.len(), revision as usize - 100);
+        let (progress, result) = WriteProgress::default().write(&changes, commit).await;
+        assert_eq!((result, progress.count), (Ok(()), 18));
+        assert_eq!(progress.conflicts, [vec![5], vec![17]]);
+        assert_eq!(progress.revisions.len(), revision as usize - 100);
         assert_eq!(written, (0..20).filter(|key| ![5, 17].contains(key)).collect::<Vec<u8>>());
     }
 
@@ -359,7 +362,7 @@ mod tests {
         let change = |bytes: usize| Change {
             key: Bytes::from_static(b"k"),
             wanted: Some(vec![0; bytes].into()),
-            shown_now: None,
+            current_preview: None,
             revision: 0,
         };
         let sizes = |changes: &[Change]| batches(changes).iter().map(|batch| batch.len()).collect::<Vec<_>>();

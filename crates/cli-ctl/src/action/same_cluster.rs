@@ -7,7 +7,7 @@ use quorate_proto::etcdserverpb as pb;
 use crate::client::Client;
 use quorate_cli_common::failure::CallError;
 
-/// How long the lease lives that is asked about, if nobody can end it, in seconds.
+/// The TTL of the probe lease in seconds. It matters only if revoking the lease fails.
 const PROBE_TTL_SECONDS: i64 = 60;
 /// The error for granting a lease whose ID already exists.
 const LEASE_EXISTS: &str = "etcdserver: lease already exists";
@@ -25,7 +25,7 @@ pub(crate) async fn is_same_cluster(one: &mut Client, other: &mut Client) -> Res
         granted => drop(granted?),
     }
     let known = other.call(pb::LeaseTimeToLiveRequest { id, keys: false }, None).await;
-    // It ends by itself if this fails.
+    // The lease expires by itself if this fails.
     let _ = one.call(pb::LeaseRevokeRequest { id }, one.command_deadline()).await;
     Ok(known?.ttl > 0)
 }

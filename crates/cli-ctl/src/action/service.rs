@@ -1,4 +1,4 @@
-//! `discover`, `members` and `observe`: they show the keys below a path, and follow them. `live` reads them without a
+//! `discover`, `members` and `observe`: they show the keys below a path, and follow them. `watch_cache` reads them without a
 //! gap.
 
 use std::collections::BTreeSet;
@@ -9,9 +9,9 @@ use quorate_go_compat::{quote, word};
 use quorate_proto::mvccpb::{KeyValue, event::EventType};
 use serde_json::Value;
 
-use super::live::{Live, as_events};
 use super::register::{self, FAILING_PREFIX};
 use super::watch::event_variables;
+use super::watch_cache::{WatchCache, as_events};
 use crate::invocation::Invocation;
 use quorate_cli_common::child::{self, VARIABLE_BYTES_MAX};
 use quorate_cli_common::failure::Failure;
@@ -30,15 +30,17 @@ struct Listing {
 }
 
 /// `discover`
-pub(crate) async fn discover(run: Invocation) -> Result<(), Failure> {
-    let [service] = run.exactly("discover takes a service")?;
-    Listing::new(&service, run.values.is_set("failing"), register::tags(&run.values)?).show(run).await
+pub(crate) async fn discover(invocation: Invocation) -> Result<(), Failure> {
+    let [service] = invocation.exact_arguments("discover takes a service")?;
+    Listing::new(&service, invocation.values.is_set("failing"), register::tags(&invocation.values)?)
+        .show(invocation)
+        .await
 }
 
 /// `members`
-pub(crate) async fn members(run: Invocation) -> Result<(), Failure> {
-    let [group] = run.exactly("members takes a group")?;
-    Listing::new(&group, false, Vec::new()).show(run).await
+pub(crate) async fn members(invocation: Invocation) -> Result<(), Failure> {
+    let [group] = invocation.exact_arguments("members takes a group")?;
+    Listing::new(&group, false, Vec::new()).show(invocation).await
 }
 
 impl Listing {
@@ -48,10 +50,10 @@ impl Listing {
     }
 
     /// Shows the keys, and with `--watch` those that come and go.
-    async fn show(mut self, mut run: Invocation) -> Result<(), Failure> {
-        let (client, printer) = run.client().await?;
+    async fn show(mut self, mut invocation: Invocation) -> Result<(), Failure> {
+        let (client, printer) = invocation.client().await?;
         let mut interrupt = Interrupt::listen()?;
-        let (mut live, mut read) = Live::start(client, &self.prefix).await?;
+        let (mut cache, mut read) = WatchCache::start(client, &self.prefix).await?;
 
         read.kvs.retain(|kv| self.admit(kv));
         read.count = read.kvs.len() as i64;
@@ -61,9 +63,9 @@ impl Listing {
             printer.print(Printable::Get(&read))?;
         }
 
-        while run.values.is_set("watch") {
+        while invocation.values.is_set("watch") {
             tokio::select! {
-                changes = live.next() => self.show_changes(changes?, printer)?,
+                changes = cache.next() => self.show_changes(changes?, printer)?,
                 () = interrupt.wait() => break,
             }
         }
@@ -150,19 +152,19 @@ fn one_line(text: &str) -> String {
 }
 
 /// `observe`
-pub(crate) async fn observe(mut run: Invocation) -> Result<(), Failure> {
-    let (prefix, command) = match run.words() {
+pub(crate) async fn observe(mut invocation: Invocation) -> Result<(), Failure> {
+    let (prefix, command) = match invocation.words() {
         [prefix] if !prefix.is_empty() => (prefix.clone(), Vec::new()),
-        [prefix, command @ ..] if !prefix.is_empty() && run.values.words_before_dashes == Some(1) => {
+        [prefix, command @ ..] if !prefix.is_empty() && invocation.values.words_before_dashes == Some(1) => {
             (prefix.clone(), command.to_vec())
         }
         _ => return Err(Failure::arguments("observe takes a prefix of keys, and an optional command after --")),
     };
-    let only_changes = run.values.is_set("changes-only");
-    let (client, printer) = run.client().await?;
+    let only_changes = invocation.values.is_set("changes-only");
+    let (client, printer) = invocation.client().await?;
     let mut interrupt = Interrupt::listen_for_all()?;
 
-    let (mut live, read) = Live::start(client, &prefix).await?;
+    let (mut cache, read) = WatchCache::start(client, &prefix).await?;
     let mut changes = if only_changes { WatchReply::default() } else { as_events(&read) };
     loop {
         if !changes.events.is_empty() {
@@ -173,7 +175,7 @@ pub(crate) async fn observe(mut run: Invocation) -> Result<(), Failure> {
         }
 
         changes = tokio::select! {
-            changes = live.next() => changes?,
+            changes = cache.next() => changes?,
             () = interrupt.wait() => return Ok(()),
         };
     }
@@ -190,7 +192,7 @@ async fn run_for_changes(command: &[String], changes: &WatchReply, interrupt: &m
         match child::run_until(command, &variables, interrupt.wait()).await {
             Ok(true) => {}
             Ok(false) => return false,
-            Err(fault) => eprintln!("the command for revision {revision} failed: {}", fault.message),
+            Err(error) => eprintln!("the command for revision {revision} failed: {}", error.message),
         }
     }
     true

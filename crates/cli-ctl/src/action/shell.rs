@@ -10,19 +10,19 @@ use quorate_cli_common::failure::Failure;
 use quorate_cli_common::print::write_out;
 
 /// `completion`
-pub(crate) async fn completion(run: Invocation) -> Result<(), Failure> {
-    let script = shell::write(run.words(), run.program).map_err(|message| {
-        let usage = usage::usage(&[run.root, run.root.child("completion")], run.program);
+pub(crate) async fn completion(invocation: Invocation) -> Result<(), Failure> {
+    let script = shell::write(invocation.words(), invocation.program).map_err(|message| {
+        let usage = usage::usage(&[invocation.root, invocation.root.child("completion")], invocation.program);
         Failure::failed(format!("{message}\n{usage}"))
     })?;
     write_out(script.as_bytes())
 }
 
 /// `man`
-pub(crate) async fn man(run: Invocation) -> Result<(), Failure> {
-    let [] = run.exactly("man command accepts no arguments")?;
-    let directory = Path::new(run.values.text("dir"));
-    let pages = manual::pages(run.root, run.program);
+pub(crate) async fn man(invocation: Invocation) -> Result<(), Failure> {
+    let [] = invocation.exact_arguments("man command accepts no arguments")?;
+    let directory = Path::new(invocation.values.text("dir"));
+    let pages = manual::pages(invocation.root, invocation.program);
     manual::write(directory, &pages).map_err(Failure::failed)?;
     write_out(format!("{} manual pages written to {}\n", pages.len(), directory.display()).as_bytes())
 }

@@ -20,40 +20,40 @@ use quorate_datadir::lock::is_found_at;
 use quorate_go_compat::word;
 use quorate_go_compat::{io_text, size_text};
 
-/// The file behind the data is a SHA-256 of it; the data is whole pages of at least this many bytes.
+/// A snapshot is a whole number of pages, followed by their SHA-256. The page size is a multiple of `PAGE_BYTES`.
 const HASH_BYTES: u64 = 32;
 const PAGE_BYTES: u64 = 512;
 
 /// `snapshot save`
-pub(crate) async fn save(mut run: Invocation) -> Result<(), Failure> {
-    let [path] = run.words() else {
+pub(crate) async fn save(mut invocation: Invocation) -> Result<(), Failure> {
+    let [path] = invocation.words() else {
         return Err(Failure::arguments("snapshot save expects one argument <filename>"));
     };
     let (path, part) = (path.clone(), format!("{path}.part"));
-    let (place, part_place) = (word::os_string(&path), word::os_string(&part));
-    let settings = run.settings()?;
-    // A snapshot takes as long as it takes, unless a time was set.
-    let is_limited = run.values.is_given("command-timeout");
+    let (os_path, os_part_path) = (word::os_string(&path), word::os_string(&part));
+    let settings = invocation.settings()?;
+    // A snapshot can take long, so it has a timeout only if the user gives one.
+    let has_timeout = invocation.values.is_given("command-timeout");
     if settings.endpoints.len() != 1 {
         let endpoints = settings.endpoints.join(" ");
         let message = format!("snapshot must be requested to one selected node, not multiple [{endpoints}]");
         return Err(interrupted(message));
     }
     let mut client = Client::new(&settings).await.map_err(|failure| interrupted(failure.message))?;
-    // A file in the place of a device, such as /dev/null, would be there for every program.
-    if std::fs::metadata(&place).is_ok_and(|found| !found.is_file() && !found.is_dir()) {
+    // The rename would replace a device such as /dev/null with a regular file, for all programs.
+    if std::fs::metadata(&os_path).is_ok_and(|found| !found.is_file() && !found.is_dir()) {
         return Err(interrupted(format!("{path} is not a regular file")));
     }
-    let is_replaced = Path::new(&place).exists();
-    let file = open_alone(Path::new(&part_place));
+    let is_replaced = Path::new(&os_path).exists();
+    let file = open_exclusive(Path::new(&os_part_path));
     let mut file =
         file.map_err(|error| interrupted(format!("could not open {part} (open {part}: {})", io_text::reason(&error))))?;
-    let deadline = if is_limited { client.command_deadline() } else { None };
+    let deadline = if has_timeout { client.command_deadline() } else { None };
     let received = match before(deadline, receive(&mut client, &mut file, deadline)).await {
         Ok(received) => received.map_err(|error| interrupted(error.text(&part))),
         Err(error) => Err(interrupted(error.to_string())),
     };
-    // Whatever broke when the time was over, that is why.
+    // After the deadline, any error is reported as a timeout.
     let is_over = deadline.is_some_and(|deadline| tokio::time::Instant::now() >= deadline);
     let received = received.map_err(|failure| match is_over {
         true => interrupted(CallError::deadline().to_string()),
@@ -63,21 +63,21 @@ pub(crate) async fn save(mut run: Invocation) -> Result<(), Failure> {
         file.sync_all().map_err(|error| {
             interrupted(format!("could not fsync snapshot: sync {part}: {}", io_text::reason(&error)))
         })?;
-        let keep = std::fs::rename(&part_place, &place).and_then(|()| sync_directory(Path::new(&place)));
-        keep.map_err(|error| {
+        let renamed = std::fs::rename(&os_part_path, &os_path).and_then(|()| sync_directory(Path::new(&os_path)));
+        renamed.map_err(|error| {
             // Go checks the target itself before it renames, and reports this text for a directory.
-            let reason = if Path::new(&place).is_dir() { "file exists".to_owned() } else { io_text::reason(&error) };
+            let reason = if Path::new(&os_path).is_dir() { "file exists".to_owned() } else { io_text::reason(&error) };
             interrupted(format!("could not rename {part} to {path} (rename {part} {path}: {reason})"))
         })?;
         Ok(version)
     });
     if saved.is_err() {
-        // What is there of it is of no use, and its absence is what matters.
-        let _ = std::fs::remove_file(&part_place);
+        // A partial file is useless. A failure to remove it must not hide the original error.
+        let _ = std::fs::remove_file(&os_part_path);
     }
     let version = saved?;
     write_out(&word::bytes(&format!("Snapshot saved at {path}\n")))?;
-    if run.program == OWN_PROGRAM {
+    if invocation.program == OWN_PROGRAM {
         let bytes = file.metadata().map_or(0, |file| file.len());
         let replaced = if is_replaced { ", in place of an older file" } else { "" };
         write_out(format!("Size {}{replaced}\n", size_text(bytes)).as_bytes())?;
@@ -85,14 +85,14 @@ pub(crate) async fn save(mut run: Invocation) -> Result<(), Failure> {
     if version.is_empty() { Ok(()) } else { write_out(format!("Server version {version}\n").as_bytes()) }
 }
 
-/// Opens a file for this process alone, and empties it: two backups of one name would write into each other.
-fn open_alone(path: &Path) -> std::io::Result<File> {
+/// Opens, locks and truncates a file. Without the lock, two saves to one name would corrupt each other.
+fn open_exclusive(path: &Path) -> std::io::Result<File> {
     loop {
         let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)?;
         if let Err(TryLockError::WouldBlock) = file.try_lock() {
             return Err(std::io::Error::other("another process writes it"));
         }
-        // Otherwise another process has just finished it, and it has its name.
+        // If the file is no longer at the path, another process has just finished it and renamed it.
         if is_found_at(&file, path) {
             if file.metadata()?.is_file() {
                 file.set_len(0)?;
@@ -102,25 +102,25 @@ fn open_alone(path: &Path) -> std::io::Result<File> {
     }
 }
 
-/// Why a snapshot is not in its file.
+/// The reason why a snapshot could not be received.
 pub(super) enum ReceiveError {
     Connect(CallError),
     Stream(CallError),
     Write(std::io::Error),
     /// The stream ended without a checksum.
-    Cut {
+    Truncated {
         bytes: u64,
     },
 }
 
 impl ReceiveError {
-    /// In etcdctl's words. `name` is the file's.
+    /// Returns etcdctl's text for the error. `name` is the name of the file.
     fn text(&self, name: &str) -> String {
         match self {
             Self::Connect(error) => error.to_string(),
             Self::Stream(error) => error.as_grpc(),
             Self::Write(error) => format!("could not write snapshot: write {name}: {}", io_text::reason(error)),
-            Self::Cut { bytes } => format!("sha256 checksum not found [bytes: {bytes}]"),
+            Self::Truncated { bytes } => format!("sha256 checksum not found [bytes: {bytes}]"),
         }
     }
 }
@@ -130,7 +130,7 @@ pub(super) async fn receive(client: &mut Client, file: &mut File, deadline: Dead
     client.connection(deadline).await.map_err(ReceiveError::Connect)?;
     let parts = client.download(Method::Snapshot, &pb::SnapshotRequest {}, deadline).await;
     let mut parts = parts.map_err(ReceiveError::Stream)?;
-    let mut failed = |fault| ReceiveError::Stream(client.classify(fault, deadline));
+    let mut failed = |error| ReceiveError::Stream(client.classify(error, deadline));
     let mut version = String::new();
     let mut length = 0;
     let mut progress = Progress::of_bytes();
@@ -143,12 +143,12 @@ pub(super) async fn receive(client: &mut Client, file: &mut File, deadline: Dead
         file.write_all(&part.blob).map_err(ReceiveError::Write)?;
     }
     if length % PAGE_BYTES != HASH_BYTES {
-        return Err(ReceiveError::Cut { bytes: length });
+        return Err(ReceiveError::Truncated { bytes: length });
     }
     Ok(version)
 }
 
-/// Makes a new name in a directory last.
+/// Syncs the parent directory of `path`, which makes a rename durable.
 fn sync_directory(path: &Path) -> std::io::Result<()> {
     let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
     File::open(directory.unwrap_or(Path::new(".")))?.sync_all()

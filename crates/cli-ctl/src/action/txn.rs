@@ -20,18 +20,18 @@ use quorate_go_compat::flags::{Flag, Values};
 const OPERATIONS: [&str; 3] = ["get", "put", "del"];
 
 /// `txn`
-pub(crate) async fn txn(mut run: Invocation) -> Result<(), Failure> {
-    let [] = run.exactly("txn command does not accept argument")?;
-    let interactive = run.values.is_set("interactive");
-    let (mut client, printer) = run.client().await?;
+pub(crate) async fn txn(mut invocation: Invocation) -> Result<(), Failure> {
+    let [] = invocation.exact_arguments("txn command does not accept argument")?;
+    let interactive = invocation.values.is_set("interactive");
+    let (mut client, printer) = invocation.client().await?;
     let prompt = |text: &str| if interactive { write_out(text.as_bytes()) } else { Ok(()) };
     let mut input = std::io::stdin().lock();
     prompt("compares:\n")?;
     let compare = read_part(&mut input, parse_condition)?;
     prompt("success requests (get, put, del):\n")?;
-    let success = read_part(&mut input, |line| parse_operation(run.etcdctl_root, line))?;
+    let success = read_part(&mut input, |line| parse_operation(invocation.etcdctl_root, line))?;
     prompt("failure requests (get, put, del):\n")?;
-    let failure = read_part(&mut input, |line| parse_operation(run.etcdctl_root, line))?;
+    let failure = read_part(&mut input, |line| parse_operation(invocation.etcdctl_root, line))?;
     drop(input);
     let reply = client.call(pb::TxnRequest { compare, success, failure }, None).await?;
     printer.print(Printable::Txn(&reply))
@@ -44,7 +44,7 @@ fn read_part<Item>(
 ) -> Result<Vec<Item>, Failure> {
     let mut items = Vec::new();
     loop {
-        let line = line::read_line(input).map_err(|fault| Failure::input(fault.to_string()))?;
+        let line = line::read_line(input).map_err(|error| Failure::input(error.to_string()))?;
         if line.is_empty() {
             return Ok(items);
         }
@@ -57,12 +57,12 @@ fn parse_condition(line: &str) -> Result<Compare, Failure> {
 }
 
 fn parse_operation(root: &'static Command<Action>, line: &str) -> Result<RequestOp, Failure> {
-    let words = line::split(line).map_err(|fault| Failure::input(fault.to_string()))?;
+    let words = line::split(line).map_err(|error| Failure::input(error.to_string()))?;
     let [name, arguments @ ..] = words.as_slice() else { return Err(invalid(line)) };
     if arguments.is_empty() {
         return Err(Failure::input(format!("invalid txn compare request: {line}")));
     }
-    // The start of a name is enough, as for commands; the names begin differently.
+    // A prefix of the name is enough, as for commands. The three names have different first letters.
     let is_meant = |operation: &str| !name.is_empty() && operation.starts_with(name.as_str());
     let Some(operation) = OPERATIONS.iter().find(|operation| is_meant(operation)) else {
         return Err(invalid(line));
@@ -79,7 +79,7 @@ fn parse_operation(root: &'static Command<Action>, line: &str) -> Result<Request
         "put" => Request::RequestPut(kv::put_request(&values, ValueSource::WordsOnly)?),
         _ => {
             let request = kv::delete_request(&values)?;
-            kv::allow_second_thoughts(&values);
+            kv::delay_range_delete(&values);
             Request::RequestDeleteRange(request)
         }
     };

@@ -12,12 +12,12 @@ use quorate_cli_common::password;
 use quorate_cli_common::print::{Printable, write_out};
 
 /// `user add`
-pub(crate) async fn add(mut run: Invocation) -> Result<(), Failure> {
-    let [word] = run.words() else {
+pub(crate) async fn add(mut invocation: Invocation) -> Result<(), Failure> {
+    let [word] = invocation.words() else {
         return Err(Failure::arguments("user add command requires user name as its argument"));
     };
-    let no_password = run.values.is_set("no-password");
-    let new_password = run.values.text("new-user-password");
+    let no_password = invocation.values.is_set("no-password");
+    let new_password = invocation.values.text("new-user-password");
     let (user, password) = match word.split_once(':') {
         _ if no_password => (word.clone(), Some(String::new())),
         _ if !new_password.is_empty() => (word.clone(), Some(new_password.to_owned())),
@@ -28,28 +28,29 @@ pub(crate) async fn add(mut run: Invocation) -> Result<(), Failure> {
     // The new user's password comes before that of the user who adds it.
     let password = match password {
         Some(password) => password,
-        None if run.values.is_set("interactive") => password::ask_new(&user)?,
+        None if invocation.values.is_set("interactive") => password::ask_new(&user)?,
         None => password::read()?,
     };
     let options = Some(UserAddOptions { no_password });
     let request =
         pb::AuthUserAddRequest { name: user.clone(), password: password.clone(), options, ..Default::default() };
-    let (reply, printer) = run.ask_about(&[&user, &password], request).await?;
+    let (reply, printer) = invocation.send_auth_request(&[&user, &password], request).await?;
     printer.print(Printable::Done(reply.header, &format!("User {user} created")))
 }
 
 /// `user delete`
-pub(crate) async fn delete(mut run: Invocation) -> Result<(), Failure> {
-    let [user] = run.exactly("user delete command requires user name as its argument")?;
-    let (reply, printer) = run.ask_about(&[&user], pb::AuthUserDeleteRequest { name: user.clone() }).await?;
+pub(crate) async fn delete(mut invocation: Invocation) -> Result<(), Failure> {
+    let [user] = invocation.exact_arguments("user delete command requires user name as its argument")?;
+    let (reply, printer) =
+        invocation.send_auth_request(&[&user], pb::AuthUserDeleteRequest { name: user.clone() }).await?;
     printer.print(Printable::Done(reply.header, &format!("User {user} deleted")))
 }
 
 /// `user get`
-pub(crate) async fn get(mut run: Invocation) -> Result<(), Failure> {
-    let [user] = run.exactly("user get command requires user name as its argument")?;
-    let with_detail = run.values.is_set("detail");
-    let (mut client, printer) = run.client().await?;
+pub(crate) async fn get(mut invocation: Invocation) -> Result<(), Failure> {
+    let [user] = invocation.exact_arguments("user get command requires user name as its argument")?;
+    let with_detail = invocation.values.is_set("detail");
+    let (mut client, printer) = invocation.client().await?;
     check_names(&[&user])?;
     let reply = client.call_without_deadline(pb::AuthUserGetRequest { name: user.clone() }).await?;
     if !with_detail {
@@ -66,34 +67,36 @@ pub(crate) async fn get(mut run: Invocation) -> Result<(), Failure> {
 }
 
 /// `user list`
-pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
-    let [] = run.exactly("user list command requires no arguments")?;
-    let (reply, printer) = run.ask_about(&[], pb::AuthUserListRequest {}).await?;
+pub(crate) async fn list(mut invocation: Invocation) -> Result<(), Failure> {
+    let [] = invocation.exact_arguments("user list command requires no arguments")?;
+    let (reply, printer) = invocation.send_auth_request(&[], pb::AuthUserListRequest {}).await?;
     printer.print(Printable::UserList(&reply))
 }
 
 /// `user passwd`
-pub(crate) async fn change_password(mut run: Invocation) -> Result<(), Failure> {
-    let [user] = run.exactly("user passwd command requires user name as its argument")?;
-    let password = if run.values.is_set("interactive") { password::ask_new(&user)? } else { password::read()? };
+pub(crate) async fn change_password(mut invocation: Invocation) -> Result<(), Failure> {
+    let [user] = invocation.exact_arguments("user passwd command requires user name as its argument")?;
+    let password = if invocation.values.is_set("interactive") { password::ask_new(&user)? } else { password::read()? };
     let request =
         pb::AuthUserChangePasswordRequest { name: user.clone(), password: password.clone(), ..Default::default() };
-    let (reply, printer) = run.ask_about(&[&user, &password], request).await?;
+    let (reply, printer) = invocation.send_auth_request(&[&user, &password], request).await?;
     printer.print(Printable::Done(reply.header, "Password updated"))
 }
 
 /// `user grant-role`
-pub(crate) async fn grant_role(mut run: Invocation) -> Result<(), Failure> {
-    let [user, role] = run.exactly("user grant command requires user name and role name as its argument")?;
+pub(crate) async fn grant_role(mut invocation: Invocation) -> Result<(), Failure> {
+    let [user, role] =
+        invocation.exact_arguments("user grant command requires user name and role name as its argument")?;
     let request = pb::AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() };
-    let (reply, printer) = run.ask_about(&[&user, &role], request).await?;
+    let (reply, printer) = invocation.send_auth_request(&[&user, &role], request).await?;
     printer.print(Printable::Done(reply.header, &format!("Role {role} is granted to user {user}")))
 }
 
 /// `user revoke-role`
-pub(crate) async fn revoke_role(mut run: Invocation) -> Result<(), Failure> {
-    let [user, role] = run.exactly("user revoke-role requires user name and role name as its argument")?;
+pub(crate) async fn revoke_role(mut invocation: Invocation) -> Result<(), Failure> {
+    let [user, role] =
+        invocation.exact_arguments("user revoke-role requires user name and role name as its argument")?;
     let request = pb::AuthUserRevokeRoleRequest { name: user.clone(), role: role.clone() };
-    let (reply, printer) = run.ask_about(&[&user, &role], request).await?;
+    let (reply, printer) = invocation.send_auth_request(&[&user, &role], request).await?;
     printer.print(Printable::Done(reply.header, &format!("Role {role} is revoked from user {user}")))
 }

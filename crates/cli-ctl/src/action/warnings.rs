@@ -27,8 +27,8 @@ const SETTINGS_PAGE: &str = "/quorate/settings";
 /// What one member says about itself. A part that the member did not give is empty.
 struct Report {
     endpoint: String,
-    /// The dangers that the member itself sees in its settings.
-    dangers: Vec<String>,
+    /// The warnings that the member gives about its own configuration.
+    config_warnings: Vec<String>,
     /// The settings that all members should have in common, by the names of their flags.
     settings: BTreeMap<String, String>,
     backup: Option<BackupResponse>,
@@ -43,7 +43,7 @@ pub(super) async fn gather(settings: &Arc<Settings>, flags: &Values, endpoints: 
 
     let mut of_members: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for report in &reports {
-        for warning in report.dangers.iter().cloned().chain(member_certificates(report, now_s)) {
+        for warning in report.config_warnings.iter().cloned().chain(member_certificates(report, now_s)) {
             of_members.entry(warning).or_default().push(&report.endpoint);
         }
     }
@@ -58,7 +58,7 @@ async fn report(settings: &Arc<Settings>, endpoint: &str) -> Option<Report> {
     let deadline = client.command_deadline();
 
     // The calls come first, because they renew the token if that is needed.
-    let dangers = client.call(RevisionQuestion { release: true, ..Default::default() }, deadline).await;
+    let config_warnings = client.call(RevisionQuestion { release: true, ..Default::default() }, deadline).await;
     let status = client.call(StatusRequest {}, deadline).await;
     let backup = client.call(BackupRequest::default(), deadline).await.ok();
     let (page, metrics) =
@@ -72,7 +72,7 @@ async fn report(settings: &Arc<Settings>, endpoint: &str) -> Option<Report> {
 
     Some(Report {
         endpoint: endpoint.to_owned(),
-        dangers: dangers.map(|answer| answer.warnings).unwrap_or_default(),
+        config_warnings: config_warnings.map(|answer| answer.warnings).unwrap_or_default(),
         settings,
         backup,
         metrics: metrics.unwrap_or_default(),

@@ -28,28 +28,28 @@ const KEY_VARIABLE: &str = "ETCDCTL_WATCH_KEY";
 const RANGE_END_VARIABLE: &str = "ETCDCTL_WATCH_RANGE_END";
 const PREFIX_AND_RANGE_END: &str = "`range_end` and `--prefix` are mutually exclusive";
 const NO_KEY: &str = "bad number of arguments";
-const RANGE_FAULTS: [&str; 2] = [NO_KEY, PREFIX_AND_RANGE_END];
+const RANGE_ERRORS: [&str; 2] = [NO_KEY, PREFIX_AND_RANGE_END];
 
 /// `watch`
-pub(crate) async fn watch(mut run: Invocation) -> Result<(), Failure> {
+pub(crate) async fn watch(mut invocation: Invocation) -> Result<(), Failure> {
     let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
-    if run.values.is_set("interactive") {
+    if invocation.values.is_set("interactive") {
         check_variables(&variable)?;
-        let (client, printer) = run.waiting_client(None).await?;
-        return interactive(client, printer, run.etcdctl_root.child("watch").flags, &variable).await;
+        let (client, printer) = invocation.waiting_client(None).await?;
+        return interactive(client, printer, invocation.etcdctl_root.child("watch").flags, &variable).await;
     }
-    let wish = match WatchCommand::read(&run.values, &variable) {
-        // What is wrong with the settings is told before what is wrong with the range.
-        Err(failure) if !RANGE_FAULTS.contains(&failure.message.as_str()) => return Err(failure),
-        wish => wish,
+    let request = match WatchCommand::read(&invocation.values, &variable) {
+        // An error in the global flags is reported before an error in the range.
+        Err(failure) if !RANGE_ERRORS.contains(&failure.message.as_str()) => return Err(failure),
+        request => request,
     };
-    let (client, printer) = run.waiting_client(None).await?;
-    let wish = wish?;
-    let watch = Watch::new(client, wish.create).keeping_up();
-    follow(watch, printer, &wish.command).await
+    let (client, printer) = invocation.waiting_client(None).await?;
+    let request = request?;
+    let watch = Watch::new(client, request.create).keeping_up();
+    follow(watch, printer, &request.command).await
 }
 
-/// A range without a key is a slip.
+/// Refuses a range end variable without a key variable.
 fn check_variables(variable: &dyn Fn(&str) -> Option<String>) -> Result<(), Failure> {
     match (variable(KEY_VARIABLE), variable(RANGE_END_VARIABLE)) {
         (None, Some(range_end)) => {
@@ -82,7 +82,7 @@ impl WatchCommand {
             (Some(key), range_end, []) => (key, range_end),
             (None, _, []) => return Err(wrong("")),
             (None, _, [key, range_end]) => (key.clone(), Some(range_end.clone())),
-            // More words than a range has leave the key alone.
+            // With more than two arguments, only the first one counts.
             (None, _, [key, ..]) => (key.clone(), None),
         };
         let (key, range_end) = match (values.is_set("prefix"), range_end) {
@@ -140,9 +140,9 @@ pub(super) fn event_variables(revision: i64, event: &Event) -> Vec<(&'static str
 
 async fn run_for_event(command: &[String], reply: &WatchReply, event: &Event) -> Result<(), Failure> {
     let variables = event_variables(reply.header.unwrap_or_default().revision, event);
-    child::run(command, &variables).await.map_err(|fault| {
+    child::run(command, &variables).await.map_err(|error| {
         let words: Vec<String> = command.iter().map(|each| quote(&word::bytes(each))).collect();
-        eprintln!("command [{}] error ({})", words.join(" "), fault.message);
+        eprintln!("command [{}] error ({})", words.join(" "), error.message);
         Failure::failed("")
     })
 }
@@ -169,64 +169,64 @@ async fn interactive(
     let mut watches = FuturesUnordered::new();
     loop {
         let line = tokio::select! {
-            line = typed.recv() => line.unwrap_or(Err(line::LineFault::End)),
+            line = typed.recv() => line.unwrap_or(Err(line::LineError::End)),
             Some(ended) = watches.next() => {
                 let ended: Result<(), Failure> = ended;
                 match ended {
-                    // The server ended it, which was told; the others go on.
+                    // The server has cancelled this watch, which is already reported. The other watches continue.
                     Err(failure) if failure.code == failure::INTERRUPTED => continue,
                     ended => return ended,
                 }
             }
         };
-        let line = line.map_err(|fault| Failure::input(format!("error reading watch request line: {fault}")))?;
-        match Typed::read(&line, flags, variable)? {
-            Typed::Watch(wish) => {
-                let watch = Watch::new(client.clone(), wish.create).keeping_up().asked_by(progress.subscribe());
-                watches.push(async move { follow(watch, printer, &wish.command).await });
+        let line = line.map_err(|error| Failure::input(format!("error reading watch request line: {error}")))?;
+        match InteractiveCommand::read(&line, flags, variable)? {
+            InteractiveCommand::Watch(request) => {
+                let watch = Watch::new(client.clone(), request.create).keeping_up().asked_by(progress.subscribe());
+                watches.push(async move { follow(watch, printer, &request.command).await });
             }
-            // Nobody listens while nothing is watched.
-            Typed::Progress => drop(progress.send(())),
-            Typed::Nonsense(message) => eprintln!("{message}"),
+            // The send fails if there is no watch yet.
+            InteractiveCommand::Progress => drop(progress.send(())),
+            InteractiveCommand::Invalid(message) => eprintln!("{message}"),
         }
     }
 }
 
 /// What a line of the interactive form asks for.
 #[derive(Debug, PartialEq)]
-enum Typed {
+enum InteractiveCommand {
     Watch(WatchCommand),
     Progress,
-    /// Shown, and passed over.
-    Nonsense(String),
+    /// An invalid line. The message is printed, and the command continues.
+    Invalid(String),
 }
 
-impl Typed {
+impl InteractiveCommand {
     fn read(line: &str, flags: &'static [Flag], variable: &dyn Fn(&str) -> Option<String>) -> Result<Self, Failure> {
-        let words = line::split(line).map_err(|fault| Failure::input(fault.to_string()))?;
+        let words = line::split(line).map_err(|error| Failure::input(error.to_string()))?;
         match words.first().map(String::as_str) {
-            None => Ok(Self::Nonsense(format!("Invalid command: {line} (watch and progress supported)"))),
+            None => Ok(Self::Invalid(format!("Invalid command: {line} (watch and progress supported)"))),
             Some("progress") => Ok(Self::Progress),
             Some("watch") if words.len() < 2 && variable(KEY_VARIABLE).is_none() => {
-                Ok(Self::Nonsense(format!("Invalid command {line} (command type or key is not provided)")))
+                Ok(Self::Invalid(format!("Invalid command {line} (command type or key is not provided)")))
             }
             Some("watch") => {
                 let flags: Vec<&'static Flag> = flags.iter().collect();
-                let values = Values::read(&flags, &words[1..]).map_err(|fault| match fault {
+                let values = Values::read(&flags, &words[1..]).map_err(|error| match error {
                     Fault::Help => Failure::arguments("help requested"),
                     Fault::Message(message) => Failure::arguments(message),
                 })?;
                 if values.words_before_dashes == Some(0) && variable(KEY_VARIABLE).is_none() {
-                    return Ok(Self::Nonsense(format!("Invalid command {line} (bad number of arguments)")));
+                    return Ok(Self::Invalid(format!("Invalid command {line} (bad number of arguments)")));
                 }
                 match WatchCommand::read(&values, variable) {
                     Err(failure) if failure.message == PREFIX_AND_RANGE_END => {
-                        Ok(Self::Nonsense(format!("Invalid command {line} ({})", failure.message)))
+                        Ok(Self::Invalid(format!("Invalid command {line} ({})", failure.message)))
                     }
-                    wish => wish.map(Self::Watch),
+                    request => request.map(Self::Watch),
                 }
             }
-            Some(_) => Ok(Self::Nonsense(format!("Invalid command {line} (only support watch)"))),
+            Some(_) => Ok(Self::Invalid(format!("Invalid command {line} (only support watch)"))),
         }
     }
 }
@@ -245,9 +245,12 @@ mod tests {
     }
 
     fn check(line: &str, variables: &[(&str, &str)], key: &str, range_end: &str, command: &[&str]) {
-        let wish = read(line, variables).expect(line);
-        assert_eq!((wish.create.key.as_ref(), wish.create.range_end.as_ref()), (key.as_bytes(), range_end.as_bytes()));
-        assert_eq!(wish.command, command, "{line}");
+        let request = read(line, variables).expect(line);
+        assert_eq!(
+            (request.create.key.as_ref(), request.create.range_end.as_ref()),
+            (key.as_bytes(), range_end.as_bytes())
+        );
+        assert_eq!(request.command, command, "{line}");
     }
 
     #[test]
@@ -275,22 +278,24 @@ mod tests {
 
     #[test]
     fn typed_lines() {
-        let nonsense = |text: &str| Ok(Typed::Nonsense(text.to_owned()));
-        let read = |line: &str| Typed::read(line, tree::ROOT.child("watch").flags, &|_| None);
-        assert_eq!(read(""), nonsense("Invalid command:  (watch and progress supported)"));
-        assert_eq!(read("foo"), nonsense("Invalid command foo (only support watch)"));
-        assert_eq!(read("watch"), nonsense("Invalid command watch (command type or key is not provided)"));
-        assert_eq!(read("progress"), Ok(Typed::Progress));
+        let invalid = |text: &str| Ok(InteractiveCommand::Invalid(text.to_owned()));
+        let read = |line: &str| InteractiveCommand::read(line, tree::ROOT.child("watch").flags, &|_| None);
+        assert_eq!(read(""), invalid("Invalid command:  (watch and progress supported)"));
+        assert_eq!(read("foo"), invalid("Invalid command foo (only support watch)"));
+        assert_eq!(read("watch"), invalid("Invalid command watch (command type or key is not provided)"));
+        assert_eq!(read("progress"), Ok(InteractiveCommand::Progress));
         assert_eq!(read("watch a --bogus"), Err(Failure::arguments("unknown flag: --bogus")));
-        let Ok(Typed::Watch(wish)) = read(r#"watch "a b" --rev 4 -- echo"#) else { panic!("no watch") };
-        assert_eq!((wish.create.key.as_ref(), wish.create.start_revision), (&b"a b"[..], 4));
-        assert_eq!(wish.command, ["echo"]);
+        let Ok(InteractiveCommand::Watch(request)) = read(r#"watch "a b" --rev 4 -- echo"#) else { panic!("no watch") };
+        assert_eq!((request.create.key.as_ref(), request.create.start_revision), (&b"a b"[..], 4));
+        assert_eq!(request.command, ["echo"]);
         assert_eq!(read("watch --rev 4"), Err(Failure::arguments("bad number of arguments")));
         let with_key = |line: &str| {
-            Typed::read(line, tree::ROOT.child("watch").flags, &|name| (name == KEY_VARIABLE).then(|| "k".to_owned()))
+            InteractiveCommand::read(line, tree::ROOT.child("watch").flags, &|name| {
+                (name == KEY_VARIABLE).then(|| "k".to_owned())
+            })
         };
-        let Ok(Typed::Watch(wish)) = with_key("watch") else { panic!("no watch") };
-        assert_eq!(wish.create.key.as_ref(), b"k");
+        let Ok(InteractiveCommand::Watch(request)) = with_key("watch") else { panic!("no watch") };
+        assert_eq!(request.create.key.as_ref(), b"k");
         let message = "bad number of arguments (found conflicting environment key)";
         assert_eq!(with_key("watch a"), Err(Failure::arguments(message)));
     }

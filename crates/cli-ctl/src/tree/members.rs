@@ -1,7 +1,7 @@
 //! The flags and help of `member`.
 
 use super::{Action, CLUSTER, CONSISTENCY, leaf, topic};
-use crate::action::{keep, member, replace};
+use crate::action::{member, member_keep, replace};
 use quorate_cli_common::command_line::tree::{Command, Lookup};
 use quorate_go_compat::flags::{Flag, Kind};
 
@@ -55,7 +55,7 @@ pub(super) const OWN_MEMBER: Command<Action> = MEMBER.children(&[
             ),
         ])
         .lesson("PROGRAM member add node4 --peer-urls=http://10.0.0.4:2380 --auto-promote"),
-    leaf("keep <memberName>...", "Removes all members except the named ones", &keep::keep)
+    leaf("keep <memberName>...", "Removes all members except the named ones", &member_keep::keep)
         .long("Shrinks a cluster, one member at a time. The command is safe to repeat, and stops before the cluster would lose its quorum.")
         .flags(&[Flag::new("only-pods-of", Kind::Text, "remove only members that are pods of these StatefulSets (comma-separated)")])
         .completing(Lookup::MemberNames)

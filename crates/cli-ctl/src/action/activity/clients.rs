@@ -7,8 +7,8 @@ use quorate_proto::quoratepb::{
 };
 use serde_json::{Value, json};
 
-use super::survey::Survey;
-use super::{Form, age_text, columns, connect, explained, limit, rows_max, time_text};
+use super::broadcast::Broadcaster;
+use super::{OutputFormat, age_text, columns, connect, explain_unknown_method, limit, rows_max, time_text};
 use crate::invocation::Invocation;
 use quorate_cli_common::failure::Failure;
 
@@ -19,11 +19,13 @@ struct Row<'a> {
 }
 
 /// `clients`
-pub(crate) async fn clients(mut run: Invocation) -> Result<(), Failure> {
-    match run.words() {
-        [] if run.values.is_given("for") => return Err(Failure::arguments("--for is only valid with `clients kill`")),
+pub(crate) async fn clients(mut invocation: Invocation) -> Result<(), Failure> {
+    match invocation.words() {
+        [] if invocation.values.is_given("for") => {
+            return Err(Failure::arguments("--for is only valid with `clients kill`"));
+        }
         [] => {}
-        [kill, target] if kill == "kill" => return kill_clients(target.clone(), run).await,
+        [kill, target] if kill == "kill" => return kill_clients(target.clone(), invocation).await,
         _ => {
             return Err(Failure::arguments(
                 "clients takes no arguments, or kill and one of ID, user:NAME and address:IP",
@@ -31,9 +33,10 @@ pub(crate) async fn clients(mut run: Invocation) -> Result<(), Failure> {
         }
     }
 
-    let (client, form) = connect(&mut run).await?;
-    let answers = Survey::new(client).ask(ActivityRequest { clients: u32::MAX, ..ActivityRequest::default() }).await?;
-    let rows = answers
+    let (client, format) = connect(&mut invocation).await?;
+    let responses =
+        Broadcaster::new(client).broadcast(ActivityRequest { clients: u32::MAX, ..ActivityRequest::default() }).await?;
+    let rows = responses
         .replies
         .iter()
         .flat_map(|member| member.clients.iter().map(move |connection| Row { member, connection }));
@@ -42,16 +45,16 @@ pub(crate) async fn clients(mut run: Invocation) -> Result<(), Failure> {
     let weight = |row: &Row<'_>| (row.rates().calls, row.connection.unread_bytes, row.connection.watchers);
     open.sort_by_key(|row| std::cmp::Reverse(weight(row)));
     closed.sort_by_key(|row| std::cmp::Reverse(row.connection.closed_unix_s));
-    open.truncate(rows_max(&run, form));
-    closed.truncate(rows_max(&run, form).div_ceil(4));
+    open.truncate(rows_max(&invocation, format));
+    closed.truncate(rows_max(&invocation, format).div_ceil(4));
 
-    let open_count: u64 = answers.replies.iter().map(|member| member.open_connections).sum();
+    let open_count: u64 = responses.replies.iter().map(|member| member.open_connections).sum();
     let as_json = |rows: &[Row<'_>]| rows.iter().map(Row::json).collect::<Value>();
-    form.print(
+    format.print(
         || text(&open, open_count, &closed),
-        || json!({ "open_count": open_count, "open": as_json(&open), "closed": as_json(&closed), "missing": answers.missing }),
+        || json!({ "open_count": open_count, "open": as_json(&open), "closed": as_json(&closed), "missing": responses.missing }),
     )?;
-    answers.ensure_whole()
+    responses.ensure_complete()
 }
 
 fn text(open: &[Row<'_>], open_count: u64, closed: &[Row<'_>]) -> String {
@@ -132,7 +135,7 @@ pub(super) fn counts_json(Counts { calls, bytes_in, bytes_out, work }: Counts) -
     json!({ "calls": calls, "bytes_in": bytes_in, "bytes_out": bytes_out, "work": work })
 }
 
-async fn kill_clients(target: String, mut run: Invocation) -> Result<(), Failure> {
+async fn kill_clients(target: String, mut invocation: Invocation) -> Result<(), Failure> {
     let request = match (target.split_once(':'), u64::from_str_radix(&target, 16)) {
         (Some(("user", user)), _) if !user.is_empty() && word::is_text(user) => {
             KillRequest { user: user.to_owned(), ..KillRequest::default() }
@@ -145,22 +148,22 @@ async fn kill_clients(target: String, mut run: Invocation) -> Result<(), Failure
             return Err(Failure::arguments(format!("{target:?} is not a connection ID, user:NAME or address:IP")));
         }
     };
-    let seconds = limit::seconds(&run)?;
-    let (client, form) = connect(&mut run).await?;
-    let mut survey = Survey::new(client);
+    let seconds = limit::seconds(&invocation)?;
+    let (client, format) = connect(&mut invocation).await?;
+    let mut broadcaster = Broadcaster::new(client);
 
-    // The block comes first if its target is known, so that no client can come back in between.
+    // If the user or address is known, it is blocked first, so that no client can reconnect between the two requests.
     let mut blocked = None;
     if seconds > 0 && request.id == 0 {
-        blocked = Some(block(&mut survey, &request.user, &request.address, seconds).await?);
+        blocked = Some(block(&mut broadcaster, &request.user, &request.address, seconds).await?);
     }
-    let answers = survey.ask(request.clone()).await?;
-    let closed: u64 = answers.replies.iter().map(|reply| reply.closed).sum();
+    let responses = broadcaster.broadcast(request.clone()).await?;
+    let closed: u64 = responses.replies.iter().map(|reply| reply.closed).sum();
 
-    let mut outcome = answers.ensure_whole();
-    match answers.replies.iter().find(|reply| reply.closed > 0) {
+    let mut outcome = responses.ensure_complete();
+    match responses.replies.iter().find(|reply| reply.closed > 0) {
         Some(reply) if seconds > 0 && request.id != 0 => {
-            match block(&mut survey, &reply.user, &reply.address, seconds).await {
+            match block(&mut broadcaster, &reply.user, &reply.address, seconds).await {
                 Ok(limit) => blocked = Some(limit),
                 Err(failure) => outcome = Err(failure),
             }
@@ -171,24 +174,27 @@ async fn kill_clients(target: String, mut run: Invocation) -> Result<(), Failure
         _ => {}
     }
 
-    print_kill(form, closed, blocked.as_ref(), seconds)?;
+    print_kill(format, closed, blocked.as_ref(), seconds)?;
     outcome
 }
 
 /// Blocks the user if there is one, and otherwise the address.
-async fn block(survey: &mut Survey, user: &str, address: &str, seconds: u64) -> Result<Limit, Failure> {
+async fn block(broadcaster: &mut Broadcaster, user: &str, address: &str, seconds: u64) -> Result<Limit, Failure> {
     let (scope, name) = if user.is_empty() { (Scope::Address, address) } else { (Scope::User, user) };
     let limit =
         Limit { scope: scope as i32, name: name.to_owned().into(), kind: Kind::Block as i32, ..Limit::default() };
 
-    let reply =
-        survey.home.ask(LimitRequest { set: vec![limit], remove: Vec::new(), seconds }).await.map_err(explained)?;
+    let reply = broadcaster
+        .primary
+        .ask(LimitRequest { set: vec![limit], remove: Vec::new(), seconds })
+        .await
+        .map_err(explain_unknown_method)?;
     let block = reply.set.into_iter().find_map(|status| status.limit).unwrap_or_default();
-    limit::warn_of_unknown_user(&mut survey.home, &block).await;
+    limit::warn_of_unknown_user(&mut broadcaster.primary, &block).await;
     Ok(block)
 }
 
-fn print_kill(form: Form, closed: u64, blocked: Option<&Limit>, seconds: u64) -> Result<(), Failure> {
+fn print_kill(format: OutputFormat, closed: u64, blocked: Option<&Limit>, seconds: u64) -> Result<(), Failure> {
     let text = || {
         let next = match blocked {
             Some(limit) => {
@@ -201,5 +207,5 @@ fn print_kill(form: Form, closed: u64, blocked: Option<&Limit>, seconds: u64) ->
         };
         format!("Closed {}.{next}\n", counted(closed, "connection"))
     };
-    form.print(text, || json!({ "closed": closed, "blocked": blocked.map(limit::limit_json) }))
+    format.print(text, || json!({ "closed": closed, "blocked": blocked.map(limit::limit_json) }))
 }

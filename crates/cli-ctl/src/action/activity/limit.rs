@@ -7,20 +7,20 @@ use quorate_proto::quoratepb::{ActivityRequest, Limit, LimitRequest, LimitRespon
 use quorate_store::meta::limits::is_same_limit;
 use serde_json::{Value, json};
 
-use super::survey::Survey;
-use super::{Form, columns, connect, explained, time_text};
+use super::broadcast::Broadcaster;
+use super::{OutputFormat, columns, connect, explain_unknown_method, time_text};
 use crate::client::Client;
 use crate::invocation::Invocation;
 use quorate_cli_common::failure::Failure;
 
 /// `limit set`
-pub(crate) async fn set(mut run: Invocation) -> Result<(), Failure> {
-    let target = Limit { dry_run: run.values.is_set("dry-run"), ..target(&run)? };
-    let bytes = run.values.given("bytes").map(|text| {
+pub(crate) async fn set(mut invocation: Invocation) -> Result<(), Failure> {
+    let target = Limit { dry_run: invocation.values.is_set("dry-run"), ..target(&invocation)? };
+    let bytes = invocation.values.given("bytes").map(|text| {
         parse_size(text)
             .ok_or_else(|| Failure::arguments(format!("--bytes is {text:?}, expected a size such as 500MB or 2GiB")))
     });
-    let number = |flag| run.values.is_given(flag).then(|| run.values.uint(flag));
+    let number = |flag| invocation.values.is_given(flag).then(|| invocation.values.uint(flag));
     let amounts =
         [(Kind::Requests, number("requests")), (Kind::Bytes, bytes.transpose()?), (Kind::Keys, number("keys"))];
 
@@ -29,16 +29,16 @@ pub(crate) async fn set(mut run: Invocation) -> Result<(), Failure> {
     let request = LimitRequest {
         set: amounts.into_iter().filter_map(limit).collect(),
         remove: Vec::new(),
-        seconds: seconds(&run)?,
+        seconds: seconds(&invocation)?,
     };
     if request.set.is_empty() {
         return Err(Failure::arguments("limit set needs --requests, --bytes or --keys"));
     }
 
-    let (mut client, form) = connect(&mut run).await?;
-    let reply = client.ask(request).await.map_err(explained)?;
+    let (mut client, format) = connect(&mut invocation).await?;
+    let reply = client.ask(request).await.map_err(explain_unknown_method)?;
     warn_of_unknown_user(&mut client, &target).await;
-    print_change(form, &reply, "Replaced")
+    print_change(format, &reply, "Replaced")
 }
 
 /// Warns if a limit names a user that cannot log in, which is probably a typing error. While authentication is off, any
@@ -59,48 +59,49 @@ pub(super) async fn warn_of_unknown_user(client: &mut Client, limit: &Limit) {
 }
 
 /// `limit remove`
-pub(crate) async fn remove(mut run: Invocation) -> Result<(), Failure> {
-    let target = target(&run)?;
-    let (mut client, form) = connect(&mut run).await?;
+pub(crate) async fn remove(mut invocation: Invocation) -> Result<(), Failure> {
+    let target = target(&invocation)?;
+    let (mut client, format) = connect(&mut invocation).await?;
 
     let reply = client
         .ask(LimitRequest { remove: vec![target.clone()], ..LimitRequest::default() })
         .await
-        .map_err(explained)?;
+        .map_err(explain_unknown_method)?;
     if reply.removed.is_empty() {
         return Err(Failure::failed(format!("{} has no limit", target_text(&target))));
     }
-    print_change(form, &reply, "Removed")
+    print_change(format, &reply, "Removed")
 }
 
 /// `limit list`
-pub(crate) async fn list(mut run: Invocation) -> Result<(), Failure> {
-    let [] = run.exactly("limit list takes no arguments")?;
-    let (client, form) = connect(&mut run).await?;
-    let answers = Survey::new(client).ask(ActivityRequest { limits: true, ..ActivityRequest::default() }).await?;
+pub(crate) async fn list(mut invocation: Invocation) -> Result<(), Failure> {
+    let [] = invocation.exact_arguments("limit list takes no arguments")?;
+    let (client, format) = connect(&mut invocation).await?;
+    let responses =
+        Broadcaster::new(client).broadcast(ActivityRequest { limits: true, ..ActivityRequest::default() }).await?;
 
     // The member that has applied the most has the current limits. Each member counts its own delays, but all count the same refusals.
-    let newest = answers.replies.iter().max_by_key(|member| member.applied_index);
+    let newest = responses.replies.iter().max_by_key(|member| member.applied_index);
     let mut statuses = newest.map(|member| member.limits.clone()).unwrap_or_default();
     for status in &mut statuses {
         let limit = limit_of(status);
-        let all = answers.replies.iter().flat_map(|member| &member.limits);
+        let all = responses.replies.iter().flat_map(|member| &member.limits);
         let hits = all.filter(|other| is_same_limit(&limit_of(other), &limit)).map(|other| other.hits);
-        status.hits = if bounds_storage(&limit) { hits.max().unwrap_or(0) } else { hits.sum() };
+        status.hits = if is_storage_quota(&limit) { hits.max().unwrap_or(0) } else { hits.sum() };
     }
 
     let text = || if statuses.is_empty() { "There are no limits.\n".to_owned() } else { table(&statuses) };
-    form.print(
+    format.print(
         text,
-        || json!({ "limits": statuses.iter().map(status_json).collect::<Value>(), "missing": answers.missing }),
+        || json!({ "limits": statuses.iter().map(status_json).collect::<Value>(), "missing": responses.missing }),
     )?;
-    answers.ensure_whole()
+    responses.ensure_complete()
 }
 
-/// Reads the one word of a command as a limit that has only its scope and name.
-fn target(run: &Invocation) -> Result<Limit, Failure> {
+/// Parses the command's only argument into a limit that has just a scope and a name.
+fn target(invocation: &Invocation) -> Result<Limit, Failure> {
     const FORMS: &str = "name one of user:NAME, address:IP and prefix:PREFIX";
-    let [target] = run.exactly(FORMS)?;
+    let [target] = invocation.exact_arguments(FORMS)?;
     let (scope, name) = match target.split_once(':') {
         Some(("user", name)) => (Scope::User, name),
         Some(("address", name)) => (Scope::Address, name),
@@ -111,9 +112,9 @@ fn target(run: &Invocation) -> Result<Limit, Failure> {
 }
 
 /// Returns `--for` in whole seconds, or 0 without that flag.
-pub(super) fn seconds(run: &Invocation) -> Result<u64, Failure> {
-    let time = run.values.duration("for");
-    if run.values.is_given("for") && time.is_zero() {
+pub(super) fn seconds(invocation: &Invocation) -> Result<u64, Failure> {
+    let time = invocation.values.duration("for");
+    if invocation.values.is_given("for") && time.is_zero() {
         return Err(Failure::arguments("--for must be above zero"));
     }
     Ok(time.as_secs() + u64::from(time.subsec_nanos() > 0))
@@ -136,7 +137,7 @@ fn parse_size(text: &str) -> Option<u64> {
     (bytes < u64::MAX as f64).then_some(bytes as u64)
 }
 
-fn print_change(form: Form, reply: &LimitResponse, verb: &str) -> Result<(), Failure> {
+fn print_change(format: OutputFormat, reply: &LimitResponse, verb: &str) -> Result<(), Failure> {
     let text = || {
         let removed =
             reply.removed.iter().map(|limit| format!("{verb} {}: {}\n", target_text(limit), amount_text(limit)));
@@ -146,7 +147,7 @@ fn print_change(form: Form, reply: &LimitResponse, verb: &str) -> Result<(), Fai
         let removed: Value = reply.removed.iter().map(limit_json).collect();
         json!({ "limits": reply.set.iter().map(status_json).collect::<Value>(), "removed": removed })
     };
-    form.print(text, json)
+    format.print(text, json)
 }
 
 fn table(statuses: &[LimitStatus]) -> String {
@@ -167,7 +168,7 @@ fn limit_of(status: &LimitStatus) -> Limit {
     status.limit.clone().unwrap_or_default()
 }
 
-fn bounds_storage(limit: &Limit) -> bool {
+fn is_storage_quota(limit: &Limit) -> bool {
     matches!(limit.kind(), Kind::Bytes | Kind::Keys)
 }
 
@@ -196,7 +197,7 @@ fn status_json(status: &LimitStatus) -> Value {
     let limit = limit_of(status);
     let mut object = limit_json(&limit);
     object["hits"] = status.hits.into();
-    object["used"] = bounds_storage(&limit).then_some(status.used).into();
+    object["used"] = is_storage_quota(&limit).then_some(status.used).into();
     object
 }
 

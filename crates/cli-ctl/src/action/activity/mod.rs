@@ -2,12 +2,12 @@
 //!
 //! Clients choose the names that these commands show, so every name passes through `escape`.
 
+mod broadcast;
 pub(crate) mod clients;
 mod columns;
-pub(super) mod heaviest;
 pub(crate) mod limit;
+pub(super) mod ranking;
 pub(crate) mod slow;
-mod survey;
 pub(crate) mod usage;
 
 use quorate_go_compat::Timestamp;
@@ -19,19 +19,19 @@ use crate::invocation::Invocation;
 use quorate_cli_common::failure::{self, CallError, Failure};
 use quorate_cli_common::print::{Format, write_out};
 
-/// The two forms of output that these commands have.
+/// The output formats that these commands support.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum OutputFormat {
     Text,
     Json,
 }
 
 /// Reads the global flags, and connects.
-async fn connect(run: &mut Invocation) -> Result<(Client, Form), Failure> {
-    let settings = run.settings()?;
-    let form = match settings.format {
-        Format::Simple | Format::Table => Form::Text,
-        Format::Json => Form::Json,
+async fn connect(invocation: &mut Invocation) -> Result<(Client, OutputFormat), Failure> {
+    let settings = invocation.settings()?;
+    let format = match settings.format {
+        Format::Simple | Format::Table => OutputFormat::Text,
+        Format::Json => OutputFormat::Json,
         _ => {
             return Err(Failure::new(
                 failure::FEATURE,
@@ -39,17 +39,17 @@ async fn connect(run: &mut Invocation) -> Result<(Client, Form), Failure> {
             ));
         }
     };
-    Ok((Client::new(&settings).await?, form))
+    Ok((Client::new(&settings).await?, format))
 }
 
-impl Form {
+impl OutputFormat {
     fn print(self, text: impl FnOnce() -> String, json: impl FnOnce() -> Value) -> Result<(), Failure> {
         write_out(if self == Self::Json { format!("{}\n", json()) } else { text() }.as_bytes())
     }
 }
 
 /// Explains the error of a server that does not know a method.
-fn explained(error: CallError) -> Failure {
+fn explain_unknown_method(error: CallError) -> Failure {
     if error.code == Code::Unimplemented && error.message.starts_with("unknown ") {
         return Failure::failed("this command needs a server of Quorate 0.3 or later");
     }
@@ -71,9 +71,9 @@ fn age_text(seconds: i64) -> String {
 }
 
 /// Returns the number of rows that `--rows` allows. JSON has all rows unless the flag is given.
-fn rows_max(run: &Invocation, form: Form) -> usize {
-    match run.values.uint("rows") {
-        rows if rows == 0 || (form == Form::Json && !run.values.is_given("rows")) => usize::MAX,
+fn rows_max(invocation: &Invocation, format: OutputFormat) -> usize {
+    match invocation.values.uint("rows") {
+        rows if rows == 0 || (format == OutputFormat::Json && !invocation.values.is_given("rows")) => usize::MAX,
         rows => usize::try_from(rows).unwrap_or(usize::MAX),
     }
 }

@@ -7,25 +7,28 @@ use quorate_proto::quoratepb::notable_call::Kind;
 use quorate_proto::quoratepb::{ActivityRequest, NotableCall};
 use serde_json::{Value, json};
 
-use super::survey::Survey;
+use super::broadcast::Broadcaster;
 use super::{columns, connect, rows_max, time_text};
 use crate::invocation::Invocation;
 use quorate_cli_common::failure::Failure;
 
 /// `slow`
-pub(crate) async fn slow(mut run: Invocation) -> Result<(), Failure> {
-    let [] = run.exactly("slow takes no arguments")?;
-    let (client, form) = connect(&mut run).await?;
-    let answers = Survey::new(client).ask(ActivityRequest { notable: true, ..ActivityRequest::default() }).await?;
+pub(crate) async fn slow(mut invocation: Invocation) -> Result<(), Failure> {
+    let [] = invocation.exact_arguments("slow takes no arguments")?;
+    let (client, format) = connect(&mut invocation).await?;
+    let responses =
+        Broadcaster::new(client).broadcast(ActivityRequest { notable: true, ..ActivityRequest::default() }).await?;
 
     // Each kind gets its own rows, so that many refusals do not hide a slow call.
     let mut calls = Vec::new();
     for kind in [Kind::Slow, Kind::Large, Kind::Refused] {
-        let all =
-            answers.replies.iter().flat_map(|member| member.notable.iter().map(|call| (&member.member_name[..], call)));
+        let all = responses
+            .replies
+            .iter()
+            .flat_map(|member| member.notable.iter().map(|call| (&member.member_name[..], call)));
         let mut of_kind: Vec<_> = all.filter(|(_, call)| call.kind() == kind).collect();
         of_kind.sort_by_key(|(_, call)| call.unix_s);
-        calls.extend(of_kind.into_iter().rev().take(rows_max(&run, form)));
+        calls.extend(of_kind.into_iter().rev().take(rows_max(&invocation, format)));
     }
 
     let titles = ["KIND", "TIME", "MEMBER", "ADDRESS", "USER", "METHOD", ">TOOK", ">COUNT", "KEY", "CAUSE"];
@@ -33,9 +36,9 @@ pub(crate) async fn slow(mut run: Invocation) -> Result<(), Failure> {
         true => "No call was slow, large or refused since the members started.\n".to_owned(),
         false => columns::draw(&titles, calls.iter().map(|(member, call)| cells(member, call))),
     };
-    let json = || json!({ "calls": calls.iter().map(|(member, call)| object(member, call)).collect::<Value>(), "missing": answers.missing });
-    form.print(text, json)?;
-    answers.ensure_whole()
+    let json = || json!({ "calls": calls.iter().map(|(member, call)| object(member, call)).collect::<Value>(), "missing": responses.missing });
+    format.print(text, json)?;
+    responses.ensure_complete()
 }
 
 fn cells(member: &str, call: &NotableCall) -> Vec<String> {

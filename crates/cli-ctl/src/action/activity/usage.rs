@@ -1,25 +1,25 @@
-//! `du`: the keys, bytes and history of each folder below a prefix.
+//! `du`: the keys, bytes and history of each path segment below a prefix.
 
 use quorate_go_compat::{count, counted, escape, size_text, word};
 use quorate_proto::quoratepb::{PrefixUsage, UsageRequest};
 use serde_json::{Value, json};
 
-use super::{columns, connect, explained, rows_max};
+use super::{columns, connect, explain_unknown_method, rows_max};
 use crate::invocation::Invocation;
 use quorate_cli_common::failure::Failure;
 
 /// `du`
-pub(crate) async fn du(mut run: Invocation) -> Result<(), Failure> {
-    let prefix = match run.words() {
+pub(crate) async fn du(mut invocation: Invocation) -> Result<(), Failure> {
+    let prefix = match invocation.words() {
         [] => Vec::new(),
         [prefix] => word::bytes(prefix),
         _ => return Err(Failure::arguments("du takes at most one prefix")),
     };
-    let (mut client, form) = connect(&mut run).await?;
-    let reply = client.ask(UsageRequest { prefix: prefix.into() }).await.map_err(explained)?;
+    let (mut client, format) = connect(&mut invocation).await?;
+    let reply = client.ask(UsageRequest { prefix: prefix.into() }).await.map_err(explain_unknown_method)?;
 
     let (total, entries) =
-        (reply.total.unwrap_or_default(), &reply.entries[..reply.entries.len().min(rows_max(&run, form))]);
+        (reply.total.unwrap_or_default(), &reply.entries[..reply.entries.len().min(rows_max(&invocation, format))]);
     let omitted = reply.omitted + (reply.entries.len() - entries.len()) as u64;
     let text = || {
         let name = |entry: &PrefixUsage| match entry.prefix == total.prefix {
@@ -34,7 +34,7 @@ pub(crate) async fn du(mut run: Invocation) -> Result<(), Failure> {
         };
         columns::draw(&[">KEYS", ">BYTES", ">OLD VERSIONS", ">OLD BYTES", "PREFIX"], rows) + &rest
     };
-    form.print(text, || json!({ "entries": entries.iter().map(object).collect::<Value>(), "total": object(&total), "omitted": omitted }))
+    format.print(text, || json!({ "entries": entries.iter().map(object).collect::<Value>(), "total": object(&total), "omitted": omitted }))
 }
 
 fn cells(entry: &PrefixUsage, name: String) -> Vec<String> {

@@ -9,21 +9,20 @@ use tokio::time::Instant;
 /// How wide the bar itself is, in characters.
 const WIDTH: u64 = 40;
 
-/// A bar that fills up.
-pub(super) struct Bar {
+pub(super) struct ProgressBar {
     done: u64,
     total: u64,
     started: Instant,
-    /// The percentage that was drawn last: the line changes only with it.
+    /// The percentage that was drawn last. The bar is redrawn only when it changes.
     drawn: Option<u64>,
-    at_terminal: bool,
+    is_terminal: bool,
 }
 
-impl Bar {
-    /// An empty bar; `total` is at least 1.
+impl ProgressBar {
+    /// Draws an empty bar. `total` must be at least 1.
     pub(super) fn start(total: u64) -> Self {
-        let at_terminal = std::io::stderr().is_terminal();
-        let mut bar = Self { done: 0, total, started: Instant::now(), drawn: None, at_terminal };
+        let is_terminal = std::io::stderr().is_terminal();
+        let mut bar = Self { done: 0, total, started: Instant::now(), drawn: None, is_terminal };
         bar.draw("\r");
         bar
     }
@@ -34,17 +33,17 @@ impl Bar {
         self.draw("\r");
     }
 
-    /// Leaves the line as it is.
+    /// Prints the final state, even if the standard error is not a terminal.
     pub(super) fn finish(mut self) {
-        (self.at_terminal, self.drawn) = (true, None);
+        (self.is_terminal, self.drawn) = (true, None);
         self.draw("\n");
     }
 
     fn draw(&mut self, end: &str) {
         let percent = self.done * 100 / self.total;
-        if self.at_terminal && self.drawn != Some(percent) {
+        if self.is_terminal && self.drawn != Some(percent) {
             self.drawn = Some(percent);
-            // A line that cannot be shown is no failure of the check.
+            // A failure to draw the bar does not fail the check.
             let _ = write!(std::io::stderr(), "{}{end}", self.line());
         }
     }
@@ -66,7 +65,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn lines() {
-        let mut bar = Bar { done: 0, total: 4, started: Instant::now(), drawn: None, at_terminal: false };
+        let mut bar = ProgressBar { done: 0, total: 4, started: Instant::now(), drawn: None, is_terminal: false };
         tokio::time::advance(std::time::Duration::from_secs(1)).await;
         assert_eq!(bar.line(), format!("0 / 4 [>{}] 0.00% 0 p/s", "_".repeat(39)));
         bar.advance();

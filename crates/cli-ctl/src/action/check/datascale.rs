@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 
-use super::bar::Bar;
-use super::load::Load;
+use super::bar::ProgressBar;
+use super::load::LoadGenerator;
 use super::memory::resident_bytes;
 use super::{Workload, check_empty, clients, compact, defragment, delete, random_key};
 use crate::invocation::Invocation;
@@ -17,7 +17,7 @@ use quorate_go_compat::word;
 const KEY_BYTES: usize = 512;
 const VALUE_BYTES: usize = 512;
 
-/// Keys and clients of a workload.
+/// Returns the numbers of keys and of clients of a workload.
 fn size(workload: Workload) -> (u64, usize) {
     match workload {
         Workload::Small => (10_000, 50),
@@ -28,26 +28,27 @@ fn size(workload: Workload) -> (u64, usize) {
 }
 
 /// `check datascale`
-pub(crate) async fn datascale(mut run: Invocation) -> Result<(), Failure> {
-    let (key_count, client_count) = size(Workload::read(&run.values)?);
-    let prefix = run.values.text("prefix").to_owned();
-    let (auto_compact, auto_defragment) = (run.values.is_set("auto-compact"), run.values.is_set("auto-defrag"));
-    let settings = run.settings()?;
+pub(crate) async fn datascale(mut invocation: Invocation) -> Result<(), Failure> {
+    let (key_count, client_count) = size(Workload::read(&invocation.values)?);
+    let prefix = invocation.values.text("prefix").to_owned();
+    let (auto_compact, auto_defragment) =
+        (invocation.values.is_set("auto-compact"), invocation.values.is_set("auto-defrag"));
+    let settings = invocation.settings()?;
     let mut clients = clients(&settings, client_count).await?;
     check_empty(&mut clients[0], &prefix, "etcdctl del --prefix PREFIX").await?;
     let endpoint = settings.endpoints[0].clone();
-    let before = resident_bytes(&settings, &endpoint).await.map_err(|reason| unread(&reason, "before"))?;
+    let before = resident_bytes(&settings, &endpoint).await.map_err(|reason| metric_failure(&reason, "before"))?;
     let start = format!(
         "Start data scale check for work load [{key_count} key-value pairs, {} bytes per key-value, {client_count} \
          concurrent clients].\n",
         KEY_BYTES + VALUE_BYTES
     );
     write_out(start.as_bytes())?;
-    let load = Load::start(&clients);
+    let load = LoadGenerator::start(&clients);
     let key_prefix = word::bytes(&prefix);
     let value = Bytes::from_static(&[0; VALUE_BYTES]);
     let mut interrupt = Interrupt::listen()?;
-    let mut bar = Bar::start(key_count);
+    let mut bar = ProgressBar::start(key_count);
     let mut was_interrupted = false;
     for _ in 0..key_count {
         tokio::select! {
@@ -62,7 +63,7 @@ pub(crate) async fn datascale(mut run: Invocation) -> Result<(), Failure> {
     bar.finish();
     let after = resident_bytes(&settings, &endpoint).await;
     let deleted = delete(&mut clients[0], &prefix, None).await;
-    let after = after.map_err(|reason| unread(&reason, "after"))?;
+    let after = after.map_err(|reason| metric_failure(&reason, "after"))?;
     let revision = deleted?;
     if was_interrupted {
         return Err(Failure::new(failure::SERVER, "context canceled"));
@@ -82,8 +83,8 @@ pub(crate) async fn datascale(mut run: Invocation) -> Result<(), Failure> {
     write_out(format!("PASS: Approximate system memory used : {used_mib:.2} MB.\n").as_bytes())
 }
 
-/// The server did not say how much memory it has.
-fn unread(reason: &str, when: &str) -> Failure {
+/// Reports that the server's memory metric could not be read.
+fn metric_failure(reason: &str, when: &str) -> Failure {
     let text = format!("{reason}\nFAIL: Could not read process_resident_memory_bytes {when} the put operations.\n");
     match write_out(text.as_bytes()) {
         Ok(()) => Failure::new(failure::SERVER, ""),

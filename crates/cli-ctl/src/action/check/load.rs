@@ -12,34 +12,34 @@ use tokio::time::Instant;
 
 use crate::client::Client;
 
-/// Hands requests to clients as they are free.
-pub(super) struct Load {
+/// Distributes put requests over a pool of clients.
+pub(super) struct LoadGenerator {
     requests: mpsc::Sender<pb::PutRequest>,
-    clients: JoinSet<Tally>,
+    clients: JoinSet<ClientStats>,
     started: Instant,
 }
 
-/// What a client saw.
+/// The latencies and errors of one client.
 #[derive(Debug, Default)]
-struct Tally {
+struct ClientStats {
     latencies_s: Vec<f64>,
     errors: BTreeMap<String, u64>,
 }
 
-/// What all clients saw.
+/// The combined statistics of all clients.
 #[derive(Debug, Default)]
 pub(super) struct Stats {
     pub(super) answered_per_s: f64,
     /// Zero if nothing was answered.
     pub(super) slowest_s: f64,
-    /// The standard deviation of the times to an answer; not a number if nothing was answered.
+    /// The standard deviation of the latencies, or NaN if no request succeeded.
     pub(super) deviation_s: f64,
     /// How often each error came.
     pub(super) errors: BTreeMap<String, u64>,
 }
 
-impl Load {
-    /// Starts the clients. As many requests as there are clients may wait for one.
+impl LoadGenerator {
+    /// Starts the clients. The queue holds one request for each client.
     pub(super) fn start(clients: &[Client]) -> Self {
         let (requests, waiting) = mpsc::channel(clients.len());
         let waiting = Arc::new(Mutex::new(waiting));
@@ -50,23 +50,23 @@ impl Load {
         Self { requests, clients: running, started: Instant::now() }
     }
 
-    /// Waits until a request can be taken.
+    /// Queues a put, and waits while the queue is full.
     pub(super) async fn put(&self, key: bytes::Bytes, value: bytes::Bytes) {
         let request = pb::PutRequest { key, value, ..Default::default() };
-        // The clients end only behind the last request.
+        // The send cannot fail, because the clients run until the channel is closed.
         let _ = self.requests.send(request).await;
     }
 
     /// Waits for the answers to all requests.
     pub(super) async fn finish(self) -> Stats {
         drop(self.requests);
-        let tallies = self.clients.join_all().await;
+        let per_client = self.clients.join_all().await;
         let elapsed_s = self.started.elapsed().as_secs_f64();
         let mut errors = BTreeMap::new();
         let mut latencies_s = Vec::new();
-        for tally in tallies {
-            latencies_s.extend(tally.latencies_s);
-            for (error, count) in tally.errors {
+        for client_stats in per_client {
+            latencies_s.extend(client_stats.latencies_s);
+            for (error, count) in client_stats.errors {
                 *errors.entry(error).or_default() += count;
             }
         }
@@ -74,15 +74,15 @@ impl Load {
     }
 }
 
-async fn call(mut client: Client, waiting: Arc<Mutex<mpsc::Receiver<pb::PutRequest>>>) -> Tally {
-    let mut tally = Tally::default();
+async fn call(mut client: Client, waiting: Arc<Mutex<mpsc::Receiver<pb::PutRequest>>>) -> ClientStats {
+    let mut client_stats = ClientStats::default();
     loop {
         let request = waiting.lock().await.recv().await;
-        let Some(request) = request else { return tally };
+        let Some(request) = request else { return client_stats };
         let started = Instant::now();
         match client.call(request, None).await {
-            Ok(_) => tally.latencies_s.push(started.elapsed().as_secs_f64()),
-            Err(error) => *tally.errors.entry(error.to_string()).or_default() += 1,
+            Ok(_) => client_stats.latencies_s.push(started.elapsed().as_secs_f64()),
+            Err(error) => *client_stats.errors.entry(error.to_string()).or_default() += 1,
         }
     }
 }

@@ -9,13 +9,13 @@ use crate::client::{metric, metrics_page};
 use crate::settings::Settings;
 
 const METRIC: &str = "process_resident_memory_bytes";
-/// How long the page may take.
+/// The timeout for fetching `/metrics`.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The memory that the server at an endpoint has in use.
+/// Returns the resident memory of the server at an endpoint.
 ///
 /// # Errors
-/// Why it is not known, for the user.
+/// The metric cannot be fetched or parsed. The text is for the user.
 pub(super) async fn resident_bytes(settings: &Arc<Settings>, endpoint: &str) -> Result<f64, String> {
     let page = metrics_page(settings, endpoint, TIMEOUT).await;
     value(&page.map_err(|reason| format!("fetch error: {reason}"))?)

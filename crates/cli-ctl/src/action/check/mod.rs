@@ -27,8 +27,8 @@ use quorate_go_compat::quote;
 use quorate_go_compat::word;
 use quorate_store::kv::range::prefix_end;
 
-/// How long what follows a check may take, each call.
-const AFTERWARDS: Duration = Duration::from_secs(30);
+/// The timeout of each cleanup call after a check.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The workloads, in rising order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,8 @@ async fn clients(settings: &Arc<Settings>, number: usize) -> Result<Vec<Client>,
     Ok(clients)
 }
 
-/// Refuses a prefix under which there is something: it would be deleted. `command` is how help names deletion.
+/// Refuses a prefix that has keys, because the cleanup would delete them. `command` is the delete command that the
+/// error suggests.
 async fn check_empty(client: &mut Client, prefix: &str, command: &str) -> Result<(), Failure> {
     let request = pb::RangeRequest { limit: 1, ..range(prefix) };
     if client.call_without_deadline(request).await?.kvs.is_empty() {
@@ -86,7 +87,7 @@ async fn delete(client: &mut Client, prefix: &str, within: Option<Duration>) -> 
 
 async fn compact(client: &mut Client, revision: i64) -> Result<(), Failure> {
     write_out(format!("Compacting with revision {revision}\n").as_bytes())?;
-    let deadline = Some(Instant::now() + AFTERWARDS);
+    let deadline = Some(Instant::now() + CLEANUP_TIMEOUT);
     client.call(pb::CompactionRequest { revision, physical: true }, deadline).await?;
     write_out(format!("Compacted with revision {revision}\n").as_bytes())
 }
@@ -96,16 +97,16 @@ async fn defragment(settings: &Arc<Settings>) -> Result<(), Failure> {
         let quoted = quote(endpoint.as_bytes());
         write_out(format!("Defragmenting {quoted}\n").as_bytes())?;
         let mut client = Client::of_endpoints(settings, vec![endpoint.clone()]).await?;
-        client.call(pb::DefragmentRequest {}, Some(Instant::now() + AFTERWARDS)).await?;
+        client.call(pb::DefragmentRequest {}, Some(Instant::now() + CLEANUP_TIMEOUT)).await?;
         write_out(format!("Defragmented {quoted}\n").as_bytes())?;
     }
     Ok(())
 }
 
-/// A key of this length under the prefix, whose start is drawn.
+/// Returns the prefix followed by `length` bytes, of which the first are random.
 fn random_key(prefix: &[u8], length: usize) -> Bytes {
     let mut key = prefix.to_vec();
-    // The number's varint, as etcdctl writes it; the rest is zero.
+    // As in etcdctl, the key is a random varint that is padded with zeros.
     prost::encoding::encode_varint(rand::random::<u64>() & !1, &mut key);
     key.resize(prefix.len() + length, 0);
     key.into()

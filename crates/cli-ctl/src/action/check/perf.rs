@@ -7,9 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::bar::Bar;
-use super::load::{Load, Stats};
-use super::{AFTERWARDS, Workload, check_empty, clients, compact, defragment, delete, random_key};
+use super::bar::ProgressBar;
+use super::load::{LoadGenerator, Stats};
+use super::{CLEANUP_TIMEOUT, Workload, check_empty, clients, compact, defragment, delete, random_key};
 use crate::client::Client;
 use crate::invocation::Invocation;
 use quorate_cli_common::failure::{self, Failure};
@@ -18,17 +18,17 @@ use quorate_cli_common::print::write_out;
 use quorate_go_compat::word;
 
 const DURATION_S: u64 = 60;
-/// How far the puts may lag behind their rate and catch up: the timer is not finer than a millisecond, and a stall of
-/// the cluster is not to be made up for.
+/// The largest delay that the sender makes up for. Some is needed because the timer has a resolution of 1 ms, but a
+/// stall of the cluster must not be followed by a burst.
 const CATCH_UP_MAX: Duration = Duration::from_millis(5);
 const KEY_BYTES: usize = 256;
 const VALUE_BYTES: usize = 1024;
-/// What part of the wanted rate a cluster must reach.
-const RATE_PART_MIN: f64 = 0.9;
+/// The fraction of the target rate that a cluster must reach.
+const THROUGHPUT_RATIO_MIN: f64 = 0.9;
 const SLOWEST_MAX_S: f64 = 0.5;
 const DEVIATION_MAX_S: f64 = 0.1;
 
-/// Puts per second and clients of a workload.
+/// Returns the puts per second and the number of clients of a workload.
 fn size(workload: Workload) -> (u32, usize) {
     match workload {
         Workload::Small => (150, 50),
@@ -39,18 +39,19 @@ fn size(workload: Workload) -> (u32, usize) {
 }
 
 /// `check perf`
-pub(crate) async fn perf(mut run: Invocation) -> Result<(), Failure> {
-    let (rate, client_count) = size(Workload::read(&run.values)?);
-    let prefix = run.values.text("prefix").to_owned();
-    let (auto_compact, auto_defragment) = (run.values.is_set("auto-compact"), run.values.is_set("auto-defrag"));
-    let settings = run.settings()?;
+pub(crate) async fn perf(mut invocation: Invocation) -> Result<(), Failure> {
+    let (rate, client_count) = size(Workload::read(&invocation.values)?);
+    let prefix = invocation.values.text("prefix").to_owned();
+    let (auto_compact, auto_defragment) =
+        (invocation.values.is_set("auto-compact"), invocation.values.is_set("auto-defrag"));
+    let settings = invocation.settings()?;
     let mut clients = clients(&settings, client_count).await?;
     let mut interrupt = Interrupt::listen()?;
     tokio::select! {
         checked = check_empty(&mut clients[0], &prefix, "'etcdctl del --prefix PREFIX'") => checked?,
         () = interrupt.wait() => return Err(Failure::new(failure::SERVER, "context canceled")),
     }
-    let load = Load::start(&clients);
+    let load = LoadGenerator::start(&clients);
     let key_prefix = word::bytes(&prefix);
     let was_interrupted = tokio::select! {
         () = put_keys(&load, &key_prefix, rate) => false,
@@ -64,14 +65,14 @@ pub(crate) async fn perf(mut run: Invocation) -> Result<(), Failure> {
     report(&stats, f64::from(rate))
 }
 
-/// Hands out puts at the rate, for as long as the check lasts.
-async fn put_keys(load: &Load, prefix: &[u8], rate: u32) {
+/// Sends puts at `rate` per second for the duration of the check.
+async fn put_keys(load: &LoadGenerator, prefix: &[u8], rate: u32) {
     let value = Bytes::from_static(&[0; VALUE_BYTES]);
     let ends = Instant::now() + Duration::from_secs(DURATION_S);
     let period = Duration::from_secs(1) / rate;
     let mut due = Instant::now();
     let mut seconds = tokio::time::interval_at(Instant::now() + Duration::from_secs(1), Duration::from_secs(1));
-    let mut bar = Bar::start(DURATION_S);
+    let mut bar = ProgressBar::start(DURATION_S);
     loop {
         tokio::select! {
             _ = seconds.tick() => bar.advance(),
@@ -89,14 +90,14 @@ async fn put_keys(load: &Load, prefix: &[u8], rate: u32) {
 }
 
 async fn clean_up(client: &mut Client, prefix: &str, compacts: bool) -> Result<(), Failure> {
-    match delete(client, prefix, Some(AFTERWARDS)).await {
+    match delete(client, prefix, Some(CLEANUP_TIMEOUT)).await {
         Ok(revision) if compacts => compact(client, revision).await,
         Ok(_) => Ok(()),
         Err(error) => write_out(format!("FAIL: Cleanup failed during key deletion: ERROR({error})\n").as_bytes()),
     }
 }
 
-/// Shows what was measured, and whether it is enough.
+/// Prints the results, and fails if they miss a threshold.
 fn report(stats: &Stats, rate: f64) -> Result<(), Failure> {
     let (text, passed) = verdict(stats, rate);
     write_out(text.as_bytes())?;
@@ -116,7 +117,7 @@ fn verdict(stats: &Stats, rate: f64) -> (String, bool) {
     };
     let throughput = stats.answered_per_s as i64 + 1;
     line(
-        stats.answered_per_s / rate > RATE_PART_MIN,
+        stats.answered_per_s / rate > THROUGHPUT_RATIO_MIN,
         format!("PASS: Throughput is {throughput} writes/s\n"),
         format!("FAIL: Throughput too low: {throughput} writes/s\n"),
     );
@@ -127,7 +128,7 @@ fn verdict(stats: &Stats, rate: f64) -> (String, bool) {
         format!("Slowest request took too long: {slowest:.6}s\n"),
     );
     let deviation = stats.deviation_s;
-    // One that is not a number, since nothing was answered, fails by its throughput.
+    // The deviation is NaN if no request succeeded. The throughput test fails in that case.
     line(
         deviation.is_nan() || deviation <= DEVIATION_MAX_S,
         format!("PASS: Stddev is {deviation:.6}s\n"),

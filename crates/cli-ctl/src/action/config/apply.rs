@@ -15,7 +15,7 @@ use quorate_proto::mvccpb::KeyValue;
 
 use super::guard::{Guard, is_abort};
 use super::source::Source;
-use super::{is_configuration, stored, warn};
+use super::{is_configuration, read_stored, warn};
 use crate::action::change::{Change, transaction};
 use crate::action::make_mirror::is_too_much;
 use crate::action::pages::{range_of, with_slash};
@@ -26,10 +26,10 @@ use quorate_cli_common::output;
 use quorate_cli_common::print::write_out;
 
 /// The exit codes of `diff`, which are those of diff(1).
-const DIFFERENT: i32 = 1;
-pub(crate) const TROUBLE: i32 = 2;
+const DIFF_EXIT_DIFFERENT: i32 = 1;
+pub(crate) const DIFF_EXIT_ERROR: i32 = 2;
 
-/// The flags that lead a printed command to the same cluster.
+/// The flags that a printed command needs to reach the same cluster.
 const CONNECTION_FLAGS: [&str; 9] = [
     "endpoints",
     "discovery-srv",
@@ -43,13 +43,13 @@ const CONNECTION_FLAGS: [&str; 9] = [
 ];
 
 /// The state that the keys below a prefix should have.
-struct Goal {
+struct DesiredState {
     prefix: Vec<u8>,
     source: Source,
     prunes: bool,
 }
 
-/// The difference between a goal and the store.
+/// The difference between the desired state and the store.
 #[derive(Default)]
 struct Plan {
     changes: Vec<Change>,
@@ -62,17 +62,17 @@ struct Plan {
 
 /// The transactions that have succeeded.
 #[derive(Default)]
-struct Written {
+struct WriteProgress {
     keys: u64,
     revisions: Vec<i64>,
 }
 
 /// The reason why changes were not written.
-enum Obstacle {
+enum WriteError {
     /// Another client has changed a setting.
     Conflict,
     /// The changes were written, but the keys differ from the source.
-    Mixture,
+    Diverged,
     /// The keys could not be read again.
     Read(Failure),
     Call(CallError),
@@ -83,11 +83,11 @@ enum Obstacle {
 }
 
 /// `config diff`
-pub(crate) async fn diff(mut run: Invocation) -> Result<(), Failure> {
-    let [prefix, source] = run.exactly("config diff takes a prefix of keys, and a file or directory")?;
+pub(crate) async fn diff(mut invocation: Invocation) -> Result<(), Failure> {
+    let [prefix, source] = invocation.exact_arguments("config diff takes a prefix of keys, and a file or directory")?;
     let differs = async {
-        let goal = Goal::read(&with_slash(&prefix), &source, &run.values)?;
-        let plan = goal.plan(&mut run.client().await?.0).await?;
+        let desired = DesiredState::read(&with_slash(&prefix), &source, &invocation.values)?;
+        let plan = desired.plan(&mut invocation.client().await?.0).await?;
         if let Some(key) = &plan.leased {
             warn(&format!("{} is on a lease of another program, so `config apply` would refuse it.", quote(key)));
         }
@@ -96,32 +96,33 @@ pub(crate) async fn diff(mut run: Invocation) -> Result<(), Failure> {
 
     match differs.await {
         Ok(false) => Ok(()),
-        Ok(true) => Err(Failure::new(DIFFERENT, "")),
-        Err(Failure { code: DIFFERENT, message }) => Err(Failure::new(TROUBLE, message)),
+        Ok(true) => Err(Failure::new(DIFF_EXIT_DIFFERENT, "")),
+        Err(Failure { code: DIFF_EXIT_DIFFERENT, message }) => Err(Failure::new(DIFF_EXIT_ERROR, message)),
         Err(failure) => Err(failure),
     }
 }
 
 /// `config apply`
-pub(crate) async fn apply(mut run: Invocation) -> Result<(), Failure> {
-    let [prefix, source] = run.exactly("config apply takes a prefix of keys, and a file or directory")?;
+pub(crate) async fn apply(mut invocation: Invocation) -> Result<(), Failure> {
+    let [prefix, source] =
+        invocation.exact_arguments("config apply takes a prefix of keys, and a file or directory")?;
     let prefix = with_slash(&prefix);
-    if prefix.is_empty() && run.values.is_set("prune") {
+    if prefix.is_empty() && invocation.values.is_set("prune") {
         return Err(Failure::arguments("--prune with an empty prefix would delete all other keys; name a prefix"));
     }
 
     // The flags are read before the client adds those of the environment, which a second command gets by itself.
-    let connection = connection_flags(&run.values);
-    let goal = Goal::read(&prefix, &source, &run.values)?;
-    let (mut client, _) = run.client().await?;
-    let plan = goal.plan(&mut client).await?;
+    let connection = connection_flags(&invocation.values);
+    let desired = DesiredState::read(&prefix, &source, &invocation.values)?;
+    let (mut client, _) = invocation.client().await?;
+    let plan = desired.plan(&mut client).await?;
 
     let mut report = plan.lines();
     if plan.unpruned > 0 {
         report += &format!("The source lacks {}, which --prune would delete.\n", counted(plan.unpruned, "key"));
     }
 
-    let mut written = Written::default();
+    let mut progress = WriteProgress::default();
     let outcome = if let Some(key) = &plan.leased {
         Err(Failure::failed(format!(
             "{} is on a lease of another program. Delete the key, or remove it from the source. Nothing was written",
@@ -131,11 +132,11 @@ pub(crate) async fn apply(mut run: Invocation) -> Result<(), Failure> {
         report += "Nothing to write.\n";
         Ok(())
     } else {
-        written.write(&mut client, &goal, plan, run.values.is_set("in-parts")).await
+        progress.write(&mut client, &desired, plan, invocation.values.is_set("in-parts")).await
     };
 
     // The report comes last, so that a reader that stops early, such as `head`, changes neither the keys nor the exit code.
-    report += &written.summary(&connection, &prefix);
+    report += &progress.summary(&connection, &prefix);
     match output::write(report.as_bytes()) {
         Err(error) if outcome.is_ok() && error.kind() != ErrorKind::BrokenPipe => {
             Err(Failure::failed(format!("{}. The source was applied", output::fault(&error))))
@@ -144,7 +145,7 @@ pub(crate) async fn apply(mut run: Invocation) -> Result<(), Failure> {
     }
 }
 
-impl Goal {
+impl DesiredState {
     fn read(prefix: &str, source: &str, values: &Values) -> Result<Self, Failure> {
         let prefix = word::bytes(prefix);
         let source = Source::read(source, &prefix, values).map_err(Failure::input)?;
@@ -153,11 +154,11 @@ impl Goal {
 
     /// Reads the keys, and compares them with the source.
     async fn plan(&self, client: &mut Client) -> Result<Plan, Failure> {
-        let (keys, revision) = stored(client, &self.prefix).await?;
+        let (keys, revision) = read_stored(client, &self.prefix).await?;
         let mut guard = Guard { range: self.range(), revision, ..Guard::default() };
         if self.prunes {
             let others = keys.iter().filter(|kv| is_configuration(kv)).map(|kv| kv.key.clone());
-            guard.borders = self.source.settings.keys().map(|name| self.key(name)).chain(others).collect();
+            guard.boundaries = self.source.settings.keys().map(|name| self.key(name)).chain(others).collect();
         }
         let mut plan = Plan { guard, ..Plan::default() };
 
@@ -167,14 +168,16 @@ impl Goal {
             }
         }
 
-        for now in keys {
-            match self.source.settings.get(self.name(&now)) {
-                Some(wanted) if *wanted == now.value && is_configuration(&now) => plan.guard.unchanged.push(now),
-                None if !self.is_prunable(&now) => {}
+        for current in keys {
+            match self.source.settings.get(self.name(&current)) {
+                Some(wanted) if *wanted == current.value && is_configuration(&current) => {
+                    plan.guard.unchanged.push(current)
+                }
+                None if !self.is_prunable(&current) => {}
                 None if !self.prunes => plan.unpruned += 1,
                 wanted => {
-                    plan.leased = plan.leased.or((!is_configuration(&now)).then(|| now.key.clone()));
-                    plan.changes.push(Change::new(now.key.clone(), wanted.cloned(), Some(&now)));
+                    plan.leased = plan.leased.or((!is_configuration(&current)).then(|| current.key.clone()));
+                    plan.changes.push(Change::new(current.key.clone(), wanted.cloned(), Some(&current)));
                 }
             }
         }
@@ -193,13 +196,13 @@ impl Goal {
     }
 
     /// Reads the keys again, and returns the changes that they need.
-    async fn remaining(&self, client: &mut Client) -> Result<Vec<Change>, Obstacle> {
-        self.plan(client).await.map(|plan| plan.changes).map_err(Obstacle::Read)
+    async fn remaining(&self, client: &mut Client) -> Result<Vec<Change>, WriteError> {
+        self.plan(client).await.map(|plan| plan.changes).map_err(WriteError::Read)
     }
 
     /// Checks the result of writes that did not compare every key.
-    async fn verify(&self, client: &mut Client) -> Result<(), Obstacle> {
-        if self.remaining(client).await?.is_empty() { Ok(()) } else { Err(Obstacle::Mixture) }
+    async fn verify(&self, client: &mut Client) -> Result<(), WriteError> {
+        if self.remaining(client).await?.is_empty() { Ok(()) } else { Err(WriteError::Diverged) }
     }
 
     fn is_prunable(&self, kv: &KeyValue) -> bool {
@@ -221,71 +224,84 @@ impl Plan {
     }
 }
 
-impl Written {
+impl WriteProgress {
     /// Makes the changes in one revision, or in several if they need that and `allows_parts`.
-    async fn write(&mut self, client: &mut Client, goal: &Goal, plan: Plan, allows_parts: bool) -> Result<(), Failure> {
-        let outcome = match self.write_whole(client, goal, &plan).await {
-            Err(Obstacle::TooMany(_)) if allows_parts => self.write_parts(client, goal, plan.changes).await,
+    async fn write(
+        &mut self,
+        client: &mut Client,
+        desired: &DesiredState,
+        plan: Plan,
+        allows_parts: bool,
+    ) -> Result<(), Failure> {
+        let outcome = match self.write_atomically(client, desired, &plan).await {
+            Err(WriteError::TooMany(_)) if allows_parts => self.write_parts(client, desired, plan.changes).await,
             outcome => outcome,
         };
-        outcome.map_err(|obstacle| self.failure(obstacle))
+        outcome.map_err(|write_error| self.failure(write_error))
     }
 
     /// Makes the changes in one revision, with the strongest guard that is possible.
-    async fn write_whole(&mut self, client: &mut Client, goal: &Goal, plan: &Plan) -> Result<(), Obstacle> {
+    async fn write_atomically(
+        &mut self,
+        client: &mut Client,
+        desired: &DesiredState,
+        plan: &Plan,
+    ) -> Result<(), WriteError> {
         let Plan { changes, guard, .. } = plan;
 
         // Only the members know their limits, so the complete guard is tried even if it may be too large.
         for request in guard.complete(changes) {
             match self.send(client, request, changes).await {
-                Err(obstacle) if obstacle.may_be_the_guard() => {}
+                Err(write_error) if write_error.may_succeed_with_smaller_guard() => {}
                 outcome => return outcome,
             }
         }
 
         match self.send(client, guard.over_range(changes), changes).await {
-            Err(obstacle) if matches!(obstacle, Obstacle::Conflict) || obstacle.may_be_the_guard() => {
+            Err(write_error)
+                if matches!(write_error, WriteError::Conflict) || write_error.may_succeed_with_smaller_guard() =>
+            {
                 // If the plan is still right, the range has failed because of other keys, such as locks, and could do so for ever.
-                if goal.remaining(client).await? != *changes {
-                    return Err(Obstacle::Conflict);
+                if desired.remaining(client).await? != *changes {
+                    return Err(WriteError::Conflict);
                 }
                 self.send(client, transaction(changes), changes).await?;
             }
             outcome => outcome?,
         }
-        goal.verify(client).await
+        desired.verify(client).await
     }
 
     /// Halves a part until the members accept it.
     async fn write_parts(
         &mut self,
         client: &mut Client,
-        goal: &Goal,
+        desired: &DesiredState,
         mut changes: Vec<Change>,
-    ) -> Result<(), Obstacle> {
+    ) -> Result<(), WriteError> {
         // A value that fits into no request fails before the first part, and no key is deleted before its successor exists.
         changes.sort_by_key(|change| (change.wanted.is_none(), Reverse(change.bytes())));
 
-        let mut waiting = vec![&changes[..]];
-        while let Some(part) = waiting.pop() {
+        let mut pending = vec![&changes[..]];
+        while let Some(part) = pending.pop() {
             match self.send(client, transaction(part), part).await {
-                Err(Obstacle::TooMany(_)) => {
+                Err(WriteError::TooMany(_)) => {
                     let (first, rest) = part.split_at(part.len() / 2);
-                    waiting.extend([rest, first]);
+                    pending.extend([rest, first]);
                 }
                 outcome => outcome?,
             }
         }
 
         // A part compares only its own keys, since comparing the whole prefix in each part would take quadratic time.
-        goal.verify(client).await
+        desired.verify(client).await
     }
 
     /// Sends a transaction that makes these changes, and counts them if it succeeds.
-    async fn send(&mut self, client: &mut Client, request: TxnRequest, changes: &[Change]) -> Result<(), Obstacle> {
-        let reply = client.ask(request).await.map_err(|error| Obstacle::of(error, changes))?;
+    async fn send(&mut self, client: &mut Client, request: TxnRequest, changes: &[Change]) -> Result<(), WriteError> {
+        let reply = client.ask(request).await.map_err(|error| WriteError::classify(error, changes))?;
         if !reply.succeeded {
-            return Err(Obstacle::Conflict);
+            return Err(WriteError::Conflict);
         }
 
         self.keys += changes.len() as u64;
@@ -293,24 +309,26 @@ impl Written {
         Ok(())
     }
 
-    fn failure(&self, obstacle: Obstacle) -> Failure {
-        let reason = match obstacle {
-            Obstacle::Conflict => {
+    fn failure(&self, write_error: WriteError) -> Failure {
+        let reason = match write_error {
+            WriteError::Conflict => {
                 "another client has changed a key below the prefix in the meantime; check the keys with `config diff`"
                     .to_owned()
             }
-            Obstacle::Mixture => {
+            WriteError::Diverged => {
                 let done = if self.revisions.len() > 1 { "all parts were written" } else { "the change was written" };
                 return Failure::failed(format!(
                     "{done}, but another client has changed keys in the meantime; check them with `config diff`"
                 ));
             }
-            Obstacle::Read(failure) => return failure,
-            Obstacle::TooLarge(key, error) => format!("{} is too large for --max-request-bytes ({error})", quote(&key)),
-            Obstacle::TooMany(count) => format!(
+            WriteError::Read(failure) => return failure,
+            WriteError::TooLarge(key, error) => {
+                format!("{} is too large for --max-request-bytes ({error})", quote(&key))
+            }
+            WriteError::TooMany(count) => format!(
                 "{count} changes do not fit into one transaction. Add --in-parts if programs may see a partial change, or raise --max-txn-ops and --max-request-bytes"
             ),
-            Obstacle::Call(error) => match error.code {
+            WriteError::Call(error) => match error.code {
                 Code::PermissionDenied | Code::InvalidArgument | Code::Unauthenticated => error.to_string(),
                 _ => return Failure::failed(format!("{error}. `config diff` shows whether the keys were written")),
             },
@@ -337,9 +355,9 @@ impl Written {
     }
 }
 
-impl Obstacle {
+impl WriteError {
     /// Classifies the error of a transaction that was to make these changes.
-    fn of(error: CallError, changes: &[Change]) -> Self {
+    fn classify(error: CallError, changes: &[Change]) -> Self {
         match changes {
             _ if is_abort(&error) => Self::Conflict,
             _ if !is_too_much(&error) => Self::Call(error),
@@ -350,11 +368,11 @@ impl Obstacle {
 
     /// Returns whether nothing was written, and a smaller guard could be accepted. A member answers `too many requests`
     /// if the decoded guard does not fit into its memory budget.
-    fn may_be_the_guard(&self) -> bool {
+    fn may_succeed_with_smaller_guard(&self) -> bool {
         match self {
             Self::TooMany(_) | Self::TooLarge(..) => true,
             Self::Call(error) => error.message.contains("too many requests"),
-            Self::Conflict | Self::Mixture | Self::Read(_) => false,
+            Self::Conflict | Self::Diverged | Self::Read(_) => false,
         }
     }
 }

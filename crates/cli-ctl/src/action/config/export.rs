@@ -6,7 +6,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_go_compat::{counted, is_printable, quote, word};
 use serde_json::{Value, json};
 
-use super::{Settings, is_configuration, stored};
+use super::{ConfigEntries, is_configuration, read_stored};
 use crate::action::pages::with_slash;
 use crate::invocation::Invocation;
 use quorate_cli_common::failure::Failure;
@@ -21,20 +21,20 @@ type Tree<'a> = BTreeMap<&'a [u8], Branch<'a>>;
 
 enum Branch<'a> {
     Value(&'a [u8]),
-    Folder(Tree<'a>),
+    Map(Tree<'a>),
 }
 
 /// `config export`
-pub(crate) async fn export(mut run: Invocation) -> Result<(), Failure> {
-    let [prefix] = run.exactly("config export takes a prefix of keys")?;
+pub(crate) async fn export(mut invocation: Invocation) -> Result<(), Failure> {
+    let [prefix] = invocation.exact_arguments("config export takes a prefix of keys")?;
     let prefix = word::bytes(&with_slash(&prefix));
-    if !matches!(run.values.text("format"), "yaml" | "json" | "consul") {
+    if !matches!(invocation.values.text("format"), "yaml" | "json" | "consul") {
         return Err(Failure::arguments("--format is yaml, json or consul"));
     }
 
-    let (mut client, printer) = run.client().await?;
+    let (mut client, printer) = invocation.client().await?;
     let (keys, leased): (Vec<_>, Vec<_>) =
-        stored(&mut client, &prefix).await?.0.into_iter().partition(is_configuration);
+        read_stored(&mut client, &prefix).await?.0.into_iter().partition(is_configuration);
     if !leased.is_empty() {
         eprintln!("Skipped because they have leases: {}.", counted(leased.len() as u64, "key"));
     }
@@ -43,11 +43,12 @@ pub(crate) async fn export(mut run: Invocation) -> Result<(), Failure> {
     }
 
     let settings = keys.into_iter().map(|kv| (kv.key[prefix.len()..].to_vec(), kv.value)).collect();
-    let format = run.values.given("format").unwrap_or(if printer.format == Format::Json { "json" } else { "yaml" });
+    let format =
+        invocation.values.given("format").unwrap_or(if printer.format == Format::Json { "json" } else { "yaml" });
     write_out(document(&settings, &prefix, format).map_err(Failure::failed)?.as_bytes())
 }
 
-pub(super) fn document(settings: &Settings, prefix: &[u8], format: &str) -> Result<String, String> {
+pub(super) fn document(settings: &ConfigEntries, prefix: &[u8], format: &str) -> Result<String, String> {
     let tree = || nest(&settings.iter().map(|(name, value)| (&name[..], &value[..])).collect(), 0);
     let for_consul = |(name, value): (&Vec<u8>, _)| {
         Ok(json!({ "key": text(&[prefix, name].concat(), name)?, "flags": 0, "value": BASE64_STANDARD.encode(value) }))
@@ -64,24 +65,24 @@ pub(super) fn document(settings: &Settings, prefix: &[u8], format: &str) -> Resu
 /// Groups names by their first part. If that part is a name itself, the longer names stay whole.
 fn nest<'a>(settings: &BTreeMap<&'a [u8], &'a [u8]>, depth: usize) -> Tree<'a> {
     let mut tree = Tree::new();
-    let mut folders: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
+    let mut groups: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
     for (&name, &value) in settings {
         match name.iter().position(|&byte| byte == b'/') {
             Some(slash) if depth < DEPTH_MAX && !settings.contains_key(&name[..slash]) => {
-                folders.entry(&name[..slash]).or_default().insert(&name[slash + 1..], value);
+                groups.entry(&name[..slash]).or_default().insert(&name[slash + 1..], value);
             }
             _ => drop(tree.insert(name, Branch::Value(value))),
         }
     }
 
-    tree.extend(folders.iter().map(|(&name, below)| (name, Branch::Folder(nest(below, depth + 1)))));
+    tree.extend(groups.iter().map(|(&name, below)| (name, Branch::Map(nest(below, depth + 1)))));
     tree
 }
 
 fn to_json(tree: &Tree<'_>) -> Result<Value, String> {
     let fields = tree.iter().map(|(name, branch)| match branch {
         Branch::Value(value) => Ok((text(name, name)?, text(value, name)?.into())),
-        Branch::Folder(below) => Ok((text(name, name)?, to_json(below)?)),
+        Branch::Map(below) => Ok((text(name, name)?, to_json(below)?)),
     });
     fields.collect()
 }
@@ -99,7 +100,7 @@ fn to_yaml(tree: &Tree<'_>, indent: &str) -> String {
             Branch::Value(value) => {
                 format!("{indent}{name}: {}\n", block(value, &deeper).unwrap_or_else(|| scalar(value)))
             }
-            Branch::Folder(below) => format!("{indent}{name}:\n{}", to_yaml(below, &deeper)),
+            Branch::Map(below) => format!("{indent}{name}:\n{}", to_yaml(below, &deeper)),
         }
     });
     entries.collect()

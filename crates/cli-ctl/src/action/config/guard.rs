@@ -37,7 +37,7 @@ pub(super) struct Guard {
     /// The settings that already have their wanted value.
     pub(super) unchanged: Vec<KeyValue>,
     /// With `--prune`, the keys of the source and all stored keys without a lease. The gaps lie between them.
-    pub(super) borders: BTreeSet<Bytes>,
+    pub(super) boundaries: BTreeSet<Bytes>,
 }
 
 impl Guard {
@@ -45,13 +45,13 @@ impl Guard {
     /// none if there are too many keys.
     pub(super) fn complete(&self, changes: &[Change]) -> Vec<pb::TxnRequest> {
         let count = changes.len() + self.unchanged.len();
-        if count.max(self.borders.len()) > KEYS_MAX {
+        if count.max(self.boundaries.len()) > KEYS_MAX {
             return Vec::new();
         }
 
         let changed = changes.iter().map(|change| (&change.key, change.revision));
         let unchanged = self.unchanged.iter().map(|kv| (&kv.key, kv.mod_revision));
-        let keys: Vec<_> = changed.chain(unchanged).map(unwritten_key).collect();
+        let keys: Vec<_> = changed.chain(unchanged).map(key_is_unmodified).collect();
         let mut conditions: Vec<_> = keys.chunks(FAN_OUT).map(|some| or_else(some.to_vec(), self.abort())).collect();
         conditions.extend(self.gaps().map(|(first, end)| self.no_configuration(&first, &end)));
 
@@ -71,18 +71,18 @@ impl Guard {
     /// Returns the transaction that fails if any key in the range was written, even one with a lease.
     pub(super) fn over_range(&self, changes: &[Change]) -> pb::TxnRequest {
         let (first, end) = &self.range;
-        let unwritten = compare(first, end, CompareResult::Less, self.revision + 1);
+        let unmodified = compare(first, end, CompareResult::Less, self.revision + 1);
         let existing = changes.iter().filter(|change| change.revision != 0);
-        let keys = existing.map(|change| unwritten_key((&change.key, change.revision)));
-        let compare = std::iter::once(unwritten).chain(keys).take(OPERATIONS_MAX).collect();
+        let keys = existing.map(|change| key_is_unmodified((&change.key, change.revision)));
+        let compare = std::iter::once(unmodified).chain(keys).take(OPERATIONS_MAX).collect();
         pb::TxnRequest { compare, ..transaction(changes) }
     }
 
-    /// Returns the ranges before, between and after the borders. Without borders, there are none.
+    /// Returns the ranges before, between and after the boundaries. Without boundaries, there are none.
     fn gaps(&self) -> impl Iterator<Item = (Bytes, Bytes)> {
-        let after = self.borders.iter().map(|border| Bytes::from([border, &b"\0"[..]].concat()));
+        let after = self.boundaries.iter().map(|boundary| Bytes::from([boundary, &b"\0"[..]].concat()));
         let firsts = std::iter::once(self.range.0.clone()).chain(after);
-        let ends = self.borders.iter().chain(self.borders.last().map(|_| &self.range.1)).cloned();
+        let ends = self.boundaries.iter().chain(self.boundaries.last().map(|_| &self.range.1)).cloned();
         firsts.zip(ends).filter(|(first, end)| first != end)
     }
 
@@ -130,7 +130,7 @@ fn or_else(compare: Vec<pb::Compare>, operation: pb::RequestOp) -> pb::RequestOp
     pb::RequestOp { request: Some(Request::RequestTxn(request)) }
 }
 
-fn unwritten_key((key, revision): (&Bytes, i64)) -> pb::Compare {
+fn key_is_unmodified((key, revision): (&Bytes, i64)) -> pb::Compare {
     compare(key, &Bytes::new(), CompareResult::Equal, revision)
 }
 

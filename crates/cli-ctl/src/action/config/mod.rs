@@ -7,7 +7,7 @@ mod run;
 mod source;
 mod variables;
 
-pub(crate) use apply::{TROUBLE, apply, diff};
+pub(crate) use apply::{DIFF_EXIT_ERROR, apply, diff};
 pub(crate) use export::export;
 pub(crate) use run::run;
 pub(crate) use source::check_json;
@@ -29,9 +29,9 @@ const BYTES_MAX: usize = saved::BYTES_MAX;
 const SETTING_BYTES: usize = 64;
 
 /// Values by their keys without the prefix.
-type Settings = BTreeMap<Vec<u8>, Bytes>;
+type ConfigEntries = BTreeMap<Vec<u8>, Bytes>;
 
-/// Counts the memory of settings.
+/// Bounds the memory that the settings take.
 #[derive(Default)]
 struct Budget {
     bytes: usize,
@@ -54,15 +54,15 @@ fn is_configuration(kv: &KeyValue) -> bool {
     kv.lease == 0
 }
 
-/// Prints a remark. Unlike `eprintln!`, it does not end the command if the reader has gone.
+/// Prints a warning. Unlike `eprintln!`, it does not exit if the pipe is closed.
 fn warn(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 
 /// Reads the keys below a prefix, and returns them with the revision at which they were read.
-async fn stored(client: &mut Client, prefix: &[u8]) -> Result<(Vec<KeyValue>, i64), Failure> {
+async fn read_stored(client: &mut Client, prefix: &[u8]) -> Result<(Vec<KeyValue>, i64), Failure> {
     let (mut pages, mut budget, mut keys) = (Pages::new(prefix, 0), Budget::default(), Vec::new());
-    while let Some(kv) = pages.next_of(async |range| client.ask(range).await).await? {
+    while let Some(kv) = pages.next_with(async |range| client.ask(range).await).await? {
         budget.take(kv.key.len() - prefix.len() + kv.value.len()).map_err(Failure::failed)?;
         keys.push(kv);
     }

@@ -11,67 +11,68 @@ use tokio::time::timeout;
 
 use super::is_configuration;
 use super::variables::{Rules, Variables};
-use crate::action::live::Live;
+use crate::action::debounce::Debounce;
 use crate::action::pages::with_slash;
-use crate::action::quiet::Quiet;
+use crate::action::watch_cache::WatchCache;
 use crate::invocation::Invocation;
 use quorate_cli_common::child::{self, ChildFault, Stop};
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::interrupt::Interrupt;
 use quorate_cli_common::notice;
 
-/// The keys, and the last variables that they made without an error.
-struct Followed {
-    live: Live,
+/// Follows the keys, and keeps the last valid variables that were built from them.
+struct Supervisor {
+    cache: WatchCache,
     prefix: String,
     rules: Rules,
-    quiet: Quiet,
+    debounce: Debounce,
     variables: Variables,
-    /// The reason why the newest keys made no variables, so that it is printed once.
+    /// The last error from building the variables. It is kept so that it is printed only once.
     last_error: Option<String>,
 }
 
 /// `config run`
-pub(crate) async fn run(mut run: Invocation) -> Result<(), Failure> {
-    let (prefix, command) = match run.words() {
+pub(crate) async fn run(mut invocation: Invocation) -> Result<(), Failure> {
+    let (prefix, command) = match invocation.words() {
         [prefix, command @ ..]
-            if !prefix.is_empty() && !command.is_empty() && run.values.words_before_dashes == Some(1) =>
+            if !prefix.is_empty() && !command.is_empty() && invocation.values.words_before_dashes == Some(1) =>
         {
             (with_slash(prefix), command.to_vec())
         }
         _ => return Err(Failure::arguments("config run takes a prefix of keys, and a command after --")),
     };
-    let restarts = run.values.is_set("restart");
-    if let Some(name) = ["wait", "stop-timeout"].iter().find(|name| run.values.is_given(name) && !restarts) {
+    let restarts = invocation.values.is_set("restart");
+    if let Some(name) = ["wait", "stop-timeout"].iter().find(|name| invocation.values.is_given(name) && !restarts) {
         return Err(Failure::arguments(format!("--{name} needs --restart")));
     }
-    let (rules, quiet) = (Rules::read(&run.values), Quiet::read(&run.values)?);
+    let (rules, debounce) = (Rules::read(&invocation.values), Debounce::read(&invocation.values)?);
 
-    // A process that runs for good may start before its cluster.
-    let (client, _) = if restarts { run.waiting_client(None).await? } else { run.client().await? };
+    // A long-running process may start before its cluster.
+    let (client, _) = if restarts { invocation.waiting_client(None).await? } else { invocation.client().await? };
     let deadline = client.command_deadline().filter(|_| !restarts);
-    let (live, _) = Live::start_by(client, &prefix, deadline).await?;
-    let leased = live.keys().values().filter(|kv| !is_configuration(kv)).count();
+    let (cache, _) = WatchCache::start_with_deadline(client, &prefix, deadline).await?;
+    let leased = cache.keys().values().filter(|kv| !is_configuration(kv)).count();
     if leased > 0 {
         notice::warn(format!("skipped because they have leases: {}", counted(leased as u64, "key")));
     }
 
     // A busy lock must neither begin a quiet period nor extend it.
-    let live = live.reporting_only(is_configuration);
-    let mut followed = Followed { live, prefix, rules, quiet, variables: Variables::default(), last_error: None };
-    followed.update().map_err(Failure::failed)?;
+    let cache = cache.reporting_only(is_configuration);
+    let mut supervisor =
+        Supervisor { cache, prefix, rules, debounce, variables: Variables::default(), last_error: None };
+    supervisor.update().map_err(Failure::failed)?;
 
     if !restarts {
         notice::flush();
-        return Err(failure(child::replace_process(&command, &followed.variables.pairs())));
+        return Err(child_failure(child::replace_process(&command, &supervisor.variables.pairs())));
     }
 
     let mut interrupt = Interrupt::listen_for_all()?;
-    while followed.supervise(&command, &mut interrupt, run.values.duration("stop-timeout")).await? {}
+    while supervisor.supervise(&command, &mut interrupt, invocation.values.duration("stop-timeout")).await? {}
     Ok(())
 }
 
-impl Followed {
+impl Supervisor {
     /// Runs the command until it exits, or its variables change. Returns whether it is to start again.
     async fn supervise(
         &mut self,
@@ -79,13 +80,13 @@ impl Followed {
         interrupt: &mut Interrupt,
         stop_timeout: Duration,
     ) -> Result<bool, Failure> {
-        let (outdated, is_ending) = (Notify::new(), Cell::new(false));
+        let (outdated, is_exiting) = (Notify::new(), Cell::new(false));
         let stops = async || {
             tokio::select! {
                 () = outdated.notified() => Stop::Terminate,
                 stop = interrupt.next() => match stop {
                     Stop::Terminate | Stop::Interrupt => {
-                        is_ending.set(true);
+                        is_exiting.set(true);
                         Stop::Terminate
                     }
                     Stop::Quit | Stop::Foreign(_) => stop,
@@ -95,9 +96,9 @@ impl Followed {
 
         let given = self.variables.clone();
         let mut change = None;
-        let overdue = async {
+        let kill_signal = async {
             let changed = self.changed().await;
-            if is_ending.get() {
+            if is_exiting.get() {
                 return std::future::pending().await;
             }
             if changed.is_ok() {
@@ -106,7 +107,7 @@ impl Followed {
             change = Some(changed);
             outdated.notify_one();
 
-            // Changes that come while the command ends need no second restart.
+            // Changes that arrive while the command exits need no second restart.
             let follow = async {
                 while let Some(Ok(())) = change {
                     change = Some(self.changed().await);
@@ -116,29 +117,29 @@ impl Followed {
             let _ = timeout(stop_timeout, follow).await;
             notice::warn(format!("the command has not exited within {}, and is killed", duration_text(stop_timeout)));
         };
-        let ran = child::supervise(command, &given.pairs(), stops, overdue).await;
+        let ran = child::supervise(command, &given.pairs(), stops, kill_signal).await;
 
-        // A signal that came while the command ended is still waiting.
-        let is_ending = is_ending.get() || interrupt.wait().now_or_never().is_some();
-        if change.transpose()?.is_none() || is_ending {
-            return ran.map(|_| false).map_err(failure);
+        // A signal that arrived while the command exited is still pending.
+        let is_exiting = is_exiting.get() || interrupt.wait().now_or_never().is_some();
+        if change.transpose()?.is_none() || is_exiting {
+            return ran.map(|_| false).map_err(child_failure);
         }
         self.update_or_warn();
         Ok(true)
     }
 
-    /// Waits until the keys make other variables.
+    /// Waits until a change of the keys changes the variables.
     async fn changed(&mut self) -> Result<(), Failure> {
         loop {
-            self.live.next().await?;
-            self.quiet.wait(&mut self.live).await?;
+            self.cache.next().await?;
+            self.debounce.wait(&mut self.cache).await?;
             if self.update_or_warn() {
                 return Ok(());
             }
         }
     }
 
-    /// Works like [`Self::update`]. A mistake in the keys must not stop a service that runs.
+    /// Works like [`Self::update`], but only warns of an error. A mistake in the keys must not stop a running service.
     fn update_or_warn(&mut self) -> bool {
         let updated = self.update();
         if let Err(reason) = &updated
@@ -151,10 +152,10 @@ impl Followed {
         updated.unwrap_or(false)
     }
 
-    /// Makes the variables of the known keys, and returns whether they have changed.
+    /// Builds the variables from the cached keys, and returns whether they have changed.
     fn update(&mut self) -> Result<bool, String> {
         let start = word::bytes(&self.prefix).len();
-        let settings = self.live.keys().values().filter(|kv| is_configuration(kv));
+        let settings = self.cache.keys().values().filter(|kv| is_configuration(kv));
         let settings: Vec<_> = settings.map(|kv| (&kv.key[start..], &kv.value[..])).collect();
         let mut variables = self.rules.variables(&settings)?;
 
@@ -173,6 +174,6 @@ impl Followed {
     }
 }
 
-fn failure(fault: ChildFault) -> Failure {
-    Failure::new(fault.code, fault.message)
+fn child_failure(error: ChildFault) -> Failure {
+    Failure::new(error.code, error.message)
 }

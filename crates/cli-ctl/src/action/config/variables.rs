@@ -7,9 +7,9 @@ use quorate_go_compat::{quote, word};
 
 use quorate_cli_common::child::VARIABLE_BYTES_MAX;
 
-/// The variables that make the loader, a shell or an interpreter run other code, or that steer our own tools. The right
-/// to write a setting must not be the right to run code. A `*` stands for any end.
-const STEERING: &str = "LD_* DYLD_* GLIBC_TUNABLES GCONV_PATH LOCPATH NLSPATH MALLOC_TRACE HOSTALIASES \
+/// The variables that make the loader, a shell or an interpreter run other code, or that configure Quorate's own tools.
+/// Permission to write a setting must not allow code execution. A final `*` matches any suffix.
+const DANGEROUS_VARIABLES: &str = "LD_* DYLD_* GLIBC_TUNABLES GCONV_PATH LOCPATH NLSPATH MALLOC_TRACE HOSTALIASES \
     OPENSSL_CONF OPENSSL_ENGINES OPENSSL_MODULES PATH HOME SHELL IFS CDPATH PS4 SHELLOPTS BASHOPTS BASH_* ZDOTDIR \
     PYTHONPATH PYTHONHOME PYTHONSTARTUP PYTHONUSERBASE PYTHONWARNINGS PERL5* PERLLIB RUBYOPT RUBYLIB GEM_HOME GEM_PATH \
     NODE_OPTIONS NODE_PATH CLASSPATH JAVA_TOOL_OPTIONS JDK_JAVA_OPTIONS _JAVA_OPTIONS DOTNET_STARTUP_HOOKS CORECLR_* \
@@ -42,7 +42,7 @@ impl Rules {
         let mut variables = Variables::default();
         let mut origins = BTreeMap::new();
 
-        // Some programs write a key that ends in a slash for each folder.
+        // Some programs write a key that ends in a slash for each directory.
         for &(key, value) in
             keys.iter().filter(|(key, value)| !(key.is_empty() || key.ends_with(b"/") && value.is_empty()))
         {
@@ -73,7 +73,7 @@ impl Rules {
             Some("a variable cannot hold a zero byte, or more than 100 KiB".to_owned())
         } else if self.allowed.iter().any(|allowed| allowed == name) {
             None
-        } else if STEERING.split(' ').any(fits) {
+        } else if DANGEROUS_VARIABLES.split(' ').any(fits) {
             Some(format!("{name} controls how programs are loaded or run; --allow={name} lets the key set it"))
         } else if !self.overrides && std::env::var_os(name).is_some() {
             Some(format!("{name} is already set; --override lets the key replace it"))

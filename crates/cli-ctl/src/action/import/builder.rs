@@ -14,117 +14,117 @@ use tokio::sync::{mpsc, oneshot};
 
 use quorate_cli_common::failure::Failure;
 
-/// Replies of the watch that wait for the disk, at the most.
+/// The most watch responses that are queued for the writer thread.
 const REPLIES_WAITING_MAX: usize = 16;
-/// The thread's reason to remove the directory when it gets no more orders.
-const GIVEN_UP: &str = "the import was abandoned";
+/// The error with which the thread removes the directory when its command channel closes early.
+const ABANDONED: &str = "the import was abandoned";
 
-/// What the thread is told.
-enum Order {
-    /// The snapshot is in its file.
+/// A message to the writer thread.
+enum Command {
+    /// Copy the downloaded snapshot into the store.
     Copy,
     Apply(FeedEvent),
 }
 
-/// What the thread tells.
-enum Step {
+/// A message from the writer thread.
+enum Report {
     Claimed(PathBuf),
     Copied(Box<Checkpoint>),
 }
 
 /// The handle of the thread.
 pub(super) struct Builder {
-    orders: mpsc::Sender<Order>,
-    steps: mpsc::UnboundedReceiver<Step>,
+    commands: mpsc::Sender<Command>,
+    reports: mpsc::UnboundedReceiver<Report>,
     built: oneshot::Receiver<anyhow::Result<Built>>,
 }
 
 impl Builder {
     pub(super) fn start(directories: DataDirectories, cluster: NewCluster) -> Self {
-        let (orders, taken_orders) = mpsc::channel(REPLIES_WAITING_MAX);
-        let (told_steps, steps) = mpsc::unbounded_channel();
+        let (commands, command_receiver) = mpsc::channel(REPLIES_WAITING_MAX);
+        let (report_sender, reports) = mpsc::unbounded_channel();
         let (result, built) = oneshot::channel();
         std::thread::spawn(move || {
-            let mut feed = Channels { orders: taken_orders, steps: told_steps };
+            let mut feed = Channels { commands: command_receiver, reports: report_sender };
             let _ = result.send(follow(&directories, &cluster, &mut feed));
         });
-        Self { orders, steps, built }
+        Self { commands, reports, built }
     }
 
     /// Waits until the directory belongs to this process, and returns the path for the snapshot.
     pub(super) async fn claimed(&mut self) -> Result<PathBuf, Failure> {
-        match self.steps.recv().await {
-            Some(Step::Claimed(path)) => Ok(path),
-            _ => Err(ended()),
+        match self.reports.recv().await {
+            Some(Report::Claimed(path)) => Ok(path),
+            _ => Err(thread_exited()),
         }
     }
 
-    /// Has the snapshot copied into the store, and returns what it holds beside the records.
+    /// Makes the thread copy the snapshot into the store, and returns the snapshot's metadata.
     pub(super) async fn copy(&mut self) -> Result<Checkpoint, Failure> {
-        self.order(Order::Copy).await?;
-        match self.steps.recv().await {
-            Some(Step::Copied(backup)) => Ok(*backup),
-            _ => Err(ended()),
+        self.send_command(Command::Copy).await?;
+        match self.reports.recv().await {
+            Some(Report::Copied(backup)) => Ok(*backup),
+            _ => Err(thread_exited()),
         }
     }
 
     /// Passes on all of the changes or, if the future is dropped, none.
     pub(super) async fn apply(&self, changes: Vec<Change>) -> Result<(), Failure> {
-        self.order(Order::Apply(FeedEvent::Changes(changes))).await
+        self.send_command(Command::Apply(FeedEvent::Changes(changes))).await
     }
 
     /// Waits until the thread fails.
     pub(super) async fn failed(&self) -> Failure {
-        self.orders.closed().await;
-        ended()
+        self.commands.closed().await;
+        thread_exited()
     }
 
     /// Finishes the directory, or removes it if `end` is an error.
     pub(super) async fn finish(self, end: Result<FinalState, Failure>) -> Result<Built, Failure> {
         let failure = match end {
-            Ok(end) => self.order(Order::Apply(FeedEvent::End(end))).await.err(),
+            Ok(end) => self.send_command(Command::Apply(FeedEvent::End(end))).await.err(),
             Err(failure) => Some(failure),
         };
-        drop(self.orders);
+        drop(self.commands);
 
-        let built = self.built.await.map_err(|_| ended())?;
-        match failure.filter(|failure| *failure != ended()) {
+        let built = self.built.await.map_err(|_| thread_exited())?;
+        match failure.filter(|failure| *failure != thread_exited()) {
             Some(failure) => Err(failure),
             None => Ok(built?),
         }
     }
 
-    async fn order(&self, order: Order) -> Result<(), Failure> {
-        self.orders.send(order).await.map_err(|_| ended())
+    async fn send_command(&self, command: Command) -> Result<(), Failure> {
+        self.commands.send(command).await.map_err(|_| thread_exited())
     }
 }
 
-/// Stands for the thread's own error until [`Builder::finish`] fetches that.
-fn ended() -> Failure {
+/// A placeholder for the thread's own error, which [`Builder::finish`] fetches.
+fn thread_exited() -> Failure {
     Failure::failed("the directory was not finished")
 }
 
 /// The thread's ends of the channels.
 struct Channels {
-    orders: mpsc::Receiver<Order>,
+    commands: mpsc::Receiver<Command>,
     /// Carries two messages in all.
-    steps: mpsc::UnboundedSender<Step>,
+    reports: mpsc::UnboundedSender<Report>,
 }
 
 impl Feed for Channels {
     fn download(&mut self, path: &Path) -> anyhow::Result<()> {
-        let _ = self.steps.send(Step::Claimed(path.to_owned()));
-        self.orders.blocking_recv().map(drop).context(GIVEN_UP)
+        let _ = self.reports.send(Report::Claimed(path.to_owned()));
+        self.commands.blocking_recv().map(drop).context(ABANDONED)
     }
 
     fn copied(&mut self, backup: &Checkpoint) {
-        let _ = self.steps.send(Step::Copied(Box::new(backup.clone())));
+        let _ = self.reports.send(Report::Copied(Box::new(backup.clone())));
     }
 
     fn next(&mut self) -> anyhow::Result<FeedEvent> {
-        match self.orders.blocking_recv() {
-            Some(Order::Apply(next)) => Ok(next),
-            _ => bail!(GIVEN_UP),
+        match self.commands.blocking_recv() {
+            Some(Command::Apply(next)) => Ok(next),
+            _ => bail!(ABANDONED),
         }
     }
 }

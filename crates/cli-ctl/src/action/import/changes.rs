@@ -18,31 +18,31 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::builder::Builder;
-use super::source::{Setback, Source, catch_up};
+use super::source::{AttemptError, Source, catch_up};
 use crate::action::pages::range_of;
 use crate::client::{Client, Watch};
 use quorate_cli_common::failure::Failure;
 
-/// How long a watch that is behind may be silent before another member is asked. It doubles, since a reply may be
-/// large.
-const SILENCE: Duration = Duration::from_secs(3);
-/// What the watch waits for, in messages.
+/// How long a lagging watch may deliver nothing before the import tries another member. The timeout doubles after each
+/// watch without progress, since a response may be large.
+const STALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// The name of the watch's data in messages about a wait.
 const CHANGES: &str = "its changes";
 
-/// How far the directory and etcd are.
-pub(super) struct Position {
+/// The revisions that the new directory and etcd have reached.
+pub(super) struct Progress {
     cluster_id: u64,
     /// The newest revision that was passed on.
     copied: watch::Sender<i64>,
-    /// The newest revision that etcd has named.
+    /// The newest revision that etcd has reported.
     newest: Cell<i64>,
     /// The newest revision with a put that was passed on.
     last_put: Cell<i64>,
-    /// A revision, and hashes of its events as they first came.
+    /// The last revision that was received, and the hashes of its events at their first delivery.
     last_events: RefCell<(i64, BTreeSet<u64>)>,
 }
 
-impl Position {
+impl Progress {
     pub(super) fn new(cluster_id: u64, revision: i64) -> Self {
         Self {
             cluster_id,
@@ -64,20 +64,20 @@ impl Position {
     }
 
     /// Waits until the directory has this revision.
-    pub(super) async fn reach(&self, revision: i64) {
+    pub(super) async fn wait_for_revision(&self, revision: i64) {
         self.copied.subscribe().wait_for(|copied| *copied >= revision).await.expect("the sender is held here");
     }
 
-    /// Refuses other events of the directory's newest revision than it has: etcd was restored, and has used that number
-    /// again.
-    fn compare(&self, events: &[Event]) -> Result<(), Failure> {
+    /// Fails if a resumed watch replays the last revision with different events. That means that etcd was restored from
+    /// a backup, and has reused the revision.
+    fn check_replayed_events(&self, events: &[Event]) -> Result<(), Failure> {
         let of = |revision: i64| -> BTreeSet<u64> {
             let events = events.iter().filter(|event| revision_of(event) == revision);
             events.map(|event| BuildHasherDefault::<DefaultHasher>::default().hash_one(event.encode_to_vec())).collect()
         };
         let (revision, known) = &mut *self.last_events.borrow_mut();
         if !of(*revision).is_subset(known) {
-            return Err(begin_again(&format!("etcd has other changes at revision {revision} than it had before")));
+            return Err(restart_required(&format!("etcd has other changes at revision {revision} than it had before")));
         }
 
         if let Some(newest) = events.last().map(revision_of).filter(|newest| newest > revision) {
@@ -87,17 +87,19 @@ impl Position {
     }
 
     /// Asks a quorum for the newest revision. Refuses an etcd whose timeline differs from that of the data directory.
-    pub(super) async fn look(&self, client: &mut Client) -> Result<pb::ResponseHeader, Setback> {
+    pub(super) async fn poll(&self, client: &mut Client) -> Result<pb::ResponseHeader, AttemptError> {
         let copied = self.copied();
         let header = catch_up(client).await?;
 
         if header.cluster_id != self.cluster_id {
             let (found, wanted) = (header.cluster_id, self.cluster_id);
             let reason = format!("the cluster {found:x} answers instead of {wanted:x}");
-            return Err(begin_again(&format!("{reason}; --endpoints must name members of one cluster")).into());
+            return Err(restart_required(&format!("{reason}; --endpoints must name members of one cluster")).into());
         }
         if header.revision < copied {
-            return Err(begin_again(&format!("etcd went back from revision {copied} to {}", header.revision)).into());
+            return Err(
+                restart_required(&format!("etcd went back from revision {copied} to {}", header.revision)).into()
+            );
         }
 
         self.newest.set(header.revision);
@@ -106,43 +108,43 @@ impl Position {
 }
 
 /// Passes changes on, and returns only if that is no longer possible.
-pub(super) async fn follow(mut source: Source, position: &Position, builder: &Builder) -> Result<Infallible, Failure> {
-    let mut silence = SILENCE;
+pub(super) async fn follow(mut source: Source, progress: &Progress, builder: &Builder) -> Result<Infallible, Failure> {
+    let mut stall_timeout = STALL_TIMEOUT;
     loop {
-        let before = position.copied();
-        let reason = watch_once(source.client().clone(), position, builder, silence).await?;
-        silence = if position.copied() == before { silence.saturating_mul(2) } else { SILENCE };
+        let before = progress.copied();
+        let reason = watch_once(source.client().clone(), progress, builder, stall_timeout).await?;
+        stall_timeout = if progress.copied() == before { stall_timeout.saturating_mul(2) } else { STALL_TIMEOUT };
 
-        source.set_back(CHANGES, &reason).await;
-        source.persist(CHANGES, async |client| position.look(client).await).await?;
+        source.back_off(CHANGES, &reason).await;
+        source.retry(CHANGES, async |client| progress.poll(client).await).await?;
     }
 }
 
 /// Runs one watch, and returns why another one is needed.
 async fn watch_once(
     client: Client,
-    position: &Position,
+    progress: &Progress,
     builder: &Builder,
-    silence: Duration,
+    stall_timeout: Duration,
 ) -> Result<String, Failure> {
     // The watch repeats the newest revision of the directory. Older releases of etcd leave out the deletions of the first revision if
     // that one is compacted.
     let (key, range_end) = range_of(b"");
-    let create = pb::WatchCreateRequest { key, range_end, start_revision: position.copied(), ..Default::default() };
+    let create = pb::WatchCreateRequest { key, range_end, start_revision: progress.copied(), ..Default::default() };
     let mut watch = Watch::new(client, create).repeating_last();
 
     loop {
-        let is_behind = position.newest.get() > position.copied();
-        let reply = match timeout(silence, watch.next()).await {
+        let is_behind = progress.newest.get() > progress.copied();
+        let reply = match timeout(stall_timeout, watch.next()).await {
             Ok(reply) => reply,
             Err(_) if is_behind => return Ok("the member sends none".to_owned()),
             Err(_) => continue,
         };
 
-        let copied = position.copied();
+        let copied = progress.copied();
         if reply.compact_revision != 0 {
             let compacted = reply.compact_revision;
-            return Err(begin_again(&format!(
+            return Err(restart_required(&format!(
                 "etcd has compacted at revision {compacted}, and the copy is at {copied}"
             )));
         }
@@ -150,19 +152,19 @@ async fn watch_once(
             return Ok(reason);
         }
 
-        position.compare(&reply.events)?;
+        progress.check_replayed_events(&reply.events)?;
         let changes = changes_after(copied, reply.events)?;
         if let Some(last) = changes.last().map(|change| change.revision.main) {
             let last_put = changes.iter().rfind(|change| !change.deletion).map(|change| change.revision.main);
-            position.last_put.set(last_put.unwrap_or(position.last_put()));
+            progress.last_put.set(last_put.unwrap_or(progress.last_put()));
             builder.apply(changes).await?;
-            position.copied.send_replace(last);
+            progress.copied.send_replace(last);
         }
     }
 }
 
-/// The events after a revision, as the records that etcd stores. Each revision has at least one event, so a gap is a
-/// loss.
+/// Converts the events after a revision into the records that etcd stores. Each revision has at least one event, so a
+/// gap means that events were lost.
 fn changes_after(copied: i64, events: Vec<Event>) -> Result<Vec<Change>, Failure> {
     let mut last = Revision { main: copied, sub: 0 };
     let mut changes = Vec::with_capacity(events.len());
@@ -172,7 +174,7 @@ fn changes_after(copied: i64, events: Vec<Event>) -> Result<Vec<Change>, Failure
         last = match kv.mod_revision - last.main {
             0 => Revision { sub: last.sub + 1, ..last },
             1 => Revision { main: kv.mod_revision, sub: 0 },
-            _ => return Err(begin_again(&format!("etcd sent revision {} after {}", kv.mod_revision, last.main))),
+            _ => return Err(restart_required(&format!("etcd sent revision {} after {}", kv.mod_revision, last.main))),
         };
 
         let kv = if deletion { KeyValue { key: kv.key, ..KeyValue::default() } } else { kv };
@@ -185,7 +187,7 @@ fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
-fn begin_again(reason: &str) -> Failure {
+fn restart_required(reason: &str) -> Failure {
     Failure::failed(format!("cannot follow any more: {reason}; begin again"))
 }
 
@@ -193,7 +195,7 @@ fn begin_again(reason: &str) -> Failure {
 mod tests {
     use super::*;
 
-    fn places(copied: i64, revisions: &[i64]) -> Result<Vec<(i64, i64)>, Failure> {
+    fn revision_pairs(copied: i64, revisions: &[i64]) -> Result<Vec<(i64, i64)>, Failure> {
         let event =
             |&mod_revision| Event { kv: Some(KeyValue { mod_revision, ..Default::default() }), ..Default::default() };
         let changes = changes_after(copied, revisions.iter().map(event).collect())?;
@@ -202,8 +204,12 @@ mod tests {
 
     #[test]
     fn each_revision_is_taken_once_and_none_is_left_out() {
-        assert_eq!(places(5, &[5, 5, 6, 6, 7]), Ok(vec![(6, 0), (6, 1), (7, 0)]));
-        assert_eq!(places(5, &[5]), Ok(vec![]));
-        assert!(places(5, &[7]).is_err() && places(5, &[6, 8]).is_err() && places(5, &[6, 7, 6]).is_err());
+        assert_eq!(revision_pairs(5, &[5, 5, 6, 6, 7]), Ok(vec![(6, 0), (6, 1), (7, 0)]));
+        assert_eq!(revision_pairs(5, &[5]), Ok(vec![]));
+        assert!(
+            revision_pairs(5, &[7]).is_err()
+                && revision_pairs(5, &[6, 8]).is_err()
+                && revision_pairs(5, &[6, 7, 6]).is_err()
+        );
     }
 }

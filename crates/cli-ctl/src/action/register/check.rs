@@ -27,7 +27,7 @@ pub(super) enum Check {
 
 /// The reason why a check does not pass.
 #[derive(Clone)]
-pub(super) struct Fault {
+pub(super) struct CheckError {
     /// The text for this process's own output.
     pub(super) text: String,
     /// The text for other users. It leaves out a URL's query and a command's arguments, which may hold passwords.
@@ -60,18 +60,18 @@ impl Check {
     ///
     /// # Errors
     /// The reason why it does not pass, for the user.
-    pub(super) async fn run(&self, timeout: Duration, stop: impl Future<Output = ()>) -> Result<(), Fault> {
+    pub(super) async fn run(&self, timeout: Duration, stop: impl Future<Output = ()>) -> Result<(), CheckError> {
         match self {
             Self::Tcp { host, port } => {
                 let connected = within(timeout, stop, async { connect(host, *port).await.map(drop) }).await;
                 connected.map_err(|reason| {
                     let text = format!("{}: {reason}", authority(host, *port));
-                    Fault { public: text.clone(), text }
+                    CheckError { public: text.clone(), text }
                 })
             }
             Self::Http { url, host, port, tls } => {
                 let answered = within(timeout, stop, get(url, host, *port, tls.as_ref())).await;
-                answered.map_err(|reason| Fault {
+                answered.map_err(|reason| CheckError {
                     text: format!("{url}: {reason}"),
                     public: format!("GET {}{}: {reason}", authority(host, *port), url.path()),
                 })
@@ -83,9 +83,12 @@ impl Check {
                 };
 
                 let program = line.split_whitespace().next().filter(|word| !word.contains('=')).unwrap_or("sh");
-                let said = last_line.read().await;
-                let colon = if said.is_empty() { "" } else { ": " };
-                Err(Fault { text: format!("{line}: {reason}"), public: format!("{program}: {reason}{colon}{said}") })
+                let output = last_line.read().await;
+                let colon = if output.is_empty() { "" } else { ": " };
+                Err(CheckError {
+                    text: format!("{line}: {reason}"),
+                    public: format!("{program}: {reason}{colon}{output}"),
+                })
             }
         }
     }

@@ -20,7 +20,7 @@ use quorate_cli_common::notice;
 pub(crate) const FAILING_PREFIX: &str = "failing-checks/";
 /// The most characters of a reason.
 const REASON_LENGTH_MAX: usize = 500;
-/// The pause after a refusal, which is usually a missing right.
+/// The pause after a refusal, which is usually a missing permission.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 const SECOND_NS: i64 = 1_000_000_000;
 
@@ -44,7 +44,7 @@ impl Report {
         let mut since = None;
         loop {
             let reason: Option<String> = match &*state.borrow_and_update() {
-                State::Failing(fault) => Some(fault.public.chars().take(REASON_LENGTH_MAX).collect()),
+                State::Failing(error) => Some(error.public.chars().take(REASON_LENGTH_MAX).collect()),
                 State::Unchecked | State::Passing => None,
             };
             let changed = async {
@@ -65,7 +65,7 @@ impl Report {
                 since.get_or_insert_with(|| time_text(since_1970_ns(SystemTime::now()) / SECOND_NS * SECOND_NS));
             let value = serde_json::json!({ "Instance": self.instance, "Reason": reason, "Since": since }).to_string();
             tokio::select! {
-                never = self.keep(&value) => match never {},
+                never = self.keep_published(&value) => match never {},
                 () = changed => {}
             }
         }
@@ -73,12 +73,12 @@ impl Report {
 
     pub(super) async fn remove(&mut self) {
         if let Some(session) = self.session.take() {
-            // The lease ends by itself if this fails.
+            // The lease expires by itself if this fails.
             let _ = session.close().await;
         }
     }
 
-    async fn keep(&mut self, value: &str) -> Infallible {
+    async fn keep_published(&mut self, value: &str) -> Infallible {
         loop {
             match put_on_lease(&mut self.session, &self.client, self.ttl_seconds, &self.key, value, Takeover::Always)
                 .await

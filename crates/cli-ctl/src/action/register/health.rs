@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use super::check::{Check, Fault};
+use super::check::{Check, CheckError};
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::notice;
 
@@ -24,7 +24,7 @@ pub(super) struct Checks {
 pub(super) enum State {
     Unchecked,
     Passing,
-    Failing(Fault),
+    Failing(CheckError),
 }
 
 /// Whether an instance is healthy. One without checks always is.
@@ -83,7 +83,7 @@ impl Checks {
                 return;
             }
 
-            let reason = outcome.as_ref().err().map(|fault| fault.text.clone()).unwrap_or_default();
+            let reason = outcome.as_ref().err().map(|error| error.text.clone()).unwrap_or_default();
             if !reason.is_empty() && reason != last_reason {
                 notice::warn(format!("the check fails: {reason}"));
             }
@@ -91,12 +91,12 @@ impl Checks {
 
             // A command's output alone is no news, since it may differ in each run.
             failures = if outcome.is_ok() { 0 } else { failures + 1 };
-            let is_news = match (&*state.borrow(), &outcome) {
+            let has_changed = match (&*state.borrow(), &outcome) {
                 (State::Passing, _) => failures >= self.failures_max,
-                (State::Failing(known), Err(fault)) => known.text != fault.text,
+                (State::Failing(known), Err(error)) => known.text != error.text,
                 _ => true,
             };
-            if is_news {
+            if has_changed {
                 state.send_replace(outcome.map_or_else(State::Failing, |()| State::Passing));
             }
 
@@ -107,7 +107,7 @@ impl Checks {
         }
     }
 
-    async fn run(&self, state: &watch::Sender<State>) -> Result<(), Fault> {
+    async fn run(&self, state: &watch::Sender<State>) -> Result<(), CheckError> {
         for check in &self.all {
             check.run(self.timeout, state.closed()).await?;
         }
@@ -129,12 +129,12 @@ impl Health {
 
     /// Returns when the instance is healthy.
     pub(super) async fn passing(&mut self) {
-        self.becomes(true).await;
+        self.wait_until(true).await;
     }
 
     /// Returns when the instance is unhealthy.
     pub(super) async fn failing(&mut self) {
-        self.becomes(false).await;
+        self.wait_until(false).await;
     }
 
     /// Ends the checks, and a command that one of them runs.
@@ -145,7 +145,7 @@ impl Health {
         }
     }
 
-    async fn becomes(&mut self, wanted: bool) {
+    async fn wait_until(&mut self, wanted: bool) {
         // Without checks there is no sender, and the state never changes.
         if self.state.wait_for(|state| matches!(state, State::Passing) == wanted).await.is_err() {
             std::future::pending().await

@@ -27,9 +27,9 @@ use quorate_store::kv::lock_queue::{Place, made_at, put};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use super::live::Live;
 use super::lock::canceled;
 use super::queue::take;
+use super::watch_cache::WatchCache;
 use crate::client::{Client, NO_LEASE, Session};
 use crate::invocation::Invocation;
 use failing::Report;
@@ -42,24 +42,25 @@ use quorate_cli_common::{child, notice};
 /// The pause before another attempt to register.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// An instance, and the session that keeps it listed.
+/// An instance, and the session that keeps it registered.
 struct Registration {
     client: Client,
     key: String,
     value: String,
     ttl_seconds: i64,
-    /// It is kept here, not in a future, so that its lease is revoked wherever the work is interrupted.
+    /// The session is stored here and not in a future, so that its lease is revoked at whichever point the work is
+    /// cancelled.
     session: Option<Session>,
     closing: Option<LocalBoxFuture<'static, Result<(), CallError>>>,
-    was_listed: bool,
+    was_registered: bool,
     has_checks: bool,
-    /// The time for which clients may still come after the instance is withdrawn.
+    /// The time for which clients may still send requests after the instance is deregistered.
     drain: Option<Duration>,
 }
 
 /// `register`
-pub(crate) async fn register(mut run: Invocation) -> Result<(), Failure> {
-    let [service, instance, address, command @ ..] = run.words() else {
+pub(crate) async fn register(mut invocation: Invocation) -> Result<(), Failure> {
+    let [service, instance, address, command @ ..] = invocation.words() else {
         return Err(Failure::arguments(
             "register takes a service, an instance and its address, and an optional command",
         ));
@@ -69,23 +70,24 @@ pub(crate) async fn register(mut run: Invocation) -> Result<(), Failure> {
             "a service name must not end with a slash, and an instance name must not contain one",
         ));
     }
-    let ttl_seconds = run.values.int("ttl");
+    let ttl_seconds = invocation.values.int("ttl");
     if ttl_seconds <= 0 {
         return Err(Failure::arguments("--ttl must be a number of seconds above zero"));
     }
-    if run.values.text("drain").starts_with('-') {
+    if invocation.values.text("drain").starts_with('-') {
         return Err(Failure::arguments("--drain must not be negative"));
     }
 
     let key = format!("{service}/{instance}");
-    let value = value::read(&run.values, address)?;
-    let checks = Checks::read(&run.values, address)?;
+    let value = value::read(&invocation.values, address)?;
+    let checks = Checks::read(&invocation.values, address)?;
     let command = command.to_vec();
-    let (client, _) = run.waiting_client(None).await?;
+    let (client, _) = invocation.waiting_client(None).await?;
     let mut interrupt = Interrupt::listen_for_all()?;
     let mut report = Report::new(client.clone(), &key, value.clone(), ttl_seconds);
 
-    // A command with checks must run before they can pass. Any other starts only when its instance is listed.
+    // A command with checks must run before they can pass. Without checks, it starts only after the instance is
+    // registered.
     let mut registration = Registration {
         client,
         key,
@@ -93,15 +95,15 @@ pub(crate) async fn register(mut run: Invocation) -> Result<(), Failure> {
         ttl_seconds,
         session: None,
         closing: None,
-        was_listed: false,
+        was_registered: false,
         has_checks: checks.is_some(),
-        drain: run.values.is_given("drain").then(|| run.values.duration("drain")),
+        drain: invocation.values.is_given("drain").then(|| invocation.values.duration("drain")),
     };
     if checks.is_none() {
         tokio::select! {
-            listed = registration.list() => listed?,
+            registered = registration.register() => registered?,
             () = interrupt.wait() => {
-                let _ = registration.withdraw().await;
+                let _ = registration.deregister().await;
                 return Err(canceled());
             }
         }
@@ -109,32 +111,32 @@ pub(crate) async fn register(mut run: Invocation) -> Result<(), Failure> {
 
     let mut health = Health::start(checks);
     let reporting = report.follow(health.subscribe());
-    let keeping = async {
+    let running = async {
         match command.is_empty() {
-            true => registration.keep_alone(&mut health, &mut interrupt).await,
-            false => registration.keep_beside(&command, &mut health, &mut interrupt).await,
+            true => registration.run_until_signal(&mut health, &mut interrupt).await,
+            false => registration.run_with_command(&command, &mut health, &mut interrupt).await,
         }
     };
     let ended = tokio::select! {
-        ended = keeping => ended,
+        ended = running => ended,
         never = reporting => match never {},
     };
 
-    let (withdrawn, (), ()) = tokio::join!(registration.withdraw(), report.remove(), health.stop());
-    match withdrawn {
+    let (deregistered, (), ()) = tokio::join!(registration.deregister(), report.remove(), health.stop());
+    match deregistered {
         Err(error) if command.is_empty() => return ended.and(Err(error.into())),
         // The exit code is the command's.
-        Err(error) => registration.warn_of_remaining(&error),
+        Err(error) => registration.warn_deregistration_failed(&error),
         Ok(()) => {}
     }
     ended
 }
 
 impl Registration {
-    /// Keeps the instance listed until the process is asked to end.
-    async fn keep_alone(&mut self, health: &mut Health, interrupt: &mut Interrupt) -> Result<(), Failure> {
+    /// Keeps the instance registered until the process gets a signal to exit.
+    async fn run_until_signal(&mut self, health: &mut Health, interrupt: &mut Interrupt) -> Result<(), Failure> {
         tokio::select! {
-            Err(failure) = self.keep(health) => return Err(failure),
+            Err(failure) = self.follow_health(health) => return Err(failure),
             () = interrupt.wait() => {}
         }
 
@@ -145,9 +147,9 @@ impl Registration {
         Ok(())
     }
 
-    /// Runs a command, and keeps the instance listed until that has ended. If the instance cannot be listed, the
-    /// command is ended.
-    async fn keep_beside(
+    /// Runs a command, and keeps the instance registered until the command exits. If the registration is refused, the
+    /// command is stopped.
+    async fn run_with_command(
         &mut self,
         command: &[String],
         health: &mut Health,
@@ -155,7 +157,7 @@ impl Registration {
     ) -> Result<(), Failure> {
         let (refused, leaving, drained) = (Notify::new(), Notify::new(), Notify::new());
 
-        // With `--drain`, the first request to end is held back. A second one is not.
+        // With `--drain`, the first signal to exit is held back from the command. A second one is not.
         let drains = self.drain.is_some();
         let mut is_leaving = false;
         let stops = async || loop {
@@ -174,7 +176,7 @@ impl Registration {
 
         let refusal = async {
             tokio::select! {
-                Err(failure) = self.keep(health) => return failure,
+                Err(failure) = self.follow_health(health) => return failure,
                 () = leaving.notified() => {}
             }
             self.drain().await;
@@ -186,7 +188,7 @@ impl Registration {
         tokio::pin!(child);
 
         tokio::select! {
-            ran = &mut child => ran.map(drop).map_err(|fault| Failure::new(fault.code, fault.message)),
+            ran = &mut child => ran.map(drop).map_err(|error| Failure::new(error.code, error.message)),
             failure = refusal => {
                 refused.notify_one();
                 let _ = child.await;
@@ -195,30 +197,30 @@ impl Registration {
         }
     }
 
-    /// Withdraws the instance, and gives clients the time of `--drain` to notice.
+    /// Deregisters the instance, and gives clients the time of `--drain` to notice.
     async fn drain(&mut self) {
         let Some(time) = self.drain else { return };
-        self.withdraw_and_tell().await;
+        self.deregister_and_report().await;
         sleep(time).await;
     }
 
-    /// Keeps the instance listed exactly while it is healthy. Fails only if the first attempt to list it is refused.
-    async fn keep(&mut self, health: &mut Health) -> Result<Infallible, Failure> {
+    /// Keeps the instance registered exactly while it is healthy. Fails only if the first registration is refused.
+    async fn follow_health(&mut self, health: &mut Health) -> Result<Infallible, Failure> {
         loop {
             health.passing().await;
             tokio::select! {
-                Err(failure) = self.stay_listed() => return Err(failure),
+                Err(failure) = self.stay_registered() => return Err(failure),
                 () = health.failing() => {}
             }
 
-            self.withdraw_and_tell().await;
+            self.deregister_and_report().await;
         }
     }
 
-    async fn stay_listed(&mut self) -> Result<Infallible, Failure> {
+    async fn stay_registered(&mut self) -> Result<Infallible, Failure> {
         loop {
             let Some(session) = &mut self.session else {
-                self.list().await?;
+                self.register().await?;
                 continue;
             };
 
@@ -231,17 +233,18 @@ impl Registration {
         }
     }
 
-    /// Writes the key on a new lease. A refusal at the first time is probably a mistake of the user, so it ends the
-    /// command. With checks the service may already run, and a refusal that can pass is retried.
-    async fn list(&mut self) -> Result<(), Failure> {
-        let takeover = if self.was_listed { Takeover::OwnValue } else { Takeover::Always };
+    /// Writes the key on a new lease. An error at the first registration is probably a mistake of the user, so it is
+    /// fatal. With checks the service may already run, so a transient error is retried even then.
+    async fn register(&mut self) -> Result<(), Failure> {
+        let takeover = if self.was_registered { Takeover::OwnValue } else { Takeover::Always };
         while let Err(error) =
             put_on_lease(&mut self.session, &self.client, self.ttl_seconds, &self.key, &self.value, takeover).await
         {
-            // The lease ends by itself if this fails.
-            let _ = self.withdraw().await;
-            let may_pass = matches!(error.code, Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted);
-            if !(self.was_listed || (may_pass && self.has_checks)) {
+            // The lease expires by itself if this fails.
+            let _ = self.deregister().await;
+            let is_transient =
+                matches!(error.code, Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted);
+            if !(self.was_registered || (is_transient && self.has_checks)) {
                 return Err(error.into());
             }
 
@@ -249,14 +252,14 @@ impl Registration {
             sleep(RETRY_PAUSE).await;
         }
 
-        self.was_listed = true;
+        self.was_registered = true;
         notice::report(format!("registered {}", self.key));
         Ok(())
     }
 
     /// Revokes the lease, which removes the key unless another process has taken it over. If the future is dropped, the
     /// next call completes its work.
-    async fn withdraw(&mut self) -> Result<(), CallError> {
+    async fn deregister(&mut self) -> Result<(), CallError> {
         if let Some(session) = self.session.take() {
             self.closing = Some(Box::pin(session.close()));
         }
@@ -267,14 +270,14 @@ impl Registration {
         closed
     }
 
-    async fn withdraw_and_tell(&mut self) {
-        match self.withdraw().await {
+    async fn deregister_and_report(&mut self) {
+        match self.deregister().await {
             Ok(()) => notice::report(format!("withdrawn {}", self.key)),
-            Err(error) => self.warn_of_remaining(&error),
+            Err(error) => self.warn_deregistration_failed(&error),
         }
     }
 
-    fn warn_of_remaining(&self, error: &CallError) {
+    fn warn_deregistration_failed(&self, error: &CallError) {
         notice::warn(format!("{} stays until its lease expires: {}", self.key, error.message));
     }
 }
@@ -341,7 +344,7 @@ async fn restore(mut client: Client, key: &str, value: &str, lease: i64) -> Infa
 
 async fn restore_until_error(client: &mut Client, key: &str, value: &str, lease: i64) -> Result<Infallible, Failure> {
     let range = pb::RangeRequest { key: word::bytes(key).into(), ..Default::default() };
-    let (mut live, read) = Live::of_range(client.clone(), range, None).await?;
+    let (mut cache, read) = WatchCache::of_range(client.clone(), range, None).await?;
     let mut holder = read.kvs.first().map(|kv| kv.lease);
     loop {
         match holder {
@@ -357,7 +360,7 @@ async fn restore_until_error(client: &mut Client, key: &str, value: &str, lease:
 
         let before = holder;
         while holder == before {
-            for event in live.next().await?.events {
+            for event in cache.next().await?.events {
                 let Some(kv) = &event.kv else { continue };
                 holder = (event.r#type() == EventType::Put).then_some(kv.lease);
             }

@@ -1,8 +1,8 @@
 //! `render --to-folder`: writes one file for each key.
 //!
-//! Clients choose the keys, so a key is a path only if it stays inside the directory, and no symbolic link is followed. A
-//! list in the hidden directory names the files and directories that this command made or took over. It replaces and removes
-//! no others.
+//! Clients choose the keys, so a key is a path only if it stays inside the directory, and no symbolic link is followed.
+//! A manifest in the hidden directory lists the files and directories that this command created or adopted. The command
+//! replaces and removes no others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -17,12 +17,12 @@ use rustix::fs::{Access, access};
 use rustix::io::Errno;
 
 use super::permissions::Permissions;
-use super::staging::{HIDDEN, Staging, failed, has_content, mark_of, mark_of_file};
+use super::staging::{STAGING_PREFIX, Staging, failed, has_content, hash_of, hash_of_file};
 use super::{Commands, Keys, report, resolve};
 
-/// The list of the paths that were made here. Each entry is a mark, a space, the path and a zero byte. A directory's mark
-/// is `DIRECTORY`, and a file's is the hash of the content that its key gave it.
-const LIST: &str = "written";
+/// The name of the manifest. Each entry is the hash of a file's rendered content, a space, the path and a zero byte. A
+/// directory has `DIRECTORY` in place of a hash.
+const MANIFEST: &str = "written";
 const DIRECTORY: &str = "folder";
 /// The longest name of a file on Linux, and the longest path that a key may make.
 const NAME_BYTES_MAX: usize = 255;
@@ -40,10 +40,10 @@ pub(super) struct Directory {
     prunes: bool,
 }
 
-/// The paths that were made here, below the root.
+/// The paths below the root that this command owns.
 #[derive(Clone, Default, PartialEq)]
-struct Owned {
-    /// Each file with its marks. It has two while it is being replaced.
+struct Manifest {
+    /// Each file with the hashes of its content. It has two while it is being replaced.
     files: BTreeMap<PathBuf, BTreeSet<String>>,
     directories: BTreeSet<PathBuf>,
 }
@@ -79,7 +79,7 @@ impl Directory {
         permissions: &mut Permissions,
         commands: &Commands,
     ) -> Result<Option<String>, String> {
-        let mut listed = self.read_list()?;
+        let mut listed = self.read_manifest()?;
         let mut wanted = BTreeMap::new();
         let mut skipped = Vec::new();
 
@@ -91,7 +91,7 @@ impl Directory {
         // A prefix without keys may be mistyped, and must not empty the directory.
         let mut owned = listed.clone();
         if self.prunes && keys().any(|(key, _)| path_of(key).is_ok()) {
-            self.take_over(Path::new(""), &mut owned).map_err(|error| failed("prune", &self.root, &error))?;
+            self.adopt_existing(Path::new(""), &mut owned).map_err(|error| failed("prune", &self.root, &error))?;
         }
 
         for &(key, content) in keys() {
@@ -109,11 +109,11 @@ impl Directory {
 
         // A file that has its key's value belongs to that key, also if another tool wrote it.
         for (path, file) in wanted.iter().filter(|(_, file)| file.is_current) {
-            let marks = BTreeSet::from([mark_of(file.content)]);
-            listed.files.insert(path.to_path_buf(), marks.clone());
-            owned.files.insert(path.to_path_buf(), marks);
+            let hashes = BTreeSet::from([hash_of(file.content)]);
+            listed.files.insert(path.to_path_buf(), hashes.clone());
+            owned.files.insert(path.to_path_buf(), hashes);
         }
-        self.write_list(&listed)?;
+        self.write_manifest(&listed)?;
 
         let gone: Vec<&Path> =
             owned.files.keys().map(PathBuf::as_path).filter(|path| !wanted.contains_key(path)).collect();
@@ -141,11 +141,11 @@ impl Directory {
     }
 
     /// Counts all regular files and directories below `directory` as made here, except for hidden ones such as `.git`.
-    fn take_over(&self, directory: &Path, owned: &mut Owned) -> io::Result<()> {
+    fn adopt_existing(&self, directory: &Path, owned: &mut Manifest) -> io::Result<()> {
         for entry in fs::read_dir(self.root.join(directory))? {
             let entry = entry?;
             let (name, kind) = (entry.file_name(), entry.file_type()?);
-            if name.as_bytes().starts_with(HIDDEN.as_bytes()) && entry.path() != self.staging.path() {
+            if name.as_bytes().starts_with(STAGING_PREFIX.as_bytes()) && entry.path() != self.staging.path() {
                 return Err(io::Error::other(format!(
                     "another render command writes there; if it has stopped for good, remove {:?}",
                     entry.path()
@@ -157,10 +157,10 @@ impl Directory {
 
             let path = directory.join(name);
             if kind.is_dir() {
-                self.take_over(&path, owned)?;
+                self.adopt_existing(&path, owned)?;
                 owned.directories.insert(path);
             } else if kind.is_file() {
-                owned.files.insert(path, [mark_of_file(&entry.path())?].into());
+                owned.files.insert(path, [hash_of_file(&entry.path())?].into());
             }
         }
         Ok(())
@@ -172,28 +172,29 @@ impl Directory {
             let name = entry?.file_name();
             let path = directory.join(&name);
             let staged = new.join(&path);
-            if name.as_bytes().starts_with(HIDDEN.as_bytes()) || leaving.contains(&*path) || staged.is_file() {
+            if name.as_bytes().starts_with(STAGING_PREFIX.as_bytes()) || leaving.contains(&*path) || staged.is_file() {
                 continue;
             }
 
-            let whole = self.root.join(&path);
+            let full_path = self.root.join(&path);
             let loses_files = leaving.range(&*path..).next().is_some_and(|next| next.starts_with(&path));
             if staged.is_dir() || loses_files {
                 self.stage_others(new, &path, leaving)?;
-            } else if !name.as_bytes().starts_with(b".") && self.is_directory(&path) && fs::read_dir(&whole).is_ok() {
+            } else if !name.as_bytes().starts_with(b".") && self.is_directory(&path) && fs::read_dir(&full_path).is_ok()
+            {
                 fs::create_dir_all(staged)?;
                 self.stage_others(new, &path, leaving)?;
             } else {
                 // A link such as those in `sites-enabled` must lead to the new file.
-                let end = resolve(&whole);
+                let end = resolve(&full_path);
                 let inside = end.strip_prefix(&self.root).ok().filter(|inside| *inside != path);
                 fs::create_dir_all(new.join(directory))?;
 
                 // A check that writes must not change a file that is in use.
-                let is_small =
-                    fs::symlink_metadata(&whole).is_ok_and(|found| found.is_file() && found.len() <= COPY_BYTES_MAX);
-                if !is_small || fs::copy(&whole, &staged).is_err() {
-                    symlink(inside.map_or(whole, |inside| new.join(inside)), staged)?;
+                let is_small = fs::symlink_metadata(&full_path)
+                    .is_ok_and(|found| found.is_file() && found.len() <= COPY_BYTES_MAX);
+                if !is_small || fs::copy(&full_path, &staged).is_err() {
+                    symlink(inside.map_or(full_path, |inside| new.join(inside)), staged)?;
                 }
             }
         }
@@ -206,7 +207,7 @@ impl Directory {
         &self,
         path: &Path,
         content: &'a [u8],
-        owned: &Owned,
+        owned: &Manifest,
         earlier: &BTreeMap<&Path, Wanted<'_>>,
         permissions: &Permissions,
     ) -> Result<Wanted<'a>, &'static str> {
@@ -225,10 +226,10 @@ impl Directory {
             }
         }
 
-        let whole = self.root.join(path);
-        match fs::symlink_metadata(&whole) {
+        let full_path = self.root.join(path);
+        match fs::symlink_metadata(&full_path) {
             Err(_) => Ok(missing),
-            Ok(found) if has_content(&whole, &found, content) => {
+            Ok(found) if has_content(&full_path, &found, content) => {
                 Ok(Wanted { content, is_current: permissions.has_mode(&found) })
             }
             Ok(found) if found.is_file() && owned.files.contains_key(path) => Ok(missing),
@@ -255,7 +256,7 @@ impl Directory {
     }
 
     /// Returns whether a directory and all that it holds were made here.
-    fn holds_only_own(&self, directory: &Path, owned: &Owned) -> bool {
+    fn holds_only_own(&self, directory: &Path, owned: &Manifest) -> bool {
         let is_own = |entry: fs::DirEntry| {
             let path = directory.join(entry.file_name());
             let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
@@ -271,10 +272,10 @@ impl Directory {
         &self,
         wanted: &BTreeMap<&Path, Wanted<'_>>,
         permissions: &Permissions,
-        is_whole: bool,
+        includes_unchanged: bool,
     ) -> Result<PathBuf, String> {
         let new = self.staging.clear()?;
-        for (path, file) in wanted.iter().filter(|(_, file)| is_whole || !file.is_current) {
+        for (path, file) in wanted.iter().filter(|(_, file)| includes_unchanged || !file.is_current) {
             let staged = new.join(path);
             let written = staged.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| match file.is_current {
                 true => fs::copy(self.root.join(path), &staged).map(drop),
@@ -291,16 +292,17 @@ impl Directory {
         new: &Path,
         wanted: &BTreeMap<&Path, Wanted<'_>>,
         gone: &[&Path],
-        mut owned: Owned,
+        mut owned: Manifest,
     ) -> Result<(), String> {
         let changed = || wanted.iter().filter(|(_, file)| !file.is_current).map(|(path, _)| *path);
 
-        // The list names a path before it is made, so that a process that is killed leaves none that the next one takes for foreign.
+        // The manifest lists a path before it is created. Otherwise a crash could leave a file that the next process
+        // treats as foreign.
         for path in changed() {
-            owned.files.entry(path.to_owned()).or_default().insert(mark_of(wanted[path].content));
+            owned.files.entry(path.to_owned()).or_default().insert(hash_of(wanted[path].content));
             owned.directories.extend(parents(path).filter(|parent| !self.is_directory(parent)).map(Path::to_owned));
         }
-        self.write_list(&owned)?;
+        self.write_manifest(&owned)?;
         self.staging.begin_change()?;
 
         for path in gone {
@@ -314,36 +316,37 @@ impl Directory {
             owned.directories.iter().rev().filter(|path| !needed.contains(path.as_path())).cloned().collect();
         let mode = |path: &Path| fs::metadata(path).map_or(0, |found| found.mode() & 0o777);
         for directory in unneeded {
-            // So does one that would come back open to more users, unless a file needs its place.
-            let whole = self.root.join(&directory);
-            let stays = mode(new) & !mode(&whole) != 0 && !directory.ancestors().any(|path| wanted.contains_key(path));
-            if !self.is_directory(&directory) || (!stays && fs::remove_dir(whole).is_ok()) {
+            // A directory also stays if recreating it would open it to more users, unless a file needs its path.
+            let full_path = self.root.join(&directory);
+            let stays =
+                mode(new) & !mode(&full_path) != 0 && !directory.ancestors().any(|path| wanted.contains_key(path));
+            if !self.is_directory(&directory) || (!stays && fs::remove_dir(full_path).is_ok()) {
                 owned.directories.remove(&directory);
             }
         }
 
         for path in changed() {
             self.move_in(new, path)?;
-            owned.files.insert(path.to_owned(), [mark_of(wanted[path].content)].into());
+            owned.files.insert(path.to_owned(), [hash_of(wanted[path].content)].into());
         }
-        self.write_list(&owned)?;
+        self.write_manifest(&owned)?;
         self.staging.clear().map(drop)
     }
 
     /// Returns whether a path leads to a file that holds what was written there. Only such a file may be removed.
-    fn is_as_written(&self, path: &Path, owned: &Owned) -> bool {
-        let Some(marks) = owned.files.get(path) else { return false };
-        let whole = self.root.join(path);
+    fn is_as_written(&self, path: &Path, owned: &Manifest) -> bool {
+        let Some(hashes) = owned.files.get(path) else { return false };
+        let full_path = self.root.join(path);
         let is_inside = path.parent().is_none_or(|parent| self.is_directory(parent));
-        let is_file = is_inside && fs::symlink_metadata(&whole).is_ok_and(|found| found.is_file());
-        is_file && mark_of_file(&whole).is_ok_and(|mark| marks.contains(&mark))
+        let is_file = is_inside && fs::symlink_metadata(&full_path).is_ok_and(|found| found.is_file());
+        is_file && hash_of_file(&full_path).is_ok_and(|hash| hashes.contains(&hash))
     }
 
-    fn remove(&self, path: &Path, owned: &Owned) -> Result<(), String> {
+    fn remove(&self, path: &Path, owned: &Manifest) -> Result<(), String> {
         if self.is_as_written(path, owned) {
-            let whole = self.root.join(path);
-            fs::remove_file(&whole).map_err(|error| failed("remove", &whole, &error))?;
-            report("removed", &whole);
+            let full_path = self.root.join(path);
+            fs::remove_file(&full_path).map_err(|error| failed("remove", &full_path, &error))?;
+            report("removed", &full_path);
         }
         Ok(())
     }
@@ -351,13 +354,13 @@ impl Directory {
     fn move_in(&self, new: &Path, path: &Path) -> Result<(), String> {
         // This fails where a symbolic link has appeared since the inspection.
         for parent in parents(path).filter(|parent| !self.is_directory(parent)) {
-            let whole = self.root.join(parent);
-            fs::create_dir(&whole).map_err(|error| failed("create", &whole, &error))?;
+            let full_path = self.root.join(parent);
+            fs::create_dir(&full_path).map_err(|error| failed("create", &full_path, &error))?;
         }
 
-        let whole = self.root.join(path);
-        fs::rename(new.join(path), &whole).map_err(|error| failed("replace", &whole, &error))?;
-        report("wrote", &whole);
+        let full_path = self.root.join(path);
+        fs::rename(new.join(path), &full_path).map_err(|error| failed("replace", &full_path, &error))?;
+        report("wrote", &full_path);
         Ok(())
     }
 
@@ -366,31 +369,31 @@ impl Directory {
         path.ancestors().all(|part| fs::symlink_metadata(self.root.join(part)).is_ok_and(|found| found.is_dir()))
     }
 
-    fn read_list(&self) -> Result<Owned, String> {
-        let list = self.staging.note(LIST);
+    fn read_manifest(&self) -> Result<Manifest, String> {
+        let list = self.staging.state_file(MANIFEST);
         let bytes = match fs::read(&list) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             read => read.map_err(|error| failed("read", &list, &error))?,
         };
 
-        let mut owned = Owned::default();
+        let mut owned = Manifest::default();
         for entry in bytes.split(|&byte| byte == 0) {
             let mut parts = entry.splitn(2, |&byte| byte == b' ');
-            let (Some(mark), Some(Ok(path))) = (parts.next(), parts.next().map(path_of)) else { continue };
-            match String::from_utf8_lossy(mark).into_owned() {
-                mark if mark == DIRECTORY => owned.directories.insert(path.to_owned()),
-                mark => owned.files.entry(path.to_owned()).or_default().insert(mark),
+            let (Some(hash), Some(Ok(path))) = (parts.next(), parts.next().map(path_of)) else { continue };
+            match String::from_utf8_lossy(hash).into_owned() {
+                hash if hash == DIRECTORY => owned.directories.insert(path.to_owned()),
+                hash => owned.files.entry(path.to_owned()).or_default().insert(hash),
             };
         }
         Ok(owned)
     }
 
-    fn write_list(&self, owned: &Owned) -> Result<(), String> {
-        let files = owned.files.iter().flat_map(|(path, marks)| marks.iter().map(move |mark| (mark.as_str(), path)));
+    fn write_manifest(&self, owned: &Manifest) -> Result<(), String> {
+        let files = owned.files.iter().flat_map(|(path, hashes)| hashes.iter().map(move |hash| (hash.as_str(), path)));
         let entries = files.chain(owned.directories.iter().map(|path| (DIRECTORY, path)));
-        let parts = entries.flat_map(|(mark, path)| [mark.as_bytes(), b" ", path.as_os_str().as_bytes(), b"\0"]);
+        let parts = entries.flat_map(|(hash, path)| [hash.as_bytes(), b" ", path.as_os_str().as_bytes(), b"\0"]);
         let bytes: Vec<u8> = parts.flatten().copied().collect();
-        self.staging.write_note(LIST, &bytes)
+        self.staging.write_state_file(MANIFEST, &bytes)
     }
 }
 
@@ -403,7 +406,7 @@ fn path_of(key: &[u8]) -> Result<&Path, &'static str> {
         if name.len() > NAME_BYTES_MAX || key.len() > PATH_BYTES_MAX {
             return Err("it is too long for a path");
         }
-        if name.starts_with(HIDDEN.as_bytes()) {
+        if name.starts_with(STAGING_PREFIX.as_bytes()) {
             return Err("this command needs that name itself");
         }
     }

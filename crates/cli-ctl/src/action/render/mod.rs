@@ -20,9 +20,9 @@ use tokio::signal::unix::Signal;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::live::Live;
+use super::debounce::Debounce;
 use super::pages;
-use super::quiet::Quiet;
+use super::watch_cache::WatchCache;
 use crate::client::Client;
 use crate::invocation::Invocation;
 use directory::Directory;
@@ -36,7 +36,7 @@ use staging::Staging;
 
 /// The longest pause between rounds. A round without a change of keys repeats what has failed, and repairs files that
 /// others changed.
-const ROUND_PAUSE: Duration = Duration::from_secs(5);
+const RESYNC_INTERVAL: Duration = Duration::from_secs(5);
 /// Linux follows no more symbolic links in one path.
 const LINKS_MAX: usize = 40;
 
@@ -44,7 +44,7 @@ const LINKS_MAX: usize = 40;
 type Keys<'a> = [(&'a [u8], &'a [u8])];
 
 /// The files that the flags name.
-enum Place {
+enum TargetSpec {
     File { template: PathBuf, to: PathBuf },
     Directory { path: PathBuf, prunes: bool },
 }
@@ -58,7 +58,7 @@ enum Target {
 /// Everything that a round works with, except the keys.
 struct Job {
     prefix: String,
-    place: Place,
+    spec: TargetSpec,
     target: Target,
     permissions: Permissions,
     commands: Commands,
@@ -70,71 +70,71 @@ struct Commands {
     reload: Option<String>,
     timeout: Duration,
     /// Becomes true when the process is asked to end.
-    is_ending: watch::Receiver<bool>,
+    is_shutting_down: watch::Receiver<bool>,
 }
 
 /// `render`
-pub(crate) async fn render(mut run: Invocation) -> Result<(), Failure> {
-    let [prefix] = run.exactly("render takes a prefix of keys")?;
+pub(crate) async fn render(mut invocation: Invocation) -> Result<(), Failure> {
+    let [prefix] = invocation.exact_arguments("render takes a prefix of keys")?;
     let prefix = pages::with_slash(&prefix);
-    let quiet = Quiet::read(&run.values)?;
-    let mode = run.values.given("mode").map(permissions::parse_mode).transpose().map_err(Failure::arguments)?;
+    let debounce = Debounce::read(&invocation.values)?;
+    let mode = invocation.values.given("mode").map(permissions::parse_mode).transpose().map_err(Failure::arguments)?;
 
-    let prunes = run.values.is_set("prune");
-    let is_once = run.values.is_set("once");
-    let given = |name| run.values.given(name).map(|path| PathBuf::from(word::os_string(path)));
-    let place = match (given("to-folder"), given("template"), given("to")) {
-        (Some(path), None, None) => Place::Directory { path, prunes },
+    let prunes = invocation.values.is_set("prune");
+    let is_once = invocation.values.is_set("once");
+    let given = |name| invocation.values.given(name).map(|path| PathBuf::from(word::os_string(path)));
+    let spec = match (given("to-folder"), given("template"), given("to")) {
+        (Some(path), None, None) => TargetSpec::Directory { path, prunes },
         _ if prunes => return Err(Failure::arguments("--prune needs --to-folder, and no template")),
-        (None, Some(template), Some(to)) => Place::File { template, to },
+        (None, Some(template), Some(to)) => TargetSpec::File { template, to },
         (None, Some(template), None) if is_once && given("check").or(given("reload")).or(given("mode")).is_none() => {
-            return print(run, &template, &prefix).await;
+            return print(invocation, &template, &prefix).await;
         }
         _ => return Err(Failure::arguments("render needs either --to-folder, or --template and --to")),
     };
-    let target = place.open(&prefix).map_err(Failure::failed)?;
+    let target = spec.open(&prefix).map_err(Failure::failed)?;
 
-    let (ending, is_ending) = watch::channel(false);
-    let commands = Commands::read(&run.values, is_ending)?;
+    let (shutdown, is_shutting_down) = watch::channel(false);
+    let commands = Commands::read(&invocation.values, is_shutting_down)?;
     let permissions = Permissions::load(target.staging(), mode);
-    let mut job = Job { prefix, place, target, permissions, commands };
+    let mut job = Job { prefix, spec, target, permissions, commands };
 
     // The settings may ask for a password, which Ctrl-C must still be able to end.
-    let settings = run.settings()?;
+    let settings = invocation.settings()?;
     // A signal does not interrupt a round, except for its commands, so that no half-written file remains.
     let (mut interrupt, hangup) = Interrupt::listen_beside_hangup()?;
     tokio::spawn(async move {
         interrupt.wait().await;
-        ending.send_replace(true);
+        shutdown.send_replace(true);
     });
 
-    // A process that runs for good may start before its cluster.
+    // A long-running process may start before its cluster.
     let start = async {
         match is_once {
-            true => Live::start(Client::new(&settings).await?, &job.prefix).await,
-            false => Live::start_by(Client::waiting(&settings, None).await?, &job.prefix, None).await,
+            true => WatchCache::start(Client::new(&settings).await?, &job.prefix).await,
+            false => WatchCache::start_with_deadline(Client::waiting(&settings, None).await?, &job.prefix, None).await,
         }
     };
-    let (live, _) = tokio::select! {
+    let (cache, _) = tokio::select! {
         started = start => started?,
-        () = job.commands.ended() => return if is_once { Err(super::lock::canceled()) } else { Ok(()) },
+        () = job.commands.wait_for_shutdown() => return if is_once { Err(super::lock::canceled()) } else { Ok(()) },
     };
 
-    if is_once { job.round(&live).await.map_err(Failure::failed) } else { job.follow(live, quiet, hangup).await }
+    if is_once { job.round(&cache).await.map_err(Failure::failed) } else { job.follow(cache, debounce, hangup).await }
 }
 
-async fn print(mut run: Invocation, template: &Path, prefix: &str) -> Result<(), Failure> {
-    let (client, _) = run.client().await?;
-    let (live, _) = Live::start(client, prefix).await?;
-    write_out(template::render(template, prefix, &live.below(prefix)).map_err(Failure::failed)?.as_bytes())
+async fn print(mut invocation: Invocation, template: &Path, prefix: &str) -> Result<(), Failure> {
+    let (client, _) = invocation.client().await?;
+    let (cache, _) = WatchCache::start(client, prefix).await?;
+    write_out(template::render(template, prefix, &cache.below(prefix)).map_err(Failure::failed)?.as_bytes())
 }
 
 impl Job {
     /// Runs a round after every change, until the process is asked to end or the cluster refuses the watch.
-    async fn follow(mut self, mut live: Live, quiet: Quiet, mut hangup: Signal) -> Result<(), Failure> {
+    async fn follow(mut self, mut cache: WatchCache, debounce: Debounce, mut hangup: Signal) -> Result<(), Failure> {
         let mut last_error = None;
         loop {
-            let error = self.round(&live).await.err();
+            let error = self.round(&cache).await.err();
             if let Some(error) = error.as_ref().filter(|_| error != last_error) {
                 notice::warn(format!("Error: {error}"));
             }
@@ -142,14 +142,14 @@ impl Job {
 
             let due = async {
                 tokio::select! {
-                    changes = live.next() => drop(changes?),
-                    () = sleep(ROUND_PAUSE) => return Ok(()),
+                    changes = cache.next() => drop(changes?),
+                    () = sleep(RESYNC_INTERVAL) => return Ok(()),
                 }
-                quiet.wait(&mut live).await
+                debounce.wait(&mut cache).await
             };
             tokio::select! {
                 biased;
-                () = self.commands.ended() => return Ok(()),
+                () = self.commands.wait_for_shutdown() => return Ok(()),
                 // An operator who asks for a round should see its error, also a known one.
                 _ = hangup.recv() => last_error = None,
                 due = due => due?,
@@ -157,16 +157,16 @@ impl Job {
         }
     }
 
-    async fn round(&mut self, live: &Live) -> Result<(), String> {
-        let Self { prefix, place, target, permissions, commands } = self;
+    async fn round(&mut self, cache: &WatchCache) -> Result<(), String> {
+        let Self { prefix, spec, target, permissions, commands } = self;
 
         // The hidden directory, and with it the lock, is gone if its parent was removed. A link may also lead elsewhere by now.
-        if !target.staging().is_intact() || resolve(place.path()) != target.path() {
-            *target = place.open(prefix)?;
+        if !target.staging().is_intact() || resolve(spec.path()) != target.path() {
+            *target = spec.open(prefix)?;
         }
 
         // After an error there is no reload, since a directory may be half changed.
-        let keys = live.below(prefix);
+        let keys = cache.below(prefix);
         let skipped = match target {
             Target::File(file) => file.update(&keys, permissions, commands).await.map(|()| None)?,
             Target::Directory(directory) => directory.update(&keys, permissions, commands).await?,
@@ -190,7 +190,7 @@ fn resolve(path: &Path) -> PathBuf {
     fs::canonicalize(&path).ok().or_else(in_parent).unwrap_or(path)
 }
 
-impl Place {
+impl TargetSpec {
     fn path(&self) -> &Path {
         match self {
             Self::File { to: path, .. } | Self::Directory { path, .. } => path,
@@ -222,7 +222,7 @@ impl Target {
 }
 
 impl Commands {
-    fn read(values: &Values, is_ending: watch::Receiver<bool>) -> Result<Self, Failure> {
+    fn read(values: &Values, is_shutting_down: watch::Receiver<bool>) -> Result<Self, Failure> {
         let line = |name| match values.given(name) {
             _ if values.each(name).count() > 1 => {
                 Err(Failure::arguments(format!("--{name} is given twice; join the lines with &&")))
@@ -235,14 +235,14 @@ impl Commands {
         if timeout.is_zero() {
             return Err(Failure::arguments("--timeout must be above zero"));
         }
-        Ok(Self { check: line("check")?, reload: line("reload")?, timeout, is_ending })
+        Ok(Self { check: line("check")?, reload: line("reload")?, timeout, is_shutting_down })
     }
 
     /// Lets `--check` decide on a new file or directory.
     async fn check(&self, rendered: &Path) -> Result<(), String> {
         let Some(line) = &self.check else { return Ok(()) };
         let variables = [("RENDERED", word::argument(rendered.as_os_str()))];
-        let checked = child::run_line(line, &variables, None, self.timeout, self.ended()).await;
+        let checked = child::run_line(line, &variables, None, self.timeout, self.wait_for_shutdown()).await;
         checked.map_err(|reason| format!("--check refuses the new content, and the old one stays: {reason}"))
     }
 
@@ -252,14 +252,14 @@ impl Commands {
         }
 
         if let Some(line) = &self.reload {
-            let reloaded = child::run_line(line, &[], None, self.timeout, self.ended()).await;
+            let reloaded = child::run_line(line, &[], None, self.timeout, self.wait_for_shutdown()).await;
             reloaded.map_err(|reason| format!("the new content is in place, but --reload failed: {reason}"))?;
         }
         staging.end_change()
     }
 
-    async fn ended(&self) {
-        let _ = self.is_ending.clone().wait_for(|is_ending| *is_ending).await;
+    async fn wait_for_shutdown(&self) {
+        let _ = self.is_shutting_down.clone().wait_for(|is_shutting_down| *is_shutting_down).await;
     }
 }
 

@@ -13,12 +13,12 @@ use std::path::Path;
 use rustix::fs::{XattrFlags, fremovexattr, fsetxattr, lgetxattr};
 use serde::{Deserialize, Serialize};
 
-use super::staging::{Staging, mark_of};
+use super::staging::{Staging, hash_of};
 
-/// The note in the hidden directory.
-const NOTE: &str = "permissions";
+/// The name of the state file in the hidden directory.
+const STATE_FILE: &str = "permissions";
 /// The most files that are remembered although no key asks for them.
-const GONE_MAX: usize = 4_096;
+const REMOVED_FILES_MAX: usize = 4_096;
 /// The extended attribute with a file's access control list, and the largest attribute on Linux.
 const ACCESS_LIST: &str = "system.posix_acl_access";
 const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
@@ -30,11 +30,11 @@ const OTHERS_READ: u32 = 0o004;
 pub(super) struct Permissions {
     mode: Option<u32>,
     /// The files by the hashes of their relative paths.
-    seen: BTreeMap<String, Seen>,
+    seen: BTreeMap<String, FilePermissions>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Seen {
+struct FilePermissions {
     owner: u32,
     group: u32,
     mode: u32,
@@ -48,9 +48,11 @@ pub(super) fn parse_mode(text: &str) -> Result<u32, String> {
 }
 
 impl Permissions {
-    /// Begins with what an earlier process has seen.
+    /// Loads the permissions that an earlier process has recorded.
     pub(super) fn load(staging: &Staging, mode: Option<u32>) -> Self {
-        let seen = fs::read(staging.note(NOTE)).ok().and_then(|note| serde_json::from_slice(&note).ok());
+        let seen = fs::read(staging.state_file(STATE_FILE))
+            .ok()
+            .and_then(|state_file| serde_json::from_slice(&state_file).ok());
         Self { mode, seen: seen.unwrap_or_default() }
     }
 
@@ -68,18 +70,18 @@ impl Permissions {
         let mut present = BTreeSet::new();
         for path in paths {
             let name = name_of(path);
-            self.seen.extend(Seen::at(&staging.parent().join(path)).map(|seen| (name.clone(), seen)));
+            self.seen.extend(FilePermissions::at(&staging.parent().join(path)).map(|seen| (name.clone(), seen)));
             present.insert(name);
         }
 
         // Files that all users could read are forgotten first.
         let gone = self.seen.iter().filter(|(name, _)| !present.contains(*name));
         let gone: BTreeSet<_> = gone.map(|(name, seen)| (seen.mode & OTHERS_READ, name.clone())).collect();
-        for (_, name) in gone.iter().skip(GONE_MAX) {
+        for (_, name) in gone.iter().skip(REMOVED_FILES_MAX) {
             self.seen.remove(name);
         }
 
-        staging.write_note(NOTE, &serde_json::to_vec(&self.seen).expect("the names are texts"))
+        staging.write_state_file(STATE_FILE, &serde_json::to_vec(&self.seen).expect("the names are texts"))
     }
 
     /// Writes and syncs the file `new`, which is to become the job's file at the relative `path`.
@@ -89,7 +91,7 @@ impl Permissions {
 
         let mut mode = None;
         if let Some(seen) = self.seen.get(&name_of(path)) {
-            mode = match seen.give_owner(&file) {
+            mode = match seen.set_owner(&file) {
                 Ok(()) => Some(seen.mode),
                 Err(error) if staging.parent().join(path).exists() => return Err(error),
                 // The removal of a file is the way to hand it to another user, whose group must gain nothing.
@@ -110,7 +112,7 @@ impl Permissions {
     }
 }
 
-impl Seen {
+impl FilePermissions {
     /// Returns `None` if no regular file is at the path.
     fn at(path: &Path) -> Option<Self> {
         let found = fs::symlink_metadata(path).ok().filter(Metadata::is_file)?;
@@ -122,7 +124,7 @@ impl Seen {
         Some(Self { owner: found.uid(), group: found.gid(), mode: found.mode() & MODE_BITS, access_list })
     }
 
-    fn give_owner(&self, file: &File) -> io::Result<()> {
+    fn set_owner(&self, file: &File) -> io::Result<()> {
         let own = file.metadata()?;
         if (own.uid(), own.gid()) == (self.owner, self.group) {
             return Ok(());
@@ -132,5 +134,5 @@ impl Seen {
 }
 
 fn name_of(path: &Path) -> String {
-    mark_of(path.as_os_str().as_bytes())
+    hash_of(path.as_os_str().as_bytes())
 }

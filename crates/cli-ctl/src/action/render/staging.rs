@@ -1,4 +1,4 @@
-//! The hidden directory in which `render` prepares files and keeps its notes.
+//! The hidden directory in which `render` prepares files and keeps its state.
 //!
 //! It lies beside the files, so that a rename moves them into place in one step. Only one process at a time can use it.
 //! A marker in it says that files have changed and the service was not reloaded, so a reload is not lost when the
@@ -13,11 +13,11 @@ use quorate_go_compat::{hex, io_text};
 use sha2::{Digest, Sha256};
 
 /// The beginning of the names of these directories.
-pub(super) const HIDDEN: &str = ".quorate-render-";
+pub(super) const STAGING_PREFIX: &str = ".quorate-render-";
 /// The directory for new files, and the marker of a reload that is due.
 const NEW: &str = "new";
 const RELOAD: &str = "reload";
-const MARK_BYTES: usize = 16;
+const HASH_BYTES: usize = 16;
 
 /// A hidden directory that this process has locked.
 pub(super) struct Staging {
@@ -28,7 +28,7 @@ pub(super) struct Staging {
 impl Staging {
     /// Opens the hidden directory in `parent` for one job. Jobs with different names can share a parent.
     pub(super) fn open(parent: &Path, job: &[u8]) -> Result<Self, String> {
-        let path = parent.join(format!("{HIDDEN}{}", hex(&Sha256::digest(job)[..6])));
+        let path = parent.join(format!("{STAGING_PREFIX}{}", hex(&Sha256::digest(job)[..6])));
 
         // New files may hold secrets, and have their final permissions only when they are whole.
         match DirBuilder::new().mode(0o700).create(&path) {
@@ -65,24 +65,24 @@ impl Staging {
         self.path.parent().expect("it was opened in a directory")
     }
 
-    /// Replaces a note in one step, unless it has this content.
-    pub(super) fn write_note(&self, name: &str, content: &[u8]) -> Result<(), String> {
-        let note = self.note(name);
-        if fs::read(&note).is_ok_and(|read| read == content) {
+    /// Atomically replaces a state file, unless it has this content.
+    pub(super) fn write_state_file(&self, name: &str, content: &[u8]) -> Result<(), String> {
+        let state_file = self.state_file(name);
+        if fs::read(&state_file).is_ok_and(|read| read == content) {
             return Ok(());
         }
 
-        let next = note.with_extension("next");
+        let next = state_file.with_extension("next");
         let written = File::create(&next).and_then(|mut file| {
             file.write_all(content)?;
             file.sync_all()?;
-            fs::rename(&next, &note)
+            fs::rename(&next, &state_file)
         });
-        written.map_err(|error| failed("write", &note, &error))
+        written.map_err(|error| failed("write", &state_file, &error))
     }
 
-    /// Returns the path of a note in the hidden directory.
-    pub(super) fn note(&self, name: &str) -> PathBuf {
+    /// Returns the path of a state file in the hidden directory.
+    pub(super) fn state_file(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
 
@@ -115,19 +115,19 @@ impl Staging {
     }
 }
 
-/// Returns the hash that identifies some content in a note.
-pub(super) fn mark_of(bytes: &[u8]) -> String {
-    hex(&Sha256::digest(bytes)[..MARK_BYTES])
+/// Returns the hash that identifies some content in a state file.
+pub(super) fn hash_of(bytes: &[u8]) -> String {
+    hex(&Sha256::digest(bytes)[..HASH_BYTES])
 }
 
-/// Returns [`mark_of`] a file's content, which may be larger than the memory.
-pub(super) fn mark_of_file(path: &Path) -> io::Result<String> {
+/// Returns [`hash_of`] a file's content, which may be larger than the memory.
+pub(super) fn hash_of_file(path: &Path) -> io::Result<String> {
     let (mut file, mut hash) = (BufReader::new(File::open(path)?), Sha256::new());
     while !file.fill_buf()?.is_empty() {
         hash.update(file.buffer());
         file.consume(file.buffer().len());
     }
-    Ok(hex(&hash.finalize()[..MARK_BYTES]))
+    Ok(hex(&hash.finalize()[..HASH_BYTES]))
 }
 
 /// Returns whether a regular file has this content.

@@ -6,16 +6,16 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Metrics {
     sums: BTreeMap<String, f64>,
-    /// Calls that were answered, of v3 and about keys of v2.
+    /// The number of handled v3 calls and v2 key requests.
     pub(super) requests: f64,
-    /// Those of them that were answered with an error.
+    /// The number of those requests that failed.
     pub(super) failed: f64,
     /// By name: the upper bounds in seconds, and how many values are at or below each.
     buckets: BTreeMap<String, Vec<(f64, f64)>>,
 }
 
 impl Metrics {
-    /// Reads a page in the text form of Prometheus; lines that are none are passed over.
+    /// Parses a page in Prometheus's text format, and skips malformed lines.
     pub(super) fn parse(page: &str) -> Self {
         let mut metrics = Self::default();
         for line in page.lines().filter(|line| !line.starts_with('#')) {
@@ -51,7 +51,8 @@ impl Metrics {
         self.sums.get(name).copied().unwrap_or_default()
     }
 
-    /// The 99th percentile, in seconds, of what a histogram counted since `before`; `None`: nothing.
+    /// Returns the 99th percentile, in seconds, of a histogram's observations since `before`, or `None` if there are
+    /// none.
     pub(super) fn percentile_99_s(&self, before: &Self, name: &str) -> Option<f64> {
         let earlier = before.buckets.get(name);
         let count_before = |bound: f64| {
@@ -71,7 +72,7 @@ impl Metrics {
                 break;
             }
             if reached >= all * 0.99 {
-                // As if the values of a bucket were spread evenly.
+                // Interpolate linearly within the bucket.
                 let share = if reached > below { (all * 0.99 - below) / (reached - below) } else { 1.0 };
                 return Some(floor + (bound - floor) * share);
             }

@@ -1,33 +1,33 @@
 //! `top`: a live view of the cluster.
 //!
-//! This file has the refresh loop. `look` collects the data, and `page` lays it out. A member that does not answer
+//! This file has the refresh loop. `sample` collects the data, and `page` lays it out. A member that does not answer
 //! delays the screen by at most one interval.
 
-mod keys;
-mod look;
+mod keyboard;
 mod metrics;
 mod page;
+mod sample;
 
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use super::activity::heaviest::{Heaviest, Question};
+use super::activity::ranking::{RankingQuery, RankingView};
 use crate::client::Client;
 use crate::invocation::Invocation;
-use keys::Keys;
-use look::Look;
+use keyboard::Keyboard;
 use quorate_cli_common::failure::{self, Failure};
 use quorate_cli_common::interrupt::Interrupt;
 use quorate_cli_common::print::{Format, write_out};
+use sample::Sample;
 
-/// The shortest interval: each look is a few calls to each member.
+/// The shortest interval: each sample takes a few calls to each member.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// Switches to the terminal's other screen and hides the cursor; and back.
+/// The escape sequences that enter the alternate screen and hide the cursor, and that undo both.
 const ENTER_SCREEN: &str = "\x1b[?1049h\x1b[?25l";
 const LEAVE_SCREEN: &str = "\x1b[?25h\x1b[?1049l";
 
-/// Puts the terminal back in order, however the command ends.
+/// Restores the terminal when it is dropped, however the command exits.
 struct Screen;
 
 impl Screen {
@@ -45,63 +45,63 @@ impl Screen {
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        // A terminal that is gone needs no order.
+        // A closed terminal need not be restored.
         let _ = write_out(LEAVE_SCREEN.as_bytes());
     }
 }
 
-/// Characters in a line of the terminal, if the output is one.
+/// Returns the width of the terminal, if the output is one.
 fn width() -> Option<usize> {
     let size = rustix::termios::tcgetwinsize(std::io::stdout()).ok()?;
     Some(usize::from(size.ws_col)).filter(|&columns| columns > 0)
 }
 
 /// `top`
-pub(crate) async fn top(mut run: Invocation) -> Result<(), Failure> {
-    let [] = run.exactly("top command accepts no arguments")?;
-    let (interval, once) = (run.values.duration("interval"), run.values.is_set("once"));
+pub(crate) async fn top(mut invocation: Invocation) -> Result<(), Failure> {
+    let [] = invocation.exact_arguments("top command accepts no arguments")?;
+    let (interval, once) = (invocation.values.duration("interval"), invocation.values.is_set("once"));
     if interval < INTERVAL_MIN {
         return Err(Failure::arguments(format!("--interval is {interval:?}, expected {INTERVAL_MIN:?} at least")));
     }
-    let settings = run.settings()?;
+    let settings = invocation.settings()?;
     let as_json = match settings.format {
         Format::Simple => false,
         Format::Json => true,
         _ => return Err(Failure::new(failure::FEATURE, "top supports only the output formats simple and json")),
     };
-    let question = Question::read(&run, as_json)?;
+    let query = RankingQuery::read(&invocation, as_json)?;
     let mut interrupt = Interrupt::listen()?;
     let mut client = Client::new(&settings).await?;
     let screen = (!as_json && !once && std::io::stdout().is_terminal()).then(Screen::enter).transpose()?;
-    let mut keys = screen.as_ref().and_then(|_| Keys::listen());
-    if let Some(question) = question {
+    let mut keyboard = screen.as_ref().and_then(|_| Keyboard::listen());
+    if let Some(query) = query {
         return tokio::select! {
-            shown = show_heaviest(question.asked_of(client), screen.is_some(), (!once).then_some(interval)) => shown,
+            shown = show_ranking(query.into_view(client), screen.is_some(), (!once).then_some(interval)) => shown,
             () = interrupt.wait() => Ok(()),
-            () = Keys::quit(&mut keys) => Ok(()),
+            () = Keyboard::quit(&mut keyboard) => Ok(()),
         };
     }
 
     let in_colour = screen.is_some() && std::env::var_os("NO_COLOR").is_none_or(|text| text.is_empty());
-    // Rates need two looks.
-    let mut before = if once { Some(Look::take(&mut client, interval).await?) } else { None };
+    // Rates need two samples.
+    let mut before = if once { Some(Sample::take(&mut client, interval).await?) } else { None };
     loop {
         if before.is_some() {
             tokio::select! {
                 () = tokio::time::sleep(interval) => {}
                 () = interrupt.wait() => return Ok(()),
-                () = Keys::quit(&mut keys) => return Ok(()),
+                () = Keyboard::quit(&mut keyboard) => return Ok(()),
             }
         }
-        let look = tokio::select! {
-            look = Look::take(&mut client, interval) => look?,
+        let sample = tokio::select! {
+            sample = Sample::take(&mut client, interval) => sample?,
             () = interrupt.wait() => return Ok(()),
-            () = Keys::quit(&mut keys) => return Ok(()),
+            () = Keyboard::quit(&mut keyboard) => return Ok(()),
         };
         let text = if as_json {
-            page::json(&look, before.as_ref())
+            page::json(&sample, before.as_ref())
         } else {
-            page::text(&look, before.as_ref(), width(), in_colour)
+            page::text(&sample, before.as_ref(), width(), in_colour)
         };
         match screen {
             Some(_) => Screen::draw(&text)?,
@@ -110,17 +110,17 @@ pub(crate) async fn top(mut run: Invocation) -> Result<(), Failure> {
         if once {
             return Ok(());
         }
-        before = Some(look);
+        before = Some(sample);
     }
 }
 
 /// Shows a ranking at each interval, or once if there is none.
-async fn show_heaviest(mut heaviest: Heaviest, is_on_screen: bool, interval: Option<Duration>) -> Result<(), Failure> {
+async fn show_ranking(mut view: RankingView, is_on_screen: bool, interval: Option<Duration>) -> Result<(), Failure> {
     loop {
-        let (page, whole) = heaviest.page().await?;
-        let Some(interval) = interval else { return write_out(page.as_bytes()).and(whole) };
+        let (page, completeness) = view.page().await?;
+        let Some(interval) = interval else { return write_out(page.as_bytes()).and(completeness) };
 
-        let missing = whole.err().map(|failure| failure.message + "\n").unwrap_or_default();
+        let missing = completeness.err().map(|failure| failure.message + "\n").unwrap_or_default();
         if is_on_screen {
             // A line that wraps would push the heading off the screen.
             let fitted =

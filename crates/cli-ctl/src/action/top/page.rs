@@ -6,15 +6,15 @@ use std::fmt::Write as _;
 use quorate_proto::etcdserverpb as pb;
 use serde_json::{Value, json};
 
-use super::look::{Look, MemberLook};
 use super::metrics::Metrics;
+use super::sample::{MemberSample, Sample};
 use quorate_go_compat::size_text;
 
 const REQUESTS: &str = "etcd_server_request_duration_seconds";
 const REPLICA_LAG: &str = "quorate_replica_lag_seconds";
 const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds";
 
-/// What happened at a member between two looks.
+/// A member's request rates and latencies between two samples.
 struct Rates {
     requests: f64,
     failed: f64,
@@ -23,7 +23,7 @@ struct Rates {
 }
 
 impl Rates {
-    /// `None`: without two pages of metrics, or when the member restarted between them.
+    /// Returns `None` if a sample has no metrics, or if the member restarted between the samples.
     fn between(before: Option<&Metrics>, after: Option<&Metrics>, seconds: f64) -> Option<Self> {
         let (before, after) = (before?, after?);
         let requests = after.requests - before.requests;
@@ -36,18 +36,18 @@ impl Rates {
     }
 }
 
-/// A member's figures in a look, as far as they are known.
-struct Line<'a> {
-    look: &'a MemberLook,
+/// The data for one member's row of the table.
+struct MemberRow<'a> {
+    sample: &'a MemberSample,
     role: String,
     lag: u64,
     rates: Option<Rates>,
 }
 
-impl Line<'_> {
+impl MemberRow<'_> {
     /// The lag in seconds, which only a replica measures.
     fn lag_s(&self) -> Option<f64> {
-        self.look.metrics.as_ref().filter(|_| self.look.member.is_replica).map(|metrics| metrics.sum(REPLICA_LAG))
+        self.sample.metrics.as_ref().filter(|_| self.sample.member.is_replica).map(|metrics| metrics.sum(REPLICA_LAG))
     }
 
     fn lag_text(&self) -> String {
@@ -58,12 +58,12 @@ impl Line<'_> {
     }
 }
 
-fn lines<'a>(look: &'a Look, before: Option<&Look>) -> Vec<Line<'a>> {
-    let earlier: HashMap<u64, &MemberLook> =
+fn member_rows<'a>(sample: &'a Sample, before: Option<&Sample>) -> Vec<MemberRow<'a>> {
+    let earlier: HashMap<u64, &MemberSample> =
         before.iter().flat_map(|before| &before.members).map(|member| (member.member.id, member)).collect();
-    let seconds = before.map_or(0.0, |before| look.at.duration_since(before.at).as_secs_f64());
-    let (leader, last_index) = (look.leader(), look.last_index());
-    let line = |member: &'a MemberLook| {
+    let seconds = before.map_or(0.0, |before| sample.at.duration_since(before.at).as_secs_f64());
+    let (leader, last_index) = (sample.leader(), sample.last_index());
+    let row = |member: &'a MemberSample| {
         let role = match &member.status {
             Err(reason) => reason.clone(),
             Ok(_) if member.member.is_replica => "replica".to_owned(),
@@ -73,46 +73,47 @@ fn lines<'a>(look: &'a Look, before: Option<&Look>) -> Vec<Line<'a>> {
         };
         let lag = member.status.as_ref().map_or(0, |status| last_index.saturating_sub(status.raft_applied_index));
         let known = earlier.get(&member.member.id).and_then(|before| before.metrics.as_ref());
-        Line { look: member, role, lag, rates: Rates::between(known, member.metrics.as_ref(), seconds) }
+        MemberRow { sample: member, role, lag, rates: Rates::between(known, member.metrics.as_ref(), seconds) }
     };
-    look.members.iter().map(line).collect()
+    sample.members.iter().map(row).collect()
 }
 
-/// In one word, how the cluster is.
-fn state(look: &Look) -> String {
-    let away = look.members.iter().filter(|member| member.status.is_err()).count();
-    let has_errors = |member: &&MemberLook| member.status.as_ref().is_ok_and(|status| !status.errors.is_empty());
-    let hindered = look.members.iter().filter(has_errors).count();
-    if look.leader().is_none() {
+/// Summarizes the cluster's health.
+fn state(sample: &Sample) -> String {
+    let unreachable = sample.members.iter().filter(|member| member.status.is_err()).count();
+    let has_errors = |member: &&MemberSample| member.status.as_ref().is_ok_and(|status| !status.errors.is_empty());
+    let write_blocked = sample.members.iter().filter(has_errors).count();
+    if sample.leader().is_none() {
         "no leader".to_owned()
-    } else if look.alarms.as_ref().is_some_and(|alarms| !alarms.is_empty()) {
+    } else if sample.alarms.as_ref().is_some_and(|alarms| !alarms.is_empty()) {
         "alarm".to_owned()
-    } else if away > 0 {
-        format!("{away} of {} members do not answer", look.members.len())
-    } else if hindered > 0 {
-        format!("{hindered} of {} members cannot write", look.members.len())
+    } else if unreachable > 0 {
+        format!("{unreachable} of {} members do not answer", sample.members.len())
+    } else if write_blocked > 0 {
+        format!("{write_blocked} of {} members cannot write", sample.members.len())
     } else {
         "healthy".to_owned()
     }
 }
 
-fn alarm_texts(look: &Look) -> Vec<String> {
+fn alarm_texts(sample: &Sample) -> Vec<String> {
     let name = |id: u64| {
-        let found = look.members.iter().find(|member| member.member.id == id).map(|member| member.member.name.clone());
+        let found =
+            sample.members.iter().find(|member| member.member.id == id).map(|member| member.member.name.clone());
         found.unwrap_or_else(|| format!("{id:x}"))
     };
-    let alarms = look.alarms.iter().flatten();
+    let alarms = sample.alarms.iter().flatten();
     alarms
         .map(|alarm: &pb::AlarmMember| format!("{} at {}", alarm.alarm().as_str_name(), name(alarm.member_id)))
         .collect()
 }
 
-/// Writes happen since the look before, a second.
-fn revisions_per_second(look: &Look, before: Option<&Look>) -> Option<f64> {
+/// Returns the revisions per second since the previous sample.
+fn revisions_per_second(sample: &Sample, before: Option<&Sample>) -> Option<f64> {
     let before = before?;
-    let seconds = look.at.duration_since(before.at).as_secs_f64();
+    let seconds = sample.at.duration_since(before.at).as_secs_f64();
     #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
-    let grown = (look.revision() - before.revision()) as f64;
+    let grown = (sample.revision() - before.revision()) as f64;
     (seconds > 0.0).then(|| grown / seconds)
 }
 
@@ -125,11 +126,11 @@ fn span_text(seconds: Option<f64>) -> String {
     }
 }
 
-/// Columns that a narrow terminal does without, the first one first.
-const LEFT_OUT: [&str; 8] = ["ENDPOINT", "FAILED/S", "IN USE", "KEYS", "TERM", "WATCHERS", "SYNC P99", "DISK"];
+/// The columns that are dropped on a narrow terminal, in that order.
+const OPTIONAL_COLUMNS: [&str; 8] = ["ENDPOINT", "FAILED/S", "IN USE", "KEYS", "TERM", "WATCHERS", "SYNC P99", "DISK"];
 
-/// A text in a colour, if there are any.
-fn painted(text: &str, colour: &str, in_colour: bool) -> String {
+/// Wraps a text in an ANSI colour, if colours are enabled.
+fn coloured(text: &str, colour: &str, in_colour: bool) -> String {
     if in_colour && !colour.is_empty() { format!("\x1b[{colour}m{text}\x1b[0m") } else { text.to_owned() }
 }
 
@@ -138,25 +139,26 @@ const BAD: &str = "1;31";
 const HEADING: &str = "2";
 
 /// Formats aligned columns. If `width` is given, columns are dropped until the lines fit.
-pub(super) fn text(look: &Look, before: Option<&Look>, width: Option<usize>, in_colour: bool) -> String {
+pub(super) fn text(sample: &Sample, before: Option<&Sample>, width: Option<usize>, in_colour: bool) -> String {
     let mut text = String::new();
-    let rate = revisions_per_second(look, before).map_or(String::new(), |rate| format!(" (+{rate:.1}/s)"));
-    let leases = look.leases.map_or("-".to_owned(), |leases| leases.to_string());
+    let rate = revisions_per_second(sample, before).map_or(String::new(), |rate| format!(" (+{rate:.1}/s)"));
+    let leases = sample.leases.map_or("-".to_owned(), |leases| leases.to_string());
     let _ = writeln!(
         text,
         "cluster {:x}   {}   revision {}{rate}   leases {leases}",
-        look.cluster_id,
-        painted(&state(look), if state(look) == "healthy" { GOOD } else { BAD }, in_colour),
-        look.revision()
+        sample.cluster_id,
+        coloured(&state(sample), if state(sample) == "healthy" { GOOD } else { BAD }, in_colour),
+        sample.revision()
     );
-    for alarm in alarm_texts(look) {
-        let _ = writeln!(text, "{}", painted(&format!("ALARM {alarm}"), BAD, in_colour));
+    for alarm in alarm_texts(sample) {
+        let _ = writeln!(text, "{}", coloured(&format!("ALARM {alarm}"), BAD, in_colour));
     }
-    for MemberLook { member, status, .. } in &look.members {
+    for MemberSample { member, status, .. } in &sample.members {
         // A member repeats the cluster's alarms among its errors.
-        let is_told = |error: &&String| error.contains("alarm:") && look.alarms.iter().flatten().next().is_some();
-        for error in status.iter().flat_map(|status| &status.errors).filter(|error| !is_told(error)) {
-            let _ = writeln!(text, "{}", painted(&format!("{}: {error}", member.name), BAD, in_colour));
+        let is_repeated_alarm =
+            |error: &&String| error.contains("alarm:") && sample.alarms.iter().flatten().next().is_some();
+        for error in status.iter().flat_map(|status| &status.errors).filter(|error| !is_repeated_alarm(error)) {
+            let _ = writeln!(text, "{}", coloured(&format!("{}: {error}", member.name), BAD, in_colour));
         }
     }
     text.push('\n');
@@ -165,21 +167,21 @@ pub(super) fn text(look: &Look, before: Option<&Look>, width: Option<usize>, in_
         "WATCHERS", "KEYS", "ENDPOINT",
     ];
     let mut rows: Vec<Vec<String>> = vec![head.iter().map(|&cell| cell.to_owned()).collect()];
-    for line in lines(look, before) {
-        let member = &line.look.member;
-        let status = line.look.status.as_ref().ok();
+    for row in member_rows(sample, before) {
+        let member = &row.sample.member;
+        let status = row.sample.status.as_ref().ok();
         let of_status = |show: &dyn Fn(&pb::StatusResponse) -> String| status.map_or("-".to_owned(), show);
         let of_metrics = |name: &str| {
-            line.look.metrics.as_ref().map_or("-".to_owned(), |metrics| format!("{:.0}", metrics.sum(name)))
+            row.sample.metrics.as_ref().map_or("-".to_owned(), |metrics| format!("{:.0}", metrics.sum(name)))
         };
-        let of_rates = |show: &dyn Fn(&Rates) -> String| line.rates.as_ref().map_or("-".to_owned(), show);
+        let of_rates = |show: &dyn Fn(&Rates) -> String| row.rates.as_ref().map_or("-".to_owned(), show);
         let bytes = |bytes: i64| size_text(u64::try_from(bytes).unwrap_or(0));
         rows.push(vec![
             if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() },
-            line.role.clone(),
+            row.role.clone(),
             of_status(&|status| status.raft_term.to_string()),
             of_status(&|status| status.raft_applied_index.to_string()),
-            of_status(&|_| line.lag_text()),
+            of_status(&|_| row.lag_text()),
             of_status(&|status| bytes(status.db_size)),
             of_status(&|status| bytes(status.db_size_in_use)),
             of_rates(&|rates| format!("{:.1}", rates.requests)),
@@ -194,7 +196,7 @@ pub(super) fn text(look: &Look, before: Option<&Look>, width: Option<usize>, in_
     let widths: Vec<usize> =
         (0..head.len()).map(|column| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0)).collect();
     let mut shown: Vec<usize> = (0..head.len()).collect();
-    for name in LEFT_OUT {
+    for name in OPTIONAL_COLUMNS {
         let taken: usize = shown.iter().map(|&column| widths[column] + 2).sum();
         if width.is_none_or(|width| taken <= width + 2) {
             break;
@@ -214,45 +216,45 @@ pub(super) fn text(look: &Look, before: Option<&Look>, width: Option<usize>, in_
                 (_, 1, _) => BAD,
                 _ => "",
             };
-            let _ = write!(out, "{}  ", painted(&padded, colour, in_colour));
+            let _ = write!(out, "{}  ", coloured(&padded, colour, in_colour));
         }
         let _ = writeln!(text, "{}", out.trim_end());
     }
     text
 }
 
-/// One line with an object; ids in hexadecimal, as in the tables of the other commands.
-pub(super) fn json(look: &Look, before: Option<&Look>) -> String {
-    let members: Vec<Value> = lines(look, before)
+/// Formats a sample as one line of JSON. IDs are hexadecimal, as in the tables of the other commands.
+pub(super) fn json(sample: &Sample, before: Option<&Sample>) -> String {
+    let members: Vec<Value> = member_rows(sample, before)
         .iter()
-        .map(|line| {
-            let member = &line.look.member;
+        .map(|row| {
+            let member = &row.sample.member;
             let mut shown = json!({
                 "id": format!("{:x}", member.id),
                 "name": member.name,
                 "client_urls": member.client_ur_ls,
-                "role": if line.look.status.is_ok() { line.role.as_str() } else { "unknown" },
+                "role": if row.sample.status.is_ok() { row.role.as_str() } else { "unknown" },
             });
-            match &line.look.status {
+            match &row.sample.status {
                 Ok(status) => {
                     shown["errors"] = json!(status.errors);
                     shown["term"] = json!(status.raft_term);
                     shown["applied_index"] = json!(status.raft_applied_index);
-                    shown["lag"] = json!(line.lag);
+                    shown["lag"] = json!(row.lag);
                     shown["disk_bytes"] = json!(status.db_size);
                     shown["in_use_bytes"] = json!(status.db_size_in_use);
                     shown["version"] = json!(status.version);
                 }
                 Err(reason) => shown["error"] = json!(reason),
             }
-            if let Some(metrics) = &line.look.metrics {
+            if let Some(metrics) = &row.sample.metrics {
                 shown["watchers"] = json!(metrics.sum("etcd_debugging_mvcc_watcher_total"));
                 shown["keys"] = json!(metrics.sum("etcd_debugging_mvcc_keys_total"));
             }
-            if let Some(lag_s) = line.lag_s() {
+            if let Some(lag_s) = row.lag_s() {
                 shown["lag_s"] = json!(lag_s);
             }
-            if let Some(rates) = &line.rates {
+            if let Some(rates) = &row.rates {
                 shown["requests_per_s"] = json!(rates.requests);
                 shown["failed_per_s"] = json!(rates.failed);
                 shown["request_p99_s"] = json!(rates.request_p99_s);
@@ -262,12 +264,12 @@ pub(super) fn json(look: &Look, before: Option<&Look>) -> String {
         })
         .collect();
     let object = json!({
-        "cluster_id": format!("{:x}", look.cluster_id),
-        "state": state(look),
-        "revision": look.revision(),
-        "revisions_per_s": revisions_per_second(look, before),
-        "leases": look.leases,
-        "alarms": alarm_texts(look),
+        "cluster_id": format!("{:x}", sample.cluster_id),
+        "state": state(sample),
+        "revision": sample.revision(),
+        "revisions_per_s": revisions_per_second(sample, before),
+        "leases": sample.leases,
+        "alarms": alarm_texts(sample),
         "members": members,
     });
     format!("{object}\n")
@@ -288,7 +290,7 @@ mod tests {
         }
     }
 
-    fn look(at: Instant, revision: i64, requests: u32) -> Look {
+    fn sample(at: Instant, revision: i64, requests: u32) -> Sample {
         let status = |id: u64, applied: u64| pb::StatusResponse {
             header: Some(pb::ResponseHeader { member_id: id, revision, ..Default::default() }),
             leader: 1,
@@ -301,18 +303,18 @@ mod tests {
         let page =
             format!("grpc_server_handled_total{{grpc_code=\"OK\"}} {requests}\netcd_debugging_mvcc_watcher_total 4\n");
         let members = vec![
-            MemberLook { member: member(1, "a"), status: Ok(status(1, 110)), metrics: Some(Metrics::parse(&page)) },
-            MemberLook { member: member(2, "b"), status: Ok(status(2, 100)), metrics: None },
-            MemberLook { member: member(3, "c"), status: Err("no answer".to_owned()), metrics: None },
+            MemberSample { member: member(1, "a"), status: Ok(status(1, 110)), metrics: Some(Metrics::parse(&page)) },
+            MemberSample { member: member(2, "b"), status: Ok(status(2, 100)), metrics: None },
+            MemberSample { member: member(3, "c"), status: Err("no answer".to_owned()), metrics: None },
         ];
         let alarm = pb::AlarmMember { member_id: 2, alarm: pb::AlarmType::Nospace as i32 };
-        Look { at, cluster_id: 0xc1, members, alarms: Some(vec![alarm]), leases: Some(5) }
+        Sample { at, cluster_id: 0xc1, members, alarms: Some(vec![alarm]), leases: Some(5) }
     }
 
     #[test]
     fn members_rates_and_alarms_stand_in_columns() {
         let start = Instant::now();
-        let (before, after) = (look(start, 10, 100), look(start + Duration::from_secs(2), 30, 150));
+        let (before, after) = (sample(start, 10, 100), sample(start + Duration::from_secs(2), 30, 150));
         let expected = "\
 cluster c1   alarm   revision 30 (+10.0/s)   leases 5
 ALARM NOSPACE at b
@@ -326,7 +328,7 @@ c       no answer     -        -    -       -       -      -         -    -     
         assert_eq!(text(&after, Some(&before), Some(120), false), expected);
         for width in [80, 100, 110] {
             let narrow = text(&after, Some(&before), Some(width), false);
-            assert!(narrow.lines().all(|line| line.len() <= width), "{narrow}");
+            assert!(narrow.lines().all(|text| text.len() <= width), "{narrow}");
             assert!(narrow.contains("REQ/S") && !narrow.contains("ENDPOINT"), "{narrow}");
         }
     }
@@ -334,13 +336,13 @@ c       no answer     -        -    -       -       -      -         -    -     
     #[test]
     fn programs_get_numbers() {
         let start = Instant::now();
-        let (before, after) = (look(start, 10, 100), look(start + Duration::from_secs(2), 30, 150));
+        let (before, after) = (sample(start, 10, 100), sample(start + Duration::from_secs(2), 30, 150));
         let shown: Value = serde_json::from_str(&json(&after, Some(&before))).expect("JSON");
         assert_eq!((&shown["revisions_per_s"], &shown["members"][0]["requests_per_s"]), (&json!(10.0), &json!(25.0)));
         assert_eq!((&shown["members"][1]["lag"], &shown["members"][2]["error"]), (&json!(10), &json!("no answer")));
         assert_eq!(shown["members"][2]["role"], "unknown");
         // A member that has restarted counts from 0.
-        let restarted = look(start + Duration::from_secs(4), 30, 1);
+        let restarted = sample(start + Duration::from_secs(4), 30, 1);
         let shown: Value = serde_json::from_str(&json(&restarted, Some(&after))).expect("JSON");
         assert_eq!(shown["members"][0].get("requests_per_s"), None);
     }

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use quorate_go_compat::quote;
 
-use super::tree::{Content, Fields, Flaw, Node, from_base64};
-use crate::action::config::{Settings, warn};
+use super::tree::{Content, Fields, Node, ParseError, from_base64};
+use crate::action::config::{ConfigEntries, warn};
 
 /// Keys that begin with `prefix` keep their place. If none does, all go below it, as with `consul kv import -prefix`.
-pub(super) fn read(entries: &[Node], prefix: &[u8]) -> Result<Settings, Flaw> {
+pub(super) fn read(entries: &[Node], prefix: &[u8]) -> Result<ConfigEntries, ParseError> {
     let mut fields = Fields::default();
     let mut first_is_below = None;
     for entry in entries {
@@ -19,7 +19,7 @@ pub(super) fn read(entries: &[Node], prefix: &[u8]) -> Result<Settings, Flaw> {
         };
 
         let (Some((key, &Node { line, .. })), Some((text, value))) = (field("key"), field("value")) else {
-            return Err(Flaw::new(
+            return Err(ParseError::new(
                 entry.line,
                 "a list at the top must be the output of `consul kv export`, with key and value; give other lists a name",
             ));
@@ -31,7 +31,7 @@ pub(super) fn read(entries: &[Node], prefix: &[u8]) -> Result<Settings, Flaw> {
                 warn(&format!("The flags of {} are ignored, because keys have no flags.", quote(key)));
             }
             None if may_be_literal(text, &bytes) => {
-                return Err(Flaw::new(
+                return Err(ParseError::new(
                     value.line,
                     "a list at the top must have values in base64, and this one looks like plain text. If it is base64, add \"flags\": 0 to its entry",
                 ));
@@ -42,7 +42,7 @@ pub(super) fn read(entries: &[Node], prefix: &[u8]) -> Result<Settings, Flaw> {
         // Consul drops the slash with which the keys of confd begin.
         let below = key.strip_prefix(prefix).or_else(|| key.strip_prefix(prefix.strip_prefix(b"/")?));
         if *first_is_below.get_or_insert(below.is_some()) != below.is_some() {
-            return Err(Flaw::new(
+            return Err(ParseError::new(
                 line,
                 format!(
                     "some keys begin with {} and others do not. Export only that prefix, or add --strip='' to put all below it",

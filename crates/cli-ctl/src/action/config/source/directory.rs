@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_go_compat::{quote, saved};
 
-use super::{Source, shown, unreadable};
+use super::{Source, display_path, read_error_text};
 use crate::action::config::{Budget, warn};
 
 struct Reader {
@@ -17,15 +17,15 @@ struct Reader {
     source: Source,
     budget: Budget,
     /// The paths that are still to be read, relative to the root.
-    waiting: Vec<PathBuf>,
+    pending: Vec<PathBuf>,
 }
 
 pub(super) fn read(directory: &Path, trims: bool) -> Result<Source, String> {
-    let root = fs::canonicalize(directory).map_err(|error| unreadable(directory, &error))?;
+    let root = fs::canonicalize(directory).map_err(|error| read_error_text(directory, &error))?;
     let mut reader =
-        Reader { root, trims, source: Source::default(), budget: Budget::default(), waiting: vec![PathBuf::new()] };
-    while let Some(path) = reader.waiting.pop() {
-        reader.visit(&path).map_err(|error| unreadable(&directory.join(path), &error))?;
+        Reader { root, trims, source: Source::default(), budget: Budget::default(), pending: vec![PathBuf::new()] };
+    while let Some(path) = reader.pending.pop() {
+        reader.visit(&path).map_err(|error| read_error_text(&directory.join(path), &error))?;
     }
 
     let mut source = reader.source;
@@ -34,7 +34,7 @@ pub(super) fn read(directory: &Path, trims: bool) -> Result<Source, String> {
         warn(&format!("Left out, as a hidden file or a backup: {}", quote(path)));
     }
     if source.settings.is_empty() {
-        return Err(format!("{} is empty, or has only hidden files", shown(directory)));
+        return Err(format!("{} is empty, or has only hidden files", display_path(directory)));
     }
     Ok(source)
 }
@@ -42,7 +42,7 @@ pub(super) fn read(directory: &Path, trims: bool) -> Result<Source, String> {
 impl Reader {
     fn visit(&mut self, path: &Path) -> io::Result<()> {
         let name = path.as_os_str().as_bytes().to_vec();
-        if path.file_name().is_some_and(|name| is_litter(name.as_bytes())) {
+        if path.file_name().is_some_and(|name| is_hidden_or_backup(name.as_bytes())) {
             self.source.skipped.push(name);
             return Ok(());
         }
@@ -54,7 +54,7 @@ impl Reader {
         };
 
         // `.git/config` and `.env` may hold credentials. The files of a Kubernetes volume are links into `..data`.
-        if inside.iter().map(OsStrExt::as_bytes).any(|part| is_litter(part) && !part.starts_with(b"..")) {
+        if inside.iter().map(OsStrExt::as_bytes).any(|part| is_hidden_or_backup(part) && !part.starts_with(b"..")) {
             let target = quote(inside.as_os_str().as_bytes());
             return Err(io::Error::other(format!("it is a link to {target}, which is hidden or a backup")));
         }
@@ -63,7 +63,7 @@ impl Reader {
             for entry in fs::read_dir(&real)? {
                 let below = path.join(entry?.file_name());
                 self.budget.take(below.as_os_str().len()).map_err(io::Error::other)?;
-                self.waiting.push(below);
+                self.pending.push(below);
             }
         } else if real.is_file() {
             let bytes = saved::read_bytes(real)?;
@@ -77,7 +77,7 @@ impl Reader {
 }
 
 /// Returns whether a name is one that version control, an editor or a file manager leaves behind.
-fn is_litter(name: &[u8]) -> bool {
+fn is_hidden_or_backup(name: &[u8]) -> bool {
     matches!(name, [b'.', ..] | [.., b'~'] | [b'#', .., b'#'] | b"Thumbs.db" | b"desktop.ini" | b"__MACOSX")
 }
 

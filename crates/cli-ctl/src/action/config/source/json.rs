@@ -5,7 +5,7 @@ use std::fmt;
 use serde::de::{Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::tree::{Content, Fields, Flaw, Node, deeper};
+use super::tree::{Content, Fields, Node, ParseError, next_depth};
 use crate::action::config::Budget;
 
 struct Reader<'a> {
@@ -15,35 +15,35 @@ struct Reader<'a> {
     budget: Budget,
 }
 
-pub(super) fn read(text: &str) -> Result<Node, Flaw> {
-    let root = serde_json::from_str(text).map_err(|error| flaw(&error, 1))?;
+pub(super) fn read(text: &str) -> Result<Node, ParseError> {
+    let root = serde_json::from_str(text).map_err(|error| parse_error(&error, 1))?;
     Reader { rest: text, line: 1, budget: Budget::default() }.node(root, 0)
 }
 
 impl<'a> Reader<'a> {
-    fn node(&mut self, raw: &'a RawValue, depth: usize) -> Result<Node, Flaw> {
+    fn node(&mut self, raw: &'a RawValue, depth: usize) -> Result<Node, ParseError> {
         let text = raw.get();
         let line = self.advance_to(text);
         let mut parts = || {
             serde_json::Deserializer::from_str(text)
                 .deserialize_any(Parts(&mut self.budget))
-                .map_err(|error| flaw(&error, line))
+                .map_err(|error| parse_error(&error, line))
         };
 
         let content = match text.as_bytes() {
             [b'{', ..] => {
                 let mut fields = Fields::default();
                 for (name, value) in parts()? {
-                    fields.add(name.into(), self.node(value, deeper(depth, line)?)?)?;
+                    fields.add(name.into(), self.node(value, next_depth(depth, line)?)?)?;
                 }
                 fields.into_map()
             }
             [b'[', ..] => {
-                let items = parts()?.into_iter().map(|(_, item)| self.node(item, deeper(depth, line)?));
+                let items = parts()?.into_iter().map(|(_, item)| self.node(item, next_depth(depth, line)?));
                 Content::List(items.collect::<Result<_, _>>()?)
             }
             [b'"', ..] => {
-                Content::Scalar(serde_json::from_str::<String>(text).map_err(|error| flaw(&error, line))?.into())
+                Content::Scalar(serde_json::from_str::<String>(text).map_err(|error| parse_error(&error, line))?.into())
             }
             b"null" => Content::Null,
             spelling => Content::Scalar(spelling.to_vec().into()),
@@ -90,8 +90,8 @@ impl Parts<'_> {
     }
 }
 
-/// Places an error in a value that begins at `first_line`.
-fn flaw(error: &serde_json::Error, first_line: usize) -> Flaw {
+/// Converts the error of a value that begins at `first_line` into one with the line in the file.
+fn parse_error(error: &serde_json::Error, first_line: usize) -> ParseError {
     let text = error.to_string();
     let reason = text.rsplit_once(" at line ").map_or(&*text, |(reason, _)| reason);
     let hint = if matches!(reason, "key must be a string" | "expected value") {
@@ -99,5 +99,5 @@ fn flaw(error: &serde_json::Error, first_line: usize) -> Flaw {
     } else {
         ""
     };
-    Flaw::new(first_line + error.line().saturating_sub(1), format!("{reason}{hint}"))
+    ParseError::new(first_line + error.line().saturating_sub(1), format!("{reason}{hint}"))
 }

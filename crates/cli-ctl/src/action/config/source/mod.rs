@@ -18,14 +18,14 @@ use std::path::{Path, PathBuf};
 use quorate_go_compat::flags::Values;
 use quorate_go_compat::{escape, io_text, quote, saved, word};
 
-use super::Settings;
+use super::ConfigEntries;
 use crate::action::pages;
-use tree::{Content, Flaw};
+use tree::{Content, ParseError};
 
 /// The content of a source.
 #[derive(Default)]
 pub(super) struct Source {
-    pub(super) settings: Settings,
+    pub(super) settings: ConfigEntries,
     /// The files and directories that were not read.
     skipped: Vec<Vec<u8>>,
 }
@@ -40,19 +40,19 @@ impl Source {
             directory::read(&path, values.is_set("trim"))?
         } else {
             let bytes = if name == "-" { saved::read_stream(io::stdin()) } else { saved::read_bytes(&path) };
-            let bytes = bytes.map_err(|error| unreadable(&path, &error))?;
+            let bytes = bytes.map_err(|error| read_error_text(&path, &error))?;
 
             let extension = path.extension().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
             let settings = parse(&bytes, &extension, if strip.is_some() { b"" } else { prefix });
             Self {
                 settings: settings
-                    .map_err(|Flaw { line, reason }| format!("{}, line {line}: {reason}", shown(&path)))?,
+                    .map_err(|ParseError { line, reason }| format!("{}, line {line}: {reason}", display_path(&path)))?,
                 skipped: Vec::new(),
             }
         };
 
         if let Some(strip) = strip {
-            source = source.without(&strip).map_err(|reason| format!("{}: {reason}", shown(&path)))?;
+            source = source.without(&strip).map_err(|reason| format!("{}: {reason}", display_path(&path)))?;
         }
         Ok(source)
     }
@@ -77,22 +77,22 @@ impl Source {
 
 /// Fails if a text is not JSON, repeats a name in an object, or exceeds the bounds of a source.
 pub(crate) fn check_json(text: &str) -> Result<(), String> {
-    json::read(text).map(drop).map_err(|Flaw { line, reason }| format!("line {line}: {reason}"))
+    json::read(text).map(drop).map_err(|ParseError { line, reason }| format!("line {line}: {reason}"))
 }
 
 /// Reads a file with one parser: JSON's if its `extension` says so or it begins as JSON, else YAML's. A second attempt
 /// with YAML would turn the mistakes of a JSON file into settings.
-fn parse(bytes: &[u8], extension: &str, prefix: &[u8]) -> Result<Settings, Flaw> {
-    let text = saved::text(bytes).map_err(|error| Flaw::new(error.line, format!("{error}; save it as UTF-8")))?;
+fn parse(bytes: &[u8], extension: &str, prefix: &[u8]) -> Result<ConfigEntries, ParseError> {
+    let text = saved::text(bytes).map_err(|error| ParseError::new(error.line, format!("{error}; save it as UTF-8")))?;
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
 
     // UTF-16 without a byte order mark, and many binary files, are valid UTF-8.
     let is_control = |letter: char| letter < ' ' && letter != '\t';
     if let Some(index) = text.lines().position(|line| line.contains(is_control)) {
-        return Err(Flaw::new(index + 1, "it has a control character; save the file as UTF-8"));
+        return Err(ParseError::new(index + 1, "it has a control character; save the file as UTF-8"));
     }
 
-    let empty = || Flaw::new(1, "the file is empty, or has no settings. To delete all keys, use `del --prefix`");
+    let empty = || ParseError::new(1, "the file is empty, or has no settings. To delete all keys, use `del --prefix`");
     let root = if (extension == "json" || begins_as_json(&text)) && !text.trim().is_empty() {
         json::read(&text)?
     } else {
@@ -103,11 +103,15 @@ fn parse(bytes: &[u8], extension: &str, prefix: &[u8]) -> Result<Settings, Flaw>
         Content::Map(fields) => tree::flatten(fields, !prefix.is_empty())?,
         Content::List(entries) => consul::read(entries, prefix)?,
         Content::Scalar(_) | Content::Null => {
-            return Err(Flaw::new(root.line, "the file holds a single string, but needs entries like `name: value`"));
+            return Err(ParseError::new(
+                root.line,
+                "the file holds a single string, but needs entries like `name: value`",
+            ));
         }
     };
-    let has_only_folders = settings.iter().all(|(name, value)| value.is_empty() && matches!(name[..], [] | [.., b'/']));
-    if has_only_folders { Err(empty()) } else { Ok(settings) }
+    let has_only_directory_keys =
+        settings.iter().all(|(name, value)| value.is_empty() && matches!(name[..], [] | [.., b'/']));
+    if has_only_directory_keys { Err(empty()) } else { Ok(settings) }
 }
 
 /// Returns whether a text begins with brackets or braces and then a quote, or has a comment of JSON5 before its first
@@ -119,10 +123,10 @@ fn begins_as_json(text: &str) -> bool {
     has_comment || rest.starts_with('"') && !text.trim_start().starts_with('"')
 }
 
-fn unreadable(path: &Path, error: &io::Error) -> String {
-    format!("cannot read {}: {}", shown(path), io_text::reason(error))
+fn read_error_text(path: &Path, error: &io::Error) -> String {
+    format!("cannot read {}: {}", display_path(path), io_text::reason(error))
 }
 
-fn shown(path: &Path) -> String {
+fn display_path(path: &Path) -> String {
     if path == Path::new("-") { "the standard input".to_owned() } else { escape(path.as_os_str().as_encoded_bytes()) }
 }

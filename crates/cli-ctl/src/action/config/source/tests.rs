@@ -11,7 +11,7 @@ fn read(bytes: impl AsRef<[u8]>) -> String {
         Ok(settings) => {
             Vec::from_iter(settings.iter().map(|(name, value)| format!("{}={}", escape(name), escape(value)))).join(" ")
         }
-        Err(Flaw { line, reason }) => format!("{line}: {reason}"),
+        Err(ParseError { line, reason }) => format!("{line}: {reason}"),
     }
 }
 
@@ -100,7 +100,7 @@ fn a_bad_file_is_refused_with_its_line() {
 #[test]
 fn only_a_file_that_is_named_json5_has_escapes_in_single_quotes() {
     let text = br"{a: 'one\ntwo'}";
-    assert!(parse(text, "json5", b"").is_err_and(|flaw| flaw.reason.contains("JSON5")));
+    assert!(parse(text, "json5", b"").is_err_and(|parse_error| parse_error.reason.contains("JSON5")));
     assert!(parse(text, "yaml", b"").is_ok());
 }
 
@@ -135,7 +135,7 @@ fn an_export_is_read_back_byte_for_byte() {
         let mut draw = || -> Vec<u8> {
             (0..random.random_range(0..6)).flat_map(|_| pieces[random.random_range(0..choices)]).copied().collect()
         };
-        let settings: Settings = (0..12).map(|_| (draw(), draw().into())).collect();
+        let settings: ConfigEntries = (0..12).map(|_| (draw(), draw().into())).collect();
 
         let text = document(&settings, b"app/", format).unwrap();
         assert_eq!(parse(text.as_bytes(), "", b"app/").expect(&text), settings, "seed {seed}:\n{text}");

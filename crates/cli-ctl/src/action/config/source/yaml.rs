@@ -7,7 +7,7 @@ use bytes::Bytes;
 use granit_parser::{Event, Parser, ScalarStyle, Span, StrInput, StructureStyle, Tag};
 
 use super::mistakes::{has_block_comment, has_line_comment, swallows_an_entry};
-use super::tree::{Content, Fields, Flaw, Node, deeper, from_base64};
+use super::tree::{Content, Fields, Node, ParseError, from_base64, next_depth};
 use crate::action::config::Budget;
 
 /// The name whose value holds defaults for its map.
@@ -15,7 +15,7 @@ const MERGE: &str = "<<";
 const NOT_YAML: &str = "this looks like JSON5, which YAML would misread. Remove the comments with // or /*, put a space \
     after each colon, and put strings with these characters or a backslash in double quotes";
 /// The last 256 code points, which are for private use. They stand in for characters that the parser refuses.
-const STAND_INS: u32 = 0x10_ff00;
+const PLACEHOLDERS: u32 = 0x10_ff00;
 
 struct Reader<'a> {
     text: &'a str,
@@ -24,7 +24,7 @@ struct Reader<'a> {
     line: usize,
     /// Whether the file's name says that it is JSON5.
     is_json5: bool,
-    has_stand_ins: bool,
+    has_placeholders: bool,
     /// The number of open lists and maps.
     depth: usize,
     /// The depth and the offset of the outermost open bracket or brace.
@@ -36,14 +36,14 @@ struct Reader<'a> {
 }
 
 /// Returns the one document of a file that is not empty.
-pub(super) fn read(text: &str, is_json5: bool) -> Result<Option<Node>, Flaw> {
-    let text = with_stand_ins(text);
+pub(super) fn read(text: &str, is_json5: bool) -> Result<Option<Node>, ParseError> {
+    let text = with_placeholders(text);
     let mut reader = Reader {
         text: &text,
         parser: Parser::new_from_str(&text),
         line: 1,
         is_json5,
-        has_stand_ins: matches!(text, Cow::Owned(_)),
+        has_placeholders: matches!(text, Cow::Owned(_)),
         depth: 0,
         bracket: None,
         comment_line: None,
@@ -62,23 +62,23 @@ pub(super) fn read(text: &str, is_json5: bool) -> Result<Option<Node>, Flaw> {
         let node = reader.node(event, 0)?;
         let line = node.line;
         if !node.scalar().is_some_and(Bytes::is_empty) && root.replace(node).is_some() {
-            return Err(Flaw::new(line, "a second document begins; give each its own file"));
+            return Err(ParseError::new(line, "a second document begins; give each its own file"));
         }
     }
 }
 
 impl<'a> Reader<'a> {
-    fn next(&mut self) -> Result<Event<'a>, Flaw> {
-        let next = self.parser.next_event().ok_or_else(|| Flaw::new(self.line, "the file ends too early"))?;
-        let (event, span) = next.map_err(|error| Flaw::new(error.marker().line(), error.info()))?;
+    fn next(&mut self) -> Result<Event<'a>, ParseError> {
+        let next = self.parser.next_event().ok_or_else(|| ParseError::new(self.line, "the file ends too early"))?;
+        let (event, span) = next.map_err(|error| ParseError::new(error.marker().line(), error.info()))?;
         self.line = span.start.line();
         self.check_for_mistakes(&event, &span).map(|()| event)
     }
 
     /// Follows the brackets, and refuses comments of JSON5 in them, and quotes that close too late.
-    fn check_for_mistakes(&mut self, event: &Event<'a>, span: &Span) -> Result<(), Flaw> {
+    fn check_for_mistakes(&mut self, event: &Event<'a>, span: &Span) -> Result<(), ParseError> {
         if let Some(line) = self.comment_line.filter(|line| *line < self.line) {
-            return Err(Flaw::new(line, NOT_YAML));
+            return Err(ParseError::new(line, NOT_YAML));
         }
 
         let (start, end) = (span.start.byte_offset().unwrap_or(0), span.end.byte_offset().unwrap_or(0));
@@ -94,7 +94,7 @@ impl<'a> Reader<'a> {
             }
             Event::Scalar { value, style: ScalarStyle::Plain { .. }, .. } if self.bracket.is_some() => {
                 if has_block_comment(value) {
-                    return Err(Flaw::new(self.line, NOT_YAML));
+                    return Err(ParseError::new(self.line, NOT_YAML));
                 }
                 self.comment_line = self.comment_line.or(has_line_comment(value).then_some(self.line));
             }
@@ -102,7 +102,7 @@ impl<'a> Reader<'a> {
                 let (depth, outer_start) = self.bracket.unwrap_or((self.depth, start));
                 let is_indented_by_block = depth > 0 && span.end.line() > self.line;
                 if is_indented_by_block && swallows_an_entry(&self.text[..outer_start], &self.text[start..end]) {
-                    return Err(Flaw::new(
+                    return Err(ParseError::new(
                         self.line,
                         "a quote is not closed. Close it, or indent the lines of its text",
                     ));
@@ -114,12 +114,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the first event of the next entry of a list or map, or `None` at its end.
-    fn next_entry(&mut self) -> Result<Option<Event<'a>>, Flaw> {
+    fn next_entry(&mut self) -> Result<Option<Event<'a>>, ParseError> {
         Ok(Some(self.next()?).filter(Event::is_node))
     }
 
     /// Reads the value that begins with `first`.
-    fn node(&mut self, first: Event<'a>, depth: usize) -> Result<Node, Flaw> {
+    fn node(&mut self, first: Event<'a>, depth: usize) -> Result<Node, ParseError> {
         let line = self.line;
         let (mut content, anchor, tag) = match first {
             // The parser spells an omitted value as `~`.
@@ -127,23 +127,23 @@ impl<'a> Reader<'a> {
                 (Content::Scalar(Bytes::new()), anchor_id, tag)
             }
             Event::Scalar { value, style, .. } if self.is_json5 && differs_in_json5(&value, style) => {
-                return Err(Flaw::new(line, NOT_YAML));
+                return Err(ParseError::new(line, NOT_YAML));
             }
             Event::Scalar { value, anchor_id, tag, .. } => {
                 let text: String =
-                    if self.has_stand_ins { value.chars().map(original).collect() } else { value.into_owned() };
+                    if self.has_placeholders { value.chars().map(original).collect() } else { value.into_owned() };
                 (Content::Scalar(text.into()), anchor_id, tag)
             }
-            Event::SequenceStart { anchor_id, tag, .. } => (self.list(deeper(depth, line)?)?, anchor_id, tag),
-            Event::MappingStart { anchor_id, tag, .. } => (self.map(deeper(depth, line)?)?, anchor_id, tag),
+            Event::SequenceStart { anchor_id, tag, .. } => (self.list(next_depth(depth, line)?)?, anchor_id, tag),
+            Event::MappingStart { anchor_id, tag, .. } => (self.map(next_depth(depth, line)?)?, anchor_id, tag),
             Event::Alias { anchor_id, .. } => {
                 return self
                     .anchors
                     .get(&anchor_id)
                     .cloned()
-                    .ok_or_else(|| Flaw::new(line, "an alias is inside its own anchor"));
+                    .ok_or_else(|| ParseError::new(line, "an alias is inside its own anchor"));
             }
-            _ => return Err(Flaw::new(line, "a value is missing")),
+            _ => return Err(ParseError::new(line, "a value is missing")),
         };
         if let Some(tag) = tag {
             content = tagged(content, &tag, line)?;
@@ -156,7 +156,7 @@ impl<'a> Reader<'a> {
         Ok(node)
     }
 
-    fn list(&mut self, depth: usize) -> Result<Content, Flaw> {
+    fn list(&mut self, depth: usize) -> Result<Content, ParseError> {
         let mut items = Vec::new();
         while let Some(event) = self.next_entry()? {
             self.count()?;
@@ -165,7 +165,7 @@ impl<'a> Reader<'a> {
         Ok(Content::List(items.into()))
     }
 
-    fn map(&mut self, depth: usize) -> Result<Content, Flaw> {
+    fn map(&mut self, depth: usize) -> Result<Content, ParseError> {
         let (mut fields, mut merge) = (Fields::default(), Fields::default());
         while let Some(event) = self.next_entry()? {
             self.count()?;
@@ -179,7 +179,7 @@ impl<'a> Reader<'a> {
             let lacks_space = matches!(self.bracket, Some((0, _))) && name.contains(&b':');
             let may_be_json5 = lacks_space || name.starts_with(b"/*") || name.starts_with(b"//");
             if is_bare_in_brackets && may_be_json5 && plain(&event) == Some("") {
-                return Err(Flaw::new(line, NOT_YAML));
+                return Err(ParseError::new(line, NOT_YAML));
             }
 
             let mut value = self.node(event, depth)?;
@@ -191,11 +191,11 @@ impl<'a> Reader<'a> {
         Ok(fields.into_map())
     }
 
-    fn name(&mut self, event: Event<'a>, depth: usize) -> Result<Bytes, Flaw> {
+    fn name(&mut self, event: Event<'a>, depth: usize) -> Result<Bytes, ParseError> {
         // Text from a web page may be indented with no-break spaces, which YAML takes for a part of the name.
-        let is_unseen = |letter: char| letter.is_whitespace() || matches!(letter, '\u{feff}' | '\u{200b}');
-        if plain(&event).is_some_and(|text| text.is_empty() || text.trim_matches(is_unseen) != text) {
-            return Err(Flaw::new(
+        let is_invisible = |letter: char| letter.is_whitespace() || matches!(letter, '\u{feff}' | '\u{200b}');
+        if plain(&event).is_some_and(|text| text.is_empty() || text.trim_matches(is_invisible) != text) {
+            return Err(ParseError::new(
                 self.line,
                 "a name is empty, or has an invisible character such as a no-break space at one end",
             ));
@@ -204,20 +204,22 @@ impl<'a> Reader<'a> {
         // YAML takes a comment like `// note: x` for a name.
         let is_comment = |text: &str| text.starts_with("// ") || self.bracket.is_some() && has_line_comment(text);
         if plain(&event).is_some_and(is_comment) {
-            return Err(Flaw::new(self.line, NOT_YAML));
+            return Err(ParseError::new(self.line, NOT_YAML));
         }
 
         let node = self.node(event, depth)?;
         node.scalar()
             .cloned()
-            .ok_or_else(|| Flaw::new(node.line, "a name must be a string; put a value like {{ x }} in quotes"))
+            .ok_or_else(|| ParseError::new(node.line, "a name must be a string; put a value like {{ x }} in quotes"))
     }
 
     /// Adds the names that `fields` lacks. Of several maps, the first one counts.
-    fn merge(&mut self, fields: &mut Fields, defaults: &Node) -> Result<(), Flaw> {
+    fn merge(&mut self, fields: &mut Fields, defaults: &Node) -> Result<(), ParseError> {
         self.count()?;
         match &defaults.content {
-            Content::Scalar(_) | Content::Null => Err(Flaw::new(defaults.line, "<< needs a map, or a list of maps")),
+            Content::Scalar(_) | Content::Null => {
+                Err(ParseError::new(defaults.line, "<< needs a map, or a list of maps"))
+            }
             Content::List(maps) => maps.iter().try_for_each(|map| self.merge(fields, map)),
             Content::Map(map) => map.iter().try_for_each(|(name, value)| {
                 fields.0.entry(name.clone()).or_insert_with(|| value.clone());
@@ -226,30 +228,30 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn count(&mut self) -> Result<(), Flaw> {
-        self.budget.take(0).map_err(|reason| Flaw::new(self.line, reason))
+    fn count(&mut self) -> Result<(), ParseError> {
+        self.budget.take(0).map_err(|reason| ParseError::new(self.line, reason))
     }
 }
 
 /// Replaces DEL, the C1 controls and two noncharacters, which text that was converted from Windows-1252 or pasted from a
-/// terminal can hold. A file that may hold a stand-in already stays as it is.
-fn with_stand_ins(text: &str) -> Cow<'_, str> {
+/// terminal can hold. A file that may hold a placeholder already stays as it is.
+fn with_placeholders(text: &str) -> Cow<'_, str> {
     let is_refused =
         |letter: char| matches!(letter, '\u{7f}'..='\u{84}' | '\u{86}'..='\u{9f}' | '\u{fffe}' | '\u{ffff}');
     if !text.contains(is_refused)
-        || text.contains(|letter: char| u32::from(letter) >= STAND_INS)
+        || text.contains(|letter: char| u32::from(letter) >= PLACEHOLDERS)
         || text.contains("\\U0010")
     {
         return Cow::Borrowed(text);
     }
 
-    let stand_in = |letter: char| char::from_u32(STAND_INS | u32::from(letter)).filter(|_| is_refused(letter));
-    Cow::Owned(text.chars().map(|letter| stand_in(letter).unwrap_or(letter)).collect())
+    let placeholder = |letter: char| char::from_u32(PLACEHOLDERS | u32::from(letter)).filter(|_| is_refused(letter));
+    Cow::Owned(text.chars().map(|letter| placeholder(letter).unwrap_or(letter)).collect())
 }
 
-/// Undoes [`with_stand_ins`] for one character.
+/// Undoes [`with_placeholders`] for one character.
 fn original(letter: char) -> char {
-    let code = u32::from(letter).checked_sub(STAND_INS).map(|code| if code >= 0xfe { code | 0xff00 } else { code });
+    let code = u32::from(letter).checked_sub(PLACEHOLDERS).map(|code| if code >= 0xfe { code | 0xff00 } else { code });
     code.and_then(char::from_u32).unwrap_or(letter)
 }
 
@@ -274,13 +276,13 @@ fn differs_in_json5(text: &str, style: ScalarStyle) -> bool {
 }
 
 /// Refuses the tags of other tools, such as `!include` or `!vault`, whose text is not the value that was meant.
-fn tagged(content: Content, tag: &Tag, line: usize) -> Result<Content, Flaw> {
+fn tagged(content: Content, tag: &Tag, line: usize) -> Result<Content, ParseError> {
     match (tag.suffix_in_namespace("tag:yaml.org,2002:").as_deref(), content) {
         (Some("binary"), Content::Scalar(text)) => from_base64(&text, line).map(Content::Scalar),
         (Some("str" | "int" | "float" | "bool" | "null" | "timestamp" | "seq" | "map" | "merge"), content) => {
             Ok(content)
         }
-        _ => Err(Flaw::new(
+        _ => Err(ParseError::new(
             line,
             format!("the tag {:?} is unknown; put a value that begins with ! in quotes", tag.suffix()),
         )),

@@ -6,14 +6,17 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use minijinja::value::{Rest, Serde, Value, ValueKind, ValueOrKwargs};
 use minijinja::{Environment, Error, State};
 
-use super::values::{Binary, Use, ensure_present, ensure_usable, invalid, number, spelled, truth};
+use super::values::{
+    Binary, OperandUse, ensure_present, ensure_usable, invalid, number, parse_bool, with_json_literals,
+};
 
 /// The engine's own filters and tests.
 static BUILT_IN: LazyLock<Environment<'static>> = LazyLock::new(Environment::new);
 
 /// The filters that would pass over a missing or binary value, or turn it into text.
 /// Those that only move the items of a list leave a missing item to a later `select` or `default`.
-const LENIENT_FILTERS: [(Use, &str); 2] = [(Use::Text, "sum tojson"), (Use::Part, "chain reverse zip")];
+const LENIENT_FILTERS: [(OperandUse, &str); 2] =
+    [(OperandUse::Text, "sum tojson"), (OperandUse::Part, "chain reverse zip")];
 
 /// The lenient filters that write their first arguments as text, by the number of these. Further arguments are options.
 const WRITING_FILTERS: [(usize, &str); 3] = [
@@ -22,12 +25,12 @@ const WRITING_FILTERS: [(usize, &str); 3] = [
     (usize::MAX, "format"),
 ];
 
-const TESTS: [(Use, &str); 5] = [
-    (Use::Equality, "== eq equalto != ne"),
-    (Use::Order, "< lt lessthan <= le > gt greaterthan >= ge"),
-    (Use::Membership, "in"),
-    (Use::Number, "odd even divisibleby"),
-    (Use::Truth, "true false"),
+const TESTS: [(OperandUse, &str); 5] = [
+    (OperandUse::Equality, "== eq equalto != ne"),
+    (OperandUse::Order, "< lt lessthan <= le > gt greaterthan >= ge"),
+    (OperandUse::Membership, "in"),
+    (OperandUse::Number, "odd even divisibleby"),
+    (OperandUse::Truth, "true false"),
 ];
 
 pub(super) fn add(environment: &mut Environment<'_>) {
@@ -38,7 +41,7 @@ pub(super) fn add(environment: &mut Environment<'_>) {
     }
     for (count, name) in WRITING_FILTERS.into_iter().flat_map(each_name) {
         environment.add_filter(name, move |state: &mut State<'_, '_>, arguments: Rest<ValueOrKwargs>| {
-            write(name, count, &Use::Text.prepare(state, values(arguments))?)
+            write(name, count, &OperandUse::Text.prepare(state, values(arguments))?)
         });
     }
     for name in ["sort", "min", "max"] {
@@ -69,7 +72,7 @@ fn values(arguments: Rest<ValueOrKwargs>) -> Vec<Value> {
 /// Runs a filter that writes its first `count` arguments as text.
 fn write(name: &str, count: usize, arguments: &[Value]) -> Result<Value, Error> {
     let (texts, options) = arguments.split_at(count.min(arguments.len()));
-    let as_text: Vec<Value> = texts.iter().map(spelled).chain(options.iter().cloned()).collect();
+    let as_text: Vec<Value> = texts.iter().map(with_json_literals).chain(options.iter().cloned()).collect();
 
     let apply = |arguments: &[Value]| BUILT_IN.empty_state().apply_filter(name, arguments);
     if let Ok(written) = apply(&as_text) {
@@ -88,12 +91,12 @@ fn write(name: &str, count: usize, arguments: &[Value]) -> Result<Value, Error> 
     Ok(written)
 }
 
-fn test(state: &mut State<'_, '_>, kind: Use, name: &str, mut operands: Vec<Value>) -> Result<bool, Error> {
+fn test(state: &mut State<'_, '_>, kind: OperandUse, name: &str, mut operands: Vec<Value>) -> Result<bool, Error> {
     // `selectattr("metadata.zone", "eq", "b")` must pass over an instance without a zone.
     if operands.first().is_some_and(Value::is_undefined) {
         match kind {
-            Use::Equality | Use::Membership => operands[0] = Value::from(()),
-            Use::Order => return Ok(false),
+            OperandUse::Equality | OperandUse::Membership => operands[0] = Value::from(()),
+            OperandUse::Order => return Ok(false),
             _ => {}
         }
     }
@@ -140,8 +143,8 @@ fn order(state: &mut State<'_, '_>, name: &str, arguments: &[Value]) -> Result<V
         return Ok(as_texts);
     }
 
-    let is_falling = name == "max" || is_set("reverse");
-    ranked.sort_by(|(left, _), (right, _)| if is_falling { right.cmp(left) } else { left.cmp(right) });
+    let is_descending = name == "max" || is_set("reverse");
+    ranked.sort_by(|(left, _), (right, _)| if is_descending { right.cmp(left) } else { left.cmp(right) });
     let mut items = ranked.into_iter().map(|(_, item)| item);
     Ok(if name == "sort" { items.collect() } else { items.next().unwrap_or_default() })
 }
@@ -156,7 +159,7 @@ fn to_bool(state: &mut State<'_, '_>, value: Value) -> Result<bool, Error> {
     ensure_present(state, &value)?;
     value
         .as_str()
-        .map_or(Some(value.is_true()), truth)
+        .map_or(Some(value.is_true()), parse_bool)
         .ok_or_else(|| invalid("bool: the text is neither true nor false, yes nor no, on nor off, 1 nor 0"))
 }
 
@@ -179,5 +182,5 @@ fn from_base64(state: &mut State<'_, '_>, value: Value) -> Result<String, Error>
 }
 
 fn text(state: &mut State<'_, '_>, value: &Value) -> Result<String, Error> {
-    ensure_usable(state, value).map(|()| spelled(value).to_string())
+    ensure_usable(state, value).map(|()| with_json_literals(value).to_string())
 }

@@ -19,7 +19,7 @@ use quorate_go_compat::saved;
 
 use super::Keys;
 use super::staging::failed;
-use values::{ensure_usable, invalid, spelled, text_or_binary};
+use values::{ensure_usable, invalid, text_or_binary, with_json_literals};
 
 /// The map `keys`.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ struct KeyMap {
 
 impl Object for KeyMap {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
-        let key = spelled(key).to_string();
+        let key = with_json_literals(key).to_string();
         let value = self.values.get(&key).cloned();
         if value.is_none() {
             *self.last_missing.lock().unwrap_or_else(PoisonError::into_inner) = key;
@@ -71,9 +71,9 @@ fn render_text(name: &str, source: &str, prefix: &str, keys: &Keys<'_>) -> Resul
     let variables = context! { keys => Value::from_dyn_object(keys.clone()), env => Value::from_pairs(env) };
 
     let mut environment = environment();
-    let (all, folder) = (keys.clone(), prefix.to_owned());
+    let (all, key_prefix) = (keys.clone(), prefix.to_owned());
     environment.add_function("instances", move |service: &str, options: Kwargs| {
-        instances(&all.values, &folder, service, &wanted_tags(&options)?)
+        instances(&all.values, &key_prefix, service, &wanted_tags(&options)?)
     });
 
     operators::render(environment, name, source, variables).map_err(|error| {
@@ -98,7 +98,7 @@ fn environment() -> Environment<'static> {
 
     environment.set_formatter(|out, state, value| {
         ensure_usable(state, value)?;
-        escape_formatter(out, state, &spelled(value))
+        escape_formatter(out, state, &with_json_literals(value))
     });
 
     filters::add(&mut environment);
@@ -135,15 +135,17 @@ fn instances(
     service: &str,
     wanted_tags: &[String],
 ) -> Result<Value, Error> {
-    let folder = format!("{}/", service.trim_end_matches('/'));
-    let Some(folder) = folder.strip_prefix(prefix) else {
+    let service_prefix = format!("{}/", service.trim_end_matches('/'));
+    let Some(service_prefix) = service_prefix.strip_prefix(prefix) else {
         let reason =
             format!("instances({service:?}) is not below the prefix {prefix:?}; give the service's whole name");
         return Err(invalid(reason));
     };
 
     let mut names = BTreeSet::new();
-    let below = keys.range(folder.to_owned()..).map_while(|(key, value)| Some((key.strip_prefix(folder)?, value)));
+    let below = keys
+        .range(service_prefix.to_owned()..)
+        .map_while(|(key, value)| Some((key.strip_prefix(service_prefix)?, value)));
     let described = below.filter(|(name, _)| !name.is_empty()).filter_map(|(name, value)| {
         let Instance { host, port, metadata, tags, .. } = Instance::parse(value.as_str()?.as_bytes()).ok()?;
         let host = host?.to_string();

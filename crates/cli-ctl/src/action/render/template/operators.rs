@@ -10,14 +10,14 @@ use minijinja::machinery::{
 use minijinja::value::{Object, Rest, Value};
 use minijinja::{AutoEscape, Environment, Error, State};
 
-use super::values::{Use, invalid, number};
+use super::values::{OperandUse, invalid, number};
 
 /// The filter of the trampolines.
 const PREPARE: &str = "(operands)";
 /// The number that keeps a filter out of the engine's cache.
 const UNCACHED: u8 = u8::MAX;
 
-impl Object for Use {}
+impl Object for OperandUse {}
 
 pub(super) fn render(
     mut environment: Environment<'_>,
@@ -90,7 +90,7 @@ fn add_trampolines(instructions: &mut Instructions<'_>) {
 
     for at in 0..end {
         let operator = instructions.get(at).expect("it is before the end").clone();
-        let Some((kind, operands)) = use_of(&operator) else { continue };
+        let Some((kind, operands)) = operand_use(&operator) else { continue };
         let line = instructions.get_line(at).and_then(|line| line.try_into().ok()).unwrap_or_default();
 
         let trampoline = [
@@ -106,20 +106,20 @@ fn add_trampolines(instructions: &mut Instructions<'_>) {
 }
 
 /// Returns the use and the number of an instruction's operands, if they need our rules.
-fn use_of(instruction: &Instruction<'_>) -> Option<(Use, u16)> {
+fn operand_use(instruction: &Instruction<'_>) -> Option<(OperandUse, u16)> {
     let kind = match instruction {
-        Instruction::Slice => return Some((Use::Part, 4)),
-        Instruction::Eq | Instruction::Ne => Use::Equality,
-        Instruction::Lt | Instruction::Lte | Instruction::Gt | Instruction::Gte => Use::Order,
-        Instruction::In => Use::Membership,
-        Instruction::Add => Use::Sum,
-        Instruction::Mul => Use::Product,
-        Instruction::StringConcat => Use::Concatenation,
+        Instruction::Slice => return Some((OperandUse::Part, 4)),
+        Instruction::Eq | Instruction::Ne => OperandUse::Equality,
+        Instruction::Lt | Instruction::Lte | Instruction::Gt | Instruction::Gte => OperandUse::Order,
+        Instruction::In => OperandUse::Membership,
+        Instruction::Add => OperandUse::Sum,
+        Instruction::Mul => OperandUse::Product,
+        Instruction::StringConcat => OperandUse::Concatenation,
         // This is a link of a chain such as `1 < n < 9`. The engine does not export the type of its operator.
         Instruction::CompareAndPreserve(operator) => match format!("{operator:?}").as_str() {
-            "Eq" | "Ne" => Use::Equality,
-            "In" | "NotIn" => Use::Membership,
-            _ => Use::Order,
+            "Eq" | "Ne" => OperandUse::Equality,
+            "In" | "NotIn" => OperandUse::Membership,
+            _ => OperandUse::Order,
         },
         _ => return None,
     };
@@ -130,7 +130,7 @@ fn use_of(instruction: &Instruction<'_>) -> Option<(Use, u16)> {
 fn prepare(state: &mut State<'_, '_>, Rest(mut operands): Rest<Value>) -> Result<Value, Error> {
     let kind = operands
         .pop()
-        .and_then(|kind| kind.downcast_object::<Use>())
+        .and_then(|kind| kind.downcast_object::<OperandUse>())
         .ok_or_else(|| invalid("only operators use this filter"))?;
     Ok(kind.prepare(state, operands)?.into_iter().rev().collect())
 }

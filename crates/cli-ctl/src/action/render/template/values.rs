@@ -24,9 +24,9 @@ impl Object for Binary {
 
 /// A boolean or null inside a list or map that is written as text. Unlike a string, it gets no quotes there.
 #[derive(Debug)]
-struct Word(&'static str);
+struct Literal(&'static str);
 
-impl Object for Word {
+impl Object for Literal {
     fn repr(self: &Arc<Self>) -> ObjectRepr {
         ObjectRepr::Plain
     }
@@ -38,7 +38,7 @@ impl Object for Word {
 
 /// The use that an operator or a test makes of its operands.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Use {
+pub(super) enum OperandUse {
     Equality,
     Order,
     Membership,
@@ -51,7 +51,7 @@ pub(super) enum Use {
     Concatenation,
 }
 
-impl Use {
+impl OperandUse {
     /// Converts operands so that the engine's own operation gives the right result.
     pub(super) fn prepare(self, state: &mut State<'_, '_>, mut operands: Vec<Value>) -> Result<Vec<Value>, Error> {
         match self {
@@ -64,7 +64,7 @@ impl Use {
         // The template's own texts are marked as safe, and meant as texts.
         let is_numeral = |value: &Value| value.as_str().is_some() && !value.is_safe() && number(value).is_some();
         match (self, &mut operands[..]) {
-            (Self::Equality, [left, right]) => (*left, *right) = alike(left, right),
+            (Self::Equality, [left, right]) => (*left, *right) = coerce(left, right),
             (Self::Order, [left, right]) => match number(left).zip(number(right)) {
                 Some(numbers) => (*left, *right) = numbers,
                 None if left.kind() == right.kind() => {}
@@ -74,7 +74,7 @@ impl Use {
             },
             (Self::Membership, [item, list]) if matches!(list.kind(), ValueKind::Seq | ValueKind::Iterable) => {
                 let is_equal = |(left, right)| left == right;
-                if let Some(found) = list.try_iter()?.find(|other| is_equal(alike(item, other))) {
+                if let Some(found) = list.try_iter()?.find(|other| is_equal(coerce(item, other))) {
                     *item = found;
                 }
             }
@@ -89,8 +89,10 @@ impl Use {
                     *value = number(value).ok_or_else(|| invalid(format!("this {} is not a number", value.kind())))?;
                 }
             }
-            (Self::Truth, [value]) => *value = alike(value, &true.into()).0,
-            (Self::Concatenation, [left, right]) => (*left, *right) = (spelled(left), spelled(right)),
+            (Self::Truth, [value]) => *value = coerce(value, &true.into()).0,
+            (Self::Concatenation, [left, right]) => {
+                (*left, *right) = (with_json_literals(left), with_json_literals(right))
+            }
             _ => {}
         }
         Ok(operands)
@@ -104,23 +106,23 @@ pub(super) fn text_or_binary(name: &str, bytes: &[u8]) -> Value {
 
 /// Returns a value that is written with `true`, `false` and `null`. The engine has Python's `True` and `None`, which few
 /// configurations read.
-pub(super) fn spelled(value: &Value) -> Value {
-    word(value).map_or_else(|| with_words(value), Value::from)
+pub(super) fn with_json_literals(value: &Value) -> Value {
+    literal(value).map_or_else(|| with_nested_literals(value), Value::from)
 }
 
-fn with_words(value: &Value) -> Value {
+fn with_nested_literals(value: &Value) -> Value {
     let items = || value.try_iter().into_iter().flatten();
     match value.kind() {
-        ValueKind::Seq | ValueKind::Iterable => items().map(|item| with_words(&item)).collect(),
+        ValueKind::Seq | ValueKind::Iterable => items().map(|item| with_nested_literals(&item)).collect(),
         ValueKind::Map => Value::from_pairs(items().map(|key| {
             let item = value.get_item(&key).unwrap_or_default();
-            (spelled(&key), with_words(&item))
+            (with_json_literals(&key), with_nested_literals(&item))
         })),
-        _ => word(value).map_or_else(|| value.clone(), |word| Value::from_object(Word(word))),
+        _ => literal(value).map_or_else(|| value.clone(), |literal| Value::from_object(Literal(literal))),
     }
 }
 
-fn word(value: &Value) -> Option<&'static str> {
+fn literal(value: &Value) -> Option<&'static str> {
     match value.kind() {
         ValueKind::Bool => Some(if value.is_true() { "true" } else { "false" }),
         ValueKind::None => Some("null"),
@@ -138,7 +140,7 @@ pub(super) fn number(value: &Value) -> Option<Value> {
 }
 
 /// Parses a string as a boolean.
-pub(super) fn truth(text: &str) -> Option<bool> {
+pub(super) fn parse_bool(text: &str) -> Option<bool> {
     match text.trim().to_ascii_lowercase().as_str() {
         "true" | "t" | "yes" | "y" | "on" | "1" => Some(true),
         "false" | "f" | "no" | "n" | "off" | "0" | "" => Some(false),
@@ -147,11 +149,11 @@ pub(super) fn truth(text: &str) -> Option<bool> {
 }
 
 /// Gives a text the kind of the other value, if it spells one of that kind.
-fn alike(left: &Value, right: &Value) -> (Value, Value) {
+fn coerce(left: &Value, right: &Value) -> (Value, Value) {
     let like = |value: &Value, other: &Value| {
         let converted = match other.kind() {
             ValueKind::Number => number(value),
-            ValueKind::Bool => value.as_str().and_then(truth).map(Value::from),
+            ValueKind::Bool => value.as_str().and_then(parse_bool).map(Value::from),
             _ => None,
         };
         converted.unwrap_or_else(|| value.clone())

@@ -8,48 +8,48 @@ use quorate_proto::quoratepb::activity_request::{By, Window};
 use quorate_proto::quoratepb::{ActivityRequest, ActivityResponse, Counts, Ranking};
 use serde_json::json;
 
+use super::broadcast::Broadcaster;
 use super::clients::counts_json;
-use super::survey::Survey;
-use super::{Form, age_text, columns, rows_max};
+use super::{OutputFormat, age_text, columns, rows_max};
 use crate::client::Client;
 use crate::invocation::Invocation;
 use quorate_cli_common::failure::Failure;
 
-/// A figure by which names are sorted.
-type Measure = fn(&Counts) -> u64;
+/// Selects the counter by which a ranking is sorted.
+type SortKey = fn(&Counts) -> u64;
 
 /// The ranking that the flags ask for.
-pub(crate) struct Question {
+pub(crate) struct RankingQuery {
     by: By,
     window: Window,
-    measure: Measure,
+    sort_key: SortKey,
     rows_max: usize,
-    form: Form,
+    format: OutputFormat,
 }
 
-/// The source of the pages for a question.
-pub(crate) struct Heaviest {
-    question: Question,
-    survey: Survey,
+/// Fetches and formats a ranking for each refresh of the screen.
+pub(crate) struct RankingView {
+    query: RankingQuery,
+    broadcaster: Broadcaster,
 }
 
 /// The sum of the members' rankings.
 #[derive(Default)]
-struct Sum {
+struct MergedRanking {
     entries: Vec<(Bytes, Counts)>,
     total: Counts,
     calls_missed: u64,
     milliseconds: u64,
 }
 
-impl Question {
+impl RankingQuery {
     /// Returns `None` without `--by`.
-    pub(crate) fn read(run: &Invocation, as_json: bool) -> Result<Option<Self>, Failure> {
+    pub(crate) fn read(invocation: &Invocation, as_json: bool) -> Result<Option<Self>, Failure> {
         let wrong = |flag: &str, choices: &str| {
-            Failure::arguments(format!("--{flag} is {:?}, expected {choices}", run.values.text(flag)))
+            Failure::arguments(format!("--{flag} is {:?}, expected {choices}", invocation.values.text(flag)))
         };
-        let by = match run.values.given("by") {
-            None if ["last", "sort", "rows"].iter().any(|flag| run.values.is_given(flag)) => {
+        let by = match invocation.values.given("by") {
+            None if ["last", "sort", "rows"].iter().any(|flag| invocation.values.is_given(flag)) => {
                 return Err(Failure::arguments("--last, --sort and --rows need --by"));
             }
             None => return Ok(None),
@@ -61,52 +61,53 @@ impl Question {
             Some(_) => return Err(wrong("by", "keys, prefixes, users, addresses or clients")),
         };
 
-        let window = match run.values.text("last") {
+        let window = match invocation.values.text("last") {
             "minute" | "1m" => Window::Minute,
             "hour" | "1h" => Window::Hour,
             "day" | "1d" | "24h" => Window::Day,
             _ => return Err(wrong("last", "minute, hour or day")),
         };
-        let measure: Measure = match run.values.text("sort") {
+        let sort_key: SortKey = match invocation.values.text("sort") {
             "calls" => |counts| counts.calls,
             "bytes" => |counts| counts.bytes_in + counts.bytes_out,
             "work" => |counts| counts.work,
             _ => return Err(wrong("sort", "calls, bytes or work")),
         };
 
-        let form = if as_json { Form::Json } else { Form::Text };
-        Ok(Some(Self { by, window, measure, rows_max: rows_max(run, form), form }))
+        let format = if as_json { OutputFormat::Json } else { OutputFormat::Text };
+        Ok(Some(Self { by, window, sort_key, rows_max: rows_max(invocation, format), format }))
     }
 
-    pub(crate) fn asked_of(self, client: Client) -> Heaviest {
-        Heaviest { question: self, survey: Survey::new(client) }
+    pub(crate) fn into_view(self, client: Client) -> RankingView {
+        RankingView { query: self, broadcaster: Broadcaster::new(client) }
     }
 
-    fn sum(&self, replies: &[ActivityResponse]) -> Sum {
-        let add = |sum: &mut Counts, part: Counts| {
-            sum.calls += part.calls;
-            sum.bytes_in += part.bytes_in;
-            sum.bytes_out += part.bytes_out;
-            sum.work += part.work;
+    fn merge(&self, replies: &[ActivityResponse]) -> MergedRanking {
+        let add = |merged: &mut Counts, part: Counts| {
+            merged.calls += part.calls;
+            merged.bytes_in += part.bytes_in;
+            merged.bytes_out += part.bytes_out;
+            merged.work += part.work;
         };
 
-        let (mut sum, mut names) = (Sum::default(), HashMap::<Bytes, Counts>::new());
+        let (mut merged, mut names) = (MergedRanking::default(), HashMap::<Bytes, Counts>::new());
         for Ranking { milliseconds, entries, total, calls_missed } in
             replies.iter().filter_map(|reply| reply.top.as_ref())
         {
-            add(&mut sum.total, total.unwrap_or_default());
-            sum.calls_missed += calls_missed;
-            sum.milliseconds = sum.milliseconds.max(*milliseconds);
+            add(&mut merged.total, total.unwrap_or_default());
+            merged.calls_missed += calls_missed;
+            merged.milliseconds = merged.milliseconds.max(*milliseconds);
             for entry in entries {
                 add(names.entry(entry.name.clone()).or_default(), entry.counts.unwrap_or_default());
             }
         }
 
-        sum.entries = names.into_iter().collect();
-        sum.entries
-            .sort_by(|one, other| (self.measure)(&other.1).cmp(&(self.measure)(&one.1)).then(one.0.cmp(&other.0)));
-        sum.entries.truncate(self.rows_max);
-        sum
+        merged.entries = names.into_iter().collect();
+        merged
+            .entries
+            .sort_by(|one, other| (self.sort_key)(&other.1).cmp(&(self.sort_key)(&one.1)).then(one.0.cmp(&other.0)));
+        merged.entries.truncate(self.rows_max);
+        merged
     }
 
     /// Returns the titles of the columns that make up a name.
@@ -126,10 +127,10 @@ impl Question {
         cells
     }
 
-    fn text(&self, sum: &Sum) -> String {
-        let whole = (self.measure)(&sum.total).max(1) as f64;
-        let rows = sum.entries.iter().map(|(name, counts)| {
-            let share = format!("{:.0}%", 100.0 * (self.measure)(counts) as f64 / whole);
+    fn text(&self, merged: &MergedRanking) -> String {
+        let total = (self.sort_key)(&merged.total).max(1) as f64;
+        let rows = merged.entries.iter().map(|(name, counts)| {
+            let share = format!("{:.0}%", 100.0 * (self.sort_key)(counts) as f64 / total);
             let figures = [
                 share,
                 count(counts.calls),
@@ -141,17 +142,19 @@ impl Question {
         });
         let table = columns::draw(&[&[">SHARE", ">CALLS", ">IN", ">OUT", ">WORK"], self.titles()].concat(), rows);
 
-        let time = age_text((sum.milliseconds / 1_000).cast_signed());
-        let mut text = format!("{} calls in the last {time}\n{table}", count(sum.total.calls));
-        if sum.calls_missed > 0 {
-            text +=
-                &format!("There are many names, so each may have had up to {} more calls.\n", count(sum.calls_missed));
+        let time = age_text((merged.milliseconds / 1_000).cast_signed());
+        let mut text = format!("{} calls in the last {time}\n{table}", count(merged.total.calls));
+        if merged.calls_missed > 0 {
+            text += &format!(
+                "There are many names, so each may have had up to {} more calls.\n",
+                count(merged.calls_missed)
+            );
         }
         text
     }
 
-    fn json(&self, sum: &Sum, missing: &[String]) -> String {
-        let entries = sum.entries.iter().map(|(name, counts)| {
+    fn json(&self, merged: &MergedRanking, missing: &[String]) -> String {
+        let entries = merged.entries.iter().map(|(name, counts)| {
             let mut object = counts_json(*counts);
             for (title, cell) in self.titles().iter().zip(self.name_cells(name)) {
                 object[title.to_lowercase()] = cell.into();
@@ -159,26 +162,29 @@ impl Question {
             object
         });
 
-        let (seconds, total) = (sum.milliseconds as f64 / 1_000.0, counts_json(sum.total));
+        let (seconds, total) = (merged.milliseconds as f64 / 1_000.0, counts_json(merged.total));
         let entries: Vec<_> = entries.collect();
         format!(
             "{}\n",
-            json!({ "seconds": seconds, "total": total, "calls_missed": sum.calls_missed, "entries": entries, "missing": missing })
+            json!({ "seconds": seconds, "total": total, "calls_missed": merged.calls_missed, "entries": entries, "missing": missing })
         )
     }
 }
 
-impl Heaviest {
+impl RankingView {
     /// Returns the next page, and an error if members are missing from it.
     pub(crate) async fn page(&mut self) -> Result<(String, Result<(), Failure>), Failure> {
-        let question = &self.question;
+        let query = &self.query;
         let request =
-            ActivityRequest { top: question.by as i32, window: question.window as i32, ..ActivityRequest::default() };
-        let answers = self.survey.ask(request).await?;
+            ActivityRequest { top: query.by as i32, window: query.window as i32, ..ActivityRequest::default() };
+        let responses = self.broadcaster.broadcast(request).await?;
 
-        let sum = question.sum(&answers.replies);
-        let page =
-            if question.form == Form::Json { question.json(&sum, &answers.missing) } else { question.text(&sum) };
-        Ok((page, answers.ensure_whole()))
+        let merged = query.merge(&responses.replies);
+        let page = if query.format == OutputFormat::Json {
+            query.json(&merged, &responses.missing)
+        } else {
+            query.text(&merged)
+        };
+        Ok((page, responses.ensure_complete()))
     }
 }

@@ -9,81 +9,81 @@ use quorate_go_compat::escape;
 use quorate_proto::etcdserverpb::{Member, MemberListRequest, ResponseHeader};
 use quorate_proto::quoratepb::{ActivityResponse, KillResponse};
 
-use super::explained;
+use super::explain_unknown_method;
 use crate::client::{Call, Client};
 use quorate_cli_common::failure::Failure;
 
-/// The time that the other members have for a login and an answer. An operator in a hurry must not wait long for a dead
-/// member.
+/// The timeout for the login and the call at each other member. It is short, so that a dead member does not hold up an
+/// operator.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A reply that names its member.
-pub(super) trait Signed {
+/// A reply whose header identifies the member that sent it.
+pub(super) trait HasHeader {
     fn header(&self) -> ResponseHeader;
 }
 
-impl Signed for ActivityResponse {
+impl HasHeader for ActivityResponse {
     fn header(&self) -> ResponseHeader {
         self.header.unwrap_or_default()
     }
 }
 
-impl Signed for KillResponse {
+impl HasHeader for KillResponse {
     fn header(&self) -> ResponseHeader {
         self.header.unwrap_or_default()
     }
 }
 
-/// The connections to the members. They are kept for the next request.
-pub(super) struct Survey {
+/// Sends requests to all members, and keeps the connections for the next request.
+pub(super) struct Broadcaster {
     /// The client of the user's endpoints.
-    pub(super) home: Client,
+    pub(super) primary: Client,
     others: HashMap<u64, Client>,
 }
 
 /// The replies of the members.
-pub(super) struct Answers<Reply> {
+pub(super) struct MemberReplies<Reply> {
     pub(super) replies: Vec<Reply>,
     /// A sentence for each member that gave no reply.
     pub(super) missing: Vec<String>,
 }
 
-impl<Reply> Answers<Reply> {
-    /// Fails if a member is missing. Commands call this after they have printed what the others said.
-    pub(super) fn ensure_whole(&self) -> Result<(), Failure> {
+impl<Reply> MemberReplies<Reply> {
+    /// Fails if a member did not reply. Commands call this after they have printed the other replies.
+    pub(super) fn ensure_complete(&self) -> Result<(), Failure> {
         if self.missing.is_empty() { Ok(()) } else { Err(Failure::failed(self.missing.join("\n"))) }
     }
 }
 
-impl Survey {
-    pub(super) fn new(home: Client) -> Self {
-        Self { home, others: HashMap::new() }
+impl Broadcaster {
+    pub(super) fn new(primary: Client) -> Self {
+        Self { primary, others: HashMap::new() }
     }
 
-    /// Asks the user's endpoint, and then all other members at their client URLs.
-    pub(super) async fn ask<Request: Call<Reply: Signed>>(
+    /// Sends the request to the user's endpoint, and then to all other members at their client URLs.
+    pub(super) async fn broadcast<Request: Call<Reply: HasHeader>>(
         &mut self,
         request: Request,
-    ) -> Result<Answers<Request::Reply>, Failure> {
-        let members = self.home.ask(MemberListRequest { linearizable: false }).await?.members;
-        let first = self.home.ask(request.clone()).await.map_err(explained)?;
+    ) -> Result<MemberReplies<Request::Reply>, Failure> {
+        let members = self.primary.ask(MemberListRequest { linearizable: false }).await?.members;
+        let first = self.primary.ask(request.clone()).await.map_err(explain_unknown_method)?;
         let ResponseHeader { cluster_id, member_id, .. } = first.header();
 
         // A member that has never started has no URLs, and no clients.
         let others = members.iter().filter(|member| member.id != member_id && !member.client_ur_ls.is_empty());
-        let asking = others.map(|member| {
-            let asked = ask_member(&self.home, member, self.others.remove(&member.id), request.clone());
-            async move { (member, tokio::time::timeout(MEMBER_TIMEOUT, asked).await) }
+        let calls = others.map(|member| {
+            let call = call_member(&self.primary, member, self.others.remove(&member.id), request.clone());
+            async move { (member, tokio::time::timeout(MEMBER_TIMEOUT, call).await) }
         });
 
-        let mut answers = Answers { replies: vec![first], missing: Vec::new() };
-        for (member, asked) in join_all(asking).await {
-            let reason = match asked {
+        let mut responses = MemberReplies { replies: vec![first], missing: Vec::new() };
+        for (member, result) in join_all(calls).await {
+            let reason = match result {
                 Ok(Ok((client, reply)))
                     if (reply.header().cluster_id, reply.header().member_id) == (cluster_id, member.id) =>
                 {
                     self.others.insert(member.id, client);
-                    answers.replies.push(reply);
+                    responses.replies.push(reply);
                     continue;
                 }
                 Ok(Ok(_)) => "another member answers there".to_owned(),
@@ -91,25 +91,25 @@ impl Survey {
                 Err(_) => "no answer".to_owned(),
             };
             let (name, urls) = (escape(member.name.as_bytes()), escape(member.client_ur_ls.join(",").as_bytes()));
-            answers.missing.push(format!("the clients of member {name} ({urls}) are left out: {reason}"));
+            responses.missing.push(format!("the clients of member {name} ({urls}) are left out: {reason}"));
         }
-        Ok(answers)
+        Ok(responses)
     }
 }
 
-async fn ask_member<Request: Call>(
-    home: &Client,
+async fn call_member<Request: Call>(
+    primary: &Client,
     member: &Member,
-    known: Option<Client>,
+    cached: Option<Client>,
     request: Request,
 ) -> Result<(Client, Request::Reply), Failure> {
-    let mut client = match known {
+    let mut client = match cached {
         Some(client) => client,
-        None if home.would_expose_login(&member.client_ur_ls) => {
+        None if primary.would_expose_login(&member.client_ur_ls) => {
             return Err(Failure::failed("its URL has no TLS, and your credentials are not sent in clear text"));
         }
-        None => Client::of_endpoints(&Arc::new(home.settings().quiet()), member.client_ur_ls.clone()).await?,
+        None => Client::of_endpoints(&Arc::new(primary.settings().quiet()), member.client_ur_ls.clone()).await?,
     };
-    let reply = client.ask(request).await.map_err(explained)?;
+    let reply = client.ask(request).await.map_err(explain_unknown_method)?;
     Ok((client, reply))
 }

@@ -16,50 +16,50 @@ use crate::client::Client;
 use crate::settings::Settings;
 use quorate_cli_common::failure::{Failure, SERVER};
 
-/// Bytes of a page of metrics at the most.
+/// The largest `/metrics` page that is read.
 const METRICS_BYTES_MAX: usize = 4 << 20;
 
 /// One sample of the cluster's state.
-pub(super) struct Look {
+pub(super) struct Sample {
     pub(super) at: Instant,
     pub(super) cluster_id: u64,
     /// The members, sorted by name.
-    pub(super) members: Vec<MemberLook>,
+    pub(super) members: Vec<MemberSample>,
     /// The active alarms, or `None` if the user may not see them.
     pub(super) alarms: Option<Vec<pb::AlarmMember>>,
-    /// How many leases there are; `None`: the caller may not see it.
+    /// The number of leases, or `None` if the user may not see it.
     pub(super) leases: Option<usize>,
 }
 
-/// A member, and what it answered.
-pub(super) struct MemberLook {
+/// A member with its status and metrics.
+pub(super) struct MemberSample {
     pub(super) member: pb::Member,
     pub(super) status: Result<pb::StatusResponse, String>,
-    /// `None`: the member does not serve them on this connection.
+    /// The metrics, or `None` if the member does not serve them on this connection.
     pub(super) metrics: Option<Metrics>,
 }
 
-impl Look {
-    /// Queries all members. A member that does not answer within `limit` is shown without figures.
+impl Sample {
+    /// Queries all members. A member that does not answer within `timeout` is shown without figures.
     ///
     /// # Errors
-    /// No endpoint says who the members are.
-    pub(super) async fn take(client: &mut Client, limit: Duration) -> Result<Self, Failure> {
+    /// No endpoint returns the member list.
+    pub(super) async fn take(client: &mut Client, timeout: Duration) -> Result<Self, Failure> {
         let deadline = client.command_deadline();
         let list = client.call(pb::MemberListRequest { linearizable: false }, deadline).await;
         let list = list.map_err(|error| Failure::new(SERVER, error.to_string()))?;
-        // Should this endpoint end, the others are asked.
+        // If this endpoint fails, the other members are tried.
         client.reach_also(list.members.iter().flat_map(|member| &member.client_ur_ls));
-        let limit = limit.max(Duration::from_secs(1));
-        // Both wait for a leader, and it is without one that the page is wanted most.
-        let soon = Instant::now() + limit;
-        let soon = Some(deadline.map_or(soon, |deadline| deadline.min(soon)));
-        let alarms = client.call(alarm::request(AlarmAction::Get, pb::AlarmMember::default()), soon).await;
-        let leases = client.call(pb::LeaseLeasesRequest {}, soon).await;
-        // What does not answer is shown with its member, not beside the page.
+        let timeout = timeout.max(Duration::from_secs(1));
+        // Both calls wait for a leader. They get a short deadline, because the page is needed most when there is none.
+        let short_deadline = Instant::now() + timeout;
+        let short_deadline = Some(deadline.map_or(short_deadline, |deadline| deadline.min(short_deadline)));
+        let alarms = client.call(alarm::request(AlarmAction::Get, pb::AlarmMember::default()), short_deadline).await;
+        let leases = client.call(pb::LeaseLeasesRequest {}, short_deadline).await;
+        // A connection error is shown in the member's row, and not logged.
         let settings = Arc::new(client.settings().quiet());
         let mut members =
-            join_all(list.members.into_iter().map(|member| MemberLook::take(&settings, member, limit))).await;
+            join_all(list.members.into_iter().map(|member| MemberSample::take(&settings, member, timeout))).await;
         members.sort_by(|one, other| one.member.name.cmp(&other.member.name));
         Ok(Self {
             at: Instant::now(),
@@ -72,7 +72,7 @@ impl Look {
 
     /// The status of each member that answered.
     fn statuses(&self) -> impl Iterator<Item = &pb::StatusResponse> {
-        self.members.iter().filter_map(|look| look.status.as_ref().ok())
+        self.members.iter().filter_map(|sample| sample.status.as_ref().ok())
     }
 
     /// The member that the newest term names as leader.
@@ -81,24 +81,24 @@ impl Look {
         Some(newest.leader)
     }
 
-    /// The highest index that anybody's log has.
+    /// The highest log index of any member.
     pub(super) fn last_index(&self) -> u64 {
         self.statuses().map(|status| status.raft_index).max().unwrap_or(0)
     }
 
-    /// The newest revision that anybody has.
+    /// The newest revision of any member.
     pub(super) fn revision(&self) -> i64 {
         self.statuses().filter_map(|status| status.header.as_ref()).map(|header| header.revision).max().unwrap_or(0)
     }
 }
 
-impl MemberLook {
-    async fn take(settings: &Arc<Settings>, member: pb::Member, limit: Duration) -> Self {
+impl MemberSample {
+    async fn take(settings: &Arc<Settings>, member: pb::Member, timeout: Duration) -> Self {
         if member.client_ur_ls.is_empty() {
             return Self { member, status: Err("not started".to_owned()), metrics: None };
         }
-        let asked = tokio::time::timeout(limit, ask(settings, member.client_ur_ls.clone())).await;
-        match asked {
+        let result = tokio::time::timeout(timeout, query_member(settings, member.client_ur_ls.clone())).await;
+        match result {
             Ok(Ok((status, metrics))) => Self { member, status: Ok(status), metrics },
             Ok(Err(reason)) => Self { member, status: Err(reason), metrics: None },
             Err(_) => Self { member, status: Err("no answer".to_owned()), metrics: None },
@@ -106,7 +106,7 @@ impl MemberLook {
     }
 }
 
-async fn ask(
+async fn query_member(
     settings: &Arc<Settings>,
     endpoints: Vec<String>,
 ) -> Result<(pb::StatusResponse, Option<Metrics>), String> {
@@ -115,7 +115,7 @@ async fn ask(
     Ok((status, metrics(&mut client).await))
 }
 
-/// The metrics over the connection that the calls use; etcd serves them on another one only.
+/// Fetches the metrics over the gRPC connection. etcd serves them only on a separate connection.
 async fn metrics(client: &mut Client) -> Option<Metrics> {
     let channel = client.connection(client.command_deadline()).await.ok()?;
     let response = channel.get("/metrics").await;

@@ -7,28 +7,28 @@ use futures::future::join_all;
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::timeout;
 
-use super::replace::change;
+use super::replace::change_membership;
 use crate::client::Client;
 use crate::invocation::Invocation;
 use crate::settings::Settings;
 use quorate_cli_common::failure::Failure;
 use quorate_cli_common::print::Printable;
 
-/// A member that takes longer to list the members counts as silent.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+/// A member that takes longer to list the members counts as unreachable.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// `member keep`
-pub(crate) async fn keep(mut run: Invocation) -> Result<(), Failure> {
-    let names = run.words().to_vec();
+pub(crate) async fn keep(mut invocation: Invocation) -> Result<(), Failure> {
+    let names = invocation.words().to_vec();
     if names.is_empty() {
         return Err(Failure::arguments("member keep needs the names of the members to keep"));
     }
-    let sets = run.values.texts("only-pods-of");
-    let (mut client, printer) = run.client().await?;
+    let sets = invocation.values.texts("only-pods-of");
+    let (mut client, printer) = invocation.client().await?;
     let pb::MemberListResponse { header, members } = client.ask(pb::MemberListRequest { linearizable: true }).await?;
-    let is_spared = |name: &str| !sets.is_empty() && !sets.iter().any(|set| is_pod_of(set, name));
+    let is_exempt = |name: &str| !sets.is_empty() && !sets.iter().any(|set| is_pod_of(set, name));
     let (kept, leaving): (Vec<_>, Vec<_>) =
-        members.iter().partition(|member| names.contains(&member.name) || is_spared(&member.name));
+        members.iter().partition(|member| names.contains(&member.name) || is_exempt(&member.name));
 
     // A mistyped name would remove the member that was meant.
     let unknown = names
@@ -40,26 +40,28 @@ pub(crate) async fn keep(mut run: Invocation) -> Result<(), Failure> {
         )));
     }
 
-    // The cluster takes a member that has just hung for connected, so each one is asked.
-    let probes = members.iter().map(|member| async { answers(client.settings(), member).await.then_some(member.id) });
+    // The cluster still counts a member that has just hung as connected, so each member is probed.
+    let probes =
+        members.iter().map(|member| async { is_reachable(client.settings(), member).await.then_some(member.id) });
     let alive: Vec<u64> =
         if leaving.is_empty() { Vec::new() } else { join_all(probes).await.into_iter().flatten().collect() };
     let voters: Vec<_> = kept.iter().filter(|member| !member.is_learner).collect();
-    let silent: Vec<&str> =
+    let unreachable: Vec<&str> =
         voters.iter().filter(|member| !alive.contains(&member.id)).map(|member| member.name.as_str()).collect();
-    if !leaving.is_empty() && silent.len() * 2 >= voters.len() {
+    if !leaving.is_empty() && unreachable.len() * 2 >= voters.len() {
         return Err(Failure::failed(format!(
             "the members that stay would have no quorum: no answer at the client URLs of {}. Nothing was removed",
-            silent.join(", ")
+            unreachable.join(", ")
         )));
     }
 
-    // Silent members go first, which costs no vote. The member that was asked may be among those that leave, and goes last.
-    let asked = header.unwrap_or_default().member_id;
+    // Unreachable members are removed first, which costs no live vote. The member that serves this client is removed
+    // last.
+    let endpoint_id = header.unwrap_or_default().member_id;
     let mut ids: Vec<u64> = leaving.iter().map(|member| member.id).collect();
-    ids.sort_by_key(|id| (*id == asked, alive.contains(id)));
+    ids.sort_by_key(|id| (*id == endpoint_id, alive.contains(id)));
     for id in ids {
-        let reply = change(&mut client, pb::MemberRemoveRequest { id }).await?;
+        let reply = change_membership(&mut client, pb::MemberRemoveRequest { id }).await?;
         let list = pb::MemberListResponse { header: reply.header, members: reply.members };
         printer.print(Printable::MemberChanged(id, "removed from", &list))?;
     }
@@ -71,11 +73,11 @@ fn is_pod_of(set: &str, name: &str) -> bool {
     name.rsplit_once('-').is_some_and(|(owner, number)| owner == set && number.parse::<u32>().is_ok())
 }
 
-/// Whether this very member answers at its client URLs.
-async fn answers(settings: &Arc<Settings>, member: &pb::Member) -> bool {
+/// Returns whether this member, and not another one, answers at its client URLs.
+async fn is_reachable(settings: &Arc<Settings>, member: &pb::Member) -> bool {
     let list = async {
         let mut client = Client::of_endpoints(&Arc::new(settings.quiet()), member.client_ur_ls.clone()).await.ok()?;
         client.ask(pb::MemberListRequest { linearizable: false }).await.ok()?.header
     };
-    timeout(ANSWER_TIMEOUT, list).await.ok().flatten().is_some_and(|header| header.member_id == member.id)
+    timeout(PROBE_TIMEOUT, list).await.ok().flatten().is_some_and(|header| header.member_id == member.id)
 }

@@ -1,4 +1,4 @@
-//! The quiet period (`--wait`), which lets a burst of changes cause one reload or restart.
+//! Debouncing (`--wait`), which makes a burst of changes cause only one reload or restart.
 
 use std::time::Duration;
 
@@ -6,21 +6,21 @@ use quorate_go_compat::flags::Values;
 use quorate_go_compat::parse_duration;
 use tokio::time::{Instant, timeout};
 
-use super::live::Live;
+use super::watch_cache::WatchCache;
 use quorate_cli_common::failure::Failure;
 
-/// The longest wait in quiet periods, unless the flag names it. consul-template has the same factor.
+/// The default for the longest wait, in quiet periods. consul-template has the same factor.
 const PERIODS_MAX: u32 = 4;
 
 /// How long a command waits for further changes.
 #[derive(Clone, Copy)]
-pub(super) struct Quiet {
+pub(super) struct Debounce {
     period: Duration,
-    /// The bound for keys that never rest.
+    /// The longest wait if the keys keep changing.
     wait_max: Duration,
 }
 
-impl Quiet {
+impl Debounce {
     pub(super) fn read(values: &Values) -> Result<Self, Failure> {
         let text = values.text("wait");
         let times: Result<Vec<Duration>, _> = text.split(':').map(parse_duration).collect();
@@ -34,10 +34,10 @@ impl Quiet {
     }
 
     /// Follows the keys until they stop changing. The future may be dropped at any time.
-    pub(super) async fn wait(self, live: &mut Live) -> Result<(), Failure> {
+    pub(super) async fn wait(self, cache: &mut WatchCache) -> Result<(), Failure> {
         let began = Instant::now();
         while let Some(left) = self.wait_max.checked_sub(began.elapsed())
-            && let Ok(changes) = timeout(self.period.min(left), live.next()).await
+            && let Ok(changes) = timeout(self.period.min(left), cache.next()).await
         {
             changes?;
         }

@@ -17,40 +17,40 @@ use quorate_cli_common::failure::{self, CallError, Failure};
 use quorate_cli_common::watch_reply::WatchReply;
 use quorate_go_compat::word;
 
-/// The keys with a prefix.
-pub(crate) struct Live {
+/// A local copy of a range of keys, which a watch keeps up to date.
+pub(crate) struct WatchCache {
     client: Client,
     range: pb::RangeRequest,
-    known: BTreeMap<Bytes, KeyValue>,
+    cached: BTreeMap<Bytes, KeyValue>,
     watch: Watch,
     /// Selects the keys whose changes are reported.
-    matters: fn(&KeyValue) -> bool,
-    /// The revision of the store that `known` shows.
+    filter: fn(&KeyValue) -> bool,
+    /// The revision of the store that `cached` shows.
     revision: i64,
     /// Whether the keys must be read again, because the watch has missed changes or may have.
     is_stale: bool,
-    /// Whether the watch has resumed on a new stream, and `known` was not compared with the cluster yet.
+    /// Whether the watch has resumed on a new stream, and `cached` was not compared with the cluster yet.
     is_resumed: bool,
     /// The read that is under way. It is kept here, so that a caller that drops [`Self::next`] does not begin a long
     /// read again.
     reading: Option<BoxFuture<'static, (Client, Result<pb::RangeResponse, CallError>)>>,
 }
 
-impl Live {
-    /// Reads the keys; also gives what was read.
+impl WatchCache {
+    /// Reads the keys, and returns the cache together with the response of that read.
     ///
     /// # Errors
     /// The server refuses the request, or does not answer.
     pub(crate) async fn start(client: Client, prefix: &str) -> Result<(Self, pb::RangeResponse), Failure> {
         let deadline = client.command_deadline();
-        Self::start_by(client, prefix, deadline).await
+        Self::start_with_deadline(client, prefix, deadline).await
     }
 
     /// Works like [`Self::start`], with another deadline.
     ///
     /// # Errors
     /// The server refuses the request, or does not answer.
-    pub(crate) async fn start_by(
+    pub(crate) async fn start_with_deadline(
         client: Client,
         prefix: &str,
         deadline: Deadline,
@@ -59,7 +59,7 @@ impl Live {
         Self::of_range(client, pb::RangeRequest { key, range_end, ..Default::default() }, deadline).await
     }
 
-    /// Works like [`Self::start_by`], for any key or range.
+    /// Works like [`Self::start_with_deadline`], for any key or range.
     ///
     /// # Errors
     /// The server refuses the request, or does not answer.
@@ -70,47 +70,47 @@ impl Live {
     ) -> Result<(Self, pb::RangeResponse), Failure> {
         let read = client.call(range.clone(), deadline).await?;
         let watch = watch_after(&client, &range, &read);
-        let (known, revision) = (by_key(&read), read.header.unwrap_or_default().revision);
-        let live = Self {
+        let (cached, revision) = (by_key(&read), read.header.unwrap_or_default().revision);
+        let cache = Self {
             client,
             range,
-            known,
+            cached,
             watch,
-            matters: |_| true,
+            filter: |_| true,
             revision,
             is_stale: false,
             is_resumed: false,
             reading: None,
         };
-        Ok((live, read))
+        Ok((cache, read))
     }
 
-    /// Makes [`Self::next`] skip a reply of the watch unless one of its keys matters before or after the change.
-    pub(crate) fn reporting_only(self, matters: fn(&KeyValue) -> bool) -> Self {
-        Self { matters, ..self }
+    /// Makes [`Self::next`] skip a watch response unless one of its keys passes `filter` before or after the change.
+    pub(crate) fn reporting_only(self, filter: fn(&KeyValue) -> bool) -> Self {
+        Self { filter, ..self }
     }
 
     /// Returns the keys as they were at the revision of the last change that was received.
     pub(crate) fn keys(&self) -> &BTreeMap<Bytes, KeyValue> {
-        &self.known
+        &self.cached
     }
 
     /// Returns the same keys without their prefix, and their values.
     pub(crate) fn below(&self, prefix: &str) -> Vec<(&[u8], &[u8])> {
         let prefix = word::bytes(prefix);
-        self.known.iter().filter_map(|(key, pair)| Some((key.strip_prefix(&prefix[..])?, &pair.value[..]))).collect()
+        self.cached.iter().filter_map(|(key, pair)| Some((key.strip_prefix(&prefix[..])?, &pair.value[..]))).collect()
     }
 
     /// Waits for the next changes. The future may be dropped at any time.
     ///
     /// # Errors
-    /// Why the server ended the watch.
+    /// The server has cancelled the watch, or a read fails.
     pub(crate) async fn next(&mut self) -> Result<WatchReply, Failure> {
         loop {
             // After a restore from a backup, the cluster lacks the known revision, or has other keys at that revision.
             if self.is_resumed {
                 self.is_stale = match self.read_at(self.revision).await {
-                    Ok(read) => by_key(&read) != self.known,
+                    Ok(read) => by_key(&read) != self.cached,
                     Err(CallError { code: Code::OutOfRange, .. }) => true,
                     Err(error) => return Err(error.into()),
                 };
@@ -118,7 +118,7 @@ impl Live {
             }
 
             if self.is_stale {
-                let changes = self.difference().await?;
+                let changes = self.resync().await?;
                 if !changes.events.is_empty() {
                     return Ok(changes);
                 }
@@ -143,10 +143,10 @@ impl Live {
                 let Some(kv) = &event.kv else { continue };
                 self.revision = kv.mod_revision;
                 let (before, after) = match event.r#type() {
-                    EventType::Put => (self.known.insert(kv.key.clone(), kv.clone()), Some(kv)),
-                    EventType::Delete => (self.known.remove(&kv.key), None),
+                    EventType::Put => (self.cached.insert(kv.key.clone(), kv.clone()), Some(kv)),
+                    EventType::Delete => (self.cached.remove(&kv.key), None),
                 };
-                is_reported |= before.iter().chain(after).any(self.matters);
+                is_reported |= before.iter().chain(after).any(self.filter);
             }
             if is_reported {
                 return Ok(reply);
@@ -170,14 +170,14 @@ impl Live {
         read
     }
 
-    /// Reads the keys again, and goes on from there.
-    async fn difference(&mut self) -> Result<WatchReply, Failure> {
+    /// Reads the keys again, restarts the watch at that revision, and returns the difference as events.
+    async fn resync(&mut self) -> Result<WatchReply, Failure> {
         let read = self.read_at(0).await?;
         let revision = read.header.unwrap_or_default().revision;
         let newer = by_key(&read);
-        let events = difference(&self.known, &newer, revision);
+        let events = difference(&self.cached, &newer, revision);
         self.watch = watch_after(&self.client, &self.range, &read);
-        self.known = newer;
+        self.cached = newer;
         self.revision = revision;
         self.is_stale = false;
         Ok(WatchReply { header: read.header, events, ..WatchReply::default() })
@@ -198,7 +198,7 @@ fn by_key(read: &pb::RangeResponse) -> BTreeMap<Bytes, KeyValue> {
     read.kvs.iter().map(|kv| (kv.key.clone(), kv.clone())).collect()
 }
 
-/// What leads from one state to a later one: deletions first, then values in the order in which they were written.
+/// Returns the events that turn one state into a later one: deletions first, then puts in the order of their revisions.
 fn difference(before: &BTreeMap<Bytes, KeyValue>, after: &BTreeMap<Bytes, KeyValue>, revision: i64) -> Vec<Event> {
     let gone = before.keys().filter(|key| !after.contains_key(*key));
     let gone = gone.map(|key| KeyValue { key: key.clone(), mod_revision: revision, ..Default::default() });
