@@ -5,7 +5,8 @@ use super::frame::{FrameError, FrameReader};
 use super::lane::Receiving;
 use super::link::{Incoming, Link};
 use super::questions::{Questions, Services};
-use super::release::{Release, TOO_OLD};
+use super::rejection::Rejection;
+use super::release::Release;
 use super::snapshot::Compared;
 use super::transport::{Task, Transport};
 use super::trust::{Caller, Claim, Sender};
@@ -15,7 +16,6 @@ use super::{
     PROTOCOL, RECOVERY_PATH, REVERSE_PATH, RUNS_DIGEST, SIGNATURE_HEADER, SNAPSHOT_PATH, STREAM_PATH, TIMELINE_HEADER,
     TO_HEADER, URLS_HEADER, VERSION_HEADER, snapshot,
 };
-use crate::membership::{DOUBLED, RECOVERED_BESIDE, REMOVED, SUPERSEDED};
 use bytes::Bytes;
 use http::header::{ALLOW, CONNECTION, UPGRADE};
 use http::{Method, Request, StatusCode};
@@ -117,7 +117,7 @@ async fn respond(
         Ok(()) if Questions::are_at(path) => questions.answer(request, transport).await,
         Ok(()) => answer_to(request, transport, Origin::Peer),
         // The table no longer lists the host of a removed member, which must still learn that it is to end.
-        Err(_) if config.reader.cluster().is_removed(from) => refused(REMOVED, request.headers(), transport),
+        Err(_) if config.reader.cluster().is_removed(from) => reject(Rejection::Removed, request.headers(), transport),
         Err(reason) => {
             log_refusal("refused a caller of the peer port that is no member", reason, request.headers(), transport);
             text(StatusCode::FORBIDDEN, format!("{reason}\n"))
@@ -205,7 +205,7 @@ fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, pu
     let config = transport.config();
     let from = match check(request.headers(), transport, origin) {
         Ok(from) => from,
-        Err(reason) => return refused(reason, request.headers(), transport),
+        Err(rejection) => return reject(rejection, request.headers(), transport),
     };
     let process = process_of(request.headers());
     let receipts = release_of(request.headers()).receipts();
@@ -255,20 +255,10 @@ fn upgrade(mut request: Request<Body>, transport: &Transport, origin: Origin, pu
     compared.headers().iter().fold(answer, |answer, header| with_header(answer, *header, RUNS_DIGEST))
 }
 
-fn refused(reason: &str, headers: &http::HeaderMap, transport: &Transport) -> PeerResponse {
-    // The messages have etcd's words, which people look for.
-    let (status, message) = match reason {
-        REMOVED => (StatusCode::GONE, "rejected stream from remote peer because it was removed"),
-        DOUBLED => (StatusCode::CONFLICT, "ignored streaming request"),
-        OTHER_CLUSTER => (StatusCode::PRECONDITION_FAILED, "request cluster ID mismatch"),
-        OTHER_FINGERPRINT => (StatusCode::PRECONDITION_FAILED, "refused a member that started from other data"),
-        SUPERSEDED => (StatusCode::LOCKED, "refused a member with the data from before the recovery"),
-        RECOVERED_BESIDE => (StatusCode::FAILED_DEPENDENCY, "refused a member with the data from before the recovery"),
-        OTHER_TIMELINE => (StatusCode::PRECONDITION_FAILED, "refused a member with the data of another timeline"),
-        _ => (StatusCode::PRECONDITION_FAILED, "ignored streaming request"),
-    };
-    log_refusal(message, reason, headers, transport);
-    text(status, format!("{reason}\n"))
+fn reject(rejection: Rejection, headers: &http::HeaderMap, transport: &Transport) -> PeerResponse {
+    let reason = rejection.to_string();
+    log_refusal(rejection.log_message(), &reason, headers, transport);
+    text(rejection.status(), format!("{reason}\n"))
 }
 
 fn log_refusal(message: &str, reason: &str, headers: &http::HeaderMap, transport: &Transport) {
@@ -291,22 +281,6 @@ fn release_of(headers: &http::HeaderMap) -> Release {
     Release::of(|name| headers.get(name).and_then(|value| value.to_str().ok()))
 }
 
-/// To a member that made a cluster of its own, or has the data of one.
-const OTHER_CLUSTER: &str = "cluster ID mismatch: the data of one of the two members is another cluster's; a member that is to \
-                             join begins with an empty data folder and --initial-cluster-state=existing";
-
-/// To a member whose directory was made of other data. Raft would take both stores for equal, since their logs begin at the same index.
-const OTHER_FINGERPRINT: &str = "seed mismatch: the two members were restored or imported from different data, or one began without any. \
-                          Keep the members that have \
-                          the right data. If they are a majority, replace each other one (`quorate ctl member replace`). If not, stop \
-                          all members and restore one snapshot on each machine, or import one member and add the others with empty \
-                          data folders";
-
-/// To a member of another bootstrap, restore or recovery. Its ids may be the same, and Raft or a repair would overwrite its data.
-const OTHER_TIMELINE: &str = "history mismatch: the data of the two members comes from different foundings, restores or recoveries, \
-                             and both keep theirs. `quorate recover --dry-run` shows what each member has. To make a copy for \
-                             staging, use `quorate recover --drill` (docs/disaster-recovery.md)";
-
 /// The sender's timeline. Older releases name none.
 fn timeline_of(headers: &http::HeaderMap) -> TimelineId {
     let read = |text: &str| {
@@ -317,48 +291,48 @@ fn timeline_of(headers: &http::HeaderMap) -> TimelineId {
 }
 
 /// Who sends, if everything about it is right.
-fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Result<u64, &'static str> {
+fn check(headers: &http::HeaderMap, transport: &Transport, origin: Origin) -> Result<u64, Rejection> {
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let id = |name: &str| hex_header(headers, name);
     if header("upgrade") != Some(PROTOCOL) {
-        return Err("incompatible version");
+        return Err(Rejection::IncompatibleVersion);
     }
     let (Some(cluster), Some(from), Some(to)) = (id(CLUSTER_HEADER), id(FROM_HEADER), id(TO_HEADER)) else {
-        return Err("incompatible version");
+        return Err(Rejection::IncompatibleVersion);
     };
     if cluster != transport.config().cluster_id {
-        return Err(OTHER_CLUSTER);
+        return Err(Rejection::ClusterMismatch);
     }
     if transport.config().reader.cluster().is_removed(from) {
-        return Err(REMOVED);
+        return Err(Rejection::Removed);
     }
     let (own, timeline) = (transport.timeline(), timeline_of(headers));
     let fits_fingerprint = transport.accepts_fingerprint(id(FINGERPRINT_HEADER).unwrap_or(0));
     let (decision, succession) =
         (transport.config().removal.fencing_decision(), transport.config().reader.cluster().succession());
     match report_to_peer(own.id, decision, &succession, timeline.id) {
-        Some(Certainty::Certain) => return Err(SUPERSEDED),
-        Some(Certainty::Unconfirmed) => return Err(RECOVERED_BESIDE),
+        Some(Certainty::Certain) => return Err(Rejection::Superseded),
+        Some(Certainty::Unconfirmed) => return Err(Rejection::SupersededUnconfirmed),
         None => {}
     }
     // The advice on fingerprints is for members that have not run together yet.
     if !own.may_equal(timeline) && (fits_fingerprint || own.id != 0 && timeline.id != 0) {
-        return Err(OTHER_TIMELINE);
+        return Err(Rejection::TimelineMismatch);
     }
     if to != transport.config().member_id || matches!(origin, Origin::Reverse { peer } if peer != from) {
-        return Err("member ID mismatch");
+        return Err(Rejection::MemberMismatch);
     }
     if !fits_fingerprint {
-        return Err(OTHER_FINGERPRINT);
+        return Err(Rejection::FingerprintMismatch);
     }
     if release_of(headers).level < transport.config().reader.cluster().feature_level() {
-        return Err(TOO_OLD);
+        return Err(Rejection::ReleaseTooOld);
     }
     if transport.is_doubled(from, process_of(headers)) {
-        return Err(DOUBLED);
+        return Err(Rejection::DuplicateProcess);
     }
     if !transport.greet(from, header(URLS_HEADER).unwrap_or("")) {
-        return Err("the sender is not a member of the cluster");
+        return Err(Rejection::UnknownMember);
     }
     transport.note_timeline(from, timeline);
     Ok(from)

@@ -1,6 +1,7 @@
 //! Connects to a peer, and asks it to upgrade the connection to the members' protocol.
 
 use super::keyring::Keyring;
+use super::rejection::CLUSTER_MISMATCH;
 use super::{
     CERTIFICATE_HEADER, CLUSTER_HEADER, FINGERPRINT_HEADER, FROM_HEADER, KEY_HEADER, LEVEL_HEADER, LISTED_HEADER,
     PROCESS_HEADER, PROOF_HEADER, PROTOCOL, SIGNATURE_HEADER, TIMELINE_HEADER, TO_HEADER, URLS_HEADER, VERSION_HEADER,
@@ -65,6 +66,11 @@ impl DialError {
     /// Whether the member itself said it, so that no other way to it is any better.
     pub(super) fn is_final(&self) -> bool {
         matches!(self, Self::Removed | Self::Replaced(_) | Self::Doubled)
+    }
+
+    /// Returns whether the peer rejected the connection because it belongs to another cluster.
+    pub(super) fn is_cluster_mismatch(&self) -> bool {
+        matches!(self, Self::Rejected { body, .. } if body.contains(CLUSTER_MISMATCH))
     }
 }
 

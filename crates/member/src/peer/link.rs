@@ -435,8 +435,7 @@ impl Link {
                 | DialError::Connect(ConnectError::Handshake(_)) => {
                     let text = error.to_string();
                     if text != last_rejection {
-                        let cause =
-                            if text.contains("cluster ID mismatch") { " due to cluster ID mismatch" } else { "" };
+                        let cause = if error.is_cluster_mismatch() { " due to cluster ID mismatch" } else { "" };
                         tracing::warn!(
                             "remote-peer-id" = format!("{:x}", self.peer),
                             error = text.as_str(),

@@ -19,6 +19,7 @@ mod link;
 mod offers;
 mod questions;
 mod queue;
+mod rejection;
 mod release;
 mod reminder;
 mod reverse;

@@ -19,6 +19,7 @@ use quorate_go_compat::urls::parse as parse_url;
 use quorate_net::grpc::status::{Code, Status};
 use quorate_proto::etcdserverpb::Member;
 use quorate_proto::quoratepb::{JoinReply, JoinRequest, RecoveryReply, RecoveryRequest};
+use quorate_store::error::Error as StoreError;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -219,14 +220,13 @@ impl Questions {
 fn refusal(status: &Status) -> (StatusCode, String) {
     let (code, reason) = match status.code {
         Code::NotFound => (StatusCode::NOT_FOUND, "membership: ID not found"),
+        Code::FailedPrecondition if *status == Status::from(StoreError::MemberNotLearner) => {
+            (StatusCode::PRECONDITION_FAILED, "membership: can only promote a learner member")
+        }
         Code::FailedPrecondition => (StatusCode::PRECONDITION_FAILED, &*status.message),
         Code::PermissionDenied => (StatusCode::FORBIDDEN, &*status.message),
         Code::Unauthenticated | Code::InvalidArgument => (StatusCode::UNAUTHORIZED, &*status.message),
         _ => (StatusCode::INTERNAL_SERVER_ERROR, &*status.message),
-    };
-    let reason = match reason {
-        "etcdserver: can only promote a learner member" => "membership: can only promote a learner member",
-        reason => reason,
     };
     (code, reason.to_owned())
 }

@@ -1,0 +1,96 @@
+//! The reasons why a member rejects a peer's connection.
+
+use super::release::TOO_OLD;
+use crate::membership::{DOUBLED, RECOVERED_BESIDE, REMOVED, SUPERSEDED};
+use http::StatusCode;
+use thiserror::Error;
+
+/// The start of the text of [`Rejection::ClusterMismatch`]. That rejection has no HTTP status of its own, so the rejected member
+/// recognizes it by this text.
+pub(super) const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
+
+/// The reason why a peer's request to upgrade a connection is rejected. Its text is the body of the response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub(super) enum Rejection {
+    /// The request names another protocol, or lacks an id.
+    #[error("incompatible version")]
+    IncompatibleVersion,
+    /// The sender has bootstrapped a cluster of its own, or has the data of another cluster.
+    #[error(
+        "{CLUSTER_MISMATCH}: the data of one of the two members is another cluster's; a member that is to \
+         join begins with an empty data folder and --initial-cluster-state=existing"
+    )]
+    ClusterMismatch,
+    /// The sender was removed from the cluster.
+    #[error("{REMOVED}")]
+    Removed,
+    /// A recovery has replaced the sender's cluster.
+    #[error("{SUPERSEDED}")]
+    Superseded,
+    /// This cluster was recovered from the sender's backup, but no member of the sender's cluster took part.
+    #[error("{RECOVERED_BESIDE}")]
+    SupersededUnconfirmed,
+    /// The sender comes from another bootstrap, restore or recovery. Its ids may be the same, and Raft or a repair would
+    /// overwrite its data.
+    #[error(
+        "history mismatch: the data of the two members comes from different foundings, restores or recoveries, \
+         and both keep theirs. `quorate recover --dry-run` shows what each member has. To make a copy for \
+         staging, use `quorate recover --drill` (docs/disaster-recovery.md)"
+    )]
+    TimelineMismatch,
+    /// The request is meant for another member, or came over a reverse connection that was opened for another peer.
+    #[error("member ID mismatch")]
+    MemberMismatch,
+    /// The sender started from other data. Raft would take both stores for equal, because their logs begin at the same index.
+    #[error(
+        "seed mismatch: the two members were restored or imported from different data, or one began without any. \
+         Keep the members that have the right data. If they are a majority, replace each other one \
+         (`quorate ctl member replace`). If not, stop all members and restore one snapshot on each machine, or import \
+         one member and add the others with empty data folders"
+    )]
+    FingerprintMismatch,
+    /// The sender's release does not understand the cluster's feature level.
+    #[error("{TOO_OLD}")]
+    ReleaseTooOld,
+    /// Another process is connected as the same member.
+    #[error("{DOUBLED}")]
+    DuplicateProcess,
+    /// The sender is not in the member table, and cannot get a provisional link.
+    #[error("the sender is not a member of the cluster")]
+    UnknownMember,
+}
+
+impl Rejection {
+    /// Returns the status of the response. `dial` maps each status that only one rejection has back to an error.
+    pub(super) fn status(self) -> StatusCode {
+        match self {
+            Self::Removed => StatusCode::GONE,
+            Self::DuplicateProcess => StatusCode::CONFLICT,
+            Self::Superseded => StatusCode::LOCKED,
+            Self::SupersededUnconfirmed => StatusCode::FAILED_DEPENDENCY,
+            Self::IncompatibleVersion
+            | Self::ClusterMismatch
+            | Self::TimelineMismatch
+            | Self::MemberMismatch
+            | Self::FingerprintMismatch
+            | Self::ReleaseTooOld
+            | Self::UnknownMember => StatusCode::PRECONDITION_FAILED,
+        }
+    }
+
+    /// Returns the message that the rejecting member logs. It is etcd's message if etcd has one, because operators search for it.
+    pub(super) fn log_message(self) -> &'static str {
+        match self {
+            Self::Removed => "rejected stream from remote peer because it was removed",
+            Self::ClusterMismatch => "request cluster ID mismatch",
+            Self::FingerprintMismatch => "refused a member that started from other data",
+            Self::Superseded | Self::SupersededUnconfirmed => "refused a member with the data from before the recovery",
+            Self::TimelineMismatch => "refused a member with the data of another timeline",
+            Self::IncompatibleVersion
+            | Self::MemberMismatch
+            | Self::ReleaseTooOld
+            | Self::DuplicateProcess
+            | Self::UnknownMember => "ignored streaming request",
+        }
+    }
+}
